@@ -23,6 +23,10 @@ impl HostTransport for Audited {
         self.0.connect(host).await
     }
 
+    async fn wait_idle(&self) -> Result<(), PortError> {
+        self.0.wait_idle().await
+    }
+
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
         eprintln!("{host}: {}", quote::line(&command.argv).lines().next().unwrap_or_default());
         self.0.run(host, command).await

@@ -10,7 +10,7 @@ use kwdb_scale_core::ports::{Command, CommandOutput, PortError, PortErrorKind};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::error::start_error;
@@ -23,11 +23,12 @@ const KILL_GRACE: Duration = Duration::from_secs(5);
 /// For the pipes to reach their end once the command itself has ended.
 const PIPE_GRACE: Duration = Duration::from_secs(2);
 
-pub(crate) async fn run(command: &Command) -> Result<CommandOutput, PortError> {
+/// Runs a command, and keeps `running` until the command has ended.
+pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Result<CommandOutput, PortError> {
     let group = Group(launch(command).await?);
     // A task of its own ends the group politely even when this future is dropped: then `caller` is, too.
     let (caller, gone) = oneshot::channel();
-    let task = tokio::spawn(supervise(group, command.clone(), gone));
+    let task = tokio::spawn(supervise(group, command.clone(), gone, running));
     let result = task.await;
     drop(caller);
     result.unwrap_or_else(|e| {
@@ -64,6 +65,7 @@ async fn supervise(
     mut group: Group,
     command: Command,
     mut gone: oneshot::Receiver<()>,
+    _running: watch::Receiver<()>,
 ) -> Result<CommandOutput, PortError> {
     let program = program(&command)?;
     let mut deadline = pin!(sleep(command.deadline));

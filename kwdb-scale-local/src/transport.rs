@@ -1,7 +1,9 @@
 //! The host transport of this machine.
 
 use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{
@@ -9,6 +11,7 @@ use kwdb_scale_core::ports::{
     async_trait,
 };
 use kwdb_scale_core::topology::{Address, HostName};
+use tokio::sync::watch;
 
 use crate::error::blocking;
 use crate::{detached, files, probe, run};
@@ -33,17 +36,19 @@ use crate::{detached, files, probe, run};
 pub struct LocalTransport {
     /// `None`: any.
     known: Option<BTreeSet<HostName>>,
+    /// Each running command holds a receiver. The channel carries no value that a panic could leave half written.
+    running: Arc<AssertUnwindSafe<watch::Sender<()>>>,
 }
 
 impl LocalTransport {
     /// The names in `hosts` all mean this machine; any other is refused with [`Config`](PortErrorKind::Config).
     pub fn new(hosts: impl IntoIterator<Item = HostName>) -> Self {
-        Self { known: Some(hosts.into_iter().collect()) }
+        Self { known: Some(hosts.into_iter().collect()), ..Self::any_host() }
     }
 
     /// Every name means this machine.
     pub fn any_host() -> Self {
-        Self { known: None }
+        Self { known: None, running: Arc::default() }
     }
 
     fn check(&self, host: &HostName) -> Result<(), PortError> {
@@ -65,7 +70,7 @@ impl LocalTransport {
 impl HostTransport for LocalTransport {
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
         self.check(host)?;
-        run::run(command).await
+        run::run(command, self.running.subscribe()).await
     }
 
     async fn spawn(&self, host: &HostName, detached: &Detached) -> Result<Spawned, PortError> {
@@ -93,5 +98,10 @@ impl HostTransport for LocalTransport {
     ) -> Result<PortState, PortError> {
         self.check(host)?;
         probe::probe(address, deadline).await
+    }
+
+    async fn wait_idle(&self) -> Result<(), PortError> {
+        self.running.closed().await;
+        Ok(())
     }
 }

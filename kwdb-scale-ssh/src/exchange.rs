@@ -134,6 +134,12 @@ impl Exchange {
         }
     }
 
+    /// Sends no input, password or answer to a command that has not begun yet.
+    pub(crate) fn withhold_input(&mut self) {
+        (self.stdin, self.sudo, self.next) = (None, None, None);
+        self.send(Feed::Eof);
+    }
+
     /// Takes the next message in. May be dropped and called again.
     pub(crate) async fn step(&mut self) -> Step {
         match self.read.wait().await {

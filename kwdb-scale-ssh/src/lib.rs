@@ -113,6 +113,7 @@ mod paths;
 mod pool;
 mod probe;
 mod run;
+mod running;
 mod script;
 mod ssh_config;
 mod stream;

@@ -12,6 +12,7 @@ use crate::config::{SshHost, SshLimits};
 use crate::connection::{self, Connection, OpenError, Session};
 use crate::error::{NotConnected, config, unreachable};
 use crate::keys::Keys;
+use crate::running::Running;
 
 /// A host that has not answered by then is waited for without its right to a handshake, so that hosts that are down do
 /// not keep those that are up waiting.
@@ -31,6 +32,7 @@ pub(crate) struct Pool {
     keys: Keys,
     /// By what the connection depends on. A handful of hosts: a search is fine.
     slots: StdMutex<Vec<(SshHost, Arc<Slot>)>>,
+    pub(crate) running: Running,
 }
 
 #[derive(Debug, Default)]
@@ -58,7 +60,13 @@ struct State {
 impl Pool {
     pub(crate) fn new(limits: SshLimits) -> Self {
         let handshakes = Semaphore::new(limits.handshakes);
-        Self { limits, handshakes, keys: Keys::default(), slots: StdMutex::default() }
+        Self {
+            limits,
+            handshakes,
+            keys: Keys::default(),
+            slots: StdMutex::default(),
+            running: Running::default(),
+        }
     }
 
     async fn right(&self) -> Result<SemaphorePermit<'_>, PortError> {

@@ -14,12 +14,15 @@ use crate::config::{Answer, SshHost};
 use crate::connection::Connection;
 use crate::exchange::{Exchange, Order, Step};
 use crate::pool::Pool;
+use crate::running::Running;
 use crate::script::{self, Backstop, Input, Process, Said};
 
 /// For the outputs to reach their end once the command itself has ended.
 const PIPE_GRACE: Duration = Duration::from_secs(2);
 /// For a second session that ends the command: the polite signal, a second, the other signal, and the way there.
 const END_GRACE: Duration = Duration::from_secs(10);
+/// For a command that was sent, and then dropped, to report its process.
+const START_GRACE: Duration = Duration::from_secs(10);
 /// For the channel to close once the command was killed; only one stuck in the kernel takes longer.
 const KILL_GRACE: Duration = Duration::from_secs(5);
 /// As good as never, and still a point in time.
@@ -90,9 +93,18 @@ async fn run_with(
     // From here on a task of its own looks after the command, so that it is ended properly even when this future is
     // dropped: then `caller` is, too.
     let (caller, gone) = oneshot::channel();
-    let this =
-        Supervised { connection, host: host.clone(), program, what, deadline: command.deadline, until };
+    let this = Supervised {
+        connection,
+        host: host.clone(),
+        program,
+        what,
+        deadline: command.deadline,
+        until,
+        running: pool.running.clone(),
+    };
+    let counted = pool.running.begin();
     let task = tokio::spawn(async move {
+        let _counted = counted;
         let exchange = Exchange::start(session, order).await.map_err(|_| this.lost())?;
         this.supervise(exchange, gone).await
     });
@@ -112,6 +124,7 @@ struct Supervised {
     what: String,
     deadline: Duration,
     until: Instant,
+    running: Running,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -155,6 +168,11 @@ impl Supervised {
             // A descendant may hold the outputs open for ever. What the command wrote before it ended is on its way.
             Why::Ended => drop(timeout(PIPE_GRACE, read_on(&mut exchange)).await),
             Why::Deadline | Why::Dropped => {
+                if why == Why::Dropped && exchange.said.is_none() {
+                    // Closing the channel would not keep the host from running the line that it has.
+                    exchange.withhold_input();
+                    drop(timeout(START_GRACE, read_start(&mut exchange)).await);
+                }
                 let ended = match exchange.process() {
                     Some(process) => {
                         // Reads on meanwhile: what is written after the polite signal must not fail.
@@ -207,6 +225,9 @@ impl Supervised {
     fn ended_by_us(&self, why: Why, ended: bool, exchange: &Exchange) -> PortError {
         let (program, what, deadline) = (&self.program, &self.what, self.deadline);
         if why == Why::Dropped {
+            if !ended && exchange.end.is_none() && !exchange.was_refused() {
+                self.running.left_on(self.host.shown());
+            }
             tracing::debug!(program, ended, "command ended because its caller went away");
             return PortError::new(PortErrorKind::Other, format!("the caller of {what} went away"));
         }
@@ -250,6 +271,11 @@ impl Supervised {
         };
         timeout(END_GRACE, ending).await.ok().flatten().unwrap_or(false)
     }
+}
+
+/// Reads until the command reports its process, or the channel is closed.
+async fn read_start(exchange: &mut Exchange) {
+    while exchange.process().is_none() && exchange.step().await == Step::More {}
 }
 
 /// Reads until the channel is closed.

@@ -22,7 +22,8 @@ use crate::{detached, files, probe, run};
 /// * A deadline of [`run`](HostTransport::run) counts from the call, connecting included. When it passes, or the future
 ///   is dropped, the command's process group gets SIGTERM and a second later SIGKILL, through a second session. In case
 ///   the connection is lost, a small watcher on the host does the same a few seconds after the deadline.
-///   Processes that left the group by themselves are not followed.
+///   Processes that left the group by themselves are not followed. [`wait_idle`](HostTransport::wait_idle) waits for
+///   that second session.
 /// * A command that ended but left a process that holds its output open makes the call wait two seconds more; then
 ///   what was read is returned, flagged as truncated. That process is left alone, but a further write of it fails:
 ///   what is meant to stay is started with [`spawn`](HostTransport::spawn).
@@ -158,6 +159,10 @@ impl HostTransport for SshTransport {
         deadline: Duration,
     ) -> Result<PortState, PortError> {
         probe::probe(&self.pool, self.host(host)?, address, deadline).await
+    }
+
+    async fn wait_idle(&self) -> Result<(), PortError> {
+        self.pool.running.wait_idle().await
     }
 }
 

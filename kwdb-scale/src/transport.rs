@@ -102,6 +102,18 @@ impl HostTransport for Hosts {
     ) -> Result<PortState, PortError> {
         self.to(host)?.probe(host, address, deadline).await.map_err(readable)
     }
+
+    async fn wait_idle(&self) -> Result<(), PortError> {
+        let mut idle = self.local.wait_idle().await;
+        #[cfg(feature = "ssh")]
+        {
+            idle = idle.and(self.ssh.transport.wait_idle().await);
+        }
+        if let Some(custom) = &self.custom {
+            idle = idle.and(custom.wait_idle().await);
+        }
+        idle
+    }
 }
 
 #[cfg(not(feature = "ssh"))]
@@ -130,7 +142,7 @@ mod ssh {
     /// The hosts that are reached over SSH.
     #[derive(Clone, Debug)]
     pub(super) struct SshHosts {
-        transport: SshTransport,
+        pub(super) transport: SshTransport,
         /// Those that cannot be reached as their ssh_config says, and why.
         unusable: BTreeMap<HostName, (PortErrorKind, String)>,
     }

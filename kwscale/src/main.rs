@@ -12,6 +12,7 @@ mod progress;
 mod report;
 mod run;
 mod screen;
+mod signals;
 mod ui;
 mod when;
 

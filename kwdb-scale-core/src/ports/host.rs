@@ -122,7 +122,7 @@ pub trait HostTransport: Debug + Send + Sync {
 
     /// Starts a command that outlives the caller and waits a while for it to end.
     ///
-    /// Neither dropping the future, nor the wait, nor the caller's death (nor its Ctrl-C) ends the command.
+    /// The command keeps running after the wait ends, if the future is dropped, and if the calling process is interrupted or exits.
     async fn spawn(&self, host: &HostName, detached: &Detached) -> Result<Spawned, PortError>;
 
     /// Writes a file atomically (temporary name, sync, rename) with the mode bits given. Durable when `Ok`; may be
@@ -142,4 +142,12 @@ pub trait HostTransport: Debug + Send + Sync {
         address: &Address,
         deadline: Duration,
     ) -> Result<PortState, PortError>;
+
+    /// Waits until every command of [`run`](Self::run) has ended. Call it before the program exits: the command of a dropped call is
+    /// ended in the background, which takes time. May be repeated. The default returns at once; wrappers pass the call on.
+    ///
+    /// Fails, and names the hosts, if the command of a dropped call may still run. Each such command is reported once.
+    async fn wait_idle(&self) -> Result<(), PortError> {
+        Ok(())
+    }
 }

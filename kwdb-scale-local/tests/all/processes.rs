@@ -70,6 +70,20 @@ async fn unusable_programs() {
 }
 
 #[tokio::test]
+async fn an_idle_transport_has_ended_the_commands_of_dropped_calls() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pid");
+    let (local, host) = (LocalTransport::any_host(), n1());
+    let stubborn = sh(&format!("trap '' TERM; echo $$ >'{}'; exec sleep 300", path.display()));
+    let id = tokio::select! {
+        ended = local.run(&host, &stubborn) => panic!("it does not end by itself: {ended:?}"),
+        id = until("it runs", async || file(&path).await) => id.trim().parse().unwrap(),
+    };
+    local.clone().wait_idle().await.unwrap();
+    assert!(test_kill_process(pid(id)).is_err());
+}
+
+#[tokio::test]
 async fn the_polite_signal_comes_first() {
     let dir = tempfile::tempdir().unwrap();
     let bye = dir.path().join("bye");

@@ -351,4 +351,8 @@ impl<T: HostTransport + ?Sized> HostTransport for Faulty<T> {
     ) -> Result<PortState, PortError> {
         through!(self, Probe, self.inner.probe(host, address, deadline).await)
     }
+
+    async fn wait_idle(&self) -> Result<(), PortError> {
+        self.inner.wait_idle().await
+    }
 }

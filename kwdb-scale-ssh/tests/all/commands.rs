@@ -98,6 +98,44 @@ async fn the_polite_signal_comes_first() {
     assert!(bye.exists());
 }
 
+/// Runs a shell text, drops the call when a process id stands in `file`, and returns that id.
+async fn dropped(ssh: &SshTransport, text: &str, file: &std::path::Path) -> u32 {
+    let (n1, command) = (n1(), command(text).deadline(Duration::from_secs(300)));
+    tokio::select! {
+        ended = ssh.run(&n1, &command) => panic!("it does not end by itself: {ended:?}"),
+        pid = until("it runs", async || read(file)) => pid.trim().parse().unwrap(),
+    }
+}
+
+#[tokio::test]
+async fn a_command_that_is_dropped_during_its_login_script_is_ended() {
+    let Some(program) = installed() else { return };
+    let slow =
+        "ForceCommand echo $$ >~/pid; until [ -e ~/go ]; do sleep 0.1; done; eval \"$SSH_ORIGINAL_COMMAND\"";
+    let sshd = Sshd::start(&program, slow);
+    let ssh = sshd.transport();
+    let pid = dropped(&ssh, "exec sleep 300", &sshd.path("pid")).await;
+    std::fs::write(sshd.path("go"), "").unwrap();
+    ssh.wait_idle().await.unwrap();
+    assert!(!is_alive(pid));
+}
+
+#[tokio::test]
+async fn a_dropped_command_that_cannot_be_ended_is_reported_once() {
+    let Some(program) = installed() else { return };
+    let sshd = Sshd::start(&program, "ForceCommand [ -e ~/pid ] || eval \"$SSH_ORIGINAL_COMMAND\"");
+    let ssh = sshd.transport();
+    let pid =
+        dropped(&ssh, "echo $$ >~/pid; while [ -e ~/pid ]; do sleep 0.1; done", &sshd.path("pid")).await;
+    let error = ssh.wait_idle().await.unwrap_err().to_string();
+    assert!(
+        error.contains("may still run") && error.contains(&format!("127.0.0.1:{}", sshd.port)),
+        "{error}"
+    );
+    assert!(is_alive(pid));
+    ssh.wait_idle().await.unwrap();
+}
+
 #[tokio::test]
 async fn nothing_stays_behind_a_command() {
     let Some(program) = installed() else { return };

@@ -8,7 +8,6 @@ use kwdb_scale_core::execute::{Cancel, End, Ledger};
 use kwdb_scale_core::plan::Plan as CorePlan;
 use kwdb_scale_core::ports::{Journal as _, Journals as _, Means};
 use kwdb_scale_local::{FileJournal, FileJournals, FileLock};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::detach::{detach, leave_terminal};
 use super::history;
@@ -20,6 +19,7 @@ use crate::cli::{ApplyArgs, EventsArg, Global, ResumeArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{journal_dir, open_with, own_journals};
 use crate::outcome::{self, exit_of, nothing_to_do};
+use crate::signals::StopSignals;
 use crate::ui::Ui;
 
 pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<Exit, Failure> {
@@ -394,54 +394,18 @@ async fn drive(
     Ok(exit)
 }
 
-/// `true` if this process was started with SIGHUP ignored, as by `nohup`.
-fn ignores_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    // SIGHUP is signal 1, the lowest bit.
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
-}
-
-/// The first Ctrl-C, SIGTERM or SIGHUP asks the operation to stop and leaves its mark; the second ends the program. A terminal that is
-/// closed sends SIGHUP more than once, so that one is never the second.
+/// The first signal asks the operation to stop and leaves its mark; the second ends the program.
 fn watch_signals(ui: Ui, operation: Operation) -> Result<(), Failure> {
-    let fail = |e: std::io::Error| Failure::other(format!("signals cannot be watched: {e}"));
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(fail)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(fail)?;
-    let mut hangup = match ignores_hangup() {
-        true => None,
-        false => Some(signal(SignalKind::hangup()).map_err(fail)?),
-    };
+    let mut signals = StopSignals::watch()?;
     tokio::spawn(async move {
-        let mut asked = false;
-        loop {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-                () = hung_up(&mut hangup) => {
-                    if asked {
-                        continue;
-                    }
-                }
-            }
-            if asked {
-                std::process::exit(i32::from(Exit::Stopped as u8));
-            }
-            asked = true;
-            ui.say(
-                "stopping: an act under way is finished first, and so are ranges that give up replicas; marks are left as they \
-                 are (again to leave at once)",
-            );
-            let operation = operation.clone();
-            tokio::spawn(async move { operation.stop().await });
-        }
+        signals.next().await;
+        ui.say(
+            "stopping: an act under way is finished first, and so are ranges that give up replicas; marks are left as they \
+             are (again to leave at once)",
+        );
+        tokio::spawn(async move { operation.stop().await });
+        signals.next().await;
+        std::process::exit(i32::from(Exit::Stopped as u8));
     });
     Ok(())
-}
-
-async fn hung_up(hangup: &mut Option<Signal>) {
-    match hangup {
-        Some(hangup) => drop(hangup.recv().await),
-        None => std::future::pending().await,
-    }
 }

@@ -20,10 +20,11 @@ use serde::Serialize;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::time::{sleep, timeout};
 
-use super::lab::{blocking, interrupted, make};
+use super::lab::{blocking, make};
 use crate::cli::{PaceArg, ScaleInArgs};
 use crate::failure::{Exit, Failure};
 use crate::lab;
+use crate::signals::StopSignals;
 use crate::ui::Ui;
 
 /// The last of so many nodes leaves.
@@ -83,7 +84,8 @@ pub(crate) async fn scale_in(ui: &Ui, args: &ScaleInArgs) -> Result<Exit, Failur
         return Err(Failure::usage(format!("--dir {} is not empty", args.dir.display())));
     }
     ui.say(format_args!("making {NODES} nodes with {} ranges in {} …", args.ranges, args.dir.display()));
-    let made = match make(options).await {
+    let mut signals = StopSignals::watch()?;
+    let made = match make(options, &mut signals).await {
         Ok(made) => made,
         Err(failure) => {
             if let Ok(left) = Lab::open(&args.dir) {
@@ -95,7 +97,7 @@ pub(crate) async fn scale_in(ui: &Ui, args: &ScaleInArgs) -> Result<Exit, Failur
     let info = made.info().clone();
     let measured = tokio::select! {
         measured = measure(ui, args, &info) => measured,
-        () = interrupted() => Err(Failure::other("interrupted: the cluster was ended")),
+        () = signals.next() => Err(Failure::other("interrupted: the cluster was ended")),
     };
     let _ = std::fs::remove_dir_all(copy_of(&info));
     for file in [control_file(&info), plan_file(&info)] {

@@ -17,12 +17,13 @@ use serde_json::json;
 use super::hosts_file::{self, Target};
 use crate::cli::{ExecArgs, Global};
 use crate::failure::{Exit, Failure};
+use crate::signals::StopSignals;
 use crate::ui::Ui;
 
 /// What an encrypted key file is opened with: never on a command line, which others can read.
 const PASSPHRASE: &str = "KWSCALE_KEY_PASSPHRASE";
-/// For commands on the hosts to be ended after Ctrl-C: the polite signal, a second, the other one.
-const ENDING: Duration = Duration::from_secs(2);
+/// How long the hosts have to confirm that interrupted commands ended. The transports give up sooner, unless a connection is stuck.
+const ENDING: Duration = Duration::from_secs(30);
 /// Kept of each of a command's two outputs, on each host. Outputs of all hosts are in memory together.
 const OUTPUT_MIB: usize = 4;
 /// A script or file is held in memory, once.
@@ -51,6 +52,7 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
     let total = hosts.len();
     let mut worst = Exit::Done;
     let (mut failed, mut lost) = (std::collections::BTreeSet::new(), 0_usize);
+    let mut signals = StopSignals::watch()?;
     let mut under_way = stream::iter(hosts)
         .map(|host| Box::pin(rounds(fleet.as_ref(), host, &work, args.rounds)))
         .flatten_unordered(args.at_once);
@@ -60,11 +62,9 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
                 Some(outcome) => outcome,
                 None => break,
             },
-            _ = tokio::signal::ctrl_c() => {
-                ui.say("kwscale: interrupted; the commands under way are ended");
-                // Tasks of the transport end them.
+            () = signals.next() => {
                 drop(under_way);
-                tokio::time::sleep(ENDING).await;
+                wait_for_ends(ui, fleet.as_ref(), signals).await;
                 return Ok(Exit::Failed);
             }
         };
@@ -87,6 +87,20 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
         ui.say(format_args!("kwscale: failed on {} of {total} hosts", failed.len()));
     }
     Ok(worst)
+}
+
+/// Waits while the transport ends the commands that were dropped, and says if some may still run.
+async fn wait_for_ends(ui: &Ui, fleet: &dyn HostTransport, mut signals: StopSignals) {
+    ui.say("kwscale: interrupted; ending the commands (again to leave at once)");
+    let idle = tokio::select! {
+        idle = tokio::time::timeout(ENDING, fleet.wait_idle()) => idle.ok(),
+        () = signals.next() => None,
+    };
+    match idle {
+        Some(Ok(())) => {}
+        Some(Err(error)) => ui.say(format_args!("kwscale: {error}")),
+        None => ui.say("kwscale: commands may still run: end them on the hosts, or wait for their deadline"),
+    }
 }
 
 /// A host's rounds, one after the other, which wait for no other host's. The last is the one in which the host could not

@@ -11,6 +11,7 @@ use crate::cli::{HostsArg, LabAdd, LabNode, LabRun, LoginArg, MethodArg, UpArgs}
 use crate::failure::{Exit, Failure};
 use crate::lab;
 use crate::screen::quoted;
+use crate::signals::StopSignals;
 use crate::ui::Ui;
 
 impl From<LabError> for Failure {
@@ -93,7 +94,7 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
         ..LabOptions::new(&args.dir)
     };
     ui.say(format_args!("starting {} nodes in {} …", args.nodes, args.dir.display()));
-    let made = make(options).await?;
+    let made = make(options, &mut StopSignals::watch()?).await?;
     let info = made.info();
     let file = lab::cluster_file(info);
     if ui.json() {
@@ -129,17 +130,17 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
 }
 
 /// Makes a lab; what was started is ended again when that is interrupted.
-pub(super) async fn make(options: LabOptions) -> Result<Lab, Failure> {
+pub(super) async fn make(options: LabOptions, signals: &mut StopSignals) -> Result<Lab, Failure> {
     let (dir, cancel) = (options.dir.clone(), Arc::clone(&options.cancel));
     let mut making = std::pin::pin!(blocking(move || lab::up(options)));
     tokio::select! {
         made = &mut making => made,
-        () = interrupted() => {
+        () = signals.next() => {
             // It ends what it has made, unless it is too slow for a person who insists.
             cancel.store(true, Ordering::Relaxed);
             tokio::select! {
                 _ = making => {}
-                () = interrupted() => {}
+                () = signals.next() => {}
             }
             // What was started so far is not left behind.
             if let Ok(lab) = Lab::open(&dir) {
@@ -147,20 +148,6 @@ pub(super) async fn make(options: LabOptions) -> Result<Lab, Failure> {
             }
             Err(Failure::other("interrupted: what was started was ended again"))
         }
-    }
-}
-
-/// Ctrl-C or SIGTERM.
-pub(super) async fn interrupted() {
-    use tokio::signal::unix::{SignalKind, signal};
-    match signal(SignalKind::terminate()) {
-        Ok(mut terminate) => {
-            tokio::select! {
-                _ = tokio::signal::ctrl_c() => {}
-                _ = terminate.recv() => {}
-            }
-        }
-        Err(_) => drop(tokio::signal::ctrl_c().await),
     }
 }
 

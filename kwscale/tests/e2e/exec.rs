@@ -314,19 +314,28 @@ pub(crate) fn exec_on_many_hosts(case: &Case) {
     assert_eq!(fleet.server.logins(), addresses.len());
     let log = fleet.server.log();
     assert!(log.contains("drop connection"), "nobody was turned away: {log}");
+}
 
-    // Ctrl-C ends what runs on the hosts.
+pub(crate) fn exec_ends_its_commands_before_it_exits(case: &Case) {
+    let Some(program) = sshd::installed() else { return };
+    // The session that ends a command is as slow as on a busy host.
+    let slow = "ForceCommand [ ! -e ~/slow ] || { rm -f ~/slow; sleep 3; }; eval \"$SSH_ORIGINAL_COMMAND\"";
+    let fleet = Fleet::start(case, &program, &["127.0.0.2".to_owned()], slow);
     let pids = fleet.path("pids");
     let text = format!("echo $$ >>'{pids}'; exec sleep 300");
-    let mut running =
-        fleet.start_exec("127.0.0.2\n127.0.0.3\n", &["--deadline", "300s", "--command", "sh", "-c", &text]);
-    let started =
-        || fs::read_to_string(&pids).unwrap_or_default().lines().map(str::to_owned).collect::<Vec<_>>();
-    case.until("both run", 60, || started().len() == 2);
-    assert!(running.runs());
-    running.signal(Signal::INT);
-    running.end(case).exit(1).says(&["interrupted"]);
-    case.until("both are ended", 30, || started().iter().all(|pid| !Path::new("/proc").join(pid).exists()));
+    let args = ["--deadline", "300s", "--command", "sh", "-c", &text];
+    let started = || fs::read_to_string(&pids).unwrap_or_default();
+    for (signal, commands) in [(Signal::INT, 2), (Signal::TERM, 4)] {
+        let running = fleet.start_exec("127.0.0.1\n127.0.0.2\n", &args);
+        case.until("both run", 60, || started().lines().count() == commands);
+        fleet.file("slow", "");
+        running.signal(signal);
+        let out = running.end(case).exit(1).says(&["interrupted"]);
+        assert!(!out.stderr.contains("may still run"));
+        for pid in started().lines() {
+            assert!(!Path::new("/proc").join(pid).exists(), "process {pid} outlived kwscale");
+        }
+    }
 }
 
 pub(crate) fn exec_on_the_hosts_of_a_cluster(case: &Case) {

@@ -177,6 +177,7 @@ const CASES: &[Entry] = &[
     twin("exec_tells_what_failed", exec::exec_tells_what_failed, NO_CLUSTER),
     twin("exec_executes_nothing_else", exec::exec_executes_nothing_else, NO_CLUSTER),
     twin("exec_on_many_hosts", exec::exec_on_many_hosts, NO_CLUSTER),
+    twin("exec_ends_its_commands_before_it_exits", exec::exec_ends_its_commands_before_it_exits, NO_CLUSTER),
     twin("exec_on_the_hosts_of_a_cluster", exec::exec_on_the_hosts_of_a_cluster, NO_CLUSTER),
     both("init_describes_a_running_cluster", init::a_running_cluster_is_described),
     both("init_describes_a_secure_cluster", init::a_secure_cluster_is_described),

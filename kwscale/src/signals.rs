@@ -1,0 +1,42 @@
+//! The signals that ask the program to stop: Ctrl-C, SIGTERM and a closed terminal.
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::failure::Failure;
+
+/// Keeps each signal from its creation on, also while nobody waits for one.
+pub(crate) struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+    hangup: Option<Signal>,
+}
+
+impl StopSignals {
+    pub(crate) fn watch() -> Result<Self, Failure> {
+        let watch =
+            |kind| signal(kind).map_err(|e| Failure::other(format!("signals cannot be watched: {e}")));
+        Ok(Self {
+            interrupt: watch(SignalKind::interrupt())?,
+            terminate: watch(SignalKind::terminate())?,
+            hangup: if ignores_hangup() { None } else { Some(watch(SignalKind::hangup())?) },
+        })
+    }
+
+    /// Waits for the next signal. A closed terminal sends SIGHUP more than once, so SIGHUP counts only as the first.
+    pub(crate) async fn next(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+            Some(()) = async { self.hangup.as_mut()?.recv().await } => {}
+        }
+        self.hangup = None;
+    }
+}
+
+/// `true` if this process was started with SIGHUP ignored, as by `nohup`.
+fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // SIGHUP is signal 1, the lowest bit.
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+}
