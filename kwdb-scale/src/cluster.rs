@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use kwdb_scale_core::assess::{Assessment, Finding, Severity, assess, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
 use kwdb_scale_core::execute::{ObserveOptions, Ports, observe};
@@ -202,20 +201,9 @@ impl Cluster {
     /// # Errors
     /// As [`plan`](Self::plan).
     pub async fn plan_within(&self, change: impl Into<Change>, patience: Duration) -> Result<Plan, Error> {
-        let change = change.into();
-        let clock = self.ports().clock;
-        let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
-        loop {
-            let refusal = match self.plan(change.clone()).await {
-                Err(Error::Refused(refusal)) => refusal,
-                planned => return planned,
-            };
-            let now = clock.now();
-            if now >= until || !refusal.reasons().all(Finding::may_pass) {
-                return Err(Error::Refused(refusal));
-            }
-            clock.sleep_until(now.checked_add(self.policy().poll).unwrap_or(until).min(until)).await;
-        }
+        let request = self.request(change)?;
+        let observation = self.observe_within(&request, patience, |_| {}).await?;
+        self.plan_for(&observation, &request).await
     }
 
     /// What a change asks for, with this cluster's hosts. With [`observe_for`](Self::observe_for) and [`plan_for`](Self::plan_for) it is

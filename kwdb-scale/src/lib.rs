@@ -78,6 +78,7 @@ mod forecast;
 mod history;
 mod live;
 mod operation;
+mod patience;
 mod plan;
 mod run;
 mod spec;

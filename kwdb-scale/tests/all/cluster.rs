@@ -9,6 +9,7 @@ use kwdb_scale::core::execute::{Act, End, Progress, StopReason};
 use kwdb_scale::core::topology::NodeId;
 use kwdb_scale::sim::{MemJournals, SimHost, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, Event, Operation, Plan, Why};
+use kwdb_scale_sim::memory::{Call, Faulty};
 use kwdb_scale_sim::model::TableSpec;
 
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -328,4 +329,30 @@ async fn every_refusal_has_a_cure_and_slips_are_found() {
         panic!("the check refuses")
     };
     assert_eq!(refusal.cures, [Cure::Person("wait".to_owned())]);
+}
+
+#[tokio::test]
+async fn hosts_are_looked_at_before_and_after_a_wait_for_health_but_not_during_it() {
+    let world = world();
+    let job = world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");
+    let ends = world.now() + SignedDuration::from_mins(2);
+    world.at(ends, move |cluster| cluster.set_job_status(job, "succeeded"));
+    let hosts = Arc::new(Faulty::new(&world, world.ports().lifecycle));
+    let counted = Arc::clone(&hosts);
+    let builder = ClusterBuilder::simulated(&world).ports(move |mut ports| {
+        ports.lifecycle = counted.clone();
+        ports
+    });
+    let cluster = builder.build().await.unwrap();
+
+    let impatient = cluster.plan_within(Change::remove(["n5"]), Duration::from_secs(60)).await;
+    assert!(
+        matches!(&impatient, Err(Error::Refused(r)) if r.reasons().all(|f| f.check == "jobs")),
+        "{impatient:?}"
+    );
+    assert_eq!(hosts.count(Call::Inspect), 2 * 5);
+
+    assert!(!plan(&cluster, Change::remove(["n5"])).await.is_empty());
+    assert!((ends..=ends + cluster.policy().poll).contains(&world.now()), "{}", world.now());
+    assert_eq!(hosts.count(Call::Inspect), 4 * 5);
 }

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{Change, Cluster, Cure, Error, Forecast, Plan};
 use kwdb_scale_core::assess::{Assessment, Change as Resolved, Finding, OperationKind, Severity};
 use kwdb_scale_core::observation::Observation;
@@ -183,34 +182,22 @@ async fn look(
     options.must_fit(change)?;
     let cluster = open(global).await?;
     let request = cluster.request(Change::from(change.operation()).options(options.options()))?;
-    let until = options.wait_healthy.map(|wait| Timestamp::now().checked_add(wait).unwrap_or(Timestamp::MAX));
+    let patience = options.wait_healthy.and_then(|wait| wait.try_into().ok()).unwrap_or_default();
     if let Ok(Some(snapshot)) = cluster.running() {
         let watch = command(global, "watch");
         ui.say(format_args!("another operation is running: {}; follow it by {watch}", running(&snapshot)));
     }
-    let mut said = None;
-    loop {
-        let observation = cluster.observe_for(&request).await?;
-        let assessment = cluster.assess_for(&observation, &request).await;
-        let waits = assessment.refused() && assessment.refusals().all(Finding::may_pass);
-        let now = Timestamp::now();
-        match until {
-            Some(until) if waits && now < until => {
-                let reason = assessment.refusals().map(|f| f.message.clone()).collect::<Vec<_>>().join("; ");
-                if said.as_ref() != Some(&reason) {
-                    ui.say(format_args!("waiting: {reason}"));
-                    said = Some(reason);
-                }
-                let pause = cluster
-                    .policy()
-                    .poll
-                    .min(until.duration_since(now))
-                    .max(SignedDuration::from_millis(100));
-                tokio::time::sleep(pause.unsigned_abs()).await;
-            }
-            _ => return Ok((cluster, request, observation, assessment)),
+    let mut said = String::new();
+    let waiting = |refusals: &[Finding]| {
+        let reason = refusals.iter().map(|f| f.message.as_str()).collect::<Vec<_>>().join("; ");
+        if said != reason {
+            ui.say(format_args!("waiting: {reason}"));
+            said = reason;
         }
-    }
+    };
+    let observation = cluster.observe_within(&request, patience, waiting).await?;
+    let assessment = cluster.assess_for(&observation, &request).await;
+    Ok((cluster, request, observation, assessment))
 }
 
 /// The commands that help with findings. An operation that runs, or has not ended, comes before any other change.

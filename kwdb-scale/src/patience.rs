@@ -1,0 +1,65 @@
+//! Waiting until a cluster is fit for a change.
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use kwdb_scale_core::assess::{Finding, assess};
+use kwdb_scale_core::execute::{ObserveOptions, observe};
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::request::Request;
+
+use crate::cluster::Cluster;
+use crate::error::Error;
+
+/// The shortest pause between two polls, whatever the policy says.
+const LEAST_PAUSE: SignedDuration = SignedDuration::from_millis(100);
+
+impl Cluster {
+    /// Observes the cluster for a request, and waits up to `patience` while every refusal may pass by itself. Calls `waiting` with the
+    /// refusals before each pause.
+    ///
+    /// No command runs on a host while SQL alone shows that a refusal stands. The result is always a full, fresh observation, which the
+    /// checks may still refuse.
+    ///
+    /// # Errors
+    /// As [`observe`](Self::observe).
+    pub async fn observe_within(
+        &self,
+        request: &Request,
+        patience: Duration,
+        mut waiting: impl FnMut(&[Finding]),
+    ) -> Result<Observation, Error> {
+        let clock = self.ports().clock;
+        let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
+        let pause = self.policy().poll.max(LEAST_PAUSE);
+        loop {
+            let observation = self.observe_for(request).await?;
+            if clock.now() >= until {
+                return Ok(observation);
+            }
+            let mut refusals: Vec<Finding> = match self.plan_for(&observation, request).await {
+                Err(Error::Refused(refusal)) if refusal.reasons().all(Finding::may_pass) => {
+                    refusal.reasons().cloned().collect()
+                }
+                _ => return Ok(observation),
+            };
+            while !refusals.is_empty() && clock.now() < until {
+                waiting(&refusals);
+                clock.sleep_until(clock.now().checked_add(pause).unwrap_or(until).min(until)).await;
+                refusals = self.standing(&refusals, request).await;
+            }
+        }
+    }
+
+    /// Returns the refusals that SQL alone still shows, in their present words. Returns none if SQL fails: a full observation says why.
+    async fn standing(&self, refusals: &[Finding], request: &Request) -> Vec<Finding> {
+        let facts = self.ports().facts;
+        let options = ObserveOptions { request: Some(request.clone()), ..ObserveOptions::default() };
+        let observing =
+            tokio::time::timeout(self.0.access.observe_deadline(), observe(&*facts, None, &options));
+        let Ok(Ok(observation)) = observing.await else { return Vec::new() };
+        let stands =
+            |now: &&Finding| now.may_pass() && refusals.iter().any(|before| before.check == now.check);
+        assess(&observation, request, self.policy()).refusals().filter(stands).cloned().collect()
+    }
+}
