@@ -26,8 +26,6 @@ fn main() -> Result<(), Box<dyn Error>> {
 async fn grow_and_shrink(mut spec: ClusterSpec, fifth: &LabHost) -> Result<(), Box<dyn Error>> {
     // Two gateways are asked one after the other, and the simulated clock runs on meanwhile.
     spec.policy.max_clock_skew = jiff::SignedDuration::from_secs(10);
-    // Its servers are 20 times as fast as real ones: what they have not moved after 15 s stays where it is.
-    spec.policy.settled_after = jiff::SignedDuration::from_secs(15);
     let cluster = Cluster::builder(spec).build().await?;
     for change in [Change::add([fifth.name.clone()]), Change::remove([fifth.name.clone()])] {
         let plan = cluster.plan_within(change, Duration::from_secs(60)).await?;

@@ -396,15 +396,17 @@ impl Cluster {
         })
     }
 
-    /// Where a lease would go to balance lease counts.
+    /// Where a lease would go to balance lease counts (`shouldTransferLeaseWithoutStats` and `TransferLeaseTarget`, allocator.go).
     fn lease_move(&self, range: usize, holder: StoreId) -> Option<StoreId> {
         let open: Vec<&super::state::Store> =
             self.stores.iter().filter(|s| self.is_open(s.id, 1.0)).collect();
         let mean = open.iter().map(|s| s.leases).sum::<u32>() as f64 / open.len().max(1) as f64;
-        let slack = (mean * self.rebalance_threshold()).max(2.0);
+        let slack = (mean * 0.05).max(5.0);
         let to = self.lease_target(range, holder)?;
         let (high, low) = (self.store(holder)?.leases as f64, self.store(to)?.leases as f64);
-        (high > mean + slack && low + 1.0 <= mean).then_some(to)
+        let is_overfull = high > (mean + slack).ceil();
+        let is_underfull = high > mean && low < (mean - slack).ceil();
+        ((is_overfull || is_underfull) && low < mean - 0.5).then_some(to)
     }
 
     /// Every range that waits for a place is tried again; and again in a minute, if any is left.

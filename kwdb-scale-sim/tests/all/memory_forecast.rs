@@ -148,7 +148,7 @@ async fn it_tells_bytes_time_and_the_fullest_disk_in_two_lines() {
     let text = whole.to_string();
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines.len() == 2 && lines.iter().all(|line| line.len() <= 100), "{text}");
-    assert!(lines[0].starts_with("moves 9.") && lines[0].contains(" GiB of relational data; "), "{text}");
+    assert!(lines[0].starts_with("moves 10 GiB of relational data; "), "{text}");
     assert!(lines[0].ends_with(" % full") && lines[1].starts_with("takes about "), "{text}");
     let json = serde_json::to_string(&whole).unwrap();
     assert_eq!(serde_json::from_str::<Forecast>(&json).unwrap(), whole);

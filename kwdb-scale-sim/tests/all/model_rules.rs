@@ -25,6 +25,21 @@ fn three_nodes_hang_without_a_word_until_a_fourth_comes() {
     assert!(until(&mut c, 120, |c| replicas(c, 3) == 0).is_some(), "{} left", replicas(&c, 3));
 }
 
+/// No old store has too many leases by then: KWDB also moves a lease because the new one has too few.
+#[test]
+fn a_new_node_gets_leases_until_it_is_within_five_of_the_mean() {
+    for seed in 0..5 {
+        let mut c = cluster_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, 6);
+        c.create_table(TableSpec::new("app", "kv", 60)).unwrap();
+        c.advance(seconds(600));
+        add(&mut c, start(7, &[1]));
+        c.advance(seconds(600));
+        let leases: Vec<u64> = stores(&c, 1).iter().map(|s| s.lease_count.unwrap()).collect();
+        let mean = leases.iter().sum::<u64>().div_ceil(7);
+        assert!(leases.iter().all(|count| count.abs_diff(mean) <= 5), "seed {seed}: {leases:?}");
+    }
+}
+
 #[test]
 fn recommission_takes_it_back() {
     let mut c = cluster(4);

@@ -22,6 +22,8 @@ use crate::topology::{NodeClass, NodeId, StoreId};
 const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// KWDB's default of `kv.allocator.range_rebalance_threshold`.
 const DEFAULT_THRESHOLD: f64 = 0.05;
+/// The same for leases, which no setting changes (`leaseRebalanceThreshold`, allocator.go).
+const LEASE_THRESHOLD: f64 = 0.05;
 /// Differences that the allocator leaves whatever the mean (`minRangeRebalanceThreshold` and `shouldRebalance`, allocator_scorer.go;
 /// `shouldTransferLeaseWithoutStats`, allocator.go). The limits are whole numbers: the upper one rounded up, the lower one of ranges down,
 /// that of leases up.
@@ -103,7 +105,7 @@ fn spread(ctx: &mut Ctx<'_>) -> Verdict {
         .collect::<Vec<_>>()
         .join(", ");
     let even = within(counts.iter().map(|c| c.ranges), threshold, RANGES_LEFT, f64::floor)
-        && within(counts.iter().map(|c| c.leases), threshold, LEASES_LEFT, f64::ceil);
+        && within(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASES_LEFT, f64::ceil);
     let policy = ctx.state.policy().clone();
     if even {
         if let Fact::Known(now) = ctx.obs.server_time {
