@@ -342,7 +342,7 @@ pub(crate) fn directory_objections(
     match &host.users {
         Fact::Unknown(why) => found.push((
             format!("whether a process uses {paths} of host {name} is unknown: {why}"),
-            "look on the machine itself which process has files open there, and clear the directory by hand",
+            "leave it alone until you have seen, on the machine itself, that no process has files open there",
         )),
         Fact::Known(users) => found.extend(users.iter().map(|user| {
             let cure = if matches!(user.hold, DirectoryHold::Node | DirectoryHold::Data) {

@@ -208,12 +208,13 @@ async fn what_helps(
     request: &Request,
     findings: &[Finding],
 ) -> Vec<String> {
-    if findings.iter().any(|f| f.severity == Severity::Refuse)
-        && let Some(first) = cluster.comes_first(observation).await
-    {
+    let refused = findings.iter().any(|f| f.severity == Severity::Refuse);
+    if refused && let Some(first) = cluster.comes_first(observation).await {
         return vec![command(global, if matches!(first, Cure::Resume(_)) { "resume" } else { "watch" })];
     }
-    commands(global, findings, observation, request)
+    // Removing a dead node for good cures no refusal that has another reason.
+    let is_aside = |f: &Finding| refused && f.severity == Severity::Warn && f.check == "members-alive";
+    commands(global, findings.iter().filter(|f| !is_aside(f)), observation, request)
 }
 
 /// Says what the checks found.

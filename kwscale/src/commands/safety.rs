@@ -136,6 +136,10 @@ async fn asked_of_hosts(
             deadline: Duration::ZERO,
         };
         let process = hosts.process(&node).await.unwrap_or(ProcessState::Unknown);
+        // A host that cannot see every process proves no stop. The directories have that objection already.
+        if process == ProcessState::Stopped && facts.users.known().is_none() {
+            continue;
+        }
         answer = answer.with_process(id, host, process);
     }
     answer

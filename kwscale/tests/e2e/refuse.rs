@@ -75,6 +75,8 @@ pub(crate) fn a_dead_node_and_drift(case: &Case) {
     case.until("node 2 is dead", 60, || lab.status().class(2) == "dead");
     lab.kwscale(&["plan", "scale-in", "5"]).exit(3).says(&["node 2 at", "is down", "cure"]);
     lab.kwscale(&["plan", "scale-in", "2"]).exit(3).says(&["2", "cure"]);
+    let unknown = lab.kwscale(&["check", "scale-in", "9", "--format", "json"]).exit(3).json();
+    assert_eq!(unknown["commands"], serde_json::json!([]), "to remove node 2 does not make node 9 known");
     // The plan was made before: what differs is listed, and nothing is done.
     lab.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["node 2", "was member", "is dead"]);
     assert!(!lab.status().marked(5));
