@@ -5,6 +5,9 @@ use std::fmt;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
+/// The fact of a refusal that only members that are down cause.
+pub(super) const MEMBERS_DOWN: &str = "members that are down";
+
 /// How much a finding weighs for the operation at hand.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -74,12 +77,14 @@ impl Finding {
         }
     }
 
-    /// Whether what was found may pass without anybody's asking for something else: it says so itself, or it is about
-    /// the cluster's health, which a repair or a restart mends. Worth asking again for a while.
+    /// Returns `true` if waiting may help: the refusal names a time, or comes from the cluster's health, which a repair or a restart
+    /// mends.
     pub fn may_pass(&self) -> bool {
-        match self.retry {
+        match &self.retry {
             Some(Retry::After(_)) => true,
-            Some(Retry::WhenFactChanges(_)) => super::checks::is_health(&self.check),
+            Some(Retry::WhenFactChanges(fact)) => {
+                fact == MEMBERS_DOWN || super::checks::is_health(&self.check)
+            }
             _ => false,
         }
     }

@@ -27,7 +27,7 @@ pub(crate) use rounds::{Round, leaving_first, rounds};
 use crate::observation::Observation;
 use crate::policy::Policy;
 use crate::request::Request;
-use crate::topology::{HostName, NodeId};
+use crate::topology::{HostName, NodeClass, NodeId};
 
 /// Whether nodes join, leave, or both.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
@@ -129,8 +129,28 @@ pub fn assess(obs: &Observation, request: &Request, policy: &Policy) -> Assessme
     let (change, mut findings) = resolve(obs, request);
     let context = Context::new(obs, request, policy, &change);
     for check in catalogue() {
-        findings.extend(check.run(&context));
+        let mut found = check.run(&context);
+        if !found.is_empty() && passes_with_all_members(check, &context) {
+            for finding in &mut found {
+                finding.cure = Some("start the members that are down".to_owned());
+                finding.retry = Some(Retry::WhenFactChanges(finding::MEMBERS_DOWN.to_owned()));
+            }
+        }
+        findings.extend(found);
     }
     findings.sort_by_key(|f| (std::cmp::Reverse(f.severity), f.retry != Some(Retry::Never)));
     Assessment { change, findings }
+}
+
+/// Returns `true` if a check needs enough remaining members, and would have them if those that are down came back.
+fn passes_with_all_members(check: &Check, cx: &Context<'_>) -> bool {
+    // After a loss of machines, the other dead nodes may be lost as well.
+    if cx.is_gone() || !["members-remain", "zone-need", "constraints-block"].contains(&check.name) {
+        return false;
+    }
+    let mut whole = Context::new(cx.obs, cx.request, cx.policy, cx.change);
+    whole
+        .staying
+        .extend(cx.obs.of_class(NodeClass::Dead).filter(|node| !cx.change.remove.contains(&node.id)));
+    check.run(&whole).is_empty()
 }

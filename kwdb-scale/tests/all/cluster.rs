@@ -356,3 +356,24 @@ async fn hosts_are_looked_at_before_and_after_a_wait_for_health_but_not_during_i
     assert!((ends..=ends + cluster.policy().poll).contains(&world.now()), "{}", world.now());
     assert_eq!(hosts.count(Call::Inspect), 4 * 5);
 }
+
+#[tokio::test]
+async fn a_member_that_is_down_is_waited_for_only_if_enough_would_remain_with_it() {
+    for (nodes, waits) in [(4, true), (3, false)] {
+        let world = World::started(nodes);
+        let n2 = SimHost::numbered(2).address;
+        world.cluster().freeze_node(&n2, true);
+        world.advance(Duration::from_secs(60));
+        let cluster = Cluster::simulated(&world);
+        let Err(Error::Refused(refusal)) = cluster.plan(Change::remove(["n3"])).await else {
+            panic!("not refused")
+        };
+        let remain = refusal.reasons().find(|finding| finding.check == "members-remain").unwrap();
+        assert_eq!(remain.cure.as_deref() == Some("start the members that are down"), waits, "{remain}");
+
+        let back = world.now() + SignedDuration::from_mins(5);
+        world.at(back, move |cluster| assert!(cluster.freeze_node(&n2, false)));
+        let planned = cluster.plan_within(Change::remove(["n3"]), PATIENCE).await;
+        assert_eq!((planned.is_ok(), world.now() >= back), (waits, waits), "{planned:?}");
+    }
+}
