@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
@@ -105,16 +103,10 @@ impl<'a> Scene<'a> {
     #[track_caller]
     fn killed_when(&self, args: &[&str], moment: &str, mut holds: impl FnMut(&Running) -> bool) {
         let mut running = self.start(args);
-        let end = Instant::now() + Duration::from_secs(60);
-        // Some moments are short.
-        while !holds(&running) {
-            if !running.runs() {
-                let out = running.end(self.case);
-                panic!("it ended with {:?} before '{moment}'", out.code);
-            }
-            assert!(Instant::now() < end, "not within a minute: {moment}");
-            sleep(Duration::from_millis(5));
-        }
+        self.case.until(moment, 60, || {
+            running.goes_on();
+            holds(&running)
+        });
         running.signal(Signal::KILL);
         assert_eq!(running.end(self.case).code, None, "killed at '{moment}'");
     }

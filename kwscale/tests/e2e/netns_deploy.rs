@@ -182,16 +182,35 @@ printf '#!/bin/sh\n[ "$1" != cert ] || kill -STOP $$\nexec /run/own "$@"\n' >/ru
 chmod 755 /run/holds
 mount --bind /run/holds $program"#;
 
-/// Ends what a join runs, the node too, at once.
-const END_OF_A_JOIN: &str = r#"
-for process in /proc/[0-9]*; do
-  case $(tr '\0' ' ' 2>/dev/null <"$process/cmdline") in
-    *END_OF*) ;;
-    *deploy.sh*join* | *kwbase\ cert* | *kwbase\ start*) [ "${process#/proc/}" = $$ ] || all="$all ${process#/proc/}" ;;
-  esac
-done
-kill -9 $all
-: END_OF"#;
+/// Sends a signal to the processes on n5 whose command lines hold one of the words.
+fn signal(lab: &TestLab<'_>, signal: &str, words: &[&str]) {
+    let all = on(lab, "n5", &["ps", "-wweo", "pid=,args="]);
+    let named = all.iter().filter(|line| words.iter().any(|word| line.contains(word)));
+    let pids: Vec<&str> = named.filter_map(|line| line.split(' ').next()).collect();
+    // A subshell may have ended since.
+    on(lab, "n5", &[&["sh", "-c", r#"kill -"$0" "$@" || true"#, signal], &pids[..]].concat());
+}
+
+/// Applies a plan, and ends `kwscale` and the whole join while the authority's key lies on n5, as when the host goes down.
+fn cut_off(case: &Case, lab: &TestLab<'_>, plan: &str) {
+    on(lab, "n5", &["sh", "-c", HOLD_A_JOIN]);
+    let mut running = lab.start(&["apply", plan, "--yes"]);
+    // Until then the join starts processes, which a list would miss.
+    case.until("the join is held", 90, || {
+        running.goes_on();
+        let all = on(lab, "n5", &["ps", "-eo", "state=,comm="]);
+        all.iter().any(|line| line == "T kwbase")
+    });
+    running.signal(Signal::KILL);
+    assert_eq!(running.end(case).code, None);
+    // All are stopped first, so that none tidies up after another.
+    for name in ["STOP", "KILL"] {
+        signal(lab, name, &["deploy.sh", "kwbase cert"]);
+    }
+    // A killed process keeps its files open for a moment.
+    only_sshd_and(case, lab, "n5", false);
+    on(lab, "n5", &["sh", "-c", "umount /usr/local/kaiwudb/bin/kwbase /run/own && rm /run/own /run/holds"]);
+}
 
 pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     const ARCHIVE: &str = "/opt/kwdb_install/kaiwudb_certs.tar.gz";
@@ -262,23 +281,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
 
     // Ended with everything that the join runs, as when the host goes down: the undo cleans up after it.
     on(&lab, "n5", &["sh", "-c", "echo old >/etc/kaiwudb/certs/old.txt"]);
-    let cut_off = |plan: &str| {
-        on(&lab, "n5", &["sh", "-c", HOLD_A_JOIN]);
-        let mut running = lab.start(&["apply", plan, "--yes"]);
-        case.until("the key is extracted", 90, || {
-            running.goes_on();
-            lab.inside("hosts/n5/root/etc/kaiwudb/certs/ca.key").exists()
-        });
-        running.signal(Signal::KILL);
-        on(&lab, "n5", &["sh", "-c", END_OF_A_JOIN]);
-        assert_eq!(running.end(case).code, None);
-        on(
-            &lab,
-            "n5",
-            &["sh", "-c", "umount /usr/local/kaiwudb/bin/kwbase /run/own && rm /run/own /run/holds"],
-        );
-    };
-    cut_off(&planned("cut.json"));
+    cut_off(case, &lab, &planned("cut.json"));
     assert_eq!(
         keys(&lab, "n5"),
         ["/etc/kaiwudb/certs/ca.key", ARCHIVE, "/opt/kwdb_install/kwdb-scale.join.out"]
@@ -301,7 +304,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     });
     // The join writes there as who logs in.
     on(&lab, "n5", &["sh", "-c", "cd /opt/kwdb_install && chown kaiwudb: . log log/*"]);
-    cut_off(&planned("out.json"));
+    cut_off(case, &lab, &planned("out.json"));
     killed(case, &lab, &["resume", "--yes"], "deploy.sh join");
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["node 5 joined"]);
     fs::write(lab.cluster_file(), by_sudo).unwrap();
@@ -359,19 +362,6 @@ fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
     lab.kwscale(&args.concat()).exit(0).says(&["old data"]);
 }
 
-/// Sends a signal to what runs the script on n5, and not to the script.
-fn signal_the_join(lab: &TestLab<'_>, signal: &str) {
-    let script = r#"
-for process in /proc/[0-9]*; do
-  case $(tr '\0' ' ' 2>/dev/null <"$process/cmdline") in
-    *SIGNAL_TO*) ;;
-    *kwdb-scale.join.out*) kill -"$1" "${process#/proc/}" ;;
-  esac
-done
-: SIGNAL_TO"#;
-    on(lab, "n5", &["sh", "-c", script, "sh", signal]);
-}
-
 /// The node has joined, and what runs the script has not tidied up yet: an undo leaves that to it, and waits.
 fn undone_while_the_script_goes_on(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.path("again.json");
@@ -379,7 +369,8 @@ fn undone_while_the_script_goes_on(case: &Case, lab: &TestLab<'_>) {
     let consent = format!("clear-{}", made["id"].as_str().unwrap());
     // Its own process: what runs it has its name, too.
     killed(case, lab, &["apply", &plan, "--yes", "--consent", &consent], "/deploy.sh join --addr");
-    signal_the_join(lab, "STOP");
+    let signal_the_runner = |name| signal(lab, name, &["kwdb-scale.join.out"]);
+    signal_the_runner("STOP");
     case.until("the node has joined", 60, || lab.status().members().len() == 5);
     let kept = lab.inside("hosts/n5/root/etc/kaiwudb/before-join");
     let mut undo = lab.start(&["resume", "--undo", "--yes"]);
@@ -387,10 +378,11 @@ fn undone_while_the_script_goes_on(case: &Case, lab: &TestLab<'_>) {
         assert!(undo.runs() && kept.exists(), "it was not waited for:\n{}", undo.stderr());
         undo.stderr().contains("deploy.sh join on host n5")
     });
-    signal_the_join(lab, "CONT");
-    // sudo stops when what it runs was stopped, and it may learn of that only now.
-    std::thread::sleep(std::time::Duration::from_secs(1));
-    signal_the_join(lab, "CONT");
+    // sudo stops when its command was stopped, and may learn of that late.
+    case.until("the undo has ended", 60, || {
+        signal_the_runner("CONT");
+        !undo.runs()
+    });
     undo.end(case).exit(0).says(&["stays a member"]);
     assert!(!kept.exists());
     only_its_holder_has_the_key(lab);

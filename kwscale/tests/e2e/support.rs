@@ -162,10 +162,12 @@ impl Case {
     pub(crate) fn until(&self, what: &str, secs: u64, mut holds: impl FnMut() -> bool) {
         let limit = BUSY * Duration::from_secs(secs);
         let end = Instant::now() + limit;
+        let mut asked = Instant::now();
         while !holds() {
             assert!(Instant::now() < end, "{}: not within {limit:?}: {what}", self.name);
-            // What is asked may be a command, and other cases want the processors.
-            sleep(Duration::from_millis(300));
+            // A file is read often, because some moments are short. A command leaves the processors to other cases.
+            sleep((20 * asked.elapsed()).clamp(Duration::from_millis(10), Duration::from_millis(300)));
+            asked = Instant::now();
         }
     }
 }
