@@ -201,6 +201,8 @@ fn start(
 fn prove(ctx: &mut Ctx<'_>, host: &HostName, address: &Address, mode: &StartMode, row: &NodeRow) -> Verdict {
     let id = row.node_id;
     let name = format!("{host} ({id})");
+    // The waits that follow may take hours, and need nothing from the host.
+    ctx.state.scratch.want_host = false;
     let not_yet = |what: String| Verdict::Wait(format!("{name} {what}"));
     if let Some(other) = row.start_mode.as_ref().filter(|m| *m != mode) {
         let message = format!("{name} joined with '{other}', the cluster runs with '{mode}'");
@@ -338,14 +340,11 @@ fn startable(
         Some((_, ActResult::Failed { .. })) | None => {}
         Some(_) => return Ok(format!("; {START_MODE}, which KWDB had left out, is written")),
     }
-    if !ctx.state.scratch.want_host {
+    let Some(facts) = ctx.looked.hosts.get(host) else {
         ctx.state.scratch.want_host = true;
         return Err(Verdict::Again);
-    }
-    let store = match ctx.looked.hosts.get(host) {
-        Some(facts) => facts.as_ref().map(|facts| facts.stores.first()),
-        None => return Err(Verdict::Again),
     };
+    let store = facts.as_ref().map(|facts| facts.stores.first());
     let content = match &store {
         Fact::Known(Some(store)) => store.content.as_ref(),
         Fact::Known(None) => Fact::unknown("no store of the host is described"),

@@ -112,6 +112,34 @@ async fn silence_ends_in_a_stop() {
     }
 }
 
+/// The host is asked whether the start took place. Once the members list the node, they alone are asked.
+#[tokio::test]
+async fn a_host_is_left_alone_once_its_node_has_appeared() {
+    let scene = Scene::out().await;
+    let mut looks = Vec::new();
+    for unheard in [80, 110] {
+        let mut stage = scene.stage();
+        let (world, begun) = (stage.world.clone(), stage.world.now());
+        let known = scene.plan.known_ids.clone();
+        let late: Edit = Arc::new(move |_, answer| {
+            let Rows::Nodes(rows) = &mut answer.rows else { return };
+            let seconds = world.now().duration_since(begun).as_secs();
+            rows.retain(|row| known.contains(&row.node_id) || seconds >= 60);
+            for row in rows.iter_mut().filter(|row| !known.contains(&row.node_id)) {
+                row.is_live = Some(seconds >= unheard);
+            }
+        });
+        let faults = [
+            (Call::Start, Which::Nth(1), Fault::LoseAnswer(PortErrorKind::ConnectionLost)),
+            (Call::Fetch, Which::All, Fault::Falsify(late)),
+        ];
+        let end = stage.run(&Book::default(), &faults).await.unwrap();
+        stage.prove_done(&end, "heard of late");
+        looks.push(stage.calls[&Call::Inspect]);
+    }
+    assert_eq!(looks[0], looks[1]);
+}
+
 /// A port that never answers is left at the act's deadline.
 #[tokio::test]
 async fn a_stop_that_hangs_is_left() {
