@@ -25,8 +25,10 @@ if [ -r /proc/self/cmdline ]; then
 fi
 "#;
 
-/// Whose the processes of `nodes` are, their limits, and what keeps them: by the control group. That of who logged in may be a service,
-/// too: whose main process it is not. Within a container every process may have its id.
+/// Tells the user and the limits of each process in `nodes`, and its container or unit, by its control group.
+///
+/// A unit counts only for its main process, because a login may run in a service too. The container in which the script itself runs does
+/// not count.
 pub(super) const KEPT: &str = r#"
 grouped() {
   box= service=
@@ -41,13 +43,17 @@ grouped() {
 }
 if [ -n "$nodes" ]; then
   emit "Kowners $(stat -c '%n %U' $nodes 2>/dev/null)"
-  tables=
+  tables= groups=
+  for file in $nodes; do
+    tables="$tables ${file%/cmdline}/limits" groups="$groups ${file%/cmdline}/cgroup"
+  done
   grouped "/proc/$$/cgroup"
   own=$box
-  for file in $nodes; do
-    dir=${file%/cmdline} pid=${dir#/proc/}
-    tables="$tables $dir/limits"
-    grouped "$dir/cgroup"
+  # A shell reads byte by byte, so grep picks the files that name a service or a container.
+  for file in $(grep -lE '\.service$|[0-9a-f]{64}' $groups 2>/dev/null); do
+    pid=${file%/cgroup}
+    pid=${pid##*/}
+    grouped "$file"
     if [ -n "$box" ] && [ "$box" != "$own" ]; then emit "Kin-container $pid $box"
     elif [ -n "$service" ] && command -v systemctl >/dev/null 2>&1; then
       main=$(bound systemctl show -p MainPID -- "$service" 2>/dev/null </dev/null)

@@ -18,6 +18,7 @@ use crate::topology::StartMode;
 
 mod answers;
 mod certificates;
+mod processes;
 
 const VERSION: &str =
     "#!/bin/sh\nif [ \"$1\" = version ]; then echo 'KaiwuDB Version:  V3.2.1'; else exit 1; fi\n";

@@ -1,0 +1,37 @@
+//! The unit or container that keeps a node's process.
+
+use super::*;
+
+#[test]
+fn control_groups_name_the_unit_or_the_container() {
+    let scratch = Scratch::new("groups");
+    let id = "0123456789abcdef".repeat(4);
+    let groups = [
+        "0::/system.slice/kaiwudb.service\n".to_owned(),
+        // Not the unit's main process.
+        "0::/system.slice/ssh.service\n".to_owned(),
+        "0::/user.slice/user-0.slice/session-3.scope\n".to_owned(),
+        format!("0::/system.slice/docker-{id}.scope\n"),
+        format!("5:cpu:/\n4:memory:/docker/{id}\n0::/system.slice/containerd.service\n"),
+    ];
+    let mut nodes = Vec::new();
+    for (pid, text) in (1..).zip(groups) {
+        scratch.file(&format!("{pid}/cgroup"), &text, 0o644);
+        nodes.push(scratch.path(&format!("{pid}/cmdline")));
+    }
+    nodes.push(scratch.path("ended/cmdline"));
+    scratch.file("bin/systemctl", "#!/bin/sh\necho MainPID=1\n", 0o755);
+    for shell in shells() {
+        let script = format!("PATH=$0:$PATH nodes=$*{COMMON}{KEPT}");
+        let mut command = Command::new(shell[0]);
+        command.args(&shell[1..]).args(["-c", &script, &scratch.path("bin")]).args(&nodes);
+        let said = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let kept = said.split('\0').filter(|item| item.starts_with("Kof-") || item.starts_with("Kin-"));
+        let expected = [
+            "Kof-unit 1 kaiwudb.service",
+            &format!("Kin-container 4 {id}"),
+            &format!("Kin-container 5 {id}"),
+        ];
+        assert_eq!(kept.collect::<Vec<_>>(), expected, "{shell:?}");
+    }
+}
