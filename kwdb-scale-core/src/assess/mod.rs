@@ -144,13 +144,13 @@ pub fn assess(obs: &Observation, request: &Request, policy: &Policy) -> Assessme
 
 /// Returns `true` if a check needs enough remaining members, and would have them if those that are down came back.
 fn passes_with_all_members(check: &Check, cx: &Context<'_>) -> bool {
+    let mut down =
+        cx.obs.of_class(NodeClass::Dead).filter(|node| !cx.change.remove.contains(&node.id)).peekable();
     // After a loss of machines, the other dead nodes may be lost as well.
-    if cx.is_gone() || !["members-remain", "zone-need", "constraints-block"].contains(&check.name) {
+    if cx.is_gone() || !checks::COUNT_MEMBERS.contains(&check.name) || down.peek().is_none() {
         return false;
     }
     let mut whole = Context::new(cx.obs, cx.request, cx.policy, cx.change);
-    whole
-        .staying
-        .extend(cx.obs.of_class(NodeClass::Dead).filter(|node| !cx.change.remove.contains(&node.id)));
+    whole.staying.extend(down);
     check.run(&whole).is_empty()
 }

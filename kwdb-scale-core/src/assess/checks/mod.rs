@@ -368,7 +368,10 @@ const HEALTH: [&str; 18] = [
     "plan-facts",
 ];
 
-/// Whether a check is about the cluster's health.
+/// Checks that refuse when too few live members remain.
+pub(super) const COUNT_MEMBERS: [&str; 3] = ["members-remain", "zone-need", "constraints-block"];
+
+/// Returns `true` if a check is about the cluster's health.
 pub(super) fn is_health(name: &str) -> bool {
     HEALTH.contains(&name)
 }
@@ -403,8 +406,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checks_of_health_are_in_the_catalogue() {
-        for name in HEALTH {
+    fn listed_checks_are_in_the_catalogue() {
+        for name in HEALTH.into_iter().chain(COUNT_MEMBERS) {
             assert!(CATALOGUE.iter().any(|c| c.name == name) || name == "plan-facts", "{name}");
         }
     }
