@@ -54,7 +54,9 @@ pub(crate) fn keygen(args: &[&str]) {
 /// Makes a key pair and gives its path.
 pub(crate) fn key(dir: &Path, name: &str, kind: &str, passphrase: &str) -> PathBuf {
     let path = dir.join(name);
-    keygen(&["-t", kind, "-N", passphrase, "-C", name, "-f", path.to_str().unwrap()]);
+    // An RSA key of the default size takes seconds to make.
+    let bits = if kind == "rsa" { "2048" } else { "256" };
+    keygen(&["-t", kind, "-b", bits, "-N", passphrase, "-C", name, "-f", path.to_str().unwrap()]);
     path
 }
 

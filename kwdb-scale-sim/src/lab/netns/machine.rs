@@ -96,6 +96,8 @@ else
   mount --bind "$old$executable" /usr/local/kaiwudb/lib/kwbase
 fi
 echo "$name" > /proc/sys/kernel/hostname
+# No container engine runs on a host. Every look at it would start the machine's client to learn that.
+rm -f /usr/bin/docker /usr/local/bin/docker
 
 # Nobody logs in with a password, and a locked account would not be let in with a key either.
 sed -i "s/^root:[^:]*:/root:*:/; /^$user:/d" /etc/shadow
