@@ -116,8 +116,8 @@ fn every_file_parses_or_is_listed() {
         if STARTS.contains(&file.as_str()) {
             continue;
         }
-        // Answers of SQL, which other tests read.
-        if file.ends_with(".csv") {
+        // Other tests read the answers of SQL, and the simulation's tests the help texts.
+        if file.ends_with(".csv") || file.starts_with("help/") {
             continue;
         }
         let r = recording(&file);
@@ -182,7 +182,7 @@ fn every_file_parses_or_is_listed() {
     }
     assert!(failing.is_empty(), "not there: {failing:?}");
     assert!(for_people.is_empty(), "not there: {for_people:?}");
-    assert_eq!((statuses, marks), (96, 15));
+    assert_eq!((statuses, marks), (97, 15));
 }
 
 #[test]

@@ -1,45 +1,38 @@
 //! The twin beside a real KWDB V3.2.1: every recorded command that it can answer is run in the state in which it was
 //! recorded, and stream, header, message and exit code are compared, with counts and times masked.
 //!
-//! `data/observed-index.txt` names every recording; those that the twin answers lie under `data/observed`, verbatim;
-//! the others stand in `data/observed-uncovered.txt` with the reason. That list may only shrink.
+//! `data/observed-index.txt` names every recording. Those that the twin answers lie in the test data of `kwdb-scale-core`, verbatim.
+//! `data/observed-uncovered.txt` lists the others with the reason, and may only shrink.
 
 use crate::observed_support;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 use kwdb_scale_core::topology::StartMode;
 use kwdb_scale_sim::model::{Security, TableSpec};
-use observed_support::{Replay, files_under, lines_of};
+use observed_support::{INDEX, Replay, covered, uncovered};
 
 /// How many recordings the twin does not answer. Lower it when the list gets shorter.
 const UNCOVERED: usize = 110;
 
 #[test]
 fn every_recording_is_answered_or_listed() {
-    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
-    let index: BTreeSet<String> = lines_of(&data.join("observed-index.txt")).into_iter().collect();
-    let here: BTreeSet<String> = files_under(&data.join("observed")).into_iter().collect();
-    let listed: Vec<(String, String)> = lines_of(&data.join("observed-uncovered.txt"))
-        .into_iter()
-        .filter(|l| !l.starts_with('#'))
-        .map(|l| l.split_once(char::is_whitespace).map(|(a, b)| (a.to_owned(), b.trim().to_owned())).unwrap())
-        .collect();
-    let uncovered: BTreeSet<String> = listed.iter().map(|(name, _)| name.clone()).collect();
-    assert_eq!(listed.len(), uncovered.len(), "a name stands twice in the list");
-    assert!(listed.iter().all(|(_, reason)| reason.len() > 5), "each needs a reason");
-    assert_eq!(uncovered.intersection(&here).collect::<Vec<_>>(), Vec::<&String>::new(), "listed, yet here");
-    let known: BTreeSet<String> = uncovered.union(&here).cloned().collect();
-    assert_eq!(known, index, "neither here nor listed, or not a recording");
+    let uncovered = uncovered();
+    assert!(uncovered.iter().all(|(_, reason)| reason.len() > 5), "each needs a reason");
+    let covered: BTreeSet<String> = covered("").into_iter().map(str::to_owned).collect();
+    assert_eq!(
+        covered.len() + uncovered.len(),
+        INDEX.lines().count(),
+        "a name is listed twice, or is no recording"
+    );
     assert_eq!(uncovered.len(), UNCOVERED, "the list changed: it may only shrink");
 
     let mut answered = insecure_cluster();
     answered.extend(secure_cluster());
     answered.extend(single_replica_cluster());
     answered.extend(four_nodes_in_another_order());
-    assert_eq!(here.difference(&answered).collect::<Vec<_>>(), Vec::<&String>::new(), "here, yet never run");
+    assert_eq!(answered, covered);
 }
 
 const N: [&str; 5] =

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::MutexGuard;
 use std::time::Duration;
 
@@ -13,27 +13,19 @@ use kwdb_scale_sim::cli::{Certs, ClientEnv, Next, Session};
 use kwdb_scale_sim::memory::World;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Security};
 
-pub(crate) fn lines_of(path: &Path) -> Vec<String> {
-    let text = fs::read_to_string(path).unwrap();
-    text.lines().filter(|l| !l.trim().is_empty()).map(str::to_owned).collect()
+/// The names of all recordings, a line each.
+pub(crate) const INDEX: &str = include_str!("../../data/observed-index.txt");
+
+/// Returns the recordings that the twin does not answer, each with the reason.
+pub(crate) fn uncovered() -> Vec<(&'static str, &'static str)> {
+    let lines = include_str!("../../data/observed-uncovered.txt").lines();
+    lines.filter(|line| !line.starts_with('#')).map(|line| line.split_once("  ").unwrap()).collect()
 }
 
-pub(crate) fn files_under(dir: &Path) -> Vec<String> {
-    let mut all = Vec::new();
-    let mut open = vec![PathBuf::new()];
-    while let Some(relative) = open.pop() {
-        for entry in fs::read_dir(dir.join(&relative)).unwrap() {
-            let entry = entry.unwrap();
-            let path = relative.join(entry.file_name());
-            if entry.file_type().unwrap().is_dir() {
-                open.push(path);
-            } else {
-                all.push(path.to_str().unwrap().to_owned());
-            }
-        }
-    }
-    all.sort();
-    all
+/// Returns the recordings that the twin must answer, among those whose names begin with `start`.
+pub(crate) fn covered(start: &str) -> Vec<&'static str> {
+    let uncovered = BTreeMap::from_iter(uncovered());
+    INDEX.lines().filter(|name| name.starts_with(start) && !uncovered.contains_key(name)).collect()
 }
 
 /// A recording: when it ended, how long it took, the command, and what it left.
@@ -49,7 +41,8 @@ struct Recording {
 }
 
 fn data(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/observed").join(name);
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../kwdb-scale-core/tests/data/observed").join(name);
     fs::read_to_string(path).unwrap_or_else(|e| panic!("{name}: {e}"))
 }
 
@@ -184,26 +177,21 @@ impl Replay {
     }
 
     pub(crate) fn check_dir(&mut self, dir: &str, but: &[&str]) {
-        let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/observed").join(dir);
-        let mut names = files_under(&here);
-        names.retain(|n| !but.iter().any(|b| n.starts_with(b)));
+        let mut names = covered(&format!("{dir}/"));
+        names.retain(|name| !but.iter().any(|start| name.starts_with(&format!("{dir}/{start}"))));
         // In the order in which they were made; names break ties.
-        let mut timed: Vec<(Timestamp, String)> =
-            names.into_iter().map(|n| format!("{dir}/{n}")).map(|n| (read(&n).began, n)).collect();
-        timed.sort();
-        for (_, name) in timed {
-            self.check(&name);
+        names.sort_by_cached_key(|name| (read(name).began, *name));
+        for name in names {
+            self.check(name);
         }
     }
 
     /// The files of a directory that begin with these, in this order.
     pub(crate) fn check_list(&mut self, dir: &str, starts: &[&str]) {
-        let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/observed").join(dir);
-        let names = files_under(&here);
         for start in starts {
-            let found: Vec<&String> = names.iter().filter(|n| n.starts_with(start)).collect();
+            let found = covered(&format!("{dir}/{start}"));
             assert_eq!(found.len(), 1, "{dir}/{start}");
-            self.check(&format!("{dir}/{}", found[0]));
+            self.check(found[0]);
         }
     }
 
