@@ -16,6 +16,7 @@
 
 mod certificates;
 mod change;
+mod compat;
 mod container;
 mod contract;
 mod deploy;
@@ -23,6 +24,7 @@ mod exec;
 mod gone;
 mod guide;
 mod init;
+mod lab;
 mod middle;
 mod netns;
 mod netns_certificates;
@@ -49,7 +51,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use support::Case;
+use support::{Case, run};
 
 /// A case and, where it cannot run on a real KWDB, why.
 struct Entry {
@@ -69,6 +71,7 @@ const fn twin(name: &'static str, run: fn(&Case), why: &'static str) -> Entry {
 const REAL_FILES: &str = "a real node leaves logs and sockets of its own behind";
 const TWIN_GUIDE: &str = "the guide's lab is the twin's";
 const OWN_PROGRAM: &str = "its image holds the twin's program alone";
+const OF_THE_TWIN: &str = "it tests the twin itself";
 const NO_CLUSTER: &str = "no cluster has a part in it";
 
 /// The longest first, so that none is left over at the end.
@@ -84,8 +87,8 @@ const CASES: &[Entry] = &[
         "a real node leaves logs and sockets of its own behind, and the other case does the same with one",
     ),
     both("a_node_killed_in_the_middle", middle::a_node_killed_in_the_middle),
-    both("a_container_out_and_in", |_| deploy::run(deploy::container::out_and_in())),
-    both("kwscale_with_deploy_sh", |_| deploy::run(deploy::kwscale::out_and_in())),
+    both("a_container_out_and_in", |_| run(deploy::container::out_and_in())),
+    both("kwscale_with_deploy_sh", |_| run(deploy::kwscale::out_and_in())),
     twin(
         "netns_certificates_killed_in_every_phase",
         netns_certificates::killed_in_every_phase,
@@ -102,7 +105,7 @@ const CASES: &[Entry] = &[
     twin("container_in_podman", container::in_podman, OWN_PROGRAM),
     twin("guide_of_the_script", guide::guide_of_the_script, TWIN_GUIDE),
     both("contract_of_lifecycle_and_control_by_deploy_sh", |_| {
-        deploy::run(deploy::cases::contract_of_lifecycle_and_control());
+        run(deploy::cases::contract_of_lifecycle_and_control());
     }),
     twin(
         "operations_are_seen_from_everywhere",
@@ -122,14 +125,11 @@ const CASES: &[Entry] = &[
         netns::a_lab_killed_while_it_is_made,
         "it is about what the lab makes beside nodes",
     ),
-    both("the_script_and_its_traps", |_| deploy::run(deploy::cases::the_script_and_its_traps())),
-    both(
-        "a_join_that_fails_leaves_everything_as_it_was",
-        |_| deploy::run(deploy::cases::a_join_that_fails()),
-    ),
-    both("joins_of_older_releases_return_early", |_| deploy::run(deploy::cases::joins_that_return_early())),
-    both("a_unit_that_is_started_again", |_| deploy::run(deploy::kwscale::a_unit_that_is_started_again())),
-    both("units_of_the_kwbase_method", |_| deploy::run(deploy::cases::units_of_the_kwbase_method())),
+    both("the_script_and_its_traps", |_| run(deploy::cases::the_script_and_its_traps())),
+    both("a_join_that_fails_leaves_everything_as_it_was", |_| run(deploy::cases::a_join_that_fails())),
+    both("joins_of_older_releases_return_early", |_| run(deploy::cases::joins_that_return_early())),
+    both("a_unit_that_is_started_again", |_| run(deploy::kwscale::a_unit_that_is_started_again())),
+    both("units_of_the_kwbase_method", |_| run(deploy::cases::units_of_the_kwbase_method())),
     both("contract_of_facts_settings_control_lifecycle", contract::facts_settings_control_lifecycle),
     both("contract_of_control_lifecycle_ranges_over_rpc", contract::control_lifecycle_ranges_over_rpc),
     both("contract_of_control_of_single_replica", contract::control_of_single_replica),
@@ -182,6 +182,53 @@ const CASES: &[Entry] = &[
     both("init_describes_a_running_cluster", init::a_running_cluster_is_described),
     both("init_describes_a_secure_cluster", init::a_secure_cluster_is_described),
     both("status_is_soon_there", init::status_is_soon_there),
+    twin(
+        "lab_a_cluster_comes_up_and_every_command_answers",
+        lab::a_cluster_comes_up_and_every_command_answers,
+        OF_THE_TWIN,
+    ),
+    twin("lab_out_and_in", lab::out_and_in, OF_THE_TWIN),
+    twin("lab_kill_and_restart", lab::kill_and_restart, OF_THE_TWIN),
+    twin("lab_a_secure_cluster", lab::a_secure_cluster, OF_THE_TWIN),
+    twin("lab_single_replica", lab::single_replica, OF_THE_TWIN),
+    twin("lab_what_start_refuses", lab::what_start_refuses, OF_THE_TWIN),
+    twin("lab_goes_down_without_a_quorum", lab::a_lab_goes_down_without_a_quorum, OF_THE_TWIN),
+    twin("lab_that_lost_its_directory_ends", lab::a_lab_that_lost_its_directory_ends, OF_THE_TWIN),
+    twin(
+        "lab_whose_executable_is_replaced_goes_on",
+        lab::a_lab_whose_executable_is_replaced_goes_on,
+        OF_THE_TWIN,
+    ),
+    both("lab_a_node_joins_dies_and_comes_back", lab::a_node_joins_dies_and_comes_back),
+    both("lab_secure_with_two_stores_a_node", lab::secure_with_two_stores_a_node),
+    twin(
+        "compat_plans_keep_every_field_and_their_id",
+        compat::files::plans_keep_every_field_and_their_id,
+        NO_CLUSTER,
+    ),
+    twin("compat_journals_keep_every_field", compat::files::journals_keep_every_field, NO_CLUSTER),
+    twin("compat_observations_keep_every_field", compat::files::observations_keep_every_field, NO_CLUSTER),
+    twin(
+        "compat_the_same_cluster_has_the_same_fingerprint",
+        compat::files::the_same_cluster_has_the_same_fingerprint,
+        NO_CLUSTER,
+    ),
+    twin(
+        "compat_a_consent_that_was_given_stays_valid",
+        compat::files::a_consent_that_was_given_stays_valid,
+        NO_CLUSTER,
+    ),
+    twin(
+        "compat_what_is_left_out_means_what_it_meant",
+        compat::files::what_is_left_out_means_what_it_meant,
+        NO_CLUSTER,
+    ),
+    twin("compat_kwscale_shows_every_plan", compat::files::kwscale_shows_every_plan, NO_CLUSTER),
+    twin(
+        "compat_every_journal_is_resumed_from_every_record",
+        |_| run(compat::resume::every_journal_is_resumed_from_every_record()),
+        NO_CLUSTER,
+    ),
     twin("completions", init::completions, NO_CLUSTER),
     both("usage", usage::usage),
 ];
@@ -195,6 +242,12 @@ fn main() -> ExitCode {
     // Nodes of the twin may be this executable, started again.
     kwdb_scale_sim::process::hook();
     let args: Vec<String> = std::env::args().skip(1).collect();
+    if let [flag, dir] = &args[..]
+        && flag == "--write-samples"
+    {
+        run(compat::write::samples(dir.into()));
+        return ExitCode::SUCCESS;
+    }
     let show = args.iter().any(|a| a == "--show");
     let words: Vec<&String> = args.iter().filter(|a| !a.starts_with('-')).collect();
     let wanted = |name: &str| words.is_empty() || words.iter().any(|w| name.contains(w.as_str()));

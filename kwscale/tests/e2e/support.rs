@@ -25,6 +25,11 @@ const BUSY: u32 = 5;
 /// The transcript of a command keeps so much of each stream.
 const SHOWN: usize = 6000;
 
+/// Runs an asynchronous case to its end.
+pub(crate) fn run(case: impl Future<Output = ()>) {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(case);
+}
+
 /// The first member of a lab that this process has made.
 pub(crate) fn first_member(info: &LabInfo) -> Gateway {
     let host = &info.hosts[0];
@@ -402,8 +407,7 @@ impl TestLab<'_> {
         let certs = self.inside("certs");
         let ssl = if certs.exists() { "require" } else { "disable" };
         let config = format!("host={host} port={port} user=root dbname=system sslmode={ssl}");
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async {
+        run(async {
             // An insecure one is never asked for TLS.
             let tls = MakeRustlsConnect::new(tls(&certs));
             let (client, connection) = tokio_postgres::connect(&config, tls).await.unwrap();

@@ -5,8 +5,3 @@ mod bench;
 pub(crate) mod cases;
 pub(crate) mod container;
 pub(crate) mod kwscale;
-
-/// Runs one of them to its end.
-pub(crate) fn run(case: impl Future<Output = ()>) {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(case);
-}

@@ -4,17 +4,9 @@
 //! never edited. A test that fails here says that an operator's plan, journal or `cluster.toml` stops working with the next
 //! release: change the code, not the file.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "helpers of tests"
-)]
-
-mod files;
-mod resume;
-mod write;
+pub(crate) mod files;
+pub(crate) mod resume;
+pub(crate) mod write;
 
 use std::fs;
 use std::path::{Path, PathBuf};

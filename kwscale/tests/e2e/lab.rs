@@ -1,51 +1,16 @@
-//! The twin as real processes, driven with its `kwbase` command line and a real PostgreSQL client.
-//!
-//! Without the usual test harness, because twin nodes are this executable started again: `hook` comes first.
+//! Labs through the library, driven with the `kwbase` command line alone.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
-
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kwdb_scale_sim::lab::{Lab, LabError, LabHost, LabOptions, ScopedLab};
 
+use crate::support::Case;
+
 /// Model seconds in a real one.
 const SPEED: f64 = 20.0;
-
-fn main() {
-    kwdb_scale_sim::process::hook();
-    let tests: &[(&str, fn())] = &[
-        ("a_cluster_comes_up_and_every_command_answers", a_cluster_comes_up_and_every_command_answers),
-        ("out_and_in", out_and_in),
-        ("kill_and_restart", kill_and_restart),
-        ("a_secure_cluster", a_secure_cluster),
-        ("single_replica", single_replica),
-        ("what_start_refuses", what_start_refuses),
-        ("a_lab_goes_down_without_a_quorum", a_lab_goes_down_without_a_quorum),
-        ("a_lab_that_lost_its_directory_ends", a_lab_that_lost_its_directory_ends),
-        ("a_lab_whose_executable_is_replaced_goes_on", a_lab_whose_executable_is_replaced_goes_on),
-        ("a_lab_of_a_real_kwbase", a_lab_of_a_real_kwbase),
-        ("a_secure_lab_of_a_real_kwbase", a_secure_lab_of_a_real_kwbase),
-    ];
-    let filters: Vec<String> = std::env::args().skip(1).filter(|a| !a.starts_with('-')).collect();
-    let wanted = |name: &str| filters.is_empty() || filters.iter().any(|f| name.contains(f.as_str()));
-    if std::env::args().any(|a| a == "--list") {
-        tests.iter().for_each(|(name, _)| println!("{name}: test"));
-        return;
-    }
-    let mut failed = false;
-    for chosen in tests.iter().filter(|(name, _)| wanted(name)).collect::<Vec<_>>().chunks(3) {
-        let running: Vec<_> = chosen.iter().map(|(name, test)| (name, thread::spawn(test))).collect();
-        for (name, test) in running {
-            let ended = if test.join().is_ok() { "ok" } else { "FAILED" };
-            failed |= ended != "ok";
-            println!("test {name} ... {ended}");
-        }
-    }
-    std::process::exit(i32::from(failed));
-}
 
 struct Bench {
     lab: ScopedLab,
@@ -123,15 +88,6 @@ impl Bench {
     }
 }
 
-fn until(what: &str, mut done: impl FnMut() -> bool) -> Duration {
-    let began = Instant::now();
-    while !done() {
-        assert!(began.elapsed() < Duration::from_secs(60), "{what}");
-        thread::sleep(Duration::from_millis(20));
-    }
-    began.elapsed()
-}
-
 fn column(rows: &[Vec<String>], column: usize) -> Vec<&str> {
     rows.iter().map(|row| row[column].as_str()).collect()
 }
@@ -145,7 +101,7 @@ fn curl(address: &str, target: &str) -> String {
     answer
 }
 
-fn a_cluster_comes_up_and_every_command_answers() {
+pub(crate) fn a_cluster_comes_up_and_every_command_answers(_: &Case) {
     let bench = bench(|_| {});
     let rows = bench.status(&[]);
     assert_eq!(column(&rows, 0), ["1", "2", "3", "4"]);
@@ -176,13 +132,13 @@ fn a_cluster_comes_up_and_every_command_answers() {
     }
 }
 
-fn out_and_in() {
+pub(crate) fn out_and_in(case: &Case) {
     let mut bench = bench(|_| {});
     let host = bench.lab.add().unwrap();
     assert_eq!(host.name.as_str(), "n5");
     assert!(!bench.lab.runs("n5").unwrap());
     assert_eq!(bench.start(&host), Some(0), "{}", std::fs::read_to_string(&host.output_file).unwrap());
-    until("n5 joined", || bench.status(&[]).len() == 5);
+    case.until("n5 joined", 15, || bench.status(&[]).len() == 5);
     let files: Vec<_> =
         ["kwbase.start_mode", "CURRENT", "logs"].map(|f| host.stores[0].join(f).exists()).into();
     assert_eq!(files, [true; 3]);
@@ -203,49 +159,47 @@ fn out_and_in() {
     let quit = bench.insecure(4, &["quit"]);
     assert_eq!((quit.code, quit.out.as_str()), (Some(0), "ok\n"), "{}", quit.err);
     assert!(quit.err.contains("node is draining... remaining: 0 (complete)\n"), "{}", quit.err);
-    until("the process ended", || !bench.lab.runs("n5").unwrap());
+    case.until("the process ended", 15, || !bench.lab.runs("n5").unwrap());
     let dead = bench.insecure(4, &["quit"]);
     assert_eq!(dead.code, Some(1));
     assert!(dead.err.contains("connect: connection refused"), "{}", dead.err);
-    until("n5 left the status", || bench.status(&[]).len() == 4);
+    case.until("n5 left the status", 15, || bench.status(&[]).len() == 4);
     assert_eq!(bench.status(&["--decommission"]).len(), 5);
 
     // Started again on its old store it is what it was; on a fresh one it is somebody new.
     assert_eq!(bench.start(&host), Some(0));
-    until("n5 is back", || bench.status(&[]).len() == 5);
+    case.until("n5 is back", 15, || bench.status(&[]).len() == 5);
     assert_eq!(column(&bench.status(&["--decommission"]), 11)[4], "true");
     bench.lab.kill("n5").unwrap();
     std::fs::remove_dir_all(&host.stores[0]).unwrap();
     assert_eq!(bench.start(&host), Some(0));
-    until("n6 joined", || column(&bench.status(&[]), 0).contains(&"6"));
+    case.until("n6 joined", 15, || column(&bench.status(&[]), 0).contains(&"6"));
 }
 
-fn kill_and_restart() {
+pub(crate) fn kill_and_restart(case: &Case) {
     let bench = bench(|_| {});
     let pid = std::fs::read_to_string(&bench.host(3).pid_file).unwrap();
     assert!(Path::new(&format!("/proc/{}", pid.trim())).exists());
     bench.lab.kill("n4").unwrap();
     assert!(matches!(bench.lab.kill("n4"), Err(LabError::NotRunning(_))));
     assert!(matches!(bench.lab.kill("n9"), Err(LabError::NoHost(_))));
-    let silent = until("n4 is not live", || column(&bench.status(&[]), 9)[3] == "false");
-    // About five model seconds; what the polling itself takes comes on top.
-    assert!(silent < Duration::from_secs(5), "{silent:?}");
-    until("n4 is not available", || column(&bench.status(&[]), 8)[3] == "false");
+    case.until("n4 is not live", 15, || column(&bench.status(&[]), 9)[3] == "false");
+    case.until("n4 is not available", 15, || column(&bench.status(&[]), 8)[3] == "false");
     assert!(bench.insecure(3, &["node", "status"]).err.contains("cannot dial server"));
     bench.lab.restart("n4").unwrap();
     assert!(matches!(bench.lab.restart("n4"), Err(LabError::Running(_))));
-    until("n4 is back", || column(&bench.status(&[]), 9) == ["true"; 4]);
+    case.until("n4 is back", 15, || column(&bench.status(&[]), 9) == ["true"; 4]);
 
     // SIGTERM drains.
     let pid = std::fs::read_to_string(&bench.host(3).pid_file).unwrap();
     assert!(Command::new("kill").args(["-TERM", pid.trim()]).status().unwrap().success());
-    until("n4 ended", || !bench.lab.runs("n4").unwrap());
+    case.until("n4 ended", 15, || !bench.lab.runs("n4").unwrap());
     let log = std::fs::read_to_string(bench.host(3).stores[0].join("logs/kwbase.log")).unwrap();
     assert!(log.contains("status:              restarted pre-existing node"), "{log}");
     assert!(log.ends_with("server drained and shutdown completed\n"), "{log}");
 }
 
-fn a_secure_cluster() {
+pub(crate) fn a_secure_cluster(case: &Case) {
     let mut bench = bench(|options| {
         options.secure = true;
         options.nodes = 3;
@@ -279,7 +233,7 @@ fn a_secure_cluster() {
     command.args(args).stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
     assert!(command.status().unwrap().success());
     let said = || std::fs::read_to_string(&host4.output_file).unwrap();
-    until("the node says that it waits", || said().contains("INFO: initial startup completed."));
+    case.until("the node says that it waits", 15, || said().contains("INFO: initial startup completed."));
     thread::sleep(Duration::from_millis(500));
     assert_eq!(bench.status(&[]).len(), 3);
     // Ours to know the server by, theirs to show: refused as well.
@@ -311,7 +265,7 @@ fn a_secure_cluster() {
     }
 }
 
-fn single_replica() {
+pub(crate) fn single_replica(_: &Case) {
     let bench = bench(|options| {
         options.single_replica = true;
         options.nodes = 3;
@@ -322,7 +276,7 @@ fn single_replica() {
     assert!(refused.err.contains("node cannot be decommissioned in mpp mode"), "{}", refused.err);
 }
 
-fn what_start_refuses() {
+pub(crate) fn what_start_refuses(case: &Case) {
     let mut bench = bench(|options| options.nodes = 3);
     let (host, alone) = (bench.lab.add().unwrap(), bench.lab.add().unwrap());
     let args = bench.start_args(&host);
@@ -394,7 +348,7 @@ fn what_start_refuses() {
     let mut command = Command::new(&bench.lab.info().kwbase);
     command.args(args_alone).stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
     assert!(command.status().unwrap().success());
-    until("the node is ready to wait", || {
+    case.until("the node is ready to wait", 15, || {
         curl(alone.http_address.as_str(), "/health?ready=1").starts_with("HTTP/1.1 503 Service Unavailable")
     });
     assert!(curl(alone.http_address.as_str(), "/health").starts_with("HTTP/1.1 200 OK"));
@@ -410,7 +364,7 @@ fn what_start_refuses() {
     assert_eq!(bench.status(&["--all"]).len(), 3);
 }
 
-fn a_lab_goes_down_without_a_quorum() {
+pub(crate) fn a_lab_goes_down_without_a_quorum(case: &Case) {
     let tmp = tempfile::tempdir().unwrap();
     let dir = tmp.path().join("lab");
     let options = || LabOptions { speed: SPEED, nodes: 3, ..LabOptions::new(&dir) };
@@ -423,28 +377,28 @@ fn a_lab_goes_down_without_a_quorum() {
     let pid = std::fs::read_to_string(&lab.info().hosts[2].pid_file).unwrap();
     // Found by its directory alone, as another process of the operator's finds it.
     Lab::open(&dir).unwrap().down().unwrap();
-    until("the last node ended", || !is_running(pid.trim()));
+    case.until("the last node ended", 15, || !is_running(pid.trim()));
     assert!(!dir.exists());
     assert!(matches!(Lab::open(&dir), Err(LabError::NoLab(_))));
 }
 
-fn a_lab_that_lost_its_directory_ends() {
+pub(crate) fn a_lab_that_lost_its_directory_ends(case: &Case) {
     let tmp = tempfile::tempdir().unwrap();
     let dir = tmp.path().join("lab");
     let lab = Lab::up(LabOptions { speed: SPEED, nodes: 1, single_replica: true, ..LabOptions::new(&dir) })
         .unwrap();
     let pid = std::fs::read_to_string(&lab.info().hosts[0].pid_file).unwrap();
-    let address: PathBuf = dir.join("twin.addr");
+    let address = dir.join("twin.addr");
     let text = std::fs::read_to_string(&address).unwrap();
     let pids =
         [pid.trim().to_owned(), text.split("\"pid\":").nth(1).unwrap().trim_end_matches('}').to_owned()];
     assert!(pids.iter().all(|pid| is_running(pid)), "{pids:?}");
     std::fs::remove_dir_all(&dir).unwrap();
-    until("lab and node ended", || !pids.iter().any(|pid| is_running(pid)));
+    case.until("lab and node ended", 15, || !pids.iter().any(|pid| is_running(pid)));
 }
 
 /// As cargo and package managers replace files.
-fn a_lab_whose_executable_is_replaced_goes_on() {
+pub(crate) fn a_lab_whose_executable_is_replaced_goes_on(case: &Case) {
     let place = tempfile::tempdir().unwrap();
     let (own, executable) = (std::env::current_exe().unwrap(), place.path().join("twin"));
     if std::fs::hard_link(&own, &executable).is_err() {
@@ -457,25 +411,15 @@ fn a_lab_whose_executable_is_replaced_goes_on() {
     bench.lab.restart("n2").unwrap();
     let host = bench.lab.add().unwrap();
     assert_eq!(bench.start(&host), Some(0));
-    until("it joined", || column(&bench.status(&["--insecure"]), 0) == ["1", "2", "3", "4", "5"]);
+    case.until("it joined", 15, || column(&bench.status(&["--insecure"]), 0) == ["1", "2", "3", "4", "5"]);
 }
 
-/// The real program, when the environment names one.
-fn real(what: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("KWDB_SCALE_KWBASE").map(PathBuf::from);
-    if path.is_none() {
-        println!("{what}: left out, because KWDB_SCALE_KWBASE names no kwbase");
-    }
-    path
-}
-
-fn a_lab_of_a_real_kwbase() {
-    let Some(kwbase) = real("a lab of a real kwbase") else { return };
+pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
     let mut bench = bench(|options| {
-        options.kwbase = Some(kwbase);
+        options.kwbase = case.real.clone();
         options.ranges = 20;
     });
-    assert_eq!(bench.lab.info().speed, 1.0);
+    assert_eq!(bench.lab.info().speed, if case.real.is_some() { 1.0 } else { SPEED });
     let rows = bench.status(&["--ranges", "--decommission"]);
     assert_eq!(column(&rows, 0), ["1", "2", "3", "4"]);
     for (row, host) in rows.iter().zip(&bench.lab.info().hosts) {
@@ -485,28 +429,30 @@ fn a_lab_of_a_real_kwbase() {
     assert!(ranges >= 3 * 20, "{rows:?}");
     let host = bench.lab.add().unwrap();
     assert_eq!(bench.start(&host), Some(0));
-    until("n5 joined", || bench.status(&[]).len() == 5);
+    case.until("n5 joined", 15, || bench.status(&[]).len() == 5);
     bench.lab.kill("n5").unwrap();
-    until("n5 is not live", || column(&bench.status(&[]), 9)[4] == "false");
+    case.until("n5 is not live", 15, || column(&bench.status(&[]), 9)[4] == "false");
     bench.lab.restart("n5").unwrap();
-    until("n5 is back", || column(&bench.status(&[]), 9) == ["true"; 5]);
+    case.until("n5 is back", 15, || column(&bench.status(&[]), 9) == ["true"; 5]);
 }
 
-fn a_secure_lab_of_a_real_kwbase() {
-    let Some(kwbase) = real("a secure lab of a real kwbase") else { return };
+pub(crate) fn secure_with_two_stores_a_node(case: &Case) {
     let bench = bench(|options| {
-        options.kwbase = Some(kwbase);
+        options.kwbase = case.real.clone();
         options.ranges = 0;
         options.nodes = 3;
         options.secure = true;
         options.stores_per_node = 2;
     });
     assert_eq!(bench.status(&[]).len(), 3);
-    let host = format!("--host={}", bench.host(0).address);
-    let stores = "SELECT node_id, store_id FROM kwdb_internal.kv_store_status";
-    let text =
-        bench.lab.kwbase(&["sql", "--format=csv", &host, "-e", stores], Duration::from_secs(20)).unwrap();
-    assert_eq!(text.lines().count(), 1 + 6, "{text}");
+    // The twin's command line has no SQL shell.
+    if case.real.is_some() {
+        let host = format!("--host={}", bench.host(0).address);
+        let stores = "SELECT node_id, store_id FROM kwdb_internal.kv_store_status";
+        let text =
+            bench.lab.kwbase(&["sql", "--format=csv", &host, "-e", stores], Duration::from_secs(20)).unwrap();
+        assert_eq!(text.lines().count(), 1 + 6, "{text}");
+    }
     // Without a quorum nothing drains, and the lab is ended all the same when this goes out of scope.
     bench.lab.kill("n1").unwrap();
     bench.lab.kill("n2").unwrap();

@@ -1,9 +1,5 @@
 //! Writes the samples of `memory`: operations on the twin in memory, with the code at hand.
-//!
-//! ```sh
-//! KWDB_SCALE_COMPAT=tests/data/compat/COMMIT/memory \
-//!     cargo test -p kwscale --test compat -- --ignored write_samples
-//! ```
+//! `tests/data/compat/README.md` says how.
 
 use std::fs;
 use std::num::NonZeroU32;
@@ -21,11 +17,7 @@ use kwdb_scale_core::topology::{HostName, NodeId, StartMode};
 use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::{Config, Security, TableSpec};
 
-#[tokio::test]
-#[ignore = "writes files: see the first lines of the file"]
-async fn write_samples() {
-    let dir = std::env::var_os("KWDB_SCALE_COMPAT").map(PathBuf::from);
-    let dir = dir.expect("name a new directory in KWDB_SCALE_COMPAT");
+pub(crate) async fn samples(dir: PathBuf) {
     fs::create_dir(&dir).unwrap();
 
     // Every choice at its default.

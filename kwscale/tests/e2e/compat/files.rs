@@ -1,7 +1,5 @@
 //! Plans, journals and observations keep every field, their ids and their meaning.
 
-use std::process::Command;
-
 use jiff::SignedDuration;
 use kwdb_scale_core::execute::journal::encode;
 use kwdb_scale_core::observation::Observation;
@@ -11,9 +9,9 @@ use kwdb_scale_core::request::{Certificates, Finish, OldData, Options, Pace, Red
 use serde_json::Value;
 
 use super::{journals, plan_of, sample, samples};
+use crate::support::Case;
 
-#[test]
-fn plans_keep_every_field_and_their_id() {
+pub(crate) fn plans_keep_every_field_and_their_id(_: &Case) {
     for (path, text) in samples("plan-") {
         let path = path.display();
         let plan = Plan::from_json(&text).unwrap_or_else(|e| panic!("{path}: {e}"));
@@ -24,8 +22,7 @@ fn plans_keep_every_field_and_their_id() {
 }
 
 /// The records are checked when they are read, and their plan is the whole of what a resumed operation knows.
-#[test]
-fn journals_keep_every_field() {
+pub(crate) fn journals_keep_every_field(_: &Case) {
     for (path, records) in journals() {
         let lines: String = records.iter().map(|r| encode(r).unwrap()).collect();
         assert_eq!(lines, std::fs::read_to_string(&path).unwrap(), "{}", path.display());
@@ -35,8 +32,7 @@ fn journals_keep_every_field() {
 }
 
 /// A later version may write more.
-#[test]
-fn observations_keep_every_field() {
+pub(crate) fn observations_keep_every_field(_: &Case) {
     for (path, text) in samples("observation") {
         let seen = Observation::from_json(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         let was = serde_json::from_str(&text).unwrap();
@@ -63,8 +59,7 @@ fn assert_kept(was: &Value, is: &Value, at: &str) {
 }
 
 /// A plan that was made before an upgrade is carried out after it: the same facts must give the same fingerprint.
-#[test]
-fn the_same_cluster_has_the_same_fingerprint() {
+pub(crate) fn the_same_cluster_has_the_same_fingerprint(_: &Case) {
     for (path, text) in samples("observation-") {
         let plan = path.to_string_lossy().replace("observation-", "plan-");
         let plan = Plan::from_json(&std::fs::read_to_string(&plan).unwrap()).unwrap();
@@ -73,16 +68,14 @@ fn the_same_cluster_has_the_same_fingerprint() {
     }
 }
 
-#[test]
-fn a_consent_that_was_given_stays_valid() {
+pub(crate) fn a_consent_that_was_given_stays_valid(_: &Case) {
     let plan = Plan::from_json(&sample("c5fa08c/memory/plan-clear-data.json")).unwrap();
     assert_eq!(plan.consent().as_deref(), Some("clear-532bdaaf04fc81f5"));
 }
 
 /// What is at its default is left out of some files. It must mean what it meant when they were written. There is no `..` in
 /// these literals, so that this does not compile with a new field: it would break programs.
-#[test]
-fn what_is_left_out_means_what_it_meant() {
+pub(crate) fn what_is_left_out_means_what_it_meant(_: &Case) {
     let plan = Plan::from_json(&sample("c5fa08c/memory/plan-replace.json")).unwrap();
     let secs = SignedDuration::from_secs;
     let policy = Policy {
@@ -121,15 +114,10 @@ fn what_is_left_out_means_what_it_meant() {
     assert_eq!(serde_json::from_str::<Options>("{}").unwrap(), options);
 }
 
-#[test]
-fn kwscale_shows_every_plan() {
+pub(crate) fn kwscale_shows_every_plan(case: &Case) {
     for (path, text) in samples("plan-") {
-        let show = |format: &str| {
-            let mut kwscale = Command::new(env!("CARGO_BIN_EXE_kwscale"));
-            let out = kwscale.args(["--format", format, "show"]).arg(&path).output().unwrap();
-            assert!(out.status.success(), "{}: {}", path.display(), String::from_utf8_lossy(&out.stderr));
-            String::from_utf8(out.stdout).unwrap()
-        };
+        let show =
+            |format| case.kwscale(&["--format", format, "show", path.to_str().unwrap()]).exit(0).stdout;
         assert_eq!(show("json").trim_end(), text.trim_end(), "{}", path.display());
         let plan = Plan::from_json(&text).unwrap();
         let shown = show("text");
