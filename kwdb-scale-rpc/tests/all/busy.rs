@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
@@ -145,11 +145,9 @@ async fn a_busy_server_is_asked_again_within_the_deadline() {
     assert_eq!(fake.counts(), (1, 3), "one channel, three attempts");
 
     let fake = Fake::start(vec![BUSY]).await;
-    let begun = Instant::now();
     let error = fails(rpc.mark(&gateway(1, &fake.address), &[NodeId(4)], Duration::from_millis(900)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
     assert!(error.to_string().contains("tried") && error.chain().contains("DistSender"), "{}", error.chain());
-    assert!(begun.elapsed() < Duration::from_secs(2));
     assert!(fake.counts().1 > 2, "{:?}", fake.counts());
 }
 

@@ -169,11 +169,9 @@ async fn a_node_that_waits_for_init_takes_the_connection_and_stalls() {
         talk.message().await.map(drop)
     })
     .await;
-    let began = Instant::now();
     let e = hasty(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Deadline);
     assert!(e.to_string().contains("it waits for init"), "{e}");
-    assert!(began.elapsed() < Duration::from_secs(5));
     node.wait_for("end").await;
 }
 

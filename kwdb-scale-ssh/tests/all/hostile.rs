@@ -771,16 +771,20 @@ async fn a_server_of_another_protocol_is_named_at_once() {
         ("HTTP/1.1 400 Bad \u{1b}[2JRequest\r\nConnection: close\r\n\r\n", "'HTTP/1.1 400 Bad [2JRequest'"),
         ("\0\u{1}", "''"),
     ] {
-        let (other, task, _dir) = raw(move |mut stream| async move {
-            // What comes is read first, as such a server does.
-            let _ = stream.read(&mut [0; 256]).await;
-            let _ = stream.write_all(text.as_bytes()).await;
+        let connections = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&connections);
+        let (other, task, _dir) = raw(move |mut stream| {
+            counted.fetch_add(1, Ordering::SeqCst);
+            async move {
+                // Such a server reads the request first.
+                let _ = stream.read(&mut [0; 256]).await;
+                let _ = stream.write_all(text.as_bytes()).await;
+            }
         })
         .await;
-        let start = Instant::now();
         let text = fails(&other, PortErrorKind::Unreachable).await;
         assert!(text.contains("is no SSH server") && text.contains(shown), "{text}");
-        assert!(start.elapsed() < Duration::from_millis(1500), "once: {:?}", start.elapsed());
+        assert_eq!(connections.load(Ordering::SeqCst), 1);
         task.abort();
     }
 }

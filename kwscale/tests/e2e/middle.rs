@@ -134,7 +134,7 @@ pub(crate) fn undo_waits_for_a_mark_that_goes_on(case: &Case) {
     let (begun, over) = (lab.inside("mark.begun"), lab.inside("mark.over"));
     fs::rename(&program, &at_once).unwrap();
     let slow = format!(
-        "#!/bin/sh\n[ \"$2\" = decommission ] || exec '{kwbase}' \"$@\"\n: >'{begun}'\nsleep 6\n'{kwbase}' \"$@\"\n: >'{over}'\n",
+        "#!/bin/sh\n[ \"$2\" = decommission ] || exec '{kwbase}' \"$@\"\n: >'{begun}'\nwhile [ -e '{begun}' ]; do sleep 0.1; done\n'{kwbase}' \"$@\"\n: >'{over}'\n",
         kwbase = at_once.display(),
         begun = begun.display(),
         over = over.display()
@@ -146,12 +146,13 @@ pub(crate) fn undo_waits_for_a_mark_that_goes_on(case: &Case) {
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None);
     assert!(!lab.status().marked(4));
-    let out = lab.kwscale(&["resume", "--undo", "--yes"]).exit(0);
-    assert!(
-        out.stderr.contains("to end") && out.stderr.contains("kwbase node decommission"),
-        "{}",
-        out.stderr
-    );
+    let mut undo = lab.start(&["resume", "--undo", "--yes"]);
+    case.until("the undo waits", 60, || {
+        undo.goes_on();
+        ["to end", "kwbase node decommission"].iter().all(|words| undo.stderr().contains(words))
+    });
+    fs::remove_file(&begun).unwrap();
+    undo.end(case).exit(0);
     assert!(over.exists(), "undone before the mark was over");
     let status = lab.status();
     assert_eq!((status.class(4), status.marked(4)), ("member", false));

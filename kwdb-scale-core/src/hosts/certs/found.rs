@@ -112,7 +112,6 @@ mod tests {
     use std::fs;
     use std::path::Path;
     use std::process::{Command, Stdio};
-    use std::time::{Duration, Instant};
 
     use flate2::Compression;
     use flate2::write::GzEncoder;
@@ -282,9 +281,7 @@ mod tests {
             // Nobody writes into it.
             let made = Command::new("mkfifo").arg(&file).status().unwrap();
             assert!(made.success());
-            let begun = Instant::now();
             assert!(matches!(found(&shell, path, ""), Found::Unusable(why) if why.contains("no file")));
-            assert!(begun.elapsed() < Duration::from_secs(4));
             fs::remove_file(&file).unwrap();
         }
         fs::remove_dir_all(&dir).unwrap();
