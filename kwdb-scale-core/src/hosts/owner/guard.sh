@@ -1,5 +1,8 @@
 # Wants id, address, status and count as the script has them that goes on only when a survivor agrees.
 
+# Host names ignore case.
+lower() { printf '%s' "$1" | LC_ALL=C tr A-Z a-z; }
+
 # Of a table in csv: field $1 of the row of our node, counted from the right end, because a locality before it may
 # hold commas. Nothing when there is not exactly one such row.
 field() {
@@ -13,7 +16,7 @@ field() {
 survivor_agrees() {
   table=$(eval "$status" 2>&1) || { say unasked "a survivor did not tell the status of node $id: $table"; end; }
   where=$(printf '%s\n' "$table" | awk -F, -v id="$id" '$1 == id { print $2 }')
-  [ "$where" = "$address" ] || { say refused "a survivor knows node $id at '$where', not at $address"; end; }
+  [ "$(lower "$where")" = "$(lower "$address")" ] || { say refused "a survivor knows node $id at '$where', not at $address"; end; }
   bit=$(printf '%s\n' "$table" | field is_decommissioning)
   [ "$bit" = true ] || { say refused "by a survivor node $id is not marked as decommissioning ('$bit')"; end; }
   table=$(eval "$count" 2>&1) || { say unasked "a survivor did not count the replicas of node $id: $table"; end; }

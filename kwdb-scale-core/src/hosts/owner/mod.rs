@@ -93,7 +93,13 @@ pub(crate) fn stop(
     guard: &Guard<'_>,
     grace: u64,
 ) -> (Vec<String>, BTreeMap<String, String>) {
-    let more = guard.arguments().into_iter().chain([grace.to_string()]);
+    let stores = described(host).stores;
+    // A process without a unit or a container is found by its lock already.
+    let places = match stores.is_empty() || host.owner == Owner::Pid {
+        true => String::new(),
+        false => users::places(&host.prefix(), stores.iter().map(String::as_str)),
+    };
+    let more = guard.arguments().into_iter().chain([grace.to_string(), places]);
     let argv = script(&[COMMON, RETURNS, GUARD, STOP], arguments(host).into_iter().chain(more));
     // Its own: what a prefix enters has another one.
     (argv, host.env.clone())

@@ -1,19 +1,53 @@
-# Arguments: node id, its address, the shell lines that ask a survivor for its status and its count, seconds of grace.
-id=$1 address=$2 status=$3 count=$4 grace=$5
+# Arguments: node id, its address, the shell lines that ask a survivor for its status and its count, seconds of grace, and where its
+# stores are, for `holders`, or nothing.
+id=$1 address=$2 status=$3 count=$4 grace=$5 stores=$6
 
-# Whether the process is the node's: its command line names the address, or the address is one of this machine's.
+# Succeeds if the process's command line names the node's address, or the address is one of this machine's.
 ours() {
-  line=" $(tr '\0' ' ' <"/proc/$1/cmdline" 2>/dev/null) "
-  case $line in *[=\ ]"$address"[\ ]*) return 0 ;; esac
-  h=${address%:*}
-  [ "$h" = "$(uname -n)" ] && return 0
-  [ "$h" = "$(hostname -f 2>/dev/null)" ] && return 0
+  at=$(lower "$address")
+  case " $(lower "$(tr '\0' ' ' <"/proc/$1/cmdline" 2>/dev/null)") " in *[=\ ]"$at"[\ ]*) return 0 ;; esac
+  h=${at%:*}
+  [ "$h" = "$(lower "$(uname -n)")" ] && return 0
+  [ "$h" = "$(lower "$(hostname -f 2>/dev/null)")" ] && return 0
   # Every machine has the loopback addresses: they tell nothing.
   case $h in 127.* | localhost | '[::1]') return 1 ;; esac
   for a in $(hostname -I 2>/dev/null) $(awk '/\|-- /{ip=$2} /host LOCAL/{print ip}' /proc/net/fib_trie 2>/dev/null); do
     [ "$a" = "$h" ] || [ "[$a]" = "$h" ] && return 0
   done
   return 1
+}
+
+# Succeeds if a process is the main process, descends from it, or is in the unit. A process in a container may belong to any unit: the
+# kernel does not tell which one has started it.
+belongs() (
+  if [ "$kind" = systemd ] && ! cmp -s "/proc/$1/cgroup" "/proc/$$/cgroup"; then
+    grep -qsF "/${name%.service}.service" "/proc/$1/cgroup" || grep -qsE '[0-9a-f]{64}' "/proc/$1/cgroup" && exit 0
+  fi
+  p=$1
+  while [ "$p" != "$main" ]; do
+    p=$(sed -n 's/^PPid:[^0-9]*//p' "/proc/$p/status" 2>/dev/null)
+    [ "${p:-0}" != 0 ] || exit 1
+  done
+)
+
+# Ends the script if the kernel shows that the owner does not run the node which holds the stores. Nodes of one machine share its addresses.
+holds_the_stores() {
+  held=$(holders "$stores")
+  case $held in
+  *'node '* | *'unknown '* | *'file system'*) ;;
+  *)
+    # A store that cannot be seen proves nothing. A node that starts or ends holds no lock for a moment.
+    if [ "$(role "$main")" = node ] && [ -n "$(eval "$stores locks" 2>/dev/null </dev/null)" ]; then
+      say passing "running process $main, which holds no store of the node"
+      end
+    fi
+    ;;
+  esac
+  for holder in $(printf '%s\n' "$held" | sed -n 's/^node \([0-9]*\) .*/\1/p'); do
+    if belongs "$holder" || [ ! -d "/proc/$holder" ]; then continue; fi
+    say refused "process $holder holds the node's store, and $name does not run it: correct the host's owner"
+    end
+  done
 }
 
 # Takes the restart policy away. Fails with the engine's words.
@@ -55,6 +89,7 @@ ours "$main" || {
   say refused "process $main does not look like the node at $address: check which host the node runs on"
   end
 }
+[ -z "$stores" ] || holds_the_stores
 
 survivor_agrees
 [ "$(pid)" = "$main" ] || { say unclear "its process changed from $main while a survivor was asked"; end; }

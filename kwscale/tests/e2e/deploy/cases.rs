@@ -265,11 +265,15 @@ pub(crate) async fn units_of_the_kwbase_method() {
     let standin = &bench.standins["d1"];
     let mut host = kwbase_host("d1", standin);
     host.owner = Owner::Systemd { unit: "kaiwudb".to_owned() };
-    host.stores = vec![StoreSpec::new(standin.data_root().to_str().unwrap())];
     let first = bench.lab.info().hosts[0].name.clone();
     let member = bench.deploy.kwbase().host(&first).unwrap().clone();
     let transport = std::sync::Arc::new(LocalTransport::new(["d1".into(), first]));
-    let kwbase = Kwbase::new(transport, [host, member]).unwrap();
+    let on_store = |store: &std::path::Path| {
+        let mut host = host.clone();
+        host.stores = vec![StoreSpec::new(store.to_str().unwrap())];
+        Kwbase::new(transport.clone(), [host, member.clone()]).unwrap()
+    };
+    let kwbase = on_store(&standin.data_root());
 
     // The installer's unit joins only itself; a unit without any --join would found a cluster.
     let unit = bench.file("d1", "/etc/systemd/system/kaiwudb.service");
@@ -289,6 +293,15 @@ pub(crate) async fn units_of_the_kwbase_method() {
     let end = Instant::now() + EMPTY;
     while !matches!(kwbase.mark(&bench.via(), &[NodeId(4)], DEADLINE).await, Ok(s) if s[0].replicas == 0) {
         assert!(Instant::now() < end, "node 4 is not emptied");
+    }
+    // The unit runs another node than the one on the described store.
+    for (store, words) in [
+        (&bench.lab.info().hosts[1].stores[0], "does not run it"),
+        (&bench.file("d1", "/etc"), "holds no store"),
+    ] {
+        let error = on_store(store).stop(&stop).await.unwrap_err();
+        assert!(error.to_string().contains(words), "{error}");
+        assert_eq!(kwbase.process(&stop).await.unwrap(), ProcessState::Running);
     }
     kwbase.stop(&stop).await.unwrap();
     assert_eq!(kwbase.process(&stop).await.unwrap(), ProcessState::Stopped);
