@@ -40,6 +40,27 @@ fn takes_change(words: &[String]) -> bool {
 }
 
 fn of_command(wrong: &str, words: &[String]) -> Vec<String> {
+    let (words, cluster) = without_cluster(words);
+    let tips = of_command_alone(wrong, &words);
+    // Without the option, a pasted command would act on another cluster.
+    tips.into_iter().map(|tip| tip + &cluster).collect()
+}
+
+/// Takes `--cluster FILE` out of the words, and returns it as the end of a command.
+fn without_cluster(words: &[String]) -> (Vec<String>, String) {
+    let (mut others, mut option) = (Vec::new(), String::new());
+    let mut words = words.iter().map(String::as_str);
+    while let Some(word) = words.next() {
+        match if word == "--cluster" { words.next() } else { word.strip_prefix("--cluster=") } {
+            Some(file) if file.contains(char::is_control) => " --cluster FILE".clone_into(&mut option),
+            Some(file) => option = format!(" --cluster {}", quote(file)),
+            None => others.push(word.to_owned()),
+        }
+    }
+    (others, option)
+}
+
+fn of_command_alone(wrong: &str, words: &[String]) -> Vec<String> {
     let (before, rest) = match words.iter().position(|word| word == wrong) {
         Some(at) => words.split_at(at),
         None => return Vec::new(),
@@ -57,11 +78,11 @@ fn of_command(wrong: &str, words: &[String]) -> Vec<String> {
         "replace" | "swap" => "replace",
         "reach" => "reach",
         "undo" | "rollback" | "abort" => {
-            return vec!["an operation is undone with: kwscale resume --undo".to_owned()];
+            return vec!["undo an operation with: kwscale resume --undo".to_owned()];
         }
-        "continue" | "retry" => return vec!["an operation is gone on with by: kwscale resume".to_owned()],
+        "continue" | "retry" => return vec!["continue an operation with: kwscale resume".to_owned()],
         "nodes" | "node" | "list" | "ls" | "info" => {
-            return vec!["nodes and the health of ranges are shown by: kwscale status".to_owned()];
+            return vec!["see nodes and the health of ranges with: kwscale status".to_owned()];
         }
         _ => return Vec::new(),
     };
@@ -86,6 +107,9 @@ fn change(name: &str, rest: &[String]) -> String {
         .collect();
     let is_plain = !names.iter().any(|word| word.contains(char::is_control));
     match (name, names.as_slice()) {
+        ("replace", [old, new]) if is_plain && !old.starts_with('-') && !new.starts_with('-') => {
+            format!("replace {} --with {}", quote(old), quote(new))
+        }
         ("replace", names) if !names.contains(&"--with") => "replace OLD --with NEW".to_owned(),
         (_, []) => format!("{name} NAME"),
         (_, names) if is_plain => {
@@ -154,10 +178,13 @@ mod tests {
         for (line, tip) in [
             ("scale-in n4", "kwscale plan scale-in n4 -o plan.json"),
             ("scale-in n5,n6 --dry-run", "kwscale plan scale-in n5 n6 -o plan.json"),
-            ("--cluster c.toml remove n4", "kwscale plan scale-in n4 -o plan.json"),
+            ("--cluster c.toml remove n4", "kwscale plan scale-in n4 -o plan.json --cluster c.toml"),
+            ("remove n4 --cluster=a,b.toml", "kwscale apply plan.json --cluster a,b.toml"),
+            ("--cluster c.toml undo", "kwscale resume --undo --cluster c.toml"),
+            ("replace n4 n7", "kwscale plan replace n4 --with n7 -o plan.json"),
             ("scale-out n5", "then carry it out: kwscale apply plan.json"),
             ("replace n4 --with n7", "kwscale plan replace n4 --with n7 -o plan.json"),
-            ("replace n4 n7", "kwscale plan replace OLD --with NEW -o plan.json"),
+            ("replace n3 n4 n7", "kwscale plan replace OLD --with NEW -o plan.json"),
             ("plan remove n4", "write: kwscale plan scale-in n4"),
             ("plan replace n4 n7", "kwscale plan replace n4 --with n7"),
             ("plan scale-in n4 --dry-run", "leave it out"),
