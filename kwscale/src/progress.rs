@@ -256,5 +256,6 @@ mod tests {
     #[test]
     fn a_scale_out_on_a_terminal() {
         insta::assert_snapshot!("progress_of_a_scale_out", screens(a_scale_out(), 80));
+        insta::assert_snapshot!("progress_of_a_scale_out_120", screens(a_scale_out(), 120));
     }
 }

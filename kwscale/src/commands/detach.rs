@@ -100,14 +100,16 @@ fn begun(ui: &Ui, global: &Global, running: &Snapshot, log: &Path) -> Result<Exi
             "next": [watch],
         }))?;
     } else {
-        ui.print(format_args!(
-            "{} has begun and goes on without this terminal (process {})\n  follow it by {watch}\n  its log is {}",
-            running.goal,
-            running.pid,
-            log.display()
-        ));
+        ui.show(begun_text(running, &watch, log));
     }
     Ok(Exit::Done)
+}
+
+fn begun_text(running: &Snapshot, watch: &str, log: &Path) -> String {
+    let (goal, pid, log) = (&running.goal, running.pid, log.display());
+    format!(
+        "{goal} has begun and goes on without this terminal\n  follow it by {watch}\n  it runs as process {pid}, and logs to {log}"
+    )
 }
 
 /// It is over already: passes on what it said.
@@ -146,4 +148,16 @@ fn clone(file: &File) -> Result<File, Failure> {
 
 fn failed(what: &str, error: &std::io::Error) -> Failure {
     Failure::other(format!("{what}: {error}; nothing was done"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::screen::tests::{a_snapshot, global, keep};
+
+    #[test]
+    fn on_terminals() {
+        let (watch, log) = (command(&global(), "watch"), Path::new("kwscale-journal/operation.log"));
+        keep("detached", |_| begun_text(&a_snapshot(), &watch, log));
+    }
 }

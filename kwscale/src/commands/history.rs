@@ -17,6 +17,7 @@ use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{open_with, own_journals};
 use crate::outcome::{exit_of, goes_on, next_commands};
+use crate::screen::{Size, cut, width};
 use crate::ui::{Ui, table};
 use crate::when::{clock, date_and_time};
 
@@ -92,6 +93,14 @@ impl<'a> Record<'a> {
         let ended =
             || history.operations().filter(|past| !self.runs(past)).max_by_key(|past| past.last_record());
         unfinished.or_else(ended)
+    }
+
+    /// Tells of the [last](Self::last) operation, or that there is none.
+    pub(crate) fn last_text(&self) -> String {
+        match self.last() {
+            Some(past) => format!("last operation: {}", self.text(past)),
+            None => format!("no operation is recorded in {}", self.directory().display()),
+        }
     }
 
     /// The nodes that the operations recorded here have removed, but for those whose hosts have joined again.
@@ -258,14 +267,28 @@ async fn of_one(ui: &Ui, cluster: &Cluster, history: History) -> History {
 }
 
 fn list(ui: &Ui, record: &Record<'_>) -> Result<Exit, Failure> {
-    let operations = record.survey.history.operations();
-    let count = record.survey.history.operations().count();
+    let mut operations = record.survey.history.operations();
     if ui.json() {
         let operations: Vec<Entry> = operations.map(|past| record.entry(past)).collect();
         ui.print_json(&serde_json::json!({ "schema": "kwscale.history/v1", "operations": operations }))?;
-        return Ok(Exit::Done);
+    } else if operations.next().is_none() {
+        ui.say(record.last_text());
+    } else {
+        ui.print(list_text(record, ui.page()));
     }
-    let rows: Vec<Vec<String>> = operations
+    Ok(Exit::Done)
+}
+
+/// A line for each operation. On a terminal, goals are cut to fit.
+fn list_text(record: &Record<'_>, page: Option<Size>) -> String {
+    const HEADER: [&str; 6] = ["", "began", "took", "by", "operation", "result"];
+    const GOAL: usize = 4;
+    const SHORTEST_GOAL: usize = 16;
+    let count = record.survey.history.operations().count();
+    let mut rows: Vec<Vec<String>> = record
+        .survey
+        .history
+        .operations()
         .enumerate()
         .map(|(index, past)| {
             let entry = record.entry(past);
@@ -280,12 +303,14 @@ fn list(ui: &Ui, record: &Record<'_>) -> Result<Exit, Failure> {
             ]
         })
         .collect();
-    if rows.is_empty() {
-        ui.say(format_args!("no operation is recorded in {}", record.survey.journals.dir().display()));
-    } else {
-        ui.print(table(&["", "began", "took", "by", "operation", "result"], &rows));
+    if let Some(page) = page {
+        let over = table(&HEADER, &rows).lines().map(width).max().unwrap_or(0).saturating_sub(page.columns);
+        let widest = rows.iter().filter_map(|row| row.get(GOAL)).map(|goal| width(goal)).max().unwrap_or(0);
+        for goal in rows.iter_mut().filter_map(|row| row.get_mut(GOAL)) {
+            *goal = cut(goal, widest.saturating_sub(over).max(SHORTEST_GOAL));
+        }
     }
-    Ok(Exit::Done)
+    table(&HEADER, &rows)
 }
 
 /// The operation with that number, which counts from the oldest so that it stays, or whose id or plan's id begins so.
@@ -324,8 +349,13 @@ fn details(ui: &Ui, record: &Record<'_>, past: &Past) -> Result<Exit, Failure> {
         let details =
             Details { schema: "kwscale.operation/v1", entry: record.entry(past), begun: past.steps() };
         ui.print_json(&details)?;
-        return Ok(Exit::Done);
+    } else {
+        ui.show(details_text(record, past));
     }
+    Ok(Exit::Done)
+}
+
+fn details_text(record: &Record<'_>, past: &Past) -> String {
     let mut text = match record.running.as_ref().filter(|_| record.runs(past)) {
         Some(snapshot) => running(snapshot),
         None => record.text(past),
@@ -355,6 +385,51 @@ fn details(ui: &Ui, record: &Record<'_>, past: &Past) -> Result<Exit, Failure> {
         text.push('\n');
     }
     text.push_str(&format!("journal: {}", record.survey.path(past).display()));
-    ui.show(text);
-    Ok(Exit::Done)
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use kwdb_scale::ClusterSpec;
+
+    use super::*;
+    use crate::screen::tests::{a_ledger, a_snapshot, global, keep, sample};
+
+    /// Writes zeros for dates and times, which depend on the machine's time zone.
+    fn timeless(text: &str) -> String {
+        let is_time = |word: &str| {
+            word.bytes().take(2).all(|b| b.is_ascii_digit())
+                && (word.get(2..3) == Some(":") || word.get(4..5) == Some("-"))
+        };
+        let zeros = |word: &str| word.replace(|c: char| c.is_ascii_digit() && is_time(word), "0");
+        text.split_inclusive([' ', '\n']).map(zeros).collect()
+    }
+
+    #[tokio::test]
+    async fn operations_on_terminals() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut spec = ClusterSpec::insecure("orders", []);
+        spec.cluster.seeds = Some(vec!["127.0.0.1:1".into()]);
+        let cluster = Cluster::builder(spec).directory(dir.path()).build().await.unwrap();
+        let journals = FileJournals::in_dir(own_journals(&cluster));
+        std::fs::create_dir_all(journals.dir()).unwrap();
+        let names = [
+            "memory/journal-scale-in",
+            "lab/journal-scale-out-finished",
+            "lab/journal-scale-in-cut-at-empty",
+        ];
+        for (day, name) in (1..).zip(names.map(|name| format!("{name}.jsonl"))) {
+            let plan = a_ledger(&name, 1).plan;
+            let id = format!("2026120{day}T021400.000Z-{}-{}-ops@bastion", plan.kind(), plan.id);
+            std::fs::write(journals.path(&id), sample(&name)).unwrap();
+        }
+        let global = global();
+        let mut record = Record::read(&global, None, &cluster).await.unwrap();
+        record.survey.journals = FileJournals::in_dir("j");
+
+        keep("history", |size| timeless(&list_text(&record, Some(size))));
+        keep("history_of_one", |_| timeless(&details_text(&record, find(&record, "2").unwrap())));
+        keep("status_after_a_crash", |_| timeless(&record.last_text()));
+        keep("status_while_one_runs", |_| timeless(&running(&a_snapshot())));
+    }
 }

@@ -250,3 +250,15 @@ fn certificates(dir: &CertificateDirectory) -> String {
     }
     text
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::screen::tests::keep;
+
+    #[test]
+    fn on_terminals() {
+        let facts = serde_json::from_str(include_str!("../../tests/data/host-of-a-lab.json")).unwrap();
+        keep("hosts", |_| section(&"n2".into(), &facts));
+    }
+}

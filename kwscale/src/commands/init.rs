@@ -81,7 +81,6 @@ fn write_new(file: &Path, text: &str) -> Result<(), Failure> {
 
 fn tell(ui: &Ui, global: &Global, draft: &Draft) -> Result<(), Failure> {
     let hosts: Vec<&HostName> = draft.spec().host.iter().filter_map(|host| host.name.as_ref()).collect();
-    let next = command(global, "status");
     if ui.json() {
         let open = draft.open_questions().map(|(host, what)| json!({"host": host, "what": what}));
         return ui.print_json(&json!({
@@ -89,20 +88,28 @@ fn tell(ui: &Ui, global: &Global, draft: &Draft) -> Result<(), Failure> {
             "cluster": global.cluster,
             "hosts": hosts,
             "open": open.collect::<Vec<_>>(),
-            "next": next,
+            "next": command(global, "status"),
         }));
     }
-    let file = global.cluster.display();
     let names: Vec<&str> = hosts.iter().map(|host| host.as_str()).collect();
-    ui.print(format_args!("{file} describes {} hosts: {}", names.len(), names.join(", ")));
-    let open: BTreeSet<&str> =
-        draft.open_questions().map(|(host, _)| host.map_or("all hosts", HostName::as_str)).collect();
-    if !open.is_empty() {
-        let open = open.into_iter().collect::<Vec<_>>().join(", ");
-        ui.say(format_args!("Some things could not be found out: look at the comments for {open}."));
-    }
-    ui.say(format_args!("next: {next}"));
+    let open = draft.open_questions().map(|(host, _)| host.map_or("all hosts", HostName::as_str));
+    let [result, advice] = texts(global, &names, open.collect());
+    ui.show(result);
+    ui.say(advice);
     Ok(())
+}
+
+/// Returns the result and the advice. `open` names the hosts of which something is unknown.
+fn texts(global: &Global, hosts: &[&str], open: BTreeSet<&str>) -> [String; 2] {
+    let result =
+        format!("{} describes {} hosts: {}", global.cluster.display(), hosts.len(), hosts.join(", "));
+    let open = match Vec::from_iter(open).as_slice() {
+        [] => String::new(),
+        open => {
+            format!("Some things could not be found out: look at the comments for {}.\n", open.join(", "))
+        }
+    };
+    [result, format!("{open}next: {}", command(global, "status"))]
 }
 
 pub(crate) fn completions(ui: &Ui, args: &CompletionsArgs) -> Result<Exit, Failure> {
@@ -110,4 +117,15 @@ pub(crate) fn completions(ui: &Ui, args: &CompletionsArgs) -> Result<Exit, Failu
     clap_complete::generate(args.shell, &mut Cli::command(), "kwscale", &mut script);
     ui.print(String::from_utf8_lossy(&script));
     Ok(Exit::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::screen::tests::{global, keep};
+
+    #[test]
+    fn on_terminals() {
+        keep("init", |_| texts(&global(), &["db1", "db2", "db3"], ["db3"].into()).join("\n"));
+    }
 }

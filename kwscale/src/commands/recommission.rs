@@ -92,15 +92,20 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
             "undone": undone,
         }))?;
     } else {
-        for line in &undone {
-            ui.say(format_args!("the stopped operation was undone: {line}"));
-        }
-        if !recommissioned.is_empty() {
-            let names: Vec<String> = recommissioned.iter().map(|n| n.0.to_string()).collect();
-            ui.print(format_args!("recommissioned: {}", names.join(", ")));
-        }
+        let [talk, result] = texts(&undone, &Vec::from_iter(recommissioned));
+        talk.inspect(|text| ui.say(text));
+        result.inspect(|text| ui.print(text));
     }
     Ok(if going.is_empty() { Exit::Done } else { Exit::Failed })
+}
+
+/// Returns what an undo has put back, and the result.
+fn texts(undone: &[String], recommissioned: &[NodeId]) -> [Option<String>; 2] {
+    [
+        (!undone.is_empty()).then(|| format!("the stopped operation was undone: {}", undone.join("; "))),
+        (!recommissioned.is_empty())
+            .then(|| format!("recommissioned: {}", crate::report::ids(recommissioned))),
+    ]
 }
 
 /// A node that is gone is no member again because its mark is cleared: it would count as a dead one.
@@ -160,5 +165,20 @@ fn find<'a>(observation: &'a Observation, inventory: &Inventory, name: &str) -> 
                 ))),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::screen::tests::{a_ledger, keep};
+
+    #[test]
+    fn on_terminals() {
+        let ledger = a_ledger("memory/journal-undone.jsonl", usize::MAX);
+        let Some(kwdb_scale_core::execute::End::Undone(undone)) = &ledger.ended else {
+            panic!("{:?}", ledger.ended)
+        };
+        keep("recommission", |_| texts(undone, &ledger.plan.change.remove).map(Option::unwrap).join("\n"));
     }
 }

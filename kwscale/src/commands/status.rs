@@ -121,10 +121,7 @@ pub(crate) async fn status(ui: &Ui, global: &Global, deploy: bool) -> Result<Exi
 
 /// Says how the last operation ended, and what continues it.
 fn print_last(ui: &Ui, record: &Record<'_>) {
-    match record.last() {
-        Some(past) => ui.show(format_args!("last operation: {}\n\n", record.text(past))),
-        None => ui.show(format_args!("no operation is recorded in {}\n\n", record.directory().display())),
-    }
+    ui.show(format_args!("{}\n\n", record.last_text()));
 }
 
 /// What the script and its helpers say on one host, or why they cannot be asked.

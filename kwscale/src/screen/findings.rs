@@ -28,7 +28,7 @@ impl Checked<'_> {
     /// Refusals stand alone and first: what refuses, why, the cure, and commands that may help. Each finding has at most `evidence`
     /// lines of evidence. Where there is no room even for findings without it, the last ones are only counted.
     pub(crate) fn text(&self, evidence: usize) -> String {
-        let refused = self.findings.iter().any(|f| f.severity == Severity::Refuse);
+        let refused = self.is_refused();
         let mut text = match refused {
             true => format!("refused: {}\n", self.title),
             false => format!("{}: nothing refuses\n", self.title),
@@ -51,26 +51,33 @@ impl Checked<'_> {
         text
     }
 
-    /// Adds the findings of a kind, as far as there is room for them and for what follows.
+    fn is_refused(&self) -> bool {
+        self.findings.iter().any(|f| f.severity == Severity::Refuse)
+    }
+
+    /// Adds the findings of a kind, as far as there is room for them and for what follows. On a terminal, warnings beside a refusal are
+    /// only counted.
     fn add(&self, text: &mut String, severity: Severity, evidence: usize, follows: &str) {
         let shown = |f: &&Finding| f.severity == severity && (self.verbose || !f.is_standing());
         let findings: Vec<&Finding> = self.findings.iter().filter(shown).collect();
         let room = self.room.filter(|_| evidence == 0);
+        let stands_back = severity != Severity::Refuse && self.is_refused() && self.room.is_some();
         let texts = findings.iter().map(|finding| one(finding, self.names, evidence, self.verbose));
         let left = add_what_fits(text, texts, |index, text| {
             // The first reason is always there. Below stand the numbers of refusals, of warnings and of notes that are left out, and the
             // next command.
             index == 0 && severity == Severity::Refuse
-                || room.is_none_or(|room| fits(&format!("{text}{follows}"), room, 4))
+                || !stands_back && room.is_none_or(|room| fits(&format!("{text}{follows}"), room, 4))
         });
         if left > 0 {
             let more = if left < findings.len() { " more" } else { "" };
+            let (s, them) = if left == 1 { ("", "it") } else { ("s", "them") };
             let what = match severity {
-                Severity::Refuse => "refusals",
-                Severity::Warn => "warnings",
-                Severity::Info => "to know",
+                Severity::Refuse => format!("refusal{s}"),
+                Severity::Warn => format!("warning{s}"),
+                Severity::Info => "to know".to_owned(),
             };
-            text.push_str(&format!("{left}{more} {what}: --verbose shows them\n"));
+            text.push_str(&format!("{left}{more} {what}: --verbose shows {them}\n"));
         }
     }
 }

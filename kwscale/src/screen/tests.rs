@@ -20,7 +20,7 @@ use crate::ui::Format;
 /// The terminal on which everything that matters is seen at once, and a wide one.
 const SIZES: [Size; 2] = [Size { columns: 80, lines: 24 }, Size { columns: 120, lines: 40 }];
 
-fn sample(name: &str) -> String {
+pub(crate) fn sample(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/compat/c5fa08c").join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
@@ -33,6 +33,16 @@ fn a_plan(name: &str) -> Plan {
 pub(crate) fn a_ledger(name: &str, records: usize) -> Ledger {
     let all = decode(&sample(name)).unwrap();
     Ledger::replay(all.iter().take(records).map(|r| &r.record)).unwrap()
+}
+
+/// A scale-in whose replicas move.
+pub(crate) fn a_snapshot() -> kwdb_scale::Snapshot {
+    let began = "2020-06-01T02:14:00Z";
+    let fields = serde_json::json!({
+        "id": "1", "goal": "scale-in of n5 (node 5)", "began": began, "since": began, "by": "ops@bastion", "pid": 19918,
+        "step": 2, "of": 4, "replicas": [31, 58], "eta": "2m",
+    });
+    serde_json::from_value(fields).unwrap()
 }
 
 pub(crate) fn global() -> Global {
@@ -177,10 +187,12 @@ fn a_refusal() {
 fn answers() {
     let observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
     let names = Names::of(&observation, &a_plan("lab/plan-scale-in.json").request.inventory);
+    let after = Observation::from_json(&sample("memory/observation-clear-data.json")).unwrap();
     let of = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
     for (name, given) in [
         ("ok_to_stop_yes", ok_to_stop(&observation, &of(&[4]))),
         ("ok_to_stop_no", ok_to_stop(&observation, &of(&[3, 4]))),
+        ("safe_to_wipe_yes", safe_to_wipe(&after, &of(&[5]))),
         ("safe_to_wipe_no", safe_to_wipe(&observation, &of(&[4]))),
     ] {
         keep(name, |_| answer(&given, &names));
