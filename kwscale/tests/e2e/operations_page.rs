@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::{Case, KWSCALE, TestLab};
+use crate::support::{Case, KWSCALE, Out, TestLab};
 
 const PAGE: &str = include_str!("../../../docs/operations.md");
 const BETWEEN: &str = "<!-- on the lab: ";
@@ -38,7 +38,7 @@ pub(crate) fn every_situation(case: &Case) {
         match item {
             Item::Block => reader.said.clear(),
             Item::Command(line) => reader.types(line),
-            Item::Between(line) => drop(reader.run(line, 0)),
+            Item::Between(line) => drop(reader.run(line).exit(0)),
             Item::Output(shown) => reader.compares(shown),
         }
     }
@@ -101,22 +101,28 @@ impl<'a> Reader<'a> {
             line = line.replace("TOKEN", self.token.as_deref().expect("a plan ended with a token"));
         }
         let begins = |words: &[&str]| words.iter().any(|word| line.starts_with(&format!("kwscale {word}")));
+        let is_plan = begins(&["plan"]);
         if begins(&["apply", "resume"]) && !line.contains("--yes") {
             line += " --yes";
-        } else if begins(&["plan"]) && !line.contains("--wait-healthy") {
-            line += " --wait-healthy 2m";
         }
-        let said = self.run(&line, exit.parse().unwrap());
+        let mut out = self.run(&line);
+        if is_plan && out.code == Some(3) {
+            self.case.until("the cluster has settled", 30, || {
+                out = self.run(&line);
+                out.code != Some(3)
+            });
+        }
+        let out = out.exit(exit.parse().unwrap());
+        let said = format!("{}\n{}\n", out.stdout, out.stderr);
         let token = said.split_once("--consent ").and_then(|(_, rest)| rest.split_whitespace().next());
         self.token = token.map(str::to_owned).or(self.token.take());
         self.said += &said;
     }
 
-    fn run(&self, line: &str, exit: i32) -> String {
+    fn run(&self, line: &str) -> Out {
         let mut shell = Command::new("sh");
         shell.args(["-c", line]).current_dir(self.place.path("")).envs(&self.env);
-        let out = self.case.start_command(&mut shell, line.to_owned()).end(self.case).exit(exit);
-        format!("{}\n{}\n", out.stdout, out.stderr)
+        self.case.start_command(&mut shell, line.to_owned()).end(self.case)
     }
 
     /// Each part of the line, between the `…` that stand for what is left out, was printed.
