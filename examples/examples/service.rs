@@ -1,59 +1,50 @@
-//! A service that looks after clusters. It changes them on request, tells a web client how far it is, and takes up what was
+//! A service that looks after two clusters. It grows and shrinks them, tells a web client how far they are, and takes up what was
 //! interrupted when it starts again.
 //!
-//! `cargo run --example service -- add n5 north.toml south.toml` adds host n5 to the first cluster, and `remove n5` takes it out. Each
-//! `cluster.toml` says that hosts are reached over SSH.
+//! `cargo run --example service -- north.toml add n5 south.toml remove n4`
+//!
+//! Each file says how its hosts are reached over SSH. Facts come over SQL, and nodes are marked over the admin RPC.
 
-use kwdb_scale::{Change, Cluster, Error, Operation, Why};
+use std::time::Duration;
 
-/// A cluster and its operation, if one was started since the service runs.
-struct Watched {
-    cluster: Cluster,
-    operation: Option<Operation>,
-}
+use kwdb_scale::{Change, Cluster, Operation, Why};
 
-/// At the start of the service.
-async fn watch(file: &str) -> Result<Watched, Error> {
-    let cluster = Cluster::open(file).await?;
-    let interrupted = cluster.unfinished().await?.into_iter().find(|it| it.why() == Why::Interrupted);
-    let operation = match interrupted {
-        Some(interrupted) => Some(interrupted.resume().await?),
-        None => None,
-    };
-    Ok(Watched { cluster, operation })
-}
-
-impl Watched {
-    /// `POST /clusters/{name}`: answers at once. An error is a refusal with reasons and cures.
-    async fn change(&mut self, change: Change) -> Result<(), Error> {
-        let plan = self.cluster.plan(change).await?;
-        self.operation = Some(self.cluster.start(plan).await?);
-        Ok(())
-    }
-}
+type Failure = Box<dyn std::error::Error>;
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut arguments = std::env::args().skip(1);
-    let change = match (arguments.next().as_deref(), arguments.next()) {
-        (Some("add"), Some(host)) => Change::add([host]),
-        (Some("remove"), Some(host)) => Change::remove([host]),
-        _ => return Err("say `add` or `remove`, a host, and the files of clusters".into()),
+async fn main() -> Result<(), Failure> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let ([north, south], []) = arguments.as_chunks() else {
+        return Err("name two clusters, each as FILE add HOST or FILE remove HOST".into());
     };
-    let mut clusters = Vec::new();
-    for file in arguments {
-        clusters.push(watch(&file).await?);
+    // A failure of one does not cut the other off.
+    let (north, south) = tokio::join!(serve(north), serve(south));
+    north.and(south)
+}
+
+/// `POST /clusters/{name}`
+async fn serve([file, verb, host]: &[String; 3]) -> Result<(), Failure> {
+    let change = match verb.as_str() {
+        "add" => Change::add([host.as_str()]),
+        "remove" => Change::remove([host.as_str()]),
+        _ => return Err(format!("{file}: say `add` or `remove`, not `{verb}`").into()),
+    };
+    let cluster = Cluster::open(file).await?;
+    // What a restart has interrupted comes first. If it is this very change, the plan below is empty.
+    let interrupted = cluster.unfinished().await?.into_iter().find(|it| it.why() == Why::Interrupted);
+    if let Some(interrupted) = interrupted {
+        follow(file, interrupted.resume().await?).await?;
     }
-    let first = clusters.first_mut().ok_or("name the file of a cluster")?;
-    // What was interrupted comes first. It may be this very change.
-    if first.operation.is_none() {
-        first.change(change).await?;
-    }
-    let operation = first.operation.as_ref().ok_or("nothing was started")?;
+    let plan = cluster.plan_within(change, Duration::from_secs(300)).await?;
+    follow(file, cluster.start(plan).await?).await
+}
+
+/// `GET /clusters/{name}/events`
+async fn follow(name: &str, operation: Operation) -> Result<(), Failure> {
     let mut events = operation.events();
     while events.next().await.is_some() {
-        // `GET /clusters/{name}`
-        println!("{}", serde_json::json!(operation.snapshot()));
+        println!("{}", serde_json::json!({ "cluster": name, "operation": operation.snapshot() }));
     }
+    operation.wait().await?;
     Ok(())
 }

@@ -1,1 +1,0 @@
-//! Programs that embed kwdb-scale: see the directory `examples`.
