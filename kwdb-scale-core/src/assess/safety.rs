@@ -411,7 +411,7 @@ fn no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
         (_, Fact::Unknown(why)) => answer.unknown(&format!("how many replicas {id} holds is"), &why),
         (Fact::Known(counted), Fact::Known(named)) => answer.object(
             format!("{} ranges name a store of {id}", named.max(*counted)),
-            "wait until no range names it",
+            "wait until it holds no data",
             Retry::WhenFactChanges(format!("replicas of {id}")),
         ),
     }

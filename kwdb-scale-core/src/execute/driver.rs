@@ -32,8 +32,8 @@ const LEFT_TO_THE_CALLER: [&str; 2] = ["content-id", "policy-sane"];
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExecuteError {
-    /// Another operation holds the lock, or the lock cannot be had.
-    #[error("the operation lock cannot be had")]
+    /// Another operation holds the lock, or the lock itself fails.
+    #[error("cannot take the operation lock: {0}")]
     Lock(#[source] PortError),
     /// The journal cannot be written or read.
     #[error("the journal failed")]

@@ -266,7 +266,7 @@ impl StartLine {
         described: &Described,
         nobody: impl Fn(&Address) -> bool,
     ) -> Option<(String, &'static str)> {
-        const JOIN: &str = "add --join with live members to its command line";
+        const JOIN: &str = "let its command line join live members";
         if self.join.is_empty() {
             return Some((
                 "has no --join, so that its node would found a cluster of its own".to_owned(),

@@ -1,6 +1,4 @@
 //! Commands and scripts that run on hosts, through a [`HostTransport`](crate::ports::HostTransport).
-//!
-//! Each module imports only those above it in this list.
 
 pub mod certs;
 pub(crate) mod command;

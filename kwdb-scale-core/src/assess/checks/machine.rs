@@ -424,7 +424,7 @@ fn clock_problem(cx: &Context<'_>, skewed: Skewed<'_>) -> Problem {
     );
     Problem::new(message)
         .evidence(skewed.far)
-        .cure("set up time synchronisation (chrony, ntp): a node ends itself when its clock is 80 % of --max-offset (500 ms) off those of half the others")
+        .cure("set up time synchronisation (chrony, ntp): a node ends itself when its clock is 80 % of the maximum offset (500 ms) off those of half the others")
         .retry(Retry::WhenFactChanges(format!("the clock of host {}", skewed.host)))
 }
 

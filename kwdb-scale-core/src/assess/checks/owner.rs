@@ -138,7 +138,7 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
             Owner::Systemd { .. } | Owner::Quit | Owner::Pid => "",
         };
         let cure = format!(
-            "make it there with the node's whole command line, --join included{made}, or correct the name in the description of \
+            "make it there with the node's whole command line and the members to join{made}, or correct the name in the description of \
              host {}",
             new.host
         );

@@ -33,7 +33,7 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
                     let problem =
                         Problem::unknown(&format!("what store {} of host {host} holds is", store.path), why)
                             .retry(Retry::WhenFactChanges(format!("store of host {host}")));
-                    found.push(if is_at_rest(facts) { problem.cure(INTO_ONE_AT_REST) } else { problem });
+                    found.push(if is_at_rest(facts) { cure_container_at_rest(problem) } else { problem });
                 }
             }
         }
@@ -129,8 +129,14 @@ fn strangers(host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
 }
 
 /// A container that does not run cannot be entered, and one that runs is no host for a new node.
-const INTO_ONE_AT_REST: &str = "give the host an exec_prefix that needs no running container: docker (or podman) run --rm -i \
-                                --network host --volumes-from NAME IMAGE; docs/hosts.md tells more";
+fn cure_container_at_rest(problem: Problem) -> Problem {
+    problem
+        .evidence([
+            "a prefix that works: docker (or podman) run --rm -i --network host --volumes-from NAME IMAGE"
+                .to_owned(),
+        ])
+        .cure("give the host an exec_prefix that needs no running container")
+}
 
 /// Whether a prefix leads into a container of the node's own that is there and does not run.
 fn is_at_rest(facts: &HostFacts) -> bool {

@@ -122,7 +122,7 @@ fn judge_one(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
             (None, _) => "its process was ended, and its host and address have not answered since".to_owned(),
         };
         return Verdict::Done(format!(
-            "{name} is removed: {proof}, {needed} members say that its liveness has expired, and no range names its stores"
+            "{name} is removed: {proof}, {needed} members say that its liveness has expired, and it holds no data"
         ));
     }
     if down::is_told(ctx, node) || (1..needed).contains(&expired) {

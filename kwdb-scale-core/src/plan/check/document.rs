@@ -358,7 +358,7 @@ fn leaving_host(case: &Case<'_>, report: &mut Report) {
                 "node {} at {} is said to run on host {host}, whose node is at {}",
                 leaving.node.0, leaving.address, entry.address
             )),
-            None => report.whole(format!("host {host} of node {} is not in the inventory", leaving.node.0)),
+            None => report.whole(format!("host {host} of node {} is not described", leaving.node.0)),
         }
     }
 }

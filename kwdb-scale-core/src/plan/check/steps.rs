@@ -158,7 +158,7 @@ fn join_host(case: &Case<'_>, report: &mut Report) {
                     join.host, join.address, entry.address
                 ),
             ),
-            None => report.at(join.index, format!("host {} is not in the inventory", join.host)),
+            None => report.at(join.index, format!("host {} is not described", join.host)),
         }
     }
 }

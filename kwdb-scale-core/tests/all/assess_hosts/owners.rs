@@ -21,7 +21,7 @@ fn a_unit_whose_node_would_be_none_of_the_cluster() {
         scene.refuses("process-owner", words);
     };
     refuses(None, &["unit kwbase-6 of host h6 does not tell its command line"]);
-    refuses(joins(&[]), &["has no --join", "add --join with live members"]);
+    refuses(joins(&[]), &["has no --join", "join live members"]);
     refuses(joins(&[own, "0.0.0.0:26257"]), &["where no member lives", own]);
     let single = StartLine { start_mode: Some(StartMode::SingleReplica), ..joins(&["a:1"]).unwrap() };
     refuses(Some(single), &["does not run kwbase start, as the cluster does"]);
