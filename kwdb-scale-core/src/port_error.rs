@@ -63,7 +63,7 @@ impl PortErrorKind {
 
 /// An error of a port: a kind to decide by and one line to read; the cause is in [`Error::source`]. A clone has the same
 /// cause.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct PortError {
     kind: PortErrorKind,
     message: String,
@@ -107,6 +107,13 @@ impl PortError {
 impl fmt::Display for PortError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
+    }
+}
+
+/// The readable text, because `main` prints it.
+impl fmt::Debug for PortError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({:?})", self.chain(), self.kind)
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) enum Access {
 
 /// A cluster of servers.
 pub(crate) struct Real {
-    pub(crate) config: Resolved,
+    pub(crate) resolved: Resolved,
     pub(crate) commands: Arc<Commands>,
     sql: SqlSource,
     #[cfg_attr(not(feature = "rpc"), expect(dead_code))]
@@ -63,51 +63,51 @@ pub(crate) fn no_journal() -> Arc<dyn Journal> {
 impl Access {
     /// Reads the files that the description names, and the `ssh_config`. `last` are members that were seen last. Connects to nothing.
     pub(crate) async fn of(
-        config: Resolved,
+        resolved: Resolved,
         credentials: Option<Secure>,
         custom: Option<Arc<dyn HostTransport>>,
         last: Vec<Address>,
     ) -> Result<Self, Error> {
-        let wrong = |what: String| Error::Spec(config.error(what));
-        let credentials = match (credentials, &config.certs) {
+        let wrong = |what: String| Error::Spec(resolved.error(what));
+        let credentials = match (credentials, &resolved.certs) {
             (Some(given), _) => Some(given),
-            (None, Some(dir)) => Some(security(dir, &config.sql)),
+            (None, Some(dir)) => Some(security(dir, &resolved.sql)),
             (None, None) => None,
         };
         // Where no seed answers any more, a host of the description may, or a member of the last operation.
-        let mut seeds = config.seeds.clone();
-        for other in config.hosts.iter().filter_map(KwbaseHost::sql_address).chain(last) {
+        let mut seeds = resolved.seeds.clone();
+        for other in resolved.hosts.iter().filter_map(KwbaseHost::sql_address).chain(last) {
             if !seeds.contains(&other) {
                 seeds.push(other);
             }
         }
         let mut builder = SqlSource::builder(seeds)
-            .user(config.sql.user.clone())
-            .connect_timeout(config.sql.connect_timeout)
+            .user(resolved.sql.user.clone())
+            .connect_timeout(resolved.sql.connect_timeout)
             // A node that does not answer, as all do without a quorum, is given up after 8 s.
             .startup_timeout(STARTUP_TIMEOUT)
-            .statement_timeout(config.sql.statement_timeout)
-            .deadline(config.sql.deadline);
-        if let Some(secure) = credentials.clone().filter(|_| config.secure) {
+            .statement_timeout(resolved.sql.statement_timeout)
+            .deadline(resolved.sql.deadline);
+        if let Some(secure) = credentials.clone().filter(|_| resolved.secure) {
             builder = builder.security(secure);
         }
         // Everything that can be wrong before the first connection is wrong in the description or in what it names.
         let sql = builder.build().map_err(|e| wrong(e.chain()))?;
         let transport: Arc<dyn HostTransport> =
-            Arc::new(Hosts::of(&config, custom).await.map_err(|e| wrong(e.chain()))?);
+            Arc::new(Hosts::of(&resolved, custom).await.map_err(|e| wrong(e.chain()))?);
         let mut kwbase =
-            Kwbase::new(transport.clone(), config.hosts.clone()).map_err(|e| wrong(e.to_string()))?;
+            Kwbase::new(transport.clone(), resolved.hosts.clone()).map_err(|e| wrong(e.to_string()))?;
         kwbase = kwbase.with_clock(Arc::new(SystemClock::new()));
-        if let Some(control) = &config.control_host {
+        if let Some(control) = &resolved.control_host {
             kwbase = kwbase.with_control_host(control.clone()).map_err(|e| wrong(e.to_string()))?;
         }
-        if let Some(certificates) = &config.certificates {
-            let authority = certificates.authority(&config.hosts, &transport);
+        if let Some(certificates) = &resolved.certificates {
+            let authority = certificates.authority(&resolved.hosts, &transport);
             kwbase = kwbase.with_authority(authority.map_err(|e| wrong(e.chain()))?);
         }
         let commands =
-            DeployScript::new(kwbase, config.deploy.clone()).map_err(|e| wrong(format!("[[host]] {e}")))?;
-        Ok(Self::Real(Box::new(Real { commands: Arc::new(commands), sql, credentials, config })))
+            DeployScript::new(kwbase, resolved.deploy.clone()).map_err(|e| wrong(format!("[[host]] {e}")))?;
+        Ok(Self::Real(Box::new(Real { commands: Arc::new(commands), sql, credentials, resolved })))
     }
 
     /// The ports for reading.
@@ -134,7 +134,7 @@ impl Access {
 
     pub(crate) fn inventory(&self) -> Inventory {
         match self {
-            Self::Real(real) => real.config.inventory(),
+            Self::Real(real) => real.resolved.inventory(),
             #[cfg(feature = "sim")]
             Self::Simulated(simulated) => simulated.world.inventory(),
         }
@@ -142,7 +142,7 @@ impl Access {
 
     pub(crate) fn policy(&self) -> &Policy {
         match self {
-            Self::Real(real) => &real.config.policy,
+            Self::Real(real) => &real.resolved.policy,
             #[cfg(feature = "sim")]
             Self::Simulated(simulated) => &simulated.policy,
         }
@@ -158,13 +158,13 @@ impl Access {
     }
 
     pub(crate) fn label(&self) -> &str {
-        self.real().map_or("simulation", |real| &real.config.label)
+        self.real().map_or("simulation", |real| &real.resolved.label)
     }
 
     /// How long one observation may take.
     pub(crate) fn observe_deadline(&self) -> Duration {
         match self {
-            Self::Real(real) => real.config.sql.observe_deadline,
+            Self::Real(real) => real.resolved.sql.observe_deadline,
             #[cfg(feature = "sim")]
             Self::Simulated(_) => Duration::from_secs(120),
         }
@@ -173,7 +173,7 @@ impl Access {
     /// The SQL user.
     pub(crate) fn user(&self) -> &str {
         match self {
-            Self::Real(real) => &real.config.sql.user,
+            Self::Real(real) => &real.resolved.sql.user,
             #[cfg(feature = "sim")]
             Self::Simulated(_) => "root",
         }
@@ -182,7 +182,7 @@ impl Access {
     /// How messages name the description.
     pub(crate) fn name(&self) -> String {
         match self {
-            Self::Real(real) => real.config.name(),
+            Self::Real(real) => real.resolved.name(),
             #[cfg(feature = "sim")]
             Self::Simulated(_) => "the simulation".to_owned(),
         }
@@ -214,7 +214,7 @@ impl Real {
             lifecycle: self.commands.clone(),
             certificates: Some(self.commands.clone()),
             journal,
-            lock: Arc::new(FileLock::in_dir(&self.config.journal)),
+            lock: Arc::new(FileLock::in_dir(&self.resolved.journal)),
             clock: Arc::new(SystemClock::new()),
         }
     }
@@ -231,12 +231,12 @@ impl Real {
         }
         // deploy.sh wants to be asked itself.
         let prefer = Prefer::new(builder.build(), self.commands.clone())
-            .with_marks_on_hosts(!self.config.deploy.is_empty());
-        let whose = match &self.config.file {
+            .with_marks_on_hosts(!self.resolved.deploy.is_empty());
+        let whose = match &self.resolved.file {
             Some(_) => "of the cluster's file",
             None => "of the cluster's description",
         };
-        let chosen = match self.config.control {
+        let chosen = match self.resolved.control {
             Control::CommandLine => prefer.by_commands(&format!("control = \"command-line\" {whose}")),
             Control::Rpc => {
                 prefer.demand(gateways, &format!("control = \"rpc\" {whose}")).await.map_err(|e| {
@@ -255,10 +255,10 @@ impl Real {
 
     #[cfg(not(feature = "rpc"))]
     async fn acting(&self, _gateways: &[Gateway], journal: Arc<dyn Journal>) -> Result<Ports, Error> {
-        if self.config.control == crate::spec::Control::Rpc {
+        if self.resolved.control == crate::spec::Control::Rpc {
             let what = "[cluster]: control = \"rpc\", and this program was built without the admin RPC; build kwdb-scale with its \
                         feature rpc, or write \"auto\"";
-            return Err(Error::Spec(self.config.error(what)));
+            return Err(Error::Spec(self.resolved.error(what)));
         }
         Ok(self.ports(journal))
     }
@@ -266,9 +266,9 @@ impl Real {
     /// The admin RPC takes the client certificate of root, whoever logs in to SQL.
     #[cfg(feature = "rpc")]
     fn rpc_credentials(&self) -> Option<Secure> {
-        let Some(dir) = &self.config.certs else { return self.credentials.clone() };
+        let Some(dir) = &self.resolved.certs else { return self.credentials.clone() };
         let secure = Secure::certs_dir(dir, "root");
-        Some(match &self.config.sql.server_name {
+        Some(match &self.resolved.sql.server_name {
             Some(name) => secure.server_name(name.clone()),
             None => secure,
         })
@@ -279,16 +279,16 @@ impl Real {
         if hosts.peek().is_none() {
             return Ok(());
         }
-        if let Some((host, other)) = hosts.find_map(|h| Some((h, self.config.shares_certificates(h)?))) {
-            return Err(Error::Spec(self.config.error(format!(
+        if let Some((host, other)) = hosts.find_map(|h| Some((h, self.resolved.shares_certificates(h)?))) {
+            return Err(Error::Spec(self.resolved.error(format!(
                 "hosts {host} and {other} have one certificate directory on one machine, so certificates for {host} would replace \
                  those of {other}; give {host} a certs_dir of its own, or have no certificates made"
             ))));
         }
-        match &self.config.certificates {
+        match &self.resolved.certificates {
             Some(certificates) => certificates
                 .must_have_key()
-                .map_err(|why| Error::Spec(self.config.error(format!("[certificates]: {why}")))),
+                .map_err(|why| Error::Spec(self.resolved.error(format!("[certificates]: {why}")))),
             None => Ok(()),
         }
     }

@@ -75,17 +75,17 @@ impl Cluster {
 
     /// The directory of the lock, and of the journals unless the builder was given others. `None` for a simulation.
     pub fn journal_directory(&self) -> Option<&Path> {
-        self.0.access.real().map(|real| real.config.journal.as_path())
+        self.0.access.real().map(|real| real.resolved.journal.as_path())
     }
 
     /// How each host runs kwbase. Empty for a simulation.
     pub fn hosts(&self) -> &[KwbaseHost] {
-        self.0.access.real().map_or(&[], |real| real.config.hosts.as_slice())
+        self.0.access.real().map_or(&[], |real| real.resolved.hosts.as_slice())
     }
 
     /// KWDB's installation script on the hosts that have it, for what it says itself. `None` for a simulation.
     pub fn deploy_script(&self) -> Option<(&DeployScript<dyn HostTransport>, &[DeployHost])> {
-        self.0.access.real().map(|real| (&*real.commands, real.config.deploy.as_slice()))
+        self.0.access.real().map(|real| (&*real.commands, real.resolved.deploy.as_slice()))
     }
 
     /// The ports that read, for questions of your own: facts over SQL, a look at hosts, the lock, the clock. Acts would go by the command

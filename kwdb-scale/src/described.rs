@@ -46,7 +46,7 @@ impl Cluster {
         inventory: &'a Inventory,
     ) -> Vec<(&'a HostName, Address, &'a Node)> {
         let Some(real) = self.0.access.real() else { return Vec::new() };
-        let is_here = |host: &HostName| matches!(real.config.reach.get(host), Some(Reach::Local));
+        let is_here = |host: &HostName| matches!(real.resolved.reach.get(host), Some(Reach::Local));
         same_machine(observation, inventory, is_here).await
     }
 
@@ -67,7 +67,7 @@ impl Cluster {
 
     /// Seeds that are no member's address, and names that cannot be looked up. A name that can be may be that of a load balancer.
     async fn stale_seeds(&self, observation: &Observation, inventory: &Inventory) -> Vec<Finding> {
-        let Some(real) = self.0.access.real().filter(|real| real.config.names_seeds) else {
+        let Some(real) = self.0.access.real().filter(|real| real.resolved.names_seeds) else {
             return Vec::new();
         };
         let nodes = || observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
@@ -78,7 +78,7 @@ impl Cluster {
         let is_member = |seed: &Address| {
             nodes().any(|node| [&node.sql_address, &node.address].iter().any(|a| a.known() == Some(seed)))
         };
-        let strange: Vec<&Address> = real.config.seeds.iter().filter(|seed| !is_member(seed)).collect();
+        let strange: Vec<&Address> = real.resolved.seeds.iter().filter(|seed| !is_member(seed)).collect();
         let looked_up = join_all(strange.into_iter().map(async |seed| (seed, numbers(seed).await))).await;
         let (mut nobodys, mut nameless) = (Vec::new(), Vec::new());
         for (seed, found) in looked_up {
@@ -121,7 +121,7 @@ impl Cluster {
             *members.entry(if is_given { tiers(locality) } else { String::new() }).or_default() += 1;
         }
         let Some((usual, _)) = members.iter().max_by_key(|(_, count)| **count) else { return Vec::new() };
-        let by_script = |host: &HostName| real.config.deploy.iter().any(|deploy| deploy.name == *host);
+        let by_script = |host: &HostName| real.resolved.deploy.iter().any(|deploy| deploy.name == *host);
         let new = new.iter().filter(|host| !by_script(host));
         let mut found = Vec::new();
         for host in new.filter_map(|name| self.hosts().iter().find(|host| host.name == *name)) {

@@ -182,7 +182,7 @@ impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Snapshot(snapshot) => snapshot.fmt(f),
-            Self::Progress { progress, .. } => f.write_str(&text::progress(progress)),
+            Self::Progress { progress, .. } => progress.fmt(f),
         }
     }
 }

@@ -1,7 +1,6 @@
 //! A running operation, and how it ends.
 
 use std::fmt;
-use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -18,7 +17,8 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use crate::error::Cure;
+use crate::cluster::Cluster;
+use crate::error::{Cure, Error};
 use crate::event::{Event, Events, Snapshot};
 use crate::live;
 
@@ -39,6 +39,11 @@ impl Proof {
     pub fn lines(&self) -> &[String] {
         &self.lines
     }
+
+    /// A JSON object with `undone` and `lines`.
+    pub fn to_json(&self) -> Value {
+        json!({ "undone": self.is_undo, "lines": self.lines })
+    }
 }
 
 impl fmt::Display for Proof {
@@ -56,6 +61,8 @@ impl fmt::Display for Proof {
 pub struct Stopped {
     id: String,
     end: End,
+    /// Why an undo could not begin.
+    cause: Option<Arc<Error>>,
 }
 
 impl Stopped {
@@ -79,6 +86,9 @@ impl Stopped {
 
     /// What helps.
     pub fn cures(&self) -> Vec<Cure> {
+        if let Some(cause) = &self.cause {
+            return cause.cures();
+        }
         match &self.end {
             End::Stopped(stopped) if !stopped.reason.is_final() => {
                 let both = [Cure::Resume(self.id.clone()), Cure::Undo(self.id.clone())];
@@ -101,21 +111,10 @@ impl Stopped {
 
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.end {
-            End::Done(_) => f.write_str("the operation was done before it could be undone"),
-            End::Undone(what) if what.is_empty() => f.write_str("undone: nothing had been changed"),
-            End::Undone(what) => write!(f, "undone: {}", what.join("; ")),
-            End::Stopped(stopped) => {
-                let why = stopped.message.strip_prefix("stopped ").unwrap_or(&stopped.message);
-                write!(f, "stopped: {why}")?;
-                for line in &stopped.evidence {
-                    write!(f, "; {line}")?;
-                }
-                match stopped.next.as_slice() {
-                    [] => Ok(()),
-                    next => write!(f, " (what can be done: {})", next.join("; ")),
-                }
-            }
+        match (&self.cause, &self.end) {
+            (Some(cause), _) => write!(f, "the undo did not begin: {cause}"),
+            (None, End::Done(_)) => f.write_str("the operation was done before it could be undone"),
+            (None, end) => fmt::Display::fmt(end, f),
         }
     }
 }
@@ -127,7 +126,11 @@ impl fmt::Debug for Stopped {
     }
 }
 
-impl std::error::Error for Stopped {}
+impl std::error::Error for Stopped {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.cause.as_deref().map(|cause| cause as _)
+    }
+}
 
 struct Live {
     snapshot: Snapshot,
@@ -148,6 +151,7 @@ struct Backlog {
 }
 
 struct Shared {
+    cluster: Cluster,
     live: Mutex<Live>,
     canceller: Canceller,
     means: Option<Means>,
@@ -226,8 +230,8 @@ pub(crate) struct Run {
 }
 
 impl Operation {
-    /// Runs it as a task. Other processes can follow it by a file in `directory`.
-    pub(crate) fn run(run: Run, directory: Option<&Path>) -> Self {
+    /// Runs it as a task. Other processes can follow it by a file beside the journals.
+    pub(crate) fn run(run: Run, cluster: &Cluster) -> Self {
         let Run { id, operation, clock, means, began, by, notes, undo } = run;
         let ledger = Arc::new(operation.ledger().clone());
         let is_undo = undo || ledger.cancel == Some(Cancel::Undo);
@@ -242,13 +246,14 @@ impl Operation {
         };
         tracing::info!(operation = %snapshot.id, goal = %snapshot.goal, by = snapshot.by, %began, "an operation runs");
         let mut recorder = None;
-        let recording = directory.map(|directory| {
+        let recording = cluster.journal_directory().map(|directory| {
             let (sender, events) = mpsc::unbounded_channel();
             recorder = Some(sender);
             tokio::spawn(live::record(directory.to_owned(), snapshot.clone(), events))
         });
         let (end, ended) = watch::channel(None);
         let shared = Arc::new(Shared {
+            cluster: cluster.clone(),
             live: Mutex::new(Live {
                 backlog: Some(Backlog { beginning: snapshot.clone(), events: Vec::new() }),
                 snapshot,
@@ -266,7 +271,7 @@ impl Operation {
     }
 
     /// One that has nothing to do, and is done.
-    pub(crate) fn nothing(plan: Plan, now: Timestamp) -> Self {
+    pub(crate) fn nothing(plan: Plan, now: Timestamp, cluster: &Cluster) -> Self {
         let end = End::Done(Vec::new());
         let mut snapshot = Snapshot::new(plan.id.clone(), &plan, now, now);
         snapshot.take(now, &Progress::Ended { end: end.clone() });
@@ -280,7 +285,14 @@ impl Operation {
             recorder: None,
             backlog: None,
         });
-        Self(Arc::new(Shared { live, canceller: Canceller::default(), means: None, ended, is_undo: false }))
+        Self(Arc::new(Shared {
+            cluster: cluster.clone(),
+            live,
+            canceller: Canceller::default(),
+            means: None,
+            ended,
+            is_undo: false,
+        }))
     }
 
     /// The id of its journal.
@@ -343,35 +355,57 @@ impl Operation {
     /// # Errors
     /// [`Stopped`], nearly always. `Ok` if it was done before it could stop.
     pub async fn stop(&self) -> Result<Proof, Stopped> {
-        self.ask(Cancel::Leave);
+        self.0.canceller.cancel(Cancel::Leave);
         self.wait().await
     }
 
     /// Takes back what it changed: marks, settings, certificates of hosts that did not join. Nodes that were stopped stay so.
     ///
+    /// After a stop, this takes the journal up again, as [`Cluster::undo`] does. The snapshot of this handle still shows the stop then.
+    ///
     /// # Errors
-    /// [`Stopped`]: it was done before, or the undo stopped on the way.
+    /// [`Stopped`]: it was done before, or the undo could not begin or stopped on the way.
     pub async fn undo(&self) -> Result<Proof, Stopped> {
-        self.ask(Cancel::Undo);
-        match self.ended().await {
+        let was_running = self.ask_to_undo();
+        let end = self.ended().await;
+        let has_begun = self.ledger().cancel == Some(Cancel::Undo) && was_running;
+        match end {
             End::Undone(lines) => Ok(Proof { lines, is_undo: true }),
+            End::Stopped(ref stopped) if !has_begun && !stopped.reason.is_final() => {
+                match self.take_up_to_undo().await {
+                    Ok(undo) => undo.wait().await,
+                    Err(e) => Err(Stopped { cause: Some(Arc::new(e)), ..self.stopped(end) }),
+                }
+            }
             end => Err(self.stopped(end)),
         }
     }
 
-    fn ask(&self, how: Cancel) {
-        if how == Cancel::Undo {
-            let mut live = self.0.live();
-            live.snapshot.undoing = true;
-            if let Some(recorder) = &live.recorder {
-                let _ = recorder.send(Event::Snapshot(live.snapshot.clone()));
-            }
+    /// Asks the task to undo. Returns `false` if the operation has ended.
+    fn ask_to_undo(&self) -> bool {
+        let mut live = self.0.live();
+        if live.snapshot.end.is_some() {
+            return false;
         }
-        self.0.canceller.cancel(how);
+        live.snapshot.undoing = true;
+        if let Some(recorder) = &live.recorder {
+            let _ = recorder.send(Event::Snapshot(live.snapshot.clone()));
+        }
+        self.0.canceller.cancel(Cancel::Undo);
+        true
+    }
+
+    async fn take_up_to_undo(&self) -> Result<Self, Error> {
+        let (history, id) = (self.0.cluster.journalled().await?, self.id());
+        let past = history.operations().find(|past| past.id() == id);
+        let past = past.ok_or_else(|| {
+            Error::Ended(format!("the journal {id} is gone or damaged; recommission its nodes"))
+        })?;
+        self.0.cluster.undo(past).await
     }
 
     fn stopped(&self, end: End) -> Stopped {
-        Stopped { id: self.id(), end }
+        Stopped { id: self.id(), end, cause: None }
     }
 
     async fn ended(&self) -> End {

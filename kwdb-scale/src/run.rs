@@ -42,7 +42,7 @@ impl Cluster {
         let order = order.into();
         if order.plan.is_empty() {
             sound(&order.plan, None)?;
-            return Ok(Operation::nothing(order.plan, Timestamp::now()));
+            return Ok(Operation::nothing(order.plan, Timestamp::now(), self));
         }
         let notes = self.prepare(&order, true).await?;
         let Start { plan, consent, by } = order;
@@ -61,7 +61,7 @@ impl Cluster {
     }
 
     fn run(&self, run: Run) -> Operation {
-        let operation = Operation::run(run, self.journal_directory());
+        let operation = Operation::run(run, self);
         self.0.last.set(&operation);
         operation
     }
@@ -164,7 +164,7 @@ impl Cluster {
         // The way back is not barred by a full disk: an operation that runs stops when it sees it.
         let _held = match ports.lock.acquire("recommission").await {
             Err(e) if e.kind() == PortErrorKind::Denied => return Err(self.busy(e)),
-            held => held.inspect_err(|e| tracing::warn!(error = %e.chain(), "the lock cannot be had")).ok(),
+            held => held.inspect_err(|e| tracing::warn!(error = %e.chain(), "cannot take the lock")).ok(),
         };
         let (inventory, policy) = (self.inventory(), self.policy());
         let observation = self.observe().await?;
@@ -257,7 +257,8 @@ impl Cluster {
     }
 
     /// Lists the operations that were cut off or stopped, the newest first. Call it when your service starts. One that
-    /// [runs](Self::running) is not among them.
+    /// [runs](Self::running) is not among them, nor one that was refused. [`Unfinished::why`] tells those that a person paused from those
+    /// that were interrupted.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {

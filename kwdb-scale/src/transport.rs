@@ -31,11 +31,11 @@ impl Hosts {
     /// What is wrong for every host alike: `ssh -G` cannot be run or does not like its configuration, or there is no transport for a
     /// host.
     pub(crate) async fn of(
-        config: &Resolved,
+        resolved: &Resolved,
         custom: Option<Arc<dyn HostTransport>>,
     ) -> Result<Self, PortError> {
         let with = |wanted: fn(&Reach) -> bool| {
-            config.reach.iter().filter(move |(_, reach)| wanted(reach)).map(|(name, _)| name)
+            resolved.reach.iter().filter(move |(_, reach)| wanted(reach)).map(|(name, _)| name)
         };
         let missing = |name: &HostName, what: &str| {
             PortError::new(PortErrorKind::Config, format!("[[host]] host {name}: {what}"))
@@ -55,9 +55,9 @@ impl Hosts {
         Ok(Self {
             local: LocalTransport::new(with(|reach| *reach == Reach::Local).cloned()),
             #[cfg(feature = "ssh")]
-            ssh: ssh::SshHosts::of(config).await?,
+            ssh: ssh::SshHosts::of(resolved).await?,
             custom,
-            reach: config.reach.clone(),
+            reach: resolved.reach.clone(),
         })
     }
 
@@ -148,16 +148,16 @@ mod ssh {
     }
 
     impl SshHosts {
-        pub(super) async fn of(config: &Resolved) -> Result<Self, PortError> {
-            let read = match &config.ssh_config {
+        pub(super) async fn of(resolved: &Resolved) -> Result<Self, PortError> {
+            let read = match &resolved.ssh_config {
                 Some(file) => SshConfig::in_file(file),
                 None => SshConfig::of_user(),
             };
             let read = &read;
             let mut looks = Vec::new();
-            for (name, reach) in &config.reach {
+            for (name, reach) in &resolved.reach {
                 let Reach::Ssh { destination, sudo } = reach else { continue };
-                let privilege = match (sudo, &config.sudo_password) {
+                let privilege = match (sudo, &resolved.sudo_password) {
                     (None, _) => Privilege::AsIs,
                     (Some(user), None) => Privilege::Sudo { user: user.clone() },
                     (Some(user), Some(password)) => {

@@ -17,6 +17,7 @@ mod reach;
 mod remains;
 mod state;
 mod steps;
+mod text;
 mod urgent;
 mod watch;
 

@@ -13,6 +13,7 @@ mod planner;
 mod text;
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -232,7 +233,7 @@ impl Step {
 }
 
 /// Why a plan's JSON cannot be used.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {
     /// Not a plan, or written by another major version.
@@ -248,6 +249,13 @@ pub enum PlanError {
         /// Id of the content.
         actual: String,
     },
+}
+
+/// The readable text, because `main` prints it.
+impl fmt::Debug for PlanError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 impl Plan {

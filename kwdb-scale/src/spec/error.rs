@@ -36,21 +36,22 @@ pub struct SpecError {
     file: Option<PathBuf>,
     line: Option<usize>,
     what: String,
-    is_unreadable: bool,
+    /// Why the file cannot be read.
+    cause: Option<io::Error>,
 }
 
 impl SpecError {
     pub(crate) fn in_file(file: &Path, line: Option<usize>, what: String) -> Self {
-        Self { file: Some(file.to_owned()), line, what, is_unreadable: false }
+        Self { file: Some(file.to_owned()), line, what, cause: None }
     }
 
-    pub(crate) fn unreadable(file: &Path, error: &io::Error) -> Self {
+    pub(crate) fn unreadable(file: &Path, error: io::Error) -> Self {
         let what = format!("cannot be read: {error}");
-        Self { file: Some(file.to_owned()), line: None, what, is_unreadable: true }
+        Self { file: Some(file.to_owned()), line: None, what, cause: Some(error) }
     }
 
     pub(crate) fn of(file: Option<&Path>, what: impl Into<String>) -> Self {
-        Self { file: file.map(Path::to_owned), line: None, what: what.into(), is_unreadable: false }
+        Self { file: file.map(Path::to_owned), line: None, what: what.into(), cause: None }
     }
 
     /// The line of the file, from 1.
@@ -60,7 +61,7 @@ impl SpecError {
 
     /// Returns `true` if the file itself cannot be read, so nothing is known of its content.
     pub fn is_unreadable(&self) -> bool {
-        self.is_unreadable
+        self.cause.is_some()
     }
 }
 
@@ -84,4 +85,8 @@ impl fmt::Debug for SpecError {
     }
 }
 
-impl std::error::Error for SpecError {}
+impl std::error::Error for SpecError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.cause.as_ref().map(|cause| cause as _)
+    }
+}

@@ -212,7 +212,7 @@ impl ClusterSpec {
 pub(crate) fn read(file: &Path) -> Result<(ClusterSpec, Source), SpecError> {
     let text = read_text(file).map_err(|e| match e.kind() {
         io::ErrorKind::InvalidData => SpecError::in_file(file, None, e.to_string()),
-        _ => SpecError::unreadable(file, &e),
+        _ => SpecError::unreadable(file, e),
     })?;
     parse(file, text)
 }

@@ -158,6 +158,36 @@ async fn an_undo_is_no_success_for_those_who_wait() {
 }
 
 #[tokio::test]
+async fn a_handle_undoes_what_it_has_stopped() {
+    let cluster = Cluster::simulated(&world());
+    let operation = begin(&cluster).await;
+    operation.stop().await.unwrap_err();
+
+    let held = cluster.ports().lock.acquire("a colleague").await.unwrap();
+    let barred = operation.undo().await.unwrap_err();
+    let cause = std::error::Error::source(&barred).and_then(|cause| cause.downcast_ref());
+    assert!(matches!(cause, Some(Error::Busy(_))), "{barred}");
+    assert!(matches!(barred.cures()[..], [Cure::Wait(_)]) && !operation.snapshot().undoing);
+    drop(held);
+
+    // As a task of a service.
+    let undone = tokio::spawn(async move { operation.undo().await }).await.unwrap().unwrap();
+    assert_eq!(undone.to_json().get("undone"), Some(&true.into()));
+    assert!(cluster.unfinished().await.unwrap().is_empty());
+    let observation = cluster.observe().await.unwrap();
+    assert!(observation.nodes.values().all(|node| node.decommissioning.known() == Some(&false)));
+}
+
+#[test]
+fn errors_are_readable_in_main_and_keep_their_cause() {
+    let error = Plan::from_json("{}").unwrap_err();
+    assert_eq!(format!("{error:?}"), error.to_string());
+    let error = kwdb_scale::ClusterSpec::read("no/such/cluster.toml").unwrap_err();
+    let cause = std::error::Error::source(&error).and_then(|cause| cause.downcast_ref::<std::io::Error>());
+    assert_eq!(cause.map(std::io::Error::kind), Some(std::io::ErrorKind::NotFound));
+}
+
+#[tokio::test]
 async fn one_operation_at_a_time() {
     let cluster = Cluster::simulated(&world());
     let second = plan(&cluster, Change::add(["n6"])).await;

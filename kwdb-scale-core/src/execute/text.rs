@@ -1,0 +1,137 @@
+//! Ends and progress of operations in words.
+
+use std::fmt;
+
+use jiff::SignedDuration;
+
+use super::event::Progress;
+use crate::journal::{Act, End, Stopped};
+use crate::topology::NodeId;
+use crate::words::about;
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&progress(self))
+    }
+}
+
+impl fmt::Display for End {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Done(proof) if proof.is_empty() => f.write_str("done: there was nothing to do"),
+            Self::Done(proof) => write!(f, "done: {}", proof.join("; ")),
+            Self::Undone(what) if what.is_empty() => f.write_str("undone: nothing had been changed"),
+            Self::Undone(what) => write!(f, "undone: {}", what.join("; ")),
+            Self::Stopped(stopped) => stopped.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for Stopped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "stopped: {}", self.message.strip_prefix("stopped ").unwrap_or(&self.message))?;
+        for line in &self.evidence {
+            write!(f, "; {line}")?;
+        }
+        match self.next.as_slice() {
+            [] => Ok(()),
+            next => write!(f, " (what can be done: {})", next.join("; ")),
+        }
+    }
+}
+
+fn ids(nodes: &[NodeId]) -> String {
+    nodes.iter().map(|n| n.0.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// What an act does, such as `drain node 4`.
+fn act(act: &Act) -> String {
+    match act {
+        Act::SetSetting { name, value, .. } => format!("set {name} = {value}"),
+        Act::RestoreSetting { name, value } => format!("restore {name} = {value}"),
+        Act::ClearData { host, directories } => {
+            let all: Vec<String> = directories
+                .iter()
+                .map(|dir| match &dir.aside {
+                    Some(aside) => format!("move {} to {aside}", dir.path),
+                    None => format!("delete what {} holds", dir.path),
+                })
+                .collect();
+            format!("on host {host} {}", all.join(", "))
+        }
+        Act::Certify { job } => format!("make certificates for host {} ({})", job.host, job.method),
+        Act::RestoreCertificates { job } => format!("put back the certificates of host {}", job.host),
+        Act::CleanCertificates { job } => format!("remove temporary files of {}'s certificates", job.host),
+        Act::Start { host, .. } => format!("start a node on {host}"),
+        Act::WriteStartMode { host, .. } => {
+            format!("write down the start mode on {host}, so that its node can start again")
+        }
+        Act::Mark { nodes } => format!("mark {}", ids(nodes)),
+        Act::MarkGone { nodes } => format!("mark {}, to be removed as dead", ids(nodes)),
+        Act::Confirm { nodes } => format!("count the replicas on node {} once more", ids(nodes)),
+        Act::Recommission { nodes } => format!("take back the mark of node {}", ids(nodes)),
+        Act::Drain { node } => format!("drain node {}", node.0),
+        Act::Stop { node } => format!("stop node {}", node.0),
+    }
+}
+
+/// How many replicas are left, and for how long.
+fn replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDuration>) -> String {
+    if of == 0 {
+        // Taken up again after the last had moved.
+        return "0 replicas left".to_owned();
+    }
+    let mut text = format!("{left} of {of} replicas left");
+    if left == 0 {
+        return text;
+    }
+    if per_minute >= 0.5 {
+        text.push_str(&format!(", {per_minute:.0} a minute"));
+    }
+    if let Some(eta) = eta {
+        text.push_str(&format!(", {}", about(eta)));
+    }
+    text
+}
+
+/// What happened, on one line.
+fn progress(progress: &Progress) -> String {
+    match progress {
+        Progress::StepStarted { step, of, what } => format!("[{step}/{of}] {what}"),
+        Progress::Acting { act: doing } => act(doing),
+        Progress::Replicas { left, of, per_minute, eta } => replicas(*left, *of, *per_minute, *eta),
+        Progress::Spread { ranges, of } => format!("{ranges} of {of} ranges on the new nodes"),
+        Progress::Waiting { waiting_for, .. } => format!("waiting: {waiting_for}"),
+        Progress::Note { text } => text.clone(),
+        Progress::StepDone { note, .. } => format!("done: {note}"),
+        Progress::Ended { end: End::Done(_) } => "done".to_owned(),
+        Progress::Ended { end: End::Undone(_) } => "undone".to_owned(),
+        Progress::Ended { end: End::Stopped(stopped) } => format!("stopped: {}", stopped.message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::HostName;
+
+    #[test]
+    fn what_is_cleared_is_told() {
+        let of = |path: &str, aside: Option<&str>| crate::plan::OldDirectory {
+            path: path.to_owned(),
+            aside: aside.map(str::to_owned),
+            entries: Vec::new(),
+        };
+        let directories = vec![of("/d/a", Some("/d/a.node-5")), of("/d/b", None)];
+        let clear = Act::ClearData { host: HostName::new("n5"), directories };
+        assert_eq!(super::act(&clear), "on host n5 move /d/a to /d/a.node-5, delete what /d/b holds");
+    }
+
+    #[test]
+    fn an_estimate_is_shown_only_when_there_is_one() {
+        assert_eq!(replicas(5, 9, 0.0, None), "5 of 9 replicas left");
+        let eta = Some(SignedDuration::from_secs(118));
+        assert_eq!(replicas(5, 9, 12.4, eta), "5 of 9 replicas left, 12 a minute, about 2 min");
+        assert_eq!(replicas(0, 9, 12.4, eta), "0 of 9 replicas left");
+    }
+}
