@@ -99,7 +99,7 @@ pub(crate) fn policy(speed: f64, real: bool) -> Policy {
         stays_down: scaled(2.0, 0.5),
         balance_deadline: scaled(900.0, 120.0),
         settled_after: scaled(30.0, 3.0),
-        poll: scaled(1.0, 0.25),
+        poll: scaled(1.0, 0.1),
         // On the server's clock, which in the twin goes as fast as everything else.
         sample_spacing: SignedDuration::from_secs(2),
         // Two gateways are asked one after the other, between which a fast clock goes on.
