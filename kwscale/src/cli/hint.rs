@@ -40,24 +40,25 @@ fn takes_change(words: &[String]) -> bool {
 }
 
 fn of_command(wrong: &str, words: &[String]) -> Vec<String> {
-    let (words, cluster) = without_cluster(words);
+    let (words, cluster) = without(&["--cluster"], words);
+    let cluster = cluster.map(|file| format!(" --cluster {file}")).unwrap_or_default();
     let tips = of_command_alone(wrong, &words);
     // Without the option, a pasted command would act on another cluster.
     tips.into_iter().map(|tip| tip + &cluster).collect()
 }
 
-/// Takes `--cluster FILE` out of the words, and returns it as the end of a command.
-fn without_cluster(words: &[String]) -> (Vec<String>, String) {
-    let (mut others, mut option) = (Vec::new(), String::new());
+/// Takes an option out of the words. Returns the others, and the option's file, quoted for a shell.
+fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
+    let (mut others, mut file) = (Vec::new(), None);
     let mut words = words.iter().map(String::as_str);
     while let Some(word) = words.next() {
-        match if word == "--cluster" { words.next() } else { word.strip_prefix("--cluster=") } {
-            Some(file) if file.contains(char::is_control) => " --cluster FILE".clone_into(&mut option),
-            Some(file) => option = format!(" --cluster {}", quote(file)),
-            None => others.push(word.to_owned()),
+        match word.split_once('=') {
+            Some((name, value)) if names.contains(&name) => file = Some(value),
+            _ if names.contains(&word) => file = words.next(),
+            _ => others.push(word.to_owned()),
         }
     }
-    (others, option)
+    (others, file.map(|file| quote(if file.contains(char::is_control) { "FILE" } else { file })))
 }
 
 fn of_command_alone(wrong: &str, words: &[String]) -> Vec<String> {
@@ -86,13 +87,16 @@ fn of_command_alone(wrong: &str, words: &[String]) -> Vec<String> {
         }
         _ => return Vec::new(),
     };
-    let change = change(known, rest);
+    let (rest, file) = without(&["-o", "--output"], rest);
+    let change = change(known, &rest);
     if takes_change(before) {
-        return vec![format!("write: kwscale plan {change}")];
+        let output = file.map(|file| format!(" -o {file}")).unwrap_or_default();
+        return vec![format!("write: kwscale plan {change}{output}")];
     }
+    let file = file.unwrap_or_else(|| "plan.json".to_owned());
     vec![
-        format!("plan the change first, which does nothing yet: kwscale plan {change} -o plan.json"),
-        "then carry it out: kwscale apply plan.json".to_owned(),
+        format!("plan the change first, which does nothing yet: kwscale plan {change} -o {file}"),
+        format!("then carry it out: kwscale apply {file}"),
     ]
 }
 
@@ -121,6 +125,12 @@ fn change(name: &str, rest: &[String]) -> String {
 }
 
 fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
+    // A change in place of a plan's file.
+    if !wrong.starts_with('-')
+        && let Some(change) = words.iter().skip_while(|word| *word != "apply").nth(1)
+    {
+        return of_command(change, words);
+    }
     let name = wrong.split('=').next().unwrap_or(wrong);
     let tip = match name {
         "--dry-run" | "--dryrun" if takes_change(words) => "plan and check change nothing: leave it out",
@@ -133,7 +143,7 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
         "--force" | "-f" => "nothing is forced: what is refused is refused with what helps",
         "--json" => "write: --format json",
         "--node" | "--nodes" | "--host" | "--hosts" if takes_change(words) => {
-            "name nodes and hosts without an option: kwscale plan scale-in n4 n5"
+            "name nodes and hosts without an option: kwscale plan scale-in NAME NAME"
         }
         "--host" | "--seed" | "--insecure" | "--certs-dir" | "--certs" | "--user" | "--url" => {
             "how a cluster is reached stands in its file: kwscale init --seed HOST:PORT writes one, and --cluster FILE names it"
@@ -150,10 +160,7 @@ fn of_missing(missing: &str, words: &[String]) -> Vec<String> {
         return vec!["name any member of the cluster: kwscale init --seed 10.0.0.1:26257".to_owned()];
     }
     if missing.contains("--with") && has("replace") {
-        return vec![
-            "name the nodes that leave, then the hosts that come: kwscale plan replace n4 --with n7"
-                .to_owned(),
-        ];
+        return of_command("replace", words);
     }
     Vec::new()
 }
@@ -186,7 +193,10 @@ mod tests {
             ("replace n4 --with n7", "kwscale plan replace n4 --with n7 -o plan.json"),
             ("replace n3 n4 n7", "kwscale plan replace OLD --with NEW -o plan.json"),
             ("plan remove n4", "write: kwscale plan scale-in n4"),
-            ("plan replace n4 n7", "kwscale plan replace n4 --with n7"),
+            ("--cluster c plan replace n1 n6 -o x", "kwscale plan replace n1 --with n6 -o x --cluster c\n"),
+            ("scale-in n4 --output=x", "kwscale plan scale-in n4 -o x\n"),
+            ("scale-in n4 -o x", "kwscale apply x\n"),
+            ("apply scale-in n4", "kwscale plan scale-in n4 -o plan.json"),
             ("plan scale-in n4 --dry-run", "leave it out"),
             ("apply p.json --dry-run", "kwscale show PLAN"),
             ("status --json", "--format json"),
