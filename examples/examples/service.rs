@@ -18,8 +18,9 @@ async fn main() -> Result<(), Failure> {
         return Err("name two clusters, each as FILE add HOST or FILE remove HOST".into());
     };
     // A failure of one does not cut the other off.
-    let (north, south) = tokio::join!(serve(north), serve(south));
-    north.and(south)
+    let tell = async |order: &[String; 3]| serve(order).await.map_err(|e| eprintln!("{}: {e}", order[0]));
+    let (north, south) = tokio::join!(tell(north), tell(south));
+    north.and(south).map_err(|()| "not every change was made".into())
 }
 
 /// `POST /clusters/{name}`
@@ -27,7 +28,7 @@ async fn serve([file, verb, host]: &[String; 3]) -> Result<(), Failure> {
     let change = match verb.as_str() {
         "add" => Change::add([host.as_str()]),
         "remove" => Change::remove([host.as_str()]),
-        _ => return Err(format!("{file}: say `add` or `remove`, not `{verb}`").into()),
+        _ => return Err(format!("say `add` or `remove`, not `{verb}`").into()),
     };
     let cluster = Cluster::open(file).await?;
     // What a restart has interrupted comes first. If it is this very change, the plan below is empty.
@@ -36,14 +37,14 @@ async fn serve([file, verb, host]: &[String; 3]) -> Result<(), Failure> {
         follow(file, interrupted.resume().await?).await?;
     }
     let plan = cluster.plan_within(change, Duration::from_secs(300)).await?;
-    follow(file, cluster.start(plan).await?).await
+    if plan.is_empty() { Ok(()) } else { follow(file, cluster.start(plan).await?).await }
 }
 
 /// `GET /clusters/{name}/events`
 async fn follow(name: &str, operation: Operation) -> Result<(), Failure> {
     let mut events = operation.events();
-    while events.next().await.is_some() {
-        println!("{}", serde_json::json!({ "cluster": name, "operation": operation.snapshot() }));
+    while let Some(event) = events.next().await {
+        println!("{}", serde_json::json!({ "cluster": name, "event": event.to_json() }));
     }
     operation.wait().await?;
     Ok(())
