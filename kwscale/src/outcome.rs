@@ -5,6 +5,7 @@ use std::path::Path;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{Operation, Plan, Snapshot, in_words};
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
+use kwdb_scale_core::request::Finish;
 use serde::Serialize;
 
 use crate::advice::command;
@@ -85,7 +86,15 @@ pub(crate) fn show(
 /// Says how an operation ended, to people.
 pub(crate) fn tell(ui: &Ui, ledger: &Ledger, end: &End, next: &[String], snapshot: &Snapshot) {
     let (page, verbose) = (ui.page(), ui.verbose);
-    let ending = Ending { end, ledger, next, goal: &snapshot.goal, took: snapshot.duration(), verbose };
+    let ending = Ending {
+        end,
+        ledger,
+        next,
+        goal: &snapshot.goal,
+        took: snapshot.duration(),
+        verbose,
+        brief: page.is_some(),
+    };
     // Names of hosts stand where a person reads; what goes to a program keeps its words.
     let names = page.map(|_| Names::of_plan(&ledger.plan)).unwrap_or_default();
     ui.show(with_room(page.filter(|_| !verbose), 1, |evidence| names.put_in(&ending.text(evidence))));
@@ -144,6 +153,8 @@ struct Ending<'a> {
     took: Option<SignedDuration>,
     /// With the whole proof.
     verbose: bool,
+    /// On a terminal, the proof does not repeat the first line.
+    brief: bool,
 }
 
 impl Ending<'_> {
@@ -180,7 +191,16 @@ impl Ending<'_> {
             End::Done(proof) => {
                 // Behind the notes of the steps stands what must never be started again.
                 let last = self.ledger.notes.len().saturating_sub(1);
-                list("", &proof.iter().skip(last).collect::<Vec<_>>());
+                let mut lines: Vec<String> = proof.iter().skip(last).cloned().collect();
+                // Of a node that is left running, only the proof tells.
+                if self.brief
+                    && plan.request.options.finish == Finish::Stop
+                    && let Some(verified) = lines.first_mut()
+                    && let Some((_, ranges)) = verified.rsplit_once("; ")
+                {
+                    *verified = format!("verified: {ranges}");
+                }
+                list("", &lines.iter().collect::<Vec<_>>());
             }
             End::Undone(what) => list("what was put back:\n", &what.iter().collect::<Vec<_>>()),
             End::Stopped(stopped) => {
@@ -324,7 +344,7 @@ mod tests {
             reason.map_or_else(Vec::new, |why| next_commands(&global(), None, ledger, Some(why), true));
         let took = Some(SignedDuration::from_secs(192));
         let goal = if ledger.plan.leaving.is_empty() { "scale-out by n5" } else { "scale-in of n6" };
-        let ending = Ending { end, ledger, next: &next, goal, took, verbose: false };
+        let ending = Ending { end, ledger, next: &next, goal, took, verbose: false, brief: true };
         Names::of_plan(&ledger.plan).put_in(&ending.text(evidence))
     }
 
@@ -349,7 +369,7 @@ mod tests {
         let resume = "resume the operation: it looks again and goes on from here";
         let back = "recommission 6: takes the mark back, replicas may return";
         let evidence = ["1 of 4 steps are done; the next one: wait", "marked as decommissioning: node 6"];
-        let asked = "stopped on request; everything was left as it is";
+        let asked = "stopped on request; nothing was taken back";
         let end = stopped(StopReason::Cancelled, asked, &evidence, &[resume, back]);
         keep("stop_on_request", |_| ending(&cut, &end, usize::MAX));
 

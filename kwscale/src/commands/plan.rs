@@ -235,7 +235,7 @@ fn report(
     let names = Names::of(observation, &request.inventory);
     // A request that was refused because its names make no sense has no change to show.
     let title = match change.kind {
-        OperationKind::Nothing if refused => "no change can be told from the request".to_owned(),
+        OperationKind::Nothing if refused => "the request names no possible change".to_owned(),
         _ => change.summary(|id| names.of_node(*id)),
     };
     // Names of hosts stand where a person reads; what goes to a program keeps its words.

@@ -175,7 +175,7 @@ pub(super) fn standing(state: &State) -> Vec<String> {
 pub(in super::super) fn cancelled(state: &State) -> Stopped {
     Stopped {
         reason: StopReason::Cancelled,
-        message: "stopped on request; everything was left as it is".into(),
+        message: "stopped on request; nothing was taken back".into(),
         evidence: standing(state),
         next: next_moves(state),
     }
