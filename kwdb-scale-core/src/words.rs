@@ -21,7 +21,8 @@ pub fn in_words(duration: SignedDuration) -> String {
 pub fn about(estimate: SignedDuration) -> String {
     let seconds = estimate.as_secs();
     let step = match seconds {
-        ..56 => 5,
+        ..15 => 1,
+        15..56 => 5,
         56..3_570 => 60,
         3_570..86_100 => 600,
         _ => 3_600,
@@ -52,7 +53,9 @@ mod tests {
     #[test]
     fn estimates_are_rounded() {
         for (seconds, words) in [
-            (0, "about 5 s"),
+            (0, "about 1 s"),
+            (2, "about 2 s"),
+            (7, "about 7 s"),
             (38, "about 40 s"),
             (56, "about 1 min"),
             (100, "about 2 min"),

@@ -19,6 +19,7 @@
 //!
 //! * Time-series data has no rate: it moves as fast as disks and network let it. Before a first operation it counts as relational data.
 //! * Waits for people and machines are left out, such as a pause while a member is down.
+//! * Questions and commands count as 1.5 s in all. An overloaded machine takes some seconds more, which shows on a fast lab.
 //! * How long it takes to start a node rests on small clusters.
 
 use jiff::SignedDuration;
@@ -42,7 +43,7 @@ const SCAN_ROUND: f64 = 600.0;
 const SCAN_ROUNDS: f64 = 1.8;
 /// Replicas a second that leave a node when servers are asked to hurry: 6 to 13 on a real V3.2.1 whose nodes shared two processors.
 const CHANGES: f64 = 5.0;
-/// Seconds until it shows that the scanners alone are slow.
+/// Seconds of the caller's clock until it sees that the scanners alone are slow.
 const HURRY_AFTER: f64 = 30.0;
 /// So few replicas are the last, for which servers are asked to hurry at once.
 const LAST: f64 = 32.0;
@@ -53,7 +54,7 @@ const JOIN: f64 = 10.0;
 /// Seconds for a node to end its process.
 const QUIT: f64 = 2.0;
 /// Seconds for all the questions and commands of an operation.
-const TALK: f64 = 2.0;
+const TALK: f64 = 1.5;
 /// Nodes tell their counts every 10 seconds: samples of an even spread are no closer.
 const STATUS: f64 = 10.0;
 
@@ -63,6 +64,8 @@ struct Speed {
     /// Bytes a second to one store.
     rate: f64,
     bytes_per_replica: f64,
+    /// Seconds for which [`Pace::Tail`] leaves the work to the scanners.
+    hurry_after: f64,
 }
 
 impl Speed {
@@ -77,7 +80,7 @@ impl Speed {
             Pace::Tail => {
                 // The last ones are asked for in any case.
                 let before_the_last = round * (step.replicas - LAST).max(0.0) / step.replicas.max(1.0);
-                scanned(step.replicas).min(HURRY_AFTER.min(before_the_last) + step.replicas / CHANGES)
+                scanned(step.replicas).min(self.hurry_after.min(before_the_last) + step.replicas / CHANGES)
             }
             Pace::Full => step.replicas / CHANGES,
         };
@@ -129,6 +132,7 @@ pub(super) fn of(
         },
         rate: told.unwrap_or_else(|| f64::from(release.snapshot_mib_per_s) * f64::from(1 << 20)),
         bytes_per_replica: copied / moves.replicas().max(1.0),
+        hurry_after: HURRY_AFTER * measured.clock,
     };
     let (factor, basis) = correction(&speed, moves, measured).unwrap_or_else(|| {
         let why = if moves.leaving > 0.0 { " (no such removal was measured here)" } else { "" };

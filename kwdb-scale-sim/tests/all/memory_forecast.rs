@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use jiff::SignedDuration;
 use kwdb_scale_core::execute::{End, Operation};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::forecast::{Forecast, Former, Measured, forecast};
@@ -134,6 +135,27 @@ async fn recorded_runs_of_a_real_kwdb_fit() {
         let (observation, plan) = planned(&world, leaving, pace).await;
         let forecast = forecast(&observation, &plan, None);
         fits(seconds(&forecast), took, &format!("{leaving:?} of {nodes} nodes, {ranges} ranges, {pace:?}"));
+    }
+}
+
+/// Runs on labs with `--speed`. Their servers' clocks go faster, and the waits of `kwscale` do not.
+#[tokio::test]
+async fn recorded_runs_of_fast_labs_fit() {
+    for (nodes, ranges, speed, pace, took) in [
+        (4, 400, 20.0, Pace::Tail, 20.1),
+        (5, 400, 20.0, Pace::Tail, 14.8),
+        (4, 200, 5.0, Pace::Tail, 38.9),
+        (4, 400, 100.0, Pace::Tail, 6.4),
+        (5, 400, 20.0, Pace::Server, 23.8),
+        (5, 200, 5.0, Pace::Full, 7.6),
+    ] {
+        let world = world(Config::default(), nodes, ranges, 1000);
+        let (observation, mut plan) = planned(&world, &[u32::from(nodes)], pace).await;
+        // As in a lab's file.
+        plan.policy.stays_down = SignedDuration::from_millis(500);
+        plan.policy.sample_spacing = SignedDuration::from_secs(2);
+        let forecast = forecast(&observation, &plan, Some(&Measured::default().with_clock(speed)));
+        fits(seconds(&forecast), took, &format!("{nodes} nodes, {ranges} ranges, speed {speed}, {pace:?}"));
     }
 }
 
