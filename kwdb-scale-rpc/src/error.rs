@@ -78,7 +78,7 @@ const RULES: &[Rule] = &[
     rule(
         &["waiting for init", "waiting for cluster initialization", "before it has been initialized"],
         PortErrorKind::NotInitialised,
-        "the node belongs to no cluster yet: run kwbase init, or wait until it has joined",
+        "the node belongs to no cluster yet: wait until it has joined one, or name a member in its place",
     ),
     rule(
         &[
@@ -340,13 +340,13 @@ mod tests {
             Code::Unavailable,
             "node waiting for init; /kwbase.server.serverpb.Admin/DecommissionStatus not available",
             Kind::NotInitialised,
-            "kwbase init",
+            "belongs to no cluster yet",
         ),
         (
             Code::Unavailable,
             "node is waiting for cluster initialization",
             Kind::NotInitialised,
-            "kwbase init",
+            "belongs to no cluster yet",
         ),
         (Code::Unavailable, "node is shutting down", Kind::ShuttingDown, "through another"),
         (Code::Unavailable, "Stream removed (Socket closed)", Kind::ConnectionLost, "still runs"),
