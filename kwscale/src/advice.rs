@@ -1,6 +1,7 @@
 //! What helps with a finding, as options and commands of `kwscale`.
 
 use std::fmt::Display;
+use std::path::Path;
 
 use kwdb_scale::Cure;
 use kwdb_scale_core::assess::{Finding, Retry};
@@ -22,6 +23,12 @@ pub(crate) fn command(global: &Global, words: impl Display) -> String {
         Some(("plan", _)) | None => format!("kwscale {words} {cluster}"),
         Some((name, rest)) => format!("kwscale {name} {cluster} {rest}"),
     }
+}
+
+/// A [`command`] about an operation. `journal` is its journal, or the directory of it, where the cluster's file does not lead there.
+pub(crate) fn command_in(global: &Global, journal: Option<&Path>, words: impl Display) -> String {
+    let option = journal.map(|path| format!(" --journal {}", quoted(path))).unwrap_or_default();
+    command(global, words) + &option
 }
 
 /// The commands that help with findings, without repetition.

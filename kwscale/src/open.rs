@@ -53,6 +53,14 @@ pub(crate) fn journal_dir(
     Ok(dir)
 }
 
+/// The directory of journals that `--journal` names, by itself or by one of its files.
+pub(crate) fn directory_of(given: &Path) -> &Path {
+    if !given.is_file() {
+        return given;
+    }
+    given.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
 /// The directory of journals that the description names.
 pub(crate) fn own_journals(cluster: &Cluster) -> &Path {
     cluster.journal_directory().unwrap_or(Path::new("."))

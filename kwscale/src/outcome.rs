@@ -8,10 +8,9 @@ use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::request::Finish;
 use serde::Serialize;
 
-use crate::advice::command;
+use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
-use crate::screen::quoted;
 use crate::screen::{Names, with_room};
 use crate::ui::Ui;
 
@@ -294,11 +293,10 @@ pub(crate) fn next_commands(
     if reason.is_some_and(StopReason::is_final) {
         return Vec::new();
     }
-    let option = journal.map(|d| format!(" --journal {}", quoted(d))).unwrap_or_default();
     let mut next = Vec::new();
     // To go on against somebody who took the mark back is no choice.
     if reason != Some(StopReason::Recommissioned) {
-        next.push(command(global, format_args!("resume{option}")));
+        next.push(command_in(global, journal, "resume"));
     }
     if ledger.cancel == Some(Cancel::Undo) || !may_undo || is_too_late(ledger) {
         return next;
@@ -310,9 +308,9 @@ pub(crate) fn next_commands(
     let gone = !ledger.plan.gone().is_empty();
     next.push(if !marked.is_empty() && !named && !gone {
         let nodes: Vec<String> = marked.iter().map(|n| n.0.to_string()).collect();
-        command(global, format_args!("recommission{option} {}", nodes.join(" ")))
+        command_in(global, journal, format_args!("recommission {}", nodes.join(" ")))
     } else {
-        command(global, format_args!("resume --undo{option}"))
+        command_in(global, journal, "resume --undo")
     });
     next
 }

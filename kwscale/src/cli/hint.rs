@@ -2,6 +2,12 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use kwdb_scale_core::kwbase::quote::quote;
+use kwdb_scale_core::topology::Address;
+
+/// Options that people give to a change, and that `plan` does not take.
+const NOT_OF_PLAN: [&str; 7] = ["--dry-run", "--dryrun", "--yes", "-y", "--force", "-f", "--detach"];
+/// Options that people put before the names of a change.
+const BEFORE_NAMES: [&str; 4] = ["--node", "--nodes", "--host", "--hosts"];
 
 /// Adds to an error of the command line what was probably meant.
 pub(super) fn explain(error: clap::Error) -> clap::Error {
@@ -40,14 +46,17 @@ fn takes_change(words: &[String]) -> bool {
 }
 
 fn of_command(wrong: &str, words: &[String]) -> Vec<String> {
-    let (words, cluster) = without(&["--cluster"], words);
-    let cluster = cluster.map(|file| format!(" --cluster {file}")).unwrap_or_default();
-    let tips = of_command_alone(wrong, &words);
+    let tips = of_command_alone(wrong, &without(&["--cluster"], words).0);
     // Without the option, a pasted command would act on another cluster.
-    tips.into_iter().map(|tip| tip + &cluster).collect()
+    tips.into_iter().map(|tip| tip + &as_typed("--cluster", words)).collect()
 }
 
-/// Takes an option out of the words. Returns the others, and the option's file, quoted for a shell.
+/// Returns an option with its value, after a space. Empty if the words lack it.
+fn as_typed(name: &str, words: &[String]) -> String {
+    without(&[name], words).1.map(|value| format!(" {name} {value}")).unwrap_or_default()
+}
+
+/// Takes an option out of the words. Returns the others, and the option's value, quoted for a shell.
 fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
     let (mut others, mut file) = (Vec::new(), None);
     let mut words = words.iter().map(String::as_str);
@@ -71,6 +80,7 @@ fn of_command_alone(wrong: &str, words: &[String]) -> Vec<String> {
     if before.iter().any(|word| word == "lab" || word == "bench") {
         return Vec::new();
     }
+    let journal = as_typed("--journal", words);
     let known = match wrong.to_lowercase().as_str() {
         "scale-in" | "scalein" | "remove" | "rm" | "delete" | "decommission" | "drain" | "shrink" => {
             "scale-in"
@@ -79,35 +89,42 @@ fn of_command_alone(wrong: &str, words: &[String]) -> Vec<String> {
         "replace" | "swap" => "replace",
         "reach" => "reach",
         "undo" | "rollback" | "abort" => {
-            return vec!["undo an operation with: kwscale resume --undo".to_owned()];
+            return vec![format!("undo an operation with: kwscale resume --undo{journal}")];
         }
-        "continue" | "retry" => return vec!["continue an operation with: kwscale resume".to_owned()],
+        "continue" | "retry" => return vec![format!("continue an operation with: kwscale resume{journal}")],
         "nodes" | "node" | "list" | "ls" | "info" => {
             return vec!["see nodes and the health of ranges with: kwscale status".to_owned()];
         }
         _ => return Vec::new(),
     };
     let (rest, file) = without(&["-o", "--output"], rest);
-    let change = change(known, &rest);
+    let change = change(known, &without(&["--journal"], &rest).0);
     if takes_change(before) {
         let output = file.map(|file| format!(" -o {file}")).unwrap_or_default();
         return vec![format!("write: kwscale plan {change}{output}")];
     }
     let file = file.unwrap_or_else(|| "plan.json".to_owned());
-    vec![
-        format!("plan the change first, which does nothing yet: kwscale plan {change} -o {file}"),
-        format!("then carry it out: kwscale apply {file}"),
-    ]
+    let mut tips =
+        vec![format!("plan the change first, which does nothing yet: kwscale plan {change} -o {file}")];
+    // Such a plan needs a consent, and prints the command that has it.
+    if !rest.iter().any(|word| word.starts_with("--wipe-old-data")) {
+        tips.push(format!("then carry it out: kwscale apply {file}{journal}"));
+    }
+    tips
 }
 
 /// The change with the words that follow it, as it is written.
 fn change(name: &str, rest: &[String]) -> String {
-    let does_nothing = |word: &&str| !["--dry-run", "--yes", "-y", "--force"].contains(word);
+    let is_needed = |word: &&str| !NOT_OF_PLAN.contains(word) && !BEFORE_NAMES.contains(word);
     let names: Vec<&str> = rest
         .iter()
+        .map(|word| match word.split_once('=') {
+            Some((option, names)) if BEFORE_NAMES.contains(&option) => names,
+            _ => word,
+        })
         .flat_map(|word| word.split(','))
         .filter(|word| !word.is_empty())
-        .filter(does_nothing)
+        .filter(is_needed)
         .collect();
     let is_plain = !names.iter().any(|word| word.contains(char::is_control));
     match (name, names.as_slice()) {
@@ -134,19 +151,18 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
     let name = wrong.split('=').next().unwrap_or(wrong);
     let tip = match name {
         "--dry-run" | "--dryrun" if takes_change(words) => "plan and check change nothing: leave it out",
-        "--dry-run" | "--dryrun" => {
-            "kwscale plan changes nothing, and kwscale show PLAN tells what apply would do"
-        }
+        "--dry-run" | "--dryrun" => "plan changes nothing, and show tells what apply would do with a plan",
         "--yes" | "-y" if takes_change(words) => {
-            "plan and check ask nothing: leave it out, and give it to kwscale apply"
+            "plan and check ask nothing: leave it out, and give it to apply"
         }
         "--force" | "-f" => "nothing is forced: what is refused is refused with what helps",
         "--json" => "write: --format json",
-        "--node" | "--nodes" | "--host" | "--hosts" if takes_change(words) => {
-            "name nodes and hosts without an option: kwscale plan scale-in NAME NAME"
+        _ if BEFORE_NAMES.contains(&name) && takes_change(words) => {
+            "name nodes and hosts without an option, such as: scale-in n4 n5"
         }
+        "--certs-dir" if words.iter().any(|word| word == "init") => "write --certs",
         "--host" | "--seed" | "--insecure" | "--certs-dir" | "--certs" | "--user" | "--url" => {
-            "how a cluster is reached stands in its file: kwscale init --seed HOST:PORT writes one, and --cluster FILE names it"
+            return vec![of_connection(words)];
         }
         "--config" | "--file" | "-c" => "the cluster's file is named with --cluster FILE",
         _ => return Vec::new(),
@@ -154,10 +170,25 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
     vec![tip.to_owned()]
 }
 
+/// Turns the options by which `kwbase` reaches a node into the command that writes the cluster's file.
+fn of_connection(words: &[String]) -> String {
+    let file = "the cluster's file says how it is reached";
+    let Some(mut seed) = without(&["--host", "--seed"], words).1 else {
+        return format!("{file}: init writes one, and --cluster names it");
+    };
+    if Address::new(seed.trim_matches('\'')).port().is_none() {
+        seed.push_str(":26257");
+    }
+    let certs = without(&["--certs-dir", "--certs"], words).1;
+    let certs = certs.map(|dir| format!(" --certs {dir}")).unwrap_or_default();
+    let (user, cluster) = (as_typed("--user", words), as_typed("--cluster", words));
+    format!("{file}; if there is none yet, write it with: kwscale init --seed {seed}{certs}{user}{cluster}")
+}
+
 fn of_missing(missing: &str, words: &[String]) -> Vec<String> {
     let has = |name: &str| words.iter().any(|word| word == name);
     if missing.contains("--seed") {
-        return vec!["name any member of the cluster: kwscale init --seed 10.0.0.1:26257".to_owned()];
+        return vec!["name any member of the cluster, such as --seed 10.0.0.1:26257".to_owned()];
     }
     if missing.contains("--with") && has("replace") {
         return of_command("replace", words);
@@ -198,10 +229,18 @@ mod tests {
             ("scale-in n4 -o x", "kwscale apply x\n"),
             ("apply scale-in n4", "kwscale plan scale-in n4 -o plan.json"),
             ("plan scale-in n4 --dry-run", "leave it out"),
-            ("apply p.json --dry-run", "kwscale show PLAN"),
+            ("apply p.json --dry-run", "show tells what apply would do"),
             ("status --json", "--format json"),
-            ("status --host a:1", "kwscale init --seed HOST:PORT"),
-            ("init", "kwscale init --seed 10.0.0.1:26257"),
+            ("status --host a:1 --insecure", "kwscale init --seed a:1\n"),
+            (
+                "status --certs-dir=d --host=a --cluster c",
+                "kwscale init --seed a:26257 --certs d --cluster c\n",
+            ),
+            ("status --insecure", "init writes one"),
+            ("remove --node n4 --host=n5 --detach --journal j", "kwscale plan scale-in n4 n5 -o plan.json\n"),
+            ("remove n4 --journal j", "kwscale apply plan.json --journal j\n"),
+            ("undo --journal j", "kwscale resume --undo --journal j\n"),
+            ("init", "such as --seed 10.0.0.1:26257"),
             ("init --seed 10.0.0.1", "such as 10.0.0.1:26257"),
             ("undo", "kwscale resume --undo"),
         ] {

@@ -14,10 +14,10 @@ use super::history;
 use super::plan::{confirmed, read_plan, shown_again};
 use super::unfinished::{self, Survey};
 use super::watch;
-use crate::advice::command;
+use crate::advice::{command, command_in};
 use crate::cli::{ApplyArgs, EventsArg, Global, ResumeArgs};
 use crate::failure::{Exit, Failure};
-use crate::open::{journal_dir, open_with, own_journals};
+use crate::open::{directory_of, journal_dir, open_with, own_journals};
 use crate::outcome::{self, exit_of, nothing_to_do};
 use crate::signals::StopSignals;
 use crate::ui::Ui;
@@ -45,7 +45,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     };
     if let Err(e) = cluster.may_start(&order).await {
         is_free(global, &cluster)?;
-        return Err(refused(ui, global, &plan, &args.plan, args.consent.as_deref(), journals, e));
+        return Err(refused(ui, global, &plan, args, journals, e));
     }
     let survey = Survey { global, journals, history: cluster.history().await? };
     survey.warn(ui);
@@ -61,8 +61,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         if let Some(consent) = &args.consent {
             words.extend([OsString::from("--consent"), OsString::from(consent)]);
         }
-        words.extend(journal_words(args.journal.as_deref()));
-        return detach(ui, global, &cluster, words, Some(&json)).await;
+        return detach(ui, global, &cluster, words, args.journal.as_deref(), Some(&json)).await;
     }
     let gone = gone_machines(&cluster, &plan);
     let operation = cluster.start(order).await?;
@@ -70,7 +69,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     let shown = Shown { given: args.journal.as_deref(), may_undo: true, events: args.run.events };
     let exit = drive(ui, global, &survey.journals, operation, shown).await?;
     if let (Exit::Refused, Ok(Some(before))) = (exit, survey.newest()) {
-        let resume = command(global, "resume");
+        let resume = command_in(global, args.journal.as_deref(), "resume");
         ui.say(format_args!("{} has not ended, and comes first: go on with it by {resume}", before.goal()));
     }
     say_gone(ui, exit, &gone);
@@ -94,11 +93,6 @@ fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
     ))
 }
 
-/// The option that names journals.
-fn journal_words(given: Option<&Path>) -> impl Iterator<Item = OsString> {
-    given.into_iter().flat_map(|path| [OsString::from("--journal"), OsString::from(path)])
-}
-
 /// The cluster with its journals, where `given` or the description says that they lie.
 async fn cluster_with(global: &Global, given: Option<&Path>) -> Result<(Cluster, FileJournals), Failure> {
     let cluster = open_with(global, given).await?;
@@ -111,15 +105,14 @@ fn refused(
     ui: &Ui,
     global: &Global,
     plan: &Plan,
-    file: &Path,
-    consent: Option<&str>,
+    args: &ApplyArgs,
     journals: FileJournals,
     error: Error,
 ) -> Failure {
     let message = match &error {
         Error::Consent { wanted, .. } => {
-            shown_again(ui, plan, file);
-            let other = consent.map(|given| format!("--consent {given} is not this plan's: "));
+            shown_again(ui, plan, &args.plan);
+            let other = args.consent.as_ref().map(|given| format!("--consent {given} is not this plan's: "));
             format!(
                 "{}plan {} clears old data, as shown above; nothing was done; if that is wanted, say --consent {wanted}",
                 other.unwrap_or_default(),
@@ -136,8 +129,8 @@ fn refused(
             "an operation was stopped before its end ({}): {}; go on with it by {}, or take it back by {}",
             journals.path(id).display(),
             settings.join(", "),
-            command(global, "resume"),
-            command(global, "resume --undo")
+            command_in(global, args.journal.as_deref(), "resume"),
+            command_in(global, args.journal.as_deref(), "resume --undo")
         ),
         _ => return error.into(),
     };
@@ -214,9 +207,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     }
     // A journal may be named itself, or its directory.
     let named = args.journal.as_deref().filter(|path| path.is_file());
-    let parent =
-        named.map(|file| file.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new(".")));
-    let dir = parent.or(args.journal.as_deref());
+    let dir = args.journal.as_deref().map(directory_of);
     if let Some(dir) = dir.filter(|dir| !dir.exists()) {
         return Err(Failure::usage(format!(
             "--journal {}: there is no such directory or file; name the one that apply was given, or leave it out",
@@ -275,8 +266,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         if args.undo {
             words.push("--undo".into());
         }
-        words.extend(journal_words(args.journal.as_deref()));
-        return detach(ui, global, &cluster, words, None).await;
+        return detach(ui, global, &cluster, words, args.journal.as_deref(), None).await;
     }
     let operation = if args.undo { cluster.undo(&past).await? } else { cluster.resume(&past).await? };
     let shown = Shown { given: args.journal.as_deref(), may_undo, events: args.run.events };

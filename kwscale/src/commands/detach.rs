@@ -13,10 +13,10 @@ use rustix::process::{Pid, Signal, kill_process, setsid};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::advice::command;
+use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
-use crate::open::own_journals;
+use crate::open::{directory_of, own_journals};
 use crate::ui::Ui;
 
 /// What the process says; of the newest operation only.
@@ -39,6 +39,7 @@ pub(crate) async fn detach(
     global: &Global,
     cluster: &Cluster,
     words: Vec<OsString>,
+    journal: Option<&Path>,
     input: Option<&str>,
 ) -> Result<Exit, Failure> {
     let dir = own_journals(cluster);
@@ -49,6 +50,9 @@ pub(crate) async fn detach(
     let mut command = Command::new(program);
     command.arg("--cluster").arg(&global.cluster).args(["--format", if ui.json() { "json" } else { "text" }]);
     command.args(words).args(["--yes", "--own-session"]);
+    if let Some(journal) = journal {
+        command.arg("--journal").arg(journal);
+    }
     command.stdin(stdin(input)?).stdout(printed).stderr(said);
     let mut interrupt =
         signal(SignalKind::interrupt()).map_err(|e| failed("signals cannot be watched", &e))?;
@@ -61,7 +65,7 @@ pub(crate) async fn detach(
         let stands = cluster.running()?.filter(|running| running.pid == child.id() && has_begun(running));
         match (child.try_wait().map_err(|e| failed("kwscale cannot be waited for", &e))?, stands) {
             (Some(status), _) => return ended(ui, status, &log, &result),
-            (None, Some(running)) => return begun(ui, global, &running, &log),
+            (None, Some(running)) => return begun(ui, global, journal, &running, &log),
             (None, None) if Instant::now() > until => {
                 return Err(Failure::other(format!(
                     "the operation has not begun yet, and process {} goes on trying; see {}",
@@ -90,8 +94,14 @@ fn stop(child: &Child) {
     }
 }
 
-fn begun(ui: &Ui, global: &Global, running: &Snapshot, log: &Path) -> Result<Exit, Failure> {
-    let watch = command(global, "watch");
+fn begun(
+    ui: &Ui,
+    global: &Global,
+    journal: Option<&Path>,
+    running: &Snapshot,
+    log: &Path,
+) -> Result<Exit, Failure> {
+    let watch = command_in(global, journal.map(directory_of), "watch");
     if ui.json() {
         ui.print_json(&json!({
             "schema": "kwscale.detached/v1",
@@ -157,7 +167,7 @@ mod tests {
 
     #[test]
     fn on_terminals() {
-        let (watch, log) = (command(&global(), "watch"), Path::new("kwscale-journal/operation.log"));
+        let (watch, log) = (command_in(&global(), None, "watch"), Path::new("kwscale-journal/operation.log"));
         keep("detached", |_| begun_text(&a_snapshot(), &watch, log));
     }
 }

@@ -12,7 +12,7 @@ use kwdb_scale_local::FileJournals;
 use serde::Serialize;
 
 use super::unfinished::Survey;
-use crate::advice::command;
+use crate::advice::command_in;
 use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{open_with, own_journals};
@@ -326,7 +326,11 @@ fn find<'a>(record: &'a Record<'_>, id: &str) -> Result<&'a Past, Failure> {
         [past] => Ok(past),
         [] => Err(Failure::usage(format!(
             "no operation has the id {id}: see {}",
-            command(record.survey.global, "history")
+            command_in(
+                record.survey.global,
+                (!record.is_own).then(|| record.survey.journals.dir()),
+                "history"
+            )
         ))),
         many => {
             let ids: Vec<&str> = many.iter().map(|past| past.id()).collect();

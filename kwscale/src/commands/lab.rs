@@ -122,7 +122,7 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
     let archive = if deploy && args.secure { " --certificates archive" } else { "" };
     ui.say(format_args!(
         "{} nodes are up. Try:\n  export KWSCALE_CLUSTER={}\n  kwscale status\n  kwscale lab add --dir {dir}\n  \
-         kwscale plan{archive} scale-out n{next} -o out.json\n  kwscale apply out.json{scale_in}\n  kwscale lab down --dir {dir}",
+         kwscale plan scale-out n{next}{archive} -o out.json\n  kwscale apply out.json{scale_in}\n  kwscale lab down --dir {dir}",
         info.hosts.len(),
         shown,
     ));

@@ -9,7 +9,7 @@ use kwdb_scale_core::request::{Inventory, NodeRef};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::{apply, unfinished};
-use crate::advice::command;
+use crate::advice::command_in;
 use crate::cli::{Global, RecommissionArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{journal_dir, open_with};
@@ -56,7 +56,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
                 "warning: the operation that set the mark has marked node {} too, so it is not undone: it can be resumed, and will \
                  stop because somebody took a mark back; name them all here, or undo it with {}",
                 crate::report::ids(&others),
-                command(global, "resume --undo")
+                command_in(global, args.journal.as_deref(), "resume --undo")
             ));
         }
     }

@@ -6,10 +6,9 @@ use kwdb_scale::{Damaged, History, Past};
 use kwdb_scale_core::execute::{Cancel, End};
 use kwdb_scale_local::FileJournals;
 
-use crate::advice::command;
+use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::Failure;
-use crate::screen::quoted;
 use crate::ui::Ui;
 
 /// A journal that cannot be read, with its path.
@@ -93,7 +92,7 @@ impl Survey<'_> {
 
     /// The command that goes on with an operation.
     fn resume(&self, of: &Past) -> String {
-        command(self.global, format_args!("resume --journal {}", quoted(&self.path(of))))
+        command_in(self.global, Some(&self.path(of)), "resume")
     }
 
     /// How an operation is gone on with, and taken back.

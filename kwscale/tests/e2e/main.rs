@@ -32,6 +32,7 @@ mod netns_deploy;
 mod one_by_one;
 mod operations;
 mod operations_page;
+mod pasted;
 mod printed;
 mod refuse;
 mod rpc;
@@ -77,6 +78,8 @@ const NO_CLUSTER: &str = "no cluster has a part in it";
 /// The longest first, so that none is left over at the end.
 const CASES: &[Entry] = &[
     twin("operations_page", operations_page::every_situation, TWIN_GUIDE),
+    both("pasted_on_a_secure_cluster", pasted::secure),
+    both("pasted_on_an_insecure_cluster", pasted::insecure),
     both("gone_replaced_then_removed", gone::replaced_then_removed),
     both("certificates_are_made", certificates::certificates_are_made),
     twin("guide_of_the_kwbase_method", guide::guide_of_the_kwbase_method, TWIN_GUIDE),
@@ -99,6 +102,7 @@ const CASES: &[Entry] = &[
         netns_certificates::issued_and_carried,
         "a real node leaves logs and sockets of its own behind, and another case issues certificates for one",
     ),
+    both("pasted_with_deploy_sh", pasted::with_deploy_sh),
     both("the_mark_is_taken_back", middle::the_mark_is_taken_back),
     both("out_in_out_in", change::out_in_out_in),
     twin("container_in_docker", container::in_docker, OWN_PROGRAM),

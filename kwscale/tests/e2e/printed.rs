@@ -1,61 +1,77 @@
-//! Commands that messages print: each works when it is pasted. Every case contributes what its commands have printed; on insecure and on
-//! secure clusters each kind of command is tried once.
+//! Collects the commands that messages print, from the output of every case.
+//!
+//! A command that only reads is run at once, one of each form on an insecure and on a secure cluster. Any other would disturb its case:
+//! it must have a form that `pasted.rs` carries out.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::{Mutex, PoisonError};
 
+use crate::pasted::{CARRIED_OUT, WITH_ARCHIVE};
 use crate::support::{Case, Out};
 
-/// Those that only read are run as they stand. Of the others it is tried whether their words are understood; cases carry them out.
-const READING: [&str; 7] = ["check", "history", "hosts", "ok-to-stop", "plan", "safe-to-wipe", "status"];
+const READING: [&str; 8] =
+    ["check", "history", "hosts", "ok-to-stop", "plan", "safe-to-wipe", "show", "status"];
+const OTHERS: [&str; 8] = ["apply", "bench", "exec", "init", "lab", "recommission", "resume", "watch"];
 
-static TRIED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+/// The forms that were run, and `true` where the cluster was insecure.
+static TRIED: Mutex<BTreeSet<(String, bool)>> = Mutex::new(BTreeSet::new());
 
-/// The commands in a text that name a cluster's file by its whole path, up to where the sentence goes on.
-fn commands(text: &str) -> Vec<&str> {
-    let ends = ["\n", "\"", "`", ";", ")", ", ", " and ", " or ", " …"];
+/// The commands in both streams, each up to where its sentence goes on. Lines of usage and comments of files advise none.
+pub(crate) fn commands(out: &Out) -> Vec<&str> {
+    let ends = ["\\n", "\u{1b}", "\"", "`", ";", ")", ", ", " and ", " or ", " takes ", " …"];
+    let lines = out
+        .stdout
+        .lines()
+        .chain(out.stderr.lines())
+        .filter(|line| !line.contains("Usage:") && !line.starts_with('#'));
     let mut found = Vec::new();
-    for (at, _) in text.match_indices("kwscale ") {
-        let Some(rest) = text.get(at..) else { continue };
-        let end = ends.iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len());
-        let command = rest.get(..end).unwrap_or_default().trim_end_matches(['.', ':', ' ']);
-        if command.contains(" --cluster /") && !text.get(..at).is_some_and(|before| before.ends_with('/')) {
-            found.push(command);
+    for line in lines {
+        for (at, _) in line.match_indices("kwscale ") {
+            let (before, rest) = line.split_at(at);
+            let end = ends.iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len());
+            let command = rest[..end].trim_end_matches(['.', ',', ':', ' ']);
+            let is_command = READING.contains(&verb(command)) || OTHERS.contains(&verb(command));
+            if is_command && !before.ends_with('/') {
+                found.push(command);
+            }
         }
     }
     found
 }
 
-/// What two commands of one kind have in common, with the security of their clusters.
-fn kind(command: &str) -> String {
-    let mut words: Vec<String> = Vec::new();
-    for word in command.split_whitespace() {
-        if words.last().is_some_and(|last| last == "--cluster") {
-            let file = fs::read_to_string(word.trim_matches('\'')).unwrap_or_default();
-            words.push(if file.contains("secure = false") { "insecure" } else { "secure" }.to_owned());
-        } else if word.starts_with('-') || word.chars().all(|c| c.is_ascii_lowercase() || c == '-') {
-            words.push(word.to_owned());
-        }
-    }
-    words.join(" ")
+fn verb(command: &str) -> &str {
+    command.split(' ').nth(1).unwrap_or_default()
+}
+
+/// The sub-command and its sorted options, without names, values and `--cluster`.
+pub(crate) fn form(command: &str) -> String {
+    let words = || command.split(' ').skip(1);
+    let depth = if ["check", "lab", "plan"].contains(&verb(command)) { 2 } else { 1 };
+    let options: BTreeSet<&str> =
+        words().filter(|word| word.starts_with('-') && *word != "--cluster").collect();
+    words().take(depth).chain(options).collect::<Vec<_>>().join(" ")
 }
 
 /// Tries what a command has printed.
 pub(crate) fn work(case: &Case, out: &Out) {
-    for text in [&out.stdout, &out.stderr] {
-        for command in commands(text) {
-            if !TRIED.lock().unwrap_or_else(PoisonError::into_inner).insert(kind(command)) {
-                continue;
-            }
-            let verb = command.split_whitespace().nth(1).unwrap_or_default();
-            let tried = if READING.contains(&verb) && !command.contains(" -o ") {
-                case.paste(command)
-            } else {
-                case.paste(&format!("{command} --help"))
-            };
+    // These describe commands, and advise none.
+    if out.line.split(' ').any(|word| ["--help", "completions"].contains(&word)) {
+        return;
+    }
+    for command in commands(out) {
+        let form = form(command);
+        let reads = READING.contains(&verb(command)) && !command.contains(" -o ");
+        let is_tried = reads || CARRIED_OUT.contains(&form.as_str()) || form == WITH_ARCHIVE;
+        assert!(is_tried, "a message printed `{command}`, and no case pastes `{form}`: add it to pasted.rs");
+        // A relative path holds only in the directory of its case.
+        let file = command.split(' ').skip_while(|word| *word != "--cluster").nth(1);
+        let Some(file) = file.filter(|file| reads && file.starts_with('/')) else { continue };
+        let is_insecure = fs::read_to_string(file).is_ok_and(|text| text.contains("secure = false"));
+        if TRIED.lock().unwrap_or_else(PoisonError::into_inner).insert((form, is_insecure)) {
             // A refusal is an answer to a question that was understood.
-            assert!(matches!(tried.code, Some(0 | 3)), "a message printed `{command}`, which does not work");
+            let works = matches!(case.paste(command).code, Some(0 | 3));
+            assert!(works, "a message printed `{command}`, which does not work");
         }
     }
 }

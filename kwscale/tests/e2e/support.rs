@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +29,14 @@ const SHOWN: usize = 6000;
 /// Runs an asynchronous case to its end.
 pub(crate) fn run(case: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(case);
+}
+
+/// A program that finds `kwscale` on its path.
+fn with_kwscale(program: &str) -> Command {
+    let bin = Path::new(KWSCALE).parent().unwrap().display();
+    let mut command = Command::new(program);
+    command.env("PATH", format!("{bin}:{}", std::env::var("PATH").unwrap())).env_remove(CLUSTER);
+    command
 }
 
 /// The first member of a lab that this process has made.
@@ -57,7 +66,7 @@ pub(crate) struct Out {
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
-    line: String,
+    pub(crate) line: String,
 }
 
 impl Out {
@@ -114,11 +123,24 @@ impl Case {
 
     /// Runs a command that `kwscale` printed, as somebody who pastes it into a shell.
     pub(crate) fn paste(&self, line: &str) -> Out {
-        let bin = Path::new(KWSCALE).parent().unwrap().display();
-        let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
-        let mut shell = Command::new("sh");
-        self.start_command(shell.args(["-c", line]).env("PATH", path).env_remove(CLUSTER), line.to_owned())
-            .end(self)
+        self.start_command(with_kwscale("sh").args(["-c", line]), line.to_owned()).end(self)
+    }
+
+    /// Pastes a command into a terminal whose shell is in `dir`, and answers its question with yes.
+    pub(crate) fn paste_and_confirm(&self, dir: &str, line: &str) -> Out {
+        let mut terminal = with_kwscale("script");
+        terminal
+            .args(["-qec", line, "/dev/null"])
+            .current_dir(dir)
+            .env("SHELL", "/bin/sh")
+            .env("NO_COLOR", "1");
+        let mut running = Running::start(terminal.stdin(Stdio::piped()), line.to_owned());
+        let asks = |running: &Running| running.said("out").contains("[y/N]");
+        self.until("it asks or ends", 180, || asks(&running) || !running.runs());
+        if asks(&running) {
+            running.child.stdin.as_mut().unwrap().write_all(b"y\n").unwrap();
+        }
+        running.end(self)
     }
 
     /// Runs another program to its end.
@@ -128,12 +150,7 @@ impl Case {
     }
 
     pub(crate) fn start_command(&self, command: &mut Command, line: String) -> Running {
-        let dir = tempfile::tempdir().unwrap();
-        let file = |name: &str| fs::File::create(dir.path().join(name)).unwrap();
-        let (name, value) = kwdb_scale_sim::lab::NO_REPORTS;
-        command.env(name, value);
-        let child = command.stdin(Stdio::null()).stdout(file("out")).stderr(file("err")).spawn().unwrap();
-        Running { child, dir, line, begun: Instant::now() }
+        Running::start(command.stdin(Stdio::null()), line)
     }
 
     /// Where a lab may come up; it is ended if it does.
@@ -145,6 +162,11 @@ impl Case {
 
     /// A lab; on the twin at that speed.
     pub(crate) fn lab(&self, nodes: u32, speed: u32, more: &[&str]) -> TestLab<'_> {
+        self.lab_up(nodes, speed, more).0
+    }
+
+    /// The same, with what `lab up` printed.
+    pub(crate) fn lab_up(&self, nodes: u32, speed: u32, more: &[&str]) -> (TestLab<'_>, Out) {
         // Before it comes up, so that it is ended whatever happens.
         let lab = self.place();
         let (nodes, speed) = (nodes.to_string(), speed.to_string());
@@ -155,11 +177,11 @@ impl Case {
             Some(path) => args.extend(["--kwbase", path]),
             None => args.extend(["--speed", &speed]),
         }
-        self.kwscale(&args).exit(0);
+        let out = self.kwscale(&args).exit(0);
         if let Some(control) = &self.control {
             lab.control(control);
         }
-        lab
+        (lab, out)
     }
 
     /// Waits until that holds, which takes less than `secs` on an idle machine.
@@ -186,6 +208,14 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    fn start(command: &mut Command, line: String) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| fs::File::create(dir.path().join(name)).unwrap();
+        let (name, value) = kwdb_scale_sim::lab::NO_REPORTS;
+        let child = command.env(name, value).stdout(file("out")).stderr(file("err")).spawn().unwrap();
+        Self { child, dir, line, begun: Instant::now() }
+    }
+
     /// Sends a signal to it, and to nothing else.
     pub(crate) fn signal(&self, signal: rustix::process::Signal) {
         let pid = rustix::process::Pid::from_raw(i32::try_from(self.child.id()).unwrap()).unwrap();

@@ -1,0 +1,177 @@
+//! An operator who types wrong commands, stops operations, and otherwise only pastes what `kwscale` prints into a terminal.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::printed::{commands, form};
+use crate::support::{Case, Out, TestLab};
+
+/// The forms of printed commands that change something or wait. The cases here paste each; `printed.rs` lets no message have another.
+pub(crate) const CARRIED_OUT: &[&str] = &[
+    "apply",
+    "apply --consent",
+    "lab add --dir",
+    "lab down --dir",
+    "plan scale-in -o",
+    "plan scale-out -o",
+    "plan scale-out --wipe-old-data -o",
+    "recommission",
+    "recommission --journal",
+    "resume",
+    "resume --journal",
+    "resume --journal --undo",
+    "resume --undo",
+    "watch",
+    "watch --journal",
+    INIT,
+    INIT_SECURE,
+];
+/// Only a secure lab with `deploy.sh` proposes this form.
+pub(crate) const WITH_ARCHIVE: &str = "plan scale-out --certificates -o";
+/// The step after the mark begins.
+const MARKED: &str = "[2/4]";
+const INIT: &str = "init --seed";
+const INIT_SECURE: &str = "init --certs --seed";
+
+pub(crate) fn insecure(case: &Case) {
+    assert_eq!(left_unpasted(case, &[]), [INIT_SECURE]);
+}
+
+pub(crate) fn secure(case: &Case) {
+    assert_eq!(left_unpasted(case, &["--secure"]), [INIT]);
+}
+
+pub(crate) fn with_deploy_sh(case: &Case) {
+    if !crate::netns::possible("pasted_with_deploy_sh") {
+        return;
+    }
+    let (lab, up) = case.lab_up(3, 20, &["--secure", "--hosts", "netns", "--method", "deploy.sh"]);
+    let mut operator = Operator { case, lab, pasted: BTreeSet::new() };
+    operator.tries_the_lab(&up);
+    assert!(operator.pasted.contains(WITH_ARCHIVE));
+}
+
+/// Goes through every situation on a lab with these options. Returns the forms that did not come up.
+fn left_unpasted(case: &Case, options: &[&str]) -> Vec<&'static str> {
+    let (lab, up) = case.lab_up(3, 40, options);
+    let mut operator = Operator { case, lab, pasted: BTreeSet::new() };
+    operator.describes_the_cluster();
+    operator.tries_the_lab(&up);
+    // An empty node waits for 3 s of our clock before its stop, so that a signal comes in time.
+    if case.real.is_none() {
+        operator.lab.rewrite(|text| text.replace("sample_spacing = \"2s\"", "sample_spacing = \"60s\""));
+    }
+    operator.stops_and_goes_on(&[]);
+    operator.stops_and_goes_on(&["--journal", &operator.lab.path("other journals")]);
+    operator.pastes(&up, "lab down");
+    assert!(!operator.lab.inside("").exists());
+    CARRIED_OUT.iter().copied().filter(|form| !operator.pasted.contains(*form)).collect()
+}
+
+struct Operator<'a> {
+    case: &'a Case,
+    lab: TestLab<'a>,
+    pasted: BTreeSet<String>,
+}
+
+impl Operator<'_> {
+    /// Pastes the last command in `out` that begins so and is no undo, unless `begins` is one. It must succeed.
+    #[track_caller]
+    fn pastes(&mut self, out: &Out, begins: &str) -> Out {
+        let verb = begins.trim_end_matches(" --undo");
+        let is_it =
+            |line: &&str| form(line).starts_with(verb) && line.contains(" --undo") == (verb != begins);
+        let command = commands(out).into_iter().rfind(is_it);
+        self.runs("", command.unwrap_or_else(|| panic!("`{}` printed no `{begins}`", out.line)))
+    }
+
+    /// Runs a command after the shell text `before`. A plan is tried again while the cluster recovers from the last change.
+    #[track_caller]
+    fn runs(&mut self, before: &str, command: &str) -> Out {
+        self.pasted.insert(form(command));
+        let mut last = None;
+        self.case.until("the cluster has settled", 60, || {
+            let out =
+                last.insert(self.case.paste_and_confirm(&self.lab.path(""), &format!("{before}{command}")));
+            out.code != Some(3) || !command.starts_with("kwscale plan ")
+        });
+        last.unwrap().exit(0)
+    }
+
+    /// Types a command that is wrong.
+    #[track_caller]
+    fn slips(&self, words: &[&str], journal: &[&str]) -> Out {
+        self.lab.kwscale(&[words, journal].concat()).exit(2)
+    }
+
+    /// Names a node as `kwbase` wants it.
+    fn describes_the_cluster(&mut self) {
+        let host = format!("--host={}", self.lab.status().0["gateway"].as_str().unwrap());
+        let certs = self.lab.inside("certs");
+        let security =
+            if certs.exists() { format!("--certs-dir={}", certs.display()) } else { "--insecure".to_owned() };
+        let tip = self.lab.with(&self.lab.path("new.toml"), &["status", &host, &security]).exit(2);
+        let written = self.pastes(&tip, "init");
+        self.pastes(&written, "status").says(&["member"]);
+    }
+
+    /// Follows what `lab up` proposes, but for the end of the lab.
+    fn tries_the_lab(&mut self, up: &Out) {
+        let export = up.stderr.lines().find(|line| line.contains("export ")).unwrap();
+        for command in commands(up).split_last().unwrap().1 {
+            self.runs(&format!("{export}; "), command);
+        }
+        assert_eq!(self.lab.status().members(), [1, 2, 4]);
+    }
+
+    /// Lets n3 join again, takes its removal back in both ways, and then removes it. `journal` goes with every command that is typed.
+    fn stops_and_goes_on(&mut self, journal: &[&str]) {
+        let planned = self.pastes(&self.slips(&["add", "n3", "--wipe-old-data"], &[]), "plan");
+        self.pastes(&planned, "apply");
+        let members = self.lab.status().members();
+        assert_eq!(members.len(), 4);
+
+        let stopped = self.stops_a_removal(journal);
+        self.pastes(&stopped, "recommission").says(&["the stopped operation was undone"]);
+        assert_eq!(self.lab.status().members(), members);
+
+        self.stops_a_removal(journal);
+        self.pastes(&self.slips(&["undo"], journal), "resume --undo").says(&["undone"]);
+        assert_eq!(self.lab.status().members(), members);
+
+        self.plans_a_removal();
+        let plan = self.lab.path("plan.json");
+        let apply = [&["apply", &plan, "--yes"], journal].concat();
+        let detached = self.lab.kwscale(&[&apply[..], &["--detach"]].concat()).exit(0);
+        self.stops_the_detached(&detached);
+        let refused = self.lab.kwscale(&apply).exit(3).says(&["comes first"]);
+        self.pastes(&refused, "resume").says(&["done in"]);
+        assert_eq!(self.lab.status().members(), [1, 2, 4]);
+        self.pastes(&detached, "watch").says(&["scale-in of n3"]);
+        self.pastes(&self.slips(&["history", "nonsense"], journal), "history").says(&["undone"]);
+    }
+
+    fn plans_a_removal(&mut self) {
+        self.pastes(&self.slips(&["remove", "--node", "n3"], &[]), "plan");
+    }
+
+    fn stops_a_removal(&mut self, journal: &[&str]) -> Out {
+        self.plans_a_removal();
+        let running = self.lab.start(&[&["apply", &self.lab.path("plan.json"), "--yes"], journal].concat());
+        self.case.until("the node is marked", 60, || running.stderr().contains(MARKED));
+        running.signal(Signal::INT);
+        running.end(self.case).exit(4)
+    }
+
+    fn stops_the_detached(&self, begun: &Out) {
+        let (pid, log) =
+            begun.stdout.split_once("as process ").unwrap().1.split_once(", and logs to ").unwrap();
+        self.case
+            .until("the node is marked", 60, || fs::read_to_string(log.trim()).unwrap().contains(MARKED));
+        kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::TERM).unwrap();
+        self.case
+            .until("it has stopped", 60, || fs::read_to_string(log.trim()).unwrap().contains("go on with:"));
+    }
+}
