@@ -71,6 +71,9 @@ pub(crate) enum Command {
         /// decided by it.
         #[arg(long)]
         deploy: bool,
+        /// Where the records of operations are kept, in place of the directory beside the cluster's file.
+        #[arg(long, value_name = "DIR")]
+        journal: Option<PathBuf>,
     },
     /// Write a full observation as JSON.
     Observe {
@@ -118,7 +121,7 @@ pub(crate) enum Command {
     },
     /// Carry out a plan.
     Apply(ApplyArgs),
-    /// Go on with the newest operation that has not ended, or undo it.
+    /// Go on with the newest operation, if it has not ended, or undo it.
     Resume(ResumeArgs),
     /// Follow the operation that runs, from any terminal of this machine. Ends with it, with its exit code.
     Watch(WatchArgs),

@@ -242,6 +242,34 @@ impl Status {
         (text, below)
     }
 
+    /// Names the members that are down, and what helps. `None` if all run.
+    fn down(&self, global: &Global) -> Option<String> {
+        let down = self.nodes.iter().filter(|node| node.class == NodeClass::Dead && node.live == Some(false));
+        let name = |node: &NodeStatus| {
+            node.host.as_ref().map_or_else(|| node.id.to_string(), |host| format!("{host} ({})", node.id))
+        };
+        let (names, ids): (Vec<_>, Vec<_>) = down.map(|node| (name(node), node.id.0.to_string())).unzip();
+        let (start, remove) = match names.len() {
+            0 => return None,
+            1 => (
+                "is down: start it again on its own store",
+                "its machine is gone for good, see how to remove it",
+            ),
+            _ => (
+                "are down: start each again on its own store",
+                "their machines are gone for good, see how to remove them",
+            ),
+        };
+        let names = names.join(", ");
+        // Dead nodes are removed all together, and only while every range has a quorum.
+        Some(if self.ranges.as_ref().is_some_and(|ranges| ranges.unavailable > 0) {
+            format!("{names} {start}; no node can be removed while ranges are unavailable\n")
+        } else {
+            let check = command(global, format_args!("check scale-in {} --gone", ids.join(" ")));
+            format!("{names} {start}; if {remove} by {check}\n")
+        })
+    }
+
     fn rest(&self, global: &Global, is_busy: bool, with_settings: bool) -> String {
         let mut text = String::new();
         // An operation that runs stops them itself.
@@ -249,20 +277,10 @@ impl Status {
             text.push_str(&format!(
                 "node {} is decommissioned and empty, and runs: stop it by a plan of {}, or end its process for good\n",
                 node.0,
-                command(global, format_args!("plan scale-in {}", node.0))
+                command(global, format_args!("plan scale-in {} -o plan.json", node.0))
             ));
         }
-        let is_down = |node: &&NodeStatus| node.class == NodeClass::Dead && node.live == Some(false);
-        for node in self.nodes.iter().filter(is_down).filter(|_| !is_busy) {
-            let name = node
-                .host
-                .as_ref()
-                .map_or_else(|| node.id.to_string(), |host| format!("{host} ({})", node.id));
-            text.push_str(&format!(
-                "{name} is down: start it again on its own store; if its machine is gone for good, see how to remove it by {}\n",
-                command(global, format_args!("check scale-in {} --gone", node.id.0))
-            ));
-        }
+        text.extend(self.down(global).filter(|_| !is_busy));
         if !self.hosts_without_node.is_empty() {
             let hosts: Vec<String> = self.hosts_without_node.iter().map(ToString::to_string).collect();
             text.push_str(&format!("described, and without a node: {}\n", hosts.join(", ")));
@@ -359,4 +377,31 @@ fn ranges(health: &RangeHealth) -> Ranges {
 /// Node ids, as a person lists them.
 pub(crate) fn ids(nodes: &[NodeId]) -> String {
     nodes.iter().map(|n| n.0.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::screen::tests::{a_plan, global, sample};
+
+    #[test]
+    fn status_offers_to_remove_dead_nodes_together_and_only_with_every_quorum() {
+        let mut observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
+        let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
+        for id in [3, 4] {
+            let node = observation.nodes.get_mut(&NodeId(id)).unwrap();
+            (node.class, node.is_live) = (NodeClass::Dead, Fact::Known(false));
+        }
+        let mut status = Status::of("orders", &inventory, &observation, SignedDuration::from_secs(60));
+        for (unavailable, offers) in [(0, 1), (1, 0)] {
+            status.ranges.as_mut().unwrap().unavailable = unavailable;
+            let text = status.text_at(&global(), false, false, None);
+            assert!(text.contains("n3 (node 3), n4 (node 4) are down"), "{text}");
+            assert_eq!(
+                ["kwscale", "scale-in 3 4 --gone"].map(|words| text.matches(words).count()),
+                [offers; 2],
+                "{text}"
+            );
+        }
+    }
 }

@@ -79,7 +79,9 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::Lab(LabCommand::Restart(args)) => commands::lab::restart(ui, &args.dir, &args.name).await,
         Command::Lab(LabCommand::Down(args)) => commands::lab::down(ui, &args.dir).await,
         Command::Bench(BenchCommand::ScaleIn(args)) => commands::bench::scale_in(ui, args).await,
-        Command::Status { deploy } => commands::status::status(ui, global, *deploy).await,
+        Command::Status { deploy, journal } => {
+            commands::status::status(ui, global, *deploy, journal.as_deref()).await
+        }
         Command::Observe { output } => commands::status::observe(ui, global, output.as_deref()).await,
         Command::Hosts { hosts } => commands::hosts::hosts(ui, global, hosts).await,
         Command::Check { options, change } => commands::plan::check(ui, global, options, change).await,

@@ -64,6 +64,8 @@ fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
         match word.split_once('=') {
             Some((name, value)) if names.contains(&name) => file = Some(value),
             _ if names.contains(&word) => file = words.next(),
+            // A short option may touch its value.
+            _ if word.get(..2).is_some_and(|name| names.contains(&name)) => file = word.get(2..),
             _ => others.push(word.to_owned()),
         }
     }
@@ -92,6 +94,11 @@ fn of_command_alone(wrong: &str, words: &[String]) -> Vec<String> {
             return vec![format!("undo an operation with: kwscale resume --undo{journal}")];
         }
         "continue" | "retry" => return vec![format!("continue an operation with: kwscale resume{journal}")],
+        // As kwbase has it.
+        "node" if rest.first().is_some_and(|word| word == "decommission") => {
+            let nodes: Vec<String> = rest.iter().take_while(|word| !word.starts_with('-')).cloned().collect();
+            return of_command_alone("decommission", &nodes);
+        }
         "nodes" | "node" | "list" | "ls" | "info" => {
             return vec!["see nodes and the health of ranges with: kwscale status".to_owned()];
         }
@@ -128,7 +135,9 @@ fn change(name: &str, rest: &[String]) -> String {
         .collect();
     let is_plain = !names.iter().any(|word| word.contains(char::is_control));
     match (name, names.as_slice()) {
-        ("replace", [old, new]) if is_plain && !old.starts_with('-') && !new.starts_with('-') => {
+        ("replace", [old, new] | [old, "with" | "by", new])
+            if is_plain && !old.starts_with('-') && !new.starts_with('-') =>
+        {
             format!("replace {} --with {}", quote(old), quote(new))
         }
         ("replace", names) if !names.contains(&"--with") => "replace OLD --with NEW".to_owned(),
@@ -155,6 +164,7 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
         "--yes" | "-y" if takes_change(words) => {
             "plan and check ask nothing: leave it out, and give it to apply"
         }
+        "-y" => "write: --yes",
         "--force" | "-f" => "nothing is forced: what is refused is refused with what helps",
         "--json" => "write: --format json",
         _ if BEFORE_NAMES.contains(&name) && takes_change(words) => {
@@ -226,6 +236,10 @@ mod tests {
             ("plan remove n4", "write: kwscale plan scale-in n4"),
             ("--cluster c plan replace n1 n6 -o x", "kwscale plan replace n1 --with n6 -o x --cluster c\n"),
             ("scale-in n4 --output=x", "kwscale plan scale-in n4 -o x\n"),
+            ("scale-in n4 -ox", "kwscale plan scale-in n4 -o x\n"),
+            ("replace n4 with n7", "kwscale plan replace n4 --with n7 -o plan.json"),
+            ("node decommission 4 5 --host=a:1", "kwscale plan scale-in 4 5 -o plan.json\n"),
+            ("apply p.json -y", "write: --yes"),
             ("scale-in n4 -o x", "kwscale apply x\n"),
             ("apply scale-in n4", "kwscale plan scale-in n4 -o plan.json"),
             ("plan scale-in n4 --dry-run", "leave it out"),

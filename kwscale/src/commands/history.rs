@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{Cluster, History, Past, PastStep, Resumption, Snapshot, Why, in_words};
 use kwdb_scale_core::execute::{End, StopReason};
-use kwdb_scale_core::topology::{ClusterId, HostName};
+use kwdb_scale_core::topology::{ClusterId, HostName, NodeId};
 use kwdb_scale_local::FileJournals;
 use serde::Serialize;
 
@@ -54,6 +54,8 @@ pub(crate) struct Entry {
 pub(crate) struct Record<'a> {
     pub(crate) survey: Survey<'a>,
     pub(crate) running: Option<Snapshot>,
+    /// Nodes that the cluster shows as removed, if it was asked. Their marks cannot be taken back.
+    pub(crate) seen_removed: BTreeSet<NodeId>,
     /// `true` unless the command line names another directory.
     is_own: bool,
 }
@@ -70,6 +72,7 @@ impl<'a> Record<'a> {
         Ok(Self {
             survey: Survey { global, journals, history },
             running: cluster.running()?,
+            seen_removed: BTreeSet::new(),
             is_own: given.is_none(),
         })
     }
@@ -78,7 +81,7 @@ impl<'a> Record<'a> {
     pub(crate) fn empty(global: &'a Global, cluster: &Cluster) -> Self {
         let journals = FileJournals::in_dir(own_journals(cluster));
         let survey = Survey { global, journals, history: History::default() };
-        Self { survey, running: None, is_own: true }
+        Self { survey, running: None, seen_removed: BTreeSet::new(), is_own: true }
     }
 
     /// Where the journals lie.
@@ -141,7 +144,8 @@ impl<'a> Record<'a> {
             Why::Stopped(reason) => Some(reason),
             _ => None,
         };
-        let may_undo = self.survey.bars_undo(past).is_none();
+        let may_undo = self.survey.bars_undo(past).is_none()
+            && past.ledger().recommissionable().is_disjoint(&self.seen_removed);
         let journal = (!is_found).then_some(path.as_path());
         next_commands(self.survey.global, journal, past.ledger(), reason, may_undo)
     }

@@ -21,7 +21,7 @@ use super::unwatched::Unwatched;
 use crate::advice::command;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
-use crate::open::{open, own_journals};
+use crate::open::{open, open_with, own_journals};
 use crate::report::{Status, ids};
 use crate::ui::Ui;
 
@@ -42,9 +42,14 @@ struct Shown<'a> {
     deploy: Option<&'a BTreeMap<HostName, Said>>,
 }
 
-pub(crate) async fn status(ui: &Ui, global: &Global, deploy: bool) -> Result<Exit, Failure> {
-    let cluster = open(global).await?;
-    let mut record = Record::read(global, None, &cluster).await.unwrap_or_else(|e| {
+pub(crate) async fn status(
+    ui: &Ui,
+    global: &Global,
+    deploy: bool,
+    journal: Option<&Path>,
+) -> Result<Exit, Failure> {
+    let cluster = open_with(global, journal).await?;
+    let mut record = Record::read(global, journal, &cluster).await.unwrap_or_else(|e| {
         ui.say(format_args!("warning: the operations of this cluster cannot be read: {e}"));
         Record::empty(global, &cluster)
     });
@@ -68,6 +73,7 @@ pub(crate) async fn status(ui: &Ui, global: &Global, deploy: bool) -> Result<Exi
     if let Fact::Known(id) = &observation.cluster_id {
         record.survey.history = record.survey.history.only(id);
     }
+    record.seen_removed = observation.of_class(NodeClass::Removed).map(|node| node.id).collect();
     let (label, stale) = (cluster.label(), cluster.policy().max_status_age);
     let status = Status::of(label, &cluster.inventory(), &observation, stale);
     let unwatched = Unwatched::find(&cluster, &observation).await;
@@ -105,7 +111,7 @@ pub(crate) async fn status(ui: &Ui, global: &Global, deploy: bool) -> Result<Exi
         ));
     }
     match &unwatched {
-        Some(unwatched) => ui.say(unwatched.text(global)),
+        Some(unwatched) => ui.say(unwatched.text(global, journal)),
         // A journal of an operation that runs reads like one that was cut off.
         None if holder.is_none() => record.survey.warn_but(ui, record.last()),
         None => {}

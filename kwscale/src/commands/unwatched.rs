@@ -1,6 +1,8 @@
 //! A removal that nobody watches: a node is marked, ranges give up replicas, and no operation runs. If a member goes down then,
 //! KWDB removes live replicas.
 
+use std::path::Path;
+
 use kwdb_scale::Cluster;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
@@ -10,7 +12,7 @@ use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_local::FileLock;
 use serde::Serialize;
 
-use crate::advice::command;
+use crate::advice::command_in;
 use crate::cli::Global;
 use crate::open::own_journals;
 use crate::report::ids;
@@ -49,20 +51,33 @@ impl Unwatched {
         Some(Self { nodes, ranges: found.ranges.len(), is_ours })
     }
 
-    pub(crate) fn text(&self, global: &Global) -> String {
+    pub(crate) fn text(&self, global: &Global, journal: Option<&Path>) -> String {
         let nodes: Vec<String> = self.nodes.iter().map(|n| n.0.to_string()).collect();
         format!(
             "warning: nobody watches the removal of node {}: {} ranges still have more replicas than they will need, and no \
              operation runs here. If a member goes down now, KWDB removes live replicas\n  \
-             go on with it by {}\n  \
+             go on with it {}\n  \
              or take the mark back by {}",
             ids(&self.nodes),
             self.ranges,
             match self.is_ours {
-                true => command(global, "resume"),
-                false => command(global, format_args!("plan scale-in {} -o plan.json", nodes.join(" "))),
+                true => format!("by {}", command_in(global, journal, "resume")),
+                // A new plan is refused until the nodes are empty.
+                false => "where it was begun, which was not with these journals".to_owned(),
             },
-            command(global, format_args!("recommission {}", nodes.join(" ")))
+            command_in(global, journal, format_args!("recommission {}", nodes.join(" ")))
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::screen::tests::{global, keep};
+
+    #[test]
+    fn only_our_own_removal_can_be_resumed() {
+        let text = |is_ours| Unwatched { nodes: vec![NodeId(5)], ranges: 38, is_ours }.text(&global(), None);
+        keep("unwatched", |_| [true, false].map(text).join("\n\n"));
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn sample(name: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-fn a_plan(name: &str) -> Plan {
+pub(crate) fn a_plan(name: &str) -> Plan {
     Plan::from_json(&sample(name)).unwrap()
 }
 

@@ -65,6 +65,7 @@ fn left_unpasted(case: &Case, options: &[&str]) -> Vec<&'static str> {
     }
     operator.stops_and_goes_on(&[]);
     operator.stops_and_goes_on(&["--journal", &operator.lab.path("other journals")]);
+    operator.loses_the_emptied_node();
     operator.pastes(&up, "lab down");
     assert!(!operator.lab.inside("").exists());
     CARRIED_OUT.iter().copied().filter(|form| !operator.pasted.contains(*form)).collect()
@@ -128,16 +129,16 @@ impl Operator<'_> {
 
     /// Lets n3 join again, takes its removal back in both ways, and then removes it. `journal` goes with every command that is typed.
     fn stops_and_goes_on(&mut self, journal: &[&str]) {
-        let planned = self.pastes(&self.slips(&["add", "n3", "--wipe-old-data"], &[]), "plan");
-        self.pastes(&planned, "apply");
-        let members = self.lab.status().members();
-        assert_eq!(members.len(), 4);
-
+        let members = self.adds_n3_again();
         let stopped = self.stops_a_removal(journal);
         self.pastes(&stopped, "recommission").says(&["the stopped operation was undone"]);
         assert_eq!(self.lab.status().members(), members);
 
         self.stops_a_removal(journal);
+        self.lab
+            .kwscale(&[&["status"], journal].concat())
+            .exit(0)
+            .says(&["stopped on request", "take it back"]);
         self.pastes(&self.slips(&["undo"], journal), "resume --undo").says(&["undone"]);
         assert_eq!(self.lab.status().members(), members);
 
@@ -147,10 +148,32 @@ impl Operator<'_> {
         let detached = self.lab.kwscale(&[&apply[..], &["--detach"]].concat()).exit(0);
         self.stops_the_detached(&detached);
         let refused = self.lab.kwscale(&apply).exit(3).says(&["comes first"]);
+        assert!(!refused.stdout.contains("make the plan again"), "a new plan would be refused");
         self.pastes(&refused, "resume").says(&["done in"]);
         assert_eq!(self.lab.status().members(), [1, 2, 4]);
         self.pastes(&detached, "watch").says(&["scale-in of n3"]);
         self.pastes(&self.slips(&["history", "nonsense"], journal), "history").says(&["undone"]);
+    }
+
+    /// The node of a stopped removal gets empty and dies: there is no way back.
+    fn loses_the_emptied_node(&mut self) {
+        let node = *self.adds_n3_again().last().unwrap();
+        self.stops_a_removal(&[]);
+        self.case.until("it is empty", 120, || self.lab.status().0["removed_running"][0] == node);
+        self.lab.lab("kill", &["n3"]);
+        self.case.until("it is removed", 60, || self.lab.status().class(node) == "removed");
+        let status = self.lab.kwscale(&["status"]).exit(0);
+        assert_eq!(Vec::from_iter(commands(&status).into_iter().map(form)), ["resume"]);
+        self.pastes(&status, "resume").says(&["done in"]);
+    }
+
+    /// Returns the members afterwards.
+    fn adds_n3_again(&mut self) -> Vec<u64> {
+        let planned = self.pastes(&self.slips(&["add", "n3", "--wipe-old-data"], &[]), "plan");
+        self.pastes(&planned, "apply");
+        let members = self.lab.status().members();
+        assert_eq!(members.len(), 4);
+        members
     }
 
     fn plans_a_removal(&mut self) {

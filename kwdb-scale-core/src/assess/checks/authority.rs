@@ -54,8 +54,8 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
             format!("ask for {}, or let the host join by the method kwbase", Choice::ArchiveCertificates);
         return vec![Problem::new(message).cure(cure)];
     }
-    let cure = "configure who issues certificates and where the authority's key lies, or put the certificates on the \
-                host yourself and ask for none (in a program: Ports::certificates, and ObserveOptions::certificates)";
+    let cure =
+        format!("{}, or put the certificates on the host yourself and ask for none", Choice::AuthorityKey);
     match &cx.obs.authority {
         None => {
             let message =

@@ -86,8 +86,13 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     }
     let why = why.map_or_else(String::new, |why| format!(": {why}"));
     let message = format!("the plan does not fit the cluster any more{why}; nothing was done");
-    let next = vec!["mend what is listed, or make the plan again".to_owned()];
-    Verdict::stop_with(StopReason::Refused, message, evidence, next)
+    // A new plan is refused too while another removal is under way.
+    let next = match is_marked_since(&plan, ctx.obs) && ctx.obs.of_class(NodeClass::Leaving).next().is_some()
+    {
+        true => "go on with the operation that has marked a node, or take its mark back",
+        false => "mend what is listed, or make the plan again",
+    };
+    Verdict::stop_with(StopReason::Refused, message, evidence, vec![next.to_owned()])
 }
 
 /// Whether a member of the plan was marked as decommissioning since. Its liveness record says so, which is no passing view.
