@@ -164,14 +164,21 @@ pub(crate) fn out_and_in_killed_in_every_act(case: &Case) {
     ] {
         let plan = lab.plan(change);
         let mut next = vec!["apply", &plan, "--yes"];
+        let mut said = String::new();
         for moment in moments {
+            // The last kill came so late that it was this one.
+            if said.contains(moment) {
+                continue;
+            }
             let mut running = lab.start(&next);
             case.until(moment, 90, || {
                 running.goes_on();
                 running.stderr().contains(moment)
             });
             running.signal(Signal::KILL);
-            assert_eq!(running.end(case).code, None);
+            let killed = running.end(case);
+            assert_eq!(killed.code, None);
+            said = killed.stderr;
             next = vec!["resume", "--yes"];
         }
         lab.kwscale(&next).exit(0);

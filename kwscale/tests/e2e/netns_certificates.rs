@@ -111,12 +111,17 @@ impl<'a> Scene<'a> {
         assert_eq!(running.end(self.case).code, None, "killed at '{moment}'");
     }
 
-    /// The same as soon as it has written that to a journal.
+    /// The same as soon as the operation's journal has that. If the last kill came so late that it has it already, as soon as it grows.
     #[track_caller]
     fn killed(&self, args: &[&str], moment: &str) {
-        let known = self.journal().len();
+        let known = self.journal();
+        let began = match args[0] {
+            "resume" => known.iter().rposition(|line| line.contains("\"admitted\"")).unwrap(),
+            _ => known.len(),
+        };
         self.killed_when(args, moment, |_| {
-            self.journal().iter().skip(known).any(|line| line.contains(moment))
+            let lines = self.journal();
+            lines.len() > known.len() && lines[began..].iter().any(|line| line.contains(moment))
         });
     }
 
