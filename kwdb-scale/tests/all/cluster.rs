@@ -149,6 +149,24 @@ fn a_join_that_was_cut_off_is_resumed() {
 }
 
 #[tokio::test]
+async fn an_undo_knows_a_node_that_joined_and_died_as_a_member() {
+    let (world, address) = (world(), SimHost::numbered(6).address);
+    let cluster = Cluster::simulated(&world);
+    let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
+    while !world.cluster().listening(&address) {
+        tokio::task::yield_now().await;
+    }
+    operation.stop().await.unwrap_err();
+    assert!(operation.ledger().joined.is_empty(), "the join is not proven yet");
+    world.advance(Duration::from_secs(60));
+    assert!(world.cluster().kill_node(&address));
+    world.advance(Duration::from_secs(60));
+    let undone = operation.undo().await.unwrap().to_string();
+    assert!(undone.contains("node 6 on host n6 has joined and stays a member"), "{undone}");
+    assert!(!undone.contains("empty"), "its store is needed: {undone}");
+}
+
+#[tokio::test]
 async fn an_undo_is_no_success_for_those_who_wait() {
     let cluster = Cluster::simulated(&world());
     let operation = begin(&cluster).await;

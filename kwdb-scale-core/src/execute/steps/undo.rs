@@ -6,11 +6,12 @@ use jiff::Timestamp;
 
 use super::super::event::Look;
 use super::super::state::State;
+use super::join::candidate;
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen, successor};
 use super::{certify, setting, stop};
-use crate::journal::{Act, ActResult, Certification, StopReason};
+use crate::journal::{Act, ActResult, Certification, Record, StopReason};
 use crate::plan::Step;
 use crate::rows::Query;
 use crate::topology::{HostName, NodeId};
@@ -46,7 +47,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
         }
         return verdict::attempt(ctx, Act::Recommission { nodes: set }, &format!("recommissioning {list}"));
     }
-    if let Some(verdict) = certify::judge_undo(ctx) {
+    if let Some(verdict) = joined_and_died(ctx).or_else(|| certify::judge_undo(ctx)) {
         return verdict;
     }
     for name in ctx.state.ledger.wanted_back().into_keys() {
@@ -103,6 +104,26 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
         true => "no node was marked".to_owned(),
         false => format!("the mark of {} is taken back", names(&ctx.state.ledger, &back)),
     })
+}
+
+/// Records a new node that joined and runs no more. It is a member all the same, and needs its store and its certificates.
+fn joined_and_died(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let Some(Step::Join { host, address, .. }) = ctx.state.step_at_hand() else { return None };
+    if !ctx.state.ledger.started.contains(host) || ctx.state.ledger.joined.contains_key(host) {
+        return None;
+    }
+    let views = seen(ctx.looked);
+    let Some(rows) = views.iter().find_map(|view| view.nodes()) else {
+        return Some(Verdict::Wait("a member to list the nodes".into()));
+    };
+    let node = candidate(ctx.state, rows, host, address)?.node_id;
+    // Another operation has removed it since.
+    if bit(ctx.looked, node, ctx.state.views_needed()) == Bit::Set {
+        return None;
+    }
+    ctx.records.push(Record::Joined { host: host.clone(), node });
+    ctx.note(format!("{host} ({node}) has joined and is down: start it again on its own store"));
+    Some(Verdict::Again)
 }
 
 /// The stop of a node that goes, once more where something owns its process and the command is not known to have come to
