@@ -140,6 +140,8 @@ impl fmt::Display for Refusal {
 impl Cure {
     /// Returns what helps with a finding: something for each refusal, and for a warning where there is a change or a mark to take back.
     pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
+        // No live node may leave while a member is down.
+        let is_whole = observation.of_class(NodeClass::Dead).next().is_none();
         match (finding.check.as_str(), &finding.retry) {
             (_, Some(Retry::After(wait))) => {
                 vec![Self::Wait(Duration::try_from(*wait).unwrap_or(Duration::from_secs(1)))]
@@ -150,8 +152,6 @@ impl Cure {
                 if request.operation.is_gone() {
                     return vec![Self::of_gone(dead(observation, request), observation, request)];
                 }
-                // A member that is down is in the way of a replacement, too.
-                let is_whole = observation.of_class(NodeClass::Dead).next().is_none();
                 match free_hosts(observation, request, request.operation.leaving().len()).filter(|_| is_whole)
                 {
                     Some(hosts) => {
@@ -164,7 +164,8 @@ impl Cure {
                 let drained =
                     observation.of_class(NodeClass::Leaving).filter(|n| n.is_drained()).map(|n| n.id);
                 let drained: Vec<NodeId> = drained.collect();
-                vec![Self::Plan(Change::remove(drained.clone())), Self::Recommission(drained)]
+                let stop = is_whole.then(|| Self::Plan(Change::remove(drained.clone())));
+                stop.into_iter().chain([Self::Recommission(drained)]).collect()
             }
             ("none-leaving", _) => {
                 let marked = observation.of_class(NodeClass::Leaving).filter(|n| !n.is_drained());

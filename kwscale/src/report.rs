@@ -6,6 +6,7 @@ use jiff::SignedDuration;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
 use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, RangeId, StoreId};
 use serde::Serialize;
@@ -264,6 +265,10 @@ impl Status {
         // Dead nodes are removed all together, and only while every range has a quorum.
         Some(if self.ranges.as_ref().is_some_and(|ranges| ranges.unavailable > 0) {
             format!("{names} {start}; no node can be removed while ranges are unavailable\n")
+        } else if self.nodes.iter().filter(|node| node.class == NodeClass::Member).count() < MIN_MEMBERS {
+            format!(
+                "{names} {start}; too few members are left to remove a machine that is gone: replace it, with --gone\n"
+            )
         } else {
             let check = command(global, format_args!("check scale-in {} --gone", ids.join(" ")));
             format!("{names} {start}; if {remove} by {check}\n")
@@ -272,15 +277,22 @@ impl Status {
 
     fn rest(&self, global: &Global, is_busy: bool, with_settings: bool) -> String {
         let mut text = String::new();
-        // An operation that runs stops them itself.
-        for node in self.removed_running.iter().filter(|_| !is_busy) {
-            text.push_str(&format!(
-                "node {} is decommissioned and empty, and runs: stop it by a plan of {}, or end its process for good\n",
-                node.0,
-                command(global, format_args!("plan scale-in {} -o plan.json", node.0))
-            ));
+        // An operation that runs sees to these itself.
+        if !is_busy {
+            let down = self.down(global);
+            for node in &self.removed_running {
+                text.push_str(&format!(
+                    "{node} is decommissioned and empty, and runs: end its process for good"
+                ));
+                // Such a plan is refused while a member is down.
+                if down.is_none() {
+                    let plan = command(global, format_args!("plan scale-in {} -o plan.json", node.0));
+                    text.push_str(&format!(", or plan its stop by {plan}"));
+                }
+                text.push('\n');
+            }
+            text.extend(down);
         }
-        text.extend(self.down(global).filter(|_| !is_busy));
         if !self.hosts_without_node.is_empty() {
             let hosts: Vec<String> = self.hosts_without_node.iter().map(ToString::to_string).collect();
             text.push_str(&format!("described, and without a node: {}\n", hosts.join(", ")));
@@ -385,7 +397,7 @@ mod tests {
     use crate::screen::tests::{a_plan, global, sample};
 
     #[test]
-    fn status_offers_to_remove_dead_nodes_together_and_only_with_every_quorum() {
+    fn status_offers_to_remove_dead_nodes_together_where_every_quorum_and_three_members_remain() {
         let mut observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
         let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
         for id in [3, 4] {
@@ -393,7 +405,12 @@ mod tests {
             (node.class, node.is_live) = (NodeClass::Dead, Fact::Known(false));
         }
         let mut status = Status::of("orders", &inventory, &observation, SignedDuration::from_secs(60));
-        for (unavailable, offers) in [(0, 1), (1, 0)] {
+        // Its stop would be refused.
+        status.removed_running.push(NodeId(6));
+        for (unavailable, first, offers) in
+            [(0, NodeClass::Member, 1), (1, NodeClass::Member, 0), (0, NodeClass::Removed, 0)]
+        {
+            status.nodes[0].class = first;
             status.ranges.as_mut().unwrap().unavailable = unavailable;
             let text = status.text_at(&global(), false, false, None);
             assert!(text.contains("n3 (node 3), n4 (node 4) are down"), "{text}");

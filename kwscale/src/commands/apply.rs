@@ -126,7 +126,7 @@ fn refused(
             global.cluster.display()
         ),
         Error::Unfinished { id, settings } => format!(
-            "an operation was stopped before its end ({}): {}; go on with it by {}, or take it back by {}",
+            "an operation was stopped before its end ({}): {}\n  go on with it by {}\n  or take it back by {}",
             journals.path(id).display(),
             settings.join(", "),
             command_in(global, args.journal.as_deref(), "resume"),
@@ -191,7 +191,7 @@ async fn left_by_others(ui: &Ui, global: &Global, cluster: &Cluster, journals: &
         for leftover in leftovers {
             match leftover.why {
                 None => ui.say(&leftover),
-                Some(_) => ui.say(format_args!("{leftover}; {}", survey.ways(&leftover.by).join("; "))),
+                Some(_) => ui.say(format_args!("{leftover}\n  {}", survey.ways(&leftover.by).join("\n  "))),
             }
         }
         Ok::<_, Error>(())

@@ -8,6 +8,7 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::PlanError;
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::schema::ReadError;
+use kwdb_scale_core::topology::NodeClass;
 use kwdb_scale_local::read_text;
 use serde::Serialize;
 
@@ -210,7 +211,15 @@ async fn what_helps(
 ) -> Vec<String> {
     let refused = findings.iter().any(|f| f.severity == Severity::Refuse);
     if refused && let Some(first) = cluster.comes_first(observation).await {
-        return vec![command(global, if matches!(first, Cure::Resume(_)) { "resume" } else { "watch" })];
+        let ways: &[&str] = match first {
+            // It may not get on without the member that is down.
+            Cure::Resume(_) if observation.of_class(NodeClass::Dead).next().is_some() => {
+                &["resume", "resume --undo"]
+            }
+            Cure::Resume(_) => &["resume"],
+            _ => &["watch"],
+        };
+        return ways.iter().map(|way| command(global, way)).collect();
     }
     // Removing a dead node for good cures no refusal that has another reason.
     let is_aside = |f: &Finding| refused && f.severity == Severity::Warn && f.check == "members-alive";

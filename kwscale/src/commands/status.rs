@@ -106,7 +106,7 @@ pub(crate) async fn status(
     let unexplained: Vec<NodeId> = leaving.filter(|id| !is_known(id)).collect();
     if let ([first, ..], None, None) = (unexplained.as_slice(), &holder, &unwatched) {
         ui.say(format_args!(
-            "{first} is being removed, and not by an operation that is recorded here: ask who began it; {} takes it back",
+            "{first} is being removed, and not by an operation that is recorded here: ask who began it, or take it back by {}",
             command(global, format_args!("recommission {}", ids(&unexplained).replace(',', "")))
         ));
     }

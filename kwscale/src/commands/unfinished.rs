@@ -85,7 +85,7 @@ impl Survey<'_> {
         let why = (!reasons.is_empty()).then(|| reasons.join("; "))?;
         // The newest first, as they were found.
         Some(match cures.into_iter().collect::<Option<Vec<String>>>() {
-            Some(cures) => format!("{why}; take the newer back first, by {}", cures.join(" and then ")),
+            Some(cures) => format!("{why}; take the newer back first, by {}", cures.join("\n  and then by ")),
             None => why,
         })
     }

@@ -122,10 +122,11 @@ pub(super) fn one(finding: &Finding, names: &Names, evidence: usize, verbose: bo
     if evidence == 0 && finding.severity != Severity::Refuse {
         finding.cure = None;
     }
-    let more = finding.evidence.len().saturating_sub(evidence);
+    // A count of lines would pass for one of ranges.
+    let has_more = finding.evidence.len() > evidence;
     finding.evidence.truncate(evidence);
-    if more > 0 && evidence > 0 {
-        finding.evidence.push(format!("and {more} more: --verbose shows them"));
+    if has_more && evidence > 0 {
+        finding.evidence.push("and more: --verbose shows it".to_owned());
     }
     let head = format!("{} [{}] ", finding.severity, finding.check);
     let text = with_options(finding);

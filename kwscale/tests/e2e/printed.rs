@@ -17,9 +17,9 @@ const OTHERS: [&str; 8] = ["apply", "bench", "exec", "init", "lab", "recommissio
 /// The forms that were run, and `true` where the cluster was insecure.
 static TRIED: Mutex<BTreeSet<(String, bool)>> = Mutex::new(BTreeSet::new());
 
-/// The commands in both streams, each up to where its sentence goes on. Lines of usage and comments of files advise none.
+/// The commands in both streams, each to the end of its line or its JSON string, as a person copies it. Lines of usage and comments of files advise none.
 pub(crate) fn commands(out: &Out) -> Vec<&str> {
-    let ends = ["\\n", "\u{1b}", "\"", "`", ";", ")", ", ", " and ", " or ", " takes ", " …"];
+    let ends = ["\\n", "\u{1b}", "\""];
     let lines = out
         .stdout
         .lines()
@@ -30,7 +30,7 @@ pub(crate) fn commands(out: &Out) -> Vec<&str> {
         for (at, _) in line.match_indices("kwscale ") {
             let (before, rest) = line.split_at(at);
             let end = ends.iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len());
-            let command = rest[..end].trim_end_matches(['.', ',', ':', ' ']);
+            let command = rest[..end].trim_end();
             let is_command = READING.contains(&verb(command)) || OTHERS.contains(&verb(command));
             if is_command && !before.ends_with('/') {
                 found.push(command);
@@ -60,6 +60,8 @@ pub(crate) fn work(case: &Case, out: &Out) {
         return;
     }
     for command in commands(out) {
+        let goes_on = [",", ";", " and ", " or "].iter().any(|word| command.contains(word));
+        assert!(!goes_on, "a sentence goes on behind a command: {command}");
         let form = form(command);
         let reads = READING.contains(&verb(command)) && !command.contains(" -o ");
         let is_tried = reads || CARRIED_OUT.contains(&form.as_str()) || form == WITH_ARCHIVE;
