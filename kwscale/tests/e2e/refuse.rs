@@ -82,10 +82,13 @@ pub(crate) fn a_dead_node_and_drift(case: &Case) {
     assert!(!lab.status().marked(5));
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
     lab.lab("restart", &["n2"]);
-    // A node that dies just before: whether its silence shows before the preflight or only at the first gate, the
-    // plan is refused.
+    // A node that gossip has lost refuses the plan, even before its liveness has expired. Gossip takes 4 s for that; `middle.rs` has
+    // the node whose death shows only after the mark.
     let plan = lab.plan(&["scale-in", "5"]);
     lab.lab("kill", &["n3"]);
+    case.until("gossip has lost node 3", 60, || {
+        lab.try_status().is_some_and(|status| status.node(3).unwrap()["live"] == false)
+    });
     // Where it held leases, a real cluster says nothing until they have ended.
     let mut refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
     case.until("the others answer", 60, || {
