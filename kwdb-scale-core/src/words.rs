@@ -23,7 +23,8 @@ pub fn about(estimate: SignedDuration) -> String {
     let step = match seconds {
         ..15 => 1,
         15..56 => 5,
-        56..3_570 => 60,
+        56..120 => 30,
+        120..3_570 => 60,
         3_570..86_100 => 600,
         _ => 3_600,
     };
@@ -58,7 +59,8 @@ mod tests {
             (7, "about 7 s"),
             (38, "about 40 s"),
             (56, "about 1 min"),
-            (100, "about 2 min"),
+            (85, "about 1 min 30 s"),
+            (110, "about 2 min"),
             (3_569, "about 59 min"),
             (3_590, "about 1 h"),
             (11_459, "about 3 h 10 min"),

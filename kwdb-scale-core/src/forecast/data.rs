@@ -66,7 +66,7 @@ pub(super) struct Moves {
     /// Replicas of the nodes that leave, also those that are given up.
     pub leaving: f64,
     /// The part of the leaving nodes' data that gets another place. The rest is given up, because ranges need fewer replicas.
-    pub(super) kept: f64,
+    kept: f64,
     /// The same data is moved so many times: more than once if nodes leave in batches.
     times: f64,
     /// The part of all members' data that goes to new nodes.

@@ -25,7 +25,7 @@
 use jiff::SignedDuration;
 
 use super::data::{Amount, Move, Moves};
-use super::measured::{Former, Measured, samples};
+use super::measured::{Former, Measured, drops, samples};
 use crate::fact::Fact;
 use crate::gone::known_to_all;
 use crate::observation::{Means, Observation};
@@ -90,6 +90,11 @@ impl Speed {
     }
 }
 
+/// [`HURRY_AFTER`] by the servers' clocks. Where ranges first drop replicas, which is quick, the scanners look slow sooner.
+fn hurry_after(drops: bool, measured: &Measured) -> f64 {
+    measured.clock * if drops { HURRY_AFTER / 2.0 } else { HURRY_AFTER }
+}
+
 /// Reads a size as KWDB prints it, such as `16 MiB`.
 fn bytes(text: &str) -> Option<f64> {
     let (number, unit) = text.trim().split_once(' ').unwrap_or((text.trim(), "B"));
@@ -132,9 +137,9 @@ pub(super) fn of(
         },
         rate: told.unwrap_or_else(|| f64::from(release.snapshot_mib_per_s) * f64::from(1 << 20)),
         bytes_per_replica: copied / moves.replicas().max(1.0),
-        hurry_after: HURRY_AFTER * measured.clock,
+        hurry_after: hurry_after(drops(plan), measured),
     };
-    let (factor, basis) = correction(&speed, moves, measured).unwrap_or_else(|| {
+    let (factor, basis) = correction(&speed, moves, drops(plan), measured).unwrap_or_else(|| {
         let why = if moves.leaving > 0.0 { " (no such removal was measured here)" } else { "" };
         (1.0, format!("the servers' settings{why}"))
     });
@@ -190,20 +195,23 @@ fn repair_begins(obs: &Observation, plan: &Plan) -> Fact<f64> {
 
 /// How much longer a former removal took than the formula says. One of far fewer replicas tells nothing: it was mostly waiting.
 /// Neither does one that dropped replicas, where these are copied.
-fn correction(speed: &Speed, moves: &Moves, measured: &Measured) -> Option<(f64, String)> {
-    let drops = moves.kept < 0.999;
+fn correction(speed: &Speed, moves: &Moves, drops: bool, measured: &Measured) -> Option<(f64, String)> {
     let is_like = |former: &&Former| {
         let is_as_large = former.replicas as f64 * 2.0 >= moves.leaving;
-        former.pace == speed.pace && former.drops == drops && is_as_large
+        former.pace == speed.pace && (drops || !former.drops) && is_as_large
     };
-    let former = measured.former.iter().find(is_like).filter(|_| moves.leaving > 0.0)?;
-    let times = former.replicas as f64 / moves.leaving;
+    let copied: f64 = moves.emptied.iter().map(|step| step.replicas).sum();
+    let former = measured.former.iter().find(is_like).filter(|_| copied > 0.0)?;
+    let size = former.replicas as f64 / moves.leaving;
+    // One that dropped no replica has copied them all, whatever this one does.
+    let times = if former.drops { size } else { former.replicas as f64 / copied };
+    let speed = Speed { hurry_after: hurry_after(former.drops, measured), ..*speed };
     let expected: f64 = moves
         .emptied
         .iter()
         .map(|step| {
             let (replicas, series) = (step.replicas * times, step.series * times);
-            speed.seconds(&Move { replicas, series, on_each: step.on_each * times, ..*step })
+            speed.seconds(&Move { replicas, series, on_each: step.on_each * size, ..*step })
         })
         .sum();
     let took = former.took.as_secs_f64() * measured.clock - former.samples.as_secs_f64();

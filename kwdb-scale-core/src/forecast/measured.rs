@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::journal::{Act, ActResult, JournalRecord, Record};
-use crate::plan::Step;
+use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::request::Pace;
 use crate::topology::ClusterId;
@@ -95,10 +95,15 @@ impl Former {
             replicas,
             took,
             pace: plan.request.options.pace,
-            drops: plan.findings.iter().any(|finding| finding.check == "factor-shrinks"),
+            drops: drops(plan),
             samples: samples(&plan.policy) * i32::try_from(batches).ok()?,
         })
     }
+}
+
+/// `true` if ranges drop replicas that the smaller cluster does not need.
+pub(super) fn drops(plan: &Plan) -> bool {
+    plan.findings.iter().any(|finding| finding.check == "factor-shrinks")
 }
 
 /// For how long samples must agree, by the servers' clocks.

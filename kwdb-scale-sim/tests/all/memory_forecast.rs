@@ -130,12 +130,27 @@ async fn recorded_runs_of_a_real_kwdb_fit() {
         (5, &[5], 657, Pace::Server, 825.7),
         (6, &[5, 6], 657, Pace::Server, 786.8),
         (5, &[5], 97, Pace::Tail, 33.0),
+        (5, &[5], 357, Pace::Tail, 43.9),
+        (4, &[4], 357, Pace::Tail, 86.5),
     ] {
         let world = world(Config::default(), nodes, ranges - 57, 1000);
         let (observation, plan) = planned(&world, leaving, pace).await;
         let forecast = forecast(&observation, &plan, None);
         fits(seconds(&forecast), took, &format!("{leaving:?} of {nodes} nodes, {ranges} ranges, {pace:?}"));
     }
+}
+
+/// On a real V3.2.1 the sixth node took 34 s to get empty. The fifth drops half of its replicas, and was out after 28 s in all.
+#[tokio::test]
+async fn a_removal_that_copied_every_replica_tells_of_one_that_drops_some() {
+    let world = world(Config::default(), 6, 40, 1000);
+    let (_, mut former) = carried_out(&world, planned(&world, &[6], Pace::Tail).await.1).await;
+    (former.took, former.samples) = (SignedDuration::from_secs(34), SignedDuration::from_secs(4));
+    world.advance(Duration::from_secs(3600));
+    let (observation, plan) = planned(&world, &[5], Pace::Tail).await;
+    let forecast = forecast(&observation, &plan, Some(&Measured::by(vec![former])));
+    assert!(forecast.basis.starts_with("the removal of"), "{forecast}");
+    fits(seconds(&forecast), 28.0, "the fifth node");
 }
 
 /// Runs on labs with `--speed`. Their servers' clocks go faster, and the waits of `kwscale` do not.
