@@ -72,7 +72,7 @@ pub(crate) fn a_dead_node_and_drift(case: &Case) {
     let lab = case.lab(5, SPEED, &[]);
     let plan = lab.plan(&["scale-in", "5"]);
     lab.lab("kill", &["n2"]);
-    case.until("node 2 is dead", 60, || lab.status().class(2) == "dead");
+    case.until("node 2 is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
     lab.kwscale(&["plan", "scale-in", "5"]).exit(3).says(&["node 2 at", "is down", "cure"]);
     lab.kwscale(&["plan", "scale-in", "2"]).exit(3).says(&["2", "cure"]);
     let unknown = lab.kwscale(&["check", "scale-in", "9", "--format", "json"]).exit(3).json();
