@@ -1,13 +1,19 @@
-//! Explains the right form where the command line is wrong.
+//! Explains the right form where the command line is wrong. A tip has a command only if `kwscale` accepts that command.
 
+use clap::Parser as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use kwdb_scale_core::kwbase::quote::quote;
-use kwdb_scale_core::topology::Address;
+use kwdb_scale_core::topology::{Address, PORT};
 
-/// Options that people give to a change, and that `plan` does not take.
-const NOT_OF_PLAN: [&str; 7] = ["--dry-run", "--dryrun", "--yes", "-y", "--force", "-f", "--detach"];
-/// Options that people put before the names of a change.
-const BEFORE_NAMES: [&str; 4] = ["--node", "--nodes", "--host", "--hosts"];
+use super::{Cli, Command};
+
+/// Flags of `apply`, `kwbase` and other tools that mean nothing for a plan.
+const IDLE_FLAGS: [&str; 8] =
+    ["--dry-run", "--dryrun", "--yes", "-y", "--force", "-f", "--detach", "--insecure"];
+/// The same with a value. The `--host` of `kwbase` names the gateway, never a node to remove.
+const IDLE_OPTIONS: [&str; 7] = ["--host", "--port", "--certs-dir", "--user", "--url", "--wait", "--journal"];
+/// Options that people put before the names of nodes.
+const BEFORE_NAMES: [&str; 2] = ["--node", "--nodes"];
 
 /// Adds to an error of the command line what was probably meant.
 pub(super) fn explain(error: clap::Error) -> clap::Error {
@@ -40,114 +46,122 @@ fn with_tips(mut error: clap::Error, words: &[String]) -> clap::Error {
     error
 }
 
-/// The sub-command that the words begin with, where it is one of those that take a change.
+/// `true` if the sub-command is one of those that take a change.
 fn takes_change(words: &[String]) -> bool {
     words.iter().any(|word| word == "plan" || word == "check")
 }
 
-fn of_command(wrong: &str, words: &[String]) -> Vec<String> {
-    let tips = of_command_alone(wrong, &without(&["--cluster"], words).0);
-    // Without the option, a pasted command would act on another cluster.
-    tips.into_iter().map(|tip| tip + &as_typed("--cluster", words)).collect()
-}
-
-/// Returns an option with its value, after a space. Empty if the words lack it.
-fn as_typed(name: &str, words: &[String]) -> String {
-    without(&[name], words).1.map(|value| format!(" {name} {value}")).unwrap_or_default()
-}
-
-/// Takes an option out of the words. Returns the others, and the option's value, quoted for a shell.
+/// Takes options out of the words. Returns the other words, and the last value.
 fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
-    let (mut others, mut file) = (Vec::new(), None);
+    let (mut others, mut found) = (Vec::new(), None);
     let mut words = words.iter().map(String::as_str);
     while let Some(word) = words.next() {
         match word.split_once('=') {
-            Some((name, value)) if names.contains(&name) => file = Some(value),
-            _ if names.contains(&word) => file = words.next(),
+            Some((name, value)) if names.contains(&name) => found = Some(value),
+            _ if names.contains(&word) => found = words.next(),
             // A short option may touch its value.
-            _ if word.get(..2).is_some_and(|name| names.contains(&name)) => file = word.get(2..),
+            _ if word.get(..2).is_some_and(|name| names.contains(&name)) => found = word.get(2..),
             _ => others.push(word.to_owned()),
         }
     }
-    (others, file.map(|file| quote(if file.contains(char::is_control) { "FILE" } else { file })))
+    (others, found.map(str::to_owned))
 }
 
-fn of_command_alone(wrong: &str, words: &[String]) -> Vec<String> {
-    let (before, rest) = match words.iter().position(|word| word == wrong) {
-        Some(at) => words.split_at(at),
-        None => return Vec::new(),
-    };
-    let rest = rest.get(1..).unwrap_or_default();
+/// Returns the line for a shell and what it means, or `None` if `kwscale` would reject it. The options `kept` are added as they were
+/// `typed`, and `--cluster` always: without it the command would act on another cluster.
+fn accepted(command: &[impl AsRef<str>], kept: &[&str], typed: &[String]) -> Option<(String, Cli)> {
+    let mut words = vec!["kwscale".to_owned()];
+    words.extend(command.iter().map(|word| word.as_ref().to_owned()));
+    for name in kept.iter().chain(&["--cluster"]) {
+        if let Some(value) = without(&[name], typed).1 {
+            words.extend([(*name).to_owned(), value]);
+        }
+    }
+    let cli = Cli::try_parse_from(&words).ok()?;
+    if let Command::Plan { options, change } | Command::Check { options, change } = &cli.command {
+        options.must_fit(change).ok()?;
+    }
+    let line = words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
+    (!line.contains(char::is_control)).then_some((line, cli))
+}
+
+fn of_command(wrong: &str, typed: &[String]) -> Vec<String> {
+    let words = without(&["--cluster"], typed).0;
+    let mut parts = words.splitn(2, |word| word == wrong);
+    let (Some(before), Some(rest)) = (parts.next(), parts.next()) else { return Vec::new() };
     // `lab` and `bench` have other commands.
     if before.iter().any(|word| word == "lab" || word == "bench") {
         return Vec::new();
     }
-    let journal = as_typed("--journal", words);
-    let known = match wrong.to_lowercase().as_str() {
-        "scale-in" | "scalein" | "remove" | "rm" | "delete" | "decommission" | "drain" | "shrink" => {
-            "scale-in"
-        }
+    let tip = |what: &str, command: &[&str]| {
+        Vec::from_iter(
+            accepted(command, &["--journal"], typed).map(|(line, _)| format!("{what} with: {line}")),
+        )
+    };
+    // As kwbase has it.
+    let (wrong, rest) = match (wrong, rest) {
+        ("node", [verb, rest @ ..]) => (verb.as_str(), rest),
+        other => other,
+    };
+    let change = match wrong.to_lowercase().as_str() {
+        "scale-in" | "scalein" | "remove" | "rm" | "delete" | "decommission" | "shrink" => "scale-in",
         "scale-out" | "scaleout" | "add" | "join" | "grow" | "expand" => "scale-out",
         "replace" | "swap" => "replace",
         "reach" => "reach",
-        "undo" | "rollback" | "abort" => {
-            return vec![format!("undo an operation with: kwscale resume --undo{journal}")];
+        "recommission" => {
+            let nodes = needed(rest);
+            let command = ["recommission"].into_iter().chain(nodes.iter().map(String::as_str));
+            return tip("take the mark back", &Vec::from_iter(command));
         }
-        "continue" | "retry" => return vec![format!("continue an operation with: kwscale resume{journal}")],
-        // As kwbase has it.
-        "node" if rest.first().is_some_and(|word| word == "decommission") => {
-            let nodes: Vec<String> = rest.iter().take_while(|word| !word.starts_with('-')).cloned().collect();
-            return of_command_alone("decommission", &nodes);
-        }
-        "nodes" | "node" | "list" | "ls" | "info" => {
-            return vec!["see nodes and the health of ranges with: kwscale status".to_owned()];
+        "undo" | "rollback" | "abort" => return tip("undo an operation", &["resume", "--undo"]),
+        "continue" | "retry" => return tip("continue an operation", &["resume"]),
+        "nodes" | "node" | "list" | "ls" | "info" | "status" => {
+            return tip("see nodes and the health of ranges", &["status"]);
         }
         _ => return Vec::new(),
     };
-    let (rest, file) = without(&["-o", "--output"], rest);
-    let change = change(known, &without(&["--journal"], &rest).0);
-    if takes_change(before) {
-        let output = file.map(|file| format!(" -o {file}")).unwrap_or_default();
-        return vec![format!("write: kwscale plan {change}{output}")];
-    }
-    let file = file.unwrap_or_else(|| "plan.json".to_owned());
-    let mut tips =
-        vec![format!("plan the change first, which does nothing yet: kwscale plan {change} -o {file}")];
-    // Such a plan needs a consent, and prints the command that has it.
-    if !rest.iter().any(|word| word.starts_with("--wipe-old-data")) {
-        tips.push(format!("then carry it out: kwscale apply {file}{journal}"));
-    }
-    tips
+    of_change(change, before, rest, typed)
+        .unwrap_or_else(|| vec![format!("see how to write this change with: kwscale plan {change} --help")])
 }
 
-/// The change with the words that follow it, as it is written.
-fn change(name: &str, rest: &[String]) -> String {
-    let is_needed = |word: &&str| !NOT_OF_PLAN.contains(word) && !BEFORE_NAMES.contains(word);
-    let names: Vec<&str> = rest
-        .iter()
-        .map(|word| match word.split_once('=') {
-            Some((option, names)) if BEFORE_NAMES.contains(&option) => names,
-            _ => word,
-        })
-        .flat_map(|word| word.split(','))
-        .filter(|word| !word.is_empty())
-        .filter(is_needed)
-        .collect();
-    let is_plain = !names.iter().any(|word| word.contains(char::is_control));
-    match (name, names.as_slice()) {
-        ("replace", [old, new] | [old, "with" | "by", new])
-            if is_plain && !old.starts_with('-') && !new.starts_with('-') =>
-        {
-            format!("replace {} --with {}", quote(old), quote(new))
+/// Leaves out the options that mean nothing here.
+fn needed(words: &[String]) -> Vec<String> {
+    let name = |word: String| match word.split_once('=') {
+        Some((option, names)) if BEFORE_NAMES.contains(&option) => names.to_owned(),
+        _ => word,
+    };
+    let is_idle = |word: &str| IDLE_FLAGS.contains(&word) || BEFORE_NAMES.contains(&word);
+    without(&IDLE_OPTIONS, words).0.into_iter().filter(|word| !is_idle(word)).map(name).collect()
+}
+
+/// Rewrites a change from the words `before` and behind its name. Returns `None` where that would take a guess.
+fn of_change(change: &str, before: &[String], rest: &[String], typed: &[String]) -> Option<Vec<String>> {
+    let options = before.iter().filter(|word| !["plan", "check", "apply"].contains(&word.as_str()));
+    let (mut words, output) =
+        without(&["-o", "--output"], &needed(&Vec::from_iter(rest.iter().chain(options).cloned())));
+    if change == "replace" && without(&["--with"], &words).1.is_none() {
+        let names = words.iter().take_while(|word| !word.starts_with('-')).count();
+        match words.iter_mut().take(names).find(|word| *word == "with" || *word == "by") {
+            Some(word) => "--with".clone_into(word),
+            None if names == 2 => words.insert(1, "--with".to_owned()),
+            None => return None,
         }
-        ("replace", names) if !names.contains(&"--with") => "replace OLD --with NEW".to_owned(),
-        (_, []) => format!("{name} NAME"),
-        (_, names) if is_plain => {
-            let names: Vec<String> = names.iter().map(|word| quote(word)).collect();
-            format!("{name} {}", names.join(" "))
-        }
-        _ => format!("{name} NAME"),
     }
+    let verb = if output.is_none() && before.iter().any(|word| word == "check") { "check" } else { "plan" };
+    let output = output.or_else(|| (!takes_change(before)).then(|| "plan.json".to_owned()));
+    let mut command = vec![verb, change];
+    command.extend(words.iter().map(String::as_str));
+    command.extend(output.iter().flat_map(|file| ["-o", file]));
+    let (line, _) = accepted(&command, &[], typed)?;
+    if takes_change(before) {
+        return Some(vec![format!("write: {line}")]);
+    }
+    let mut tips = vec![format!("plan the change first, which does nothing yet: {line}")];
+    // Such a plan needs a consent, and prints the command that has it.
+    if !words.iter().any(|word| word.starts_with("--wipe-old-data")) {
+        tips.push(format!("then carry it out: {}", accepted(&["apply", &output?], &["--journal"], typed)?.0));
+    }
+    Some(tips)
 }
 
 fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
@@ -167,7 +181,10 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
         "-y" => "write: --yes",
         "--force" | "-f" => "nothing is forced: what is refused is refused with what helps",
         "--json" => "write: --format json",
-        _ if BEFORE_NAMES.contains(&name) && takes_change(words) => {
+        "--host" if takes_change(words) => {
+            "the cluster's file names the gateways; name what joins or leaves without an option, such as: scale-in n4 n5"
+        }
+        "--node" | "--nodes" | "--hosts" if takes_change(words) => {
             "name nodes and hosts without an option, such as: scale-in n4 n5"
         }
         "--certs-dir" if words.iter().any(|word| word == "init") => "write --certs",
@@ -183,16 +200,22 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
 /// Turns the options by which `kwbase` reaches a node into the command that writes the cluster's file.
 fn of_connection(words: &[String]) -> String {
     let file = "the cluster's file says how it is reached";
-    let Some(mut seed) = without(&["--host", "--seed"], words).1 else {
-        return format!("{file}: init writes one, and --cluster names it");
-    };
-    if Address::new(seed.trim_matches('\'')).port().is_none() {
-        seed.push_str(":26257");
+    let value = |names: &[&str]| without(names, words).1;
+    let mut seed = value(&["--host", "--seed"]).unwrap_or_default();
+    if Address::new(&seed).port().is_none() {
+        seed = format!("{seed}:{}", value(&["--port"]).unwrap_or_else(|| PORT.to_string()));
     }
-    let certs = without(&["--certs-dir", "--certs"], words).1;
-    let certs = certs.map(|dir| format!(" --certs {dir}")).unwrap_or_default();
-    let (user, cluster) = (as_typed("--user", words), as_typed("--cluster", words));
-    format!("{file}; if there is none yet, write it with: kwscale init --seed {seed}{certs}{user}{cluster}")
+    let certs = value(&["--certs-dir", "--certs"]);
+    let mut init = vec!["init", "--seed", &seed];
+    init.extend(certs.iter().flat_map(|dir| ["--certs", dir]));
+    match accepted(&init, &["--user"], words) {
+        // `init` writes over no file.
+        Some((_, cli)) if cli.global.cluster.exists() => {
+            format!("{file}: leave this option out, or name another file with --cluster")
+        }
+        Some((line, _)) => format!("{file}; write it with: {line}"),
+        None => format!("{file}: init writes one, and --cluster names it"),
+    }
 }
 
 fn of_missing(missing: &str, words: &[String]) -> Vec<String> {
@@ -208,10 +231,7 @@ fn of_missing(missing: &str, words: &[String]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
-
     use super::*;
-    use crate::cli::Cli;
 
     /// What is told of a command line that is wrong.
     fn told(line: &str) -> String {
@@ -225,14 +245,23 @@ mod tests {
     fn likely_slips_are_told_the_right_form() {
         for (line, tip) in [
             ("scale-in n4", "kwscale plan scale-in n4 -o plan.json"),
-            ("scale-in n5,n6 --dry-run", "kwscale plan scale-in n5 n6 -o plan.json"),
+            ("scale-in n5,n6 --dry-run", "kwscale plan scale-in n5,n6 -o plan.json"),
             ("--cluster c.toml remove n4", "kwscale plan scale-in n4 -o plan.json --cluster c.toml"),
             ("remove n4 --cluster=a,b.toml", "kwscale apply plan.json --cluster a,b.toml"),
             ("--cluster c.toml undo", "kwscale resume --undo --cluster c.toml"),
             ("replace n4 n7", "kwscale plan replace n4 --with n7 -o plan.json"),
             ("scale-out n5", "then carry it out: kwscale apply plan.json"),
             ("replace n4 --with n7", "kwscale plan replace n4 --with n7 -o plan.json"),
-            ("replace n3 n4 n7", "kwscale plan replace OLD --with NEW -o plan.json"),
+            ("swap n3 n4 by n7 n8 --gone", "kwscale plan replace n3 n4 --with n7 n8 --gone -o plan.json"),
+            ("check remove n4", "write: kwscale check scale-in n4\n"),
+            ("plan -o x --drain remove n4", "write: kwscale plan scale-in n4 --drain -o x\n"),
+            ("decommission 4 --host=n1", "kwscale plan scale-in 4 -o plan.json\n"),
+            (
+                "node decommission --insecure --host n1 --wait none 4",
+                "kwscale plan scale-in 4 -o plan.json\n",
+            ),
+            ("node recommission 4 --certs-dir=d --host=n1", "kwscale recommission 4\n"),
+            ("node status --insecure", "kwscale status\n"),
             ("plan remove n4", "write: kwscale plan scale-in n4"),
             ("--cluster c plan replace n1 n6 -o x", "kwscale plan replace n1 --with n6 -o x --cluster c\n"),
             ("scale-in n4 --output=x", "kwscale plan scale-in n4 -o x\n"),
@@ -245,13 +274,14 @@ mod tests {
             ("plan scale-in n4 --dry-run", "leave it out"),
             ("apply p.json --dry-run", "show tells what apply would do"),
             ("status --json", "--format json"),
-            ("status --host a:1 --insecure", "kwscale init --seed a:1\n"),
+            ("status --host a --port 1 --insecure --cluster c", "kwscale init --seed a:1 --cluster c\n"),
+            ("status --host a:1 --cluster /dev/null", "leave this option out"),
             (
                 "status --certs-dir=d --host=a --cluster c",
                 "kwscale init --seed a:26257 --certs d --cluster c\n",
             ),
             ("status --insecure", "init writes one"),
-            ("remove --node n4 --host=n5 --detach --journal j", "kwscale plan scale-in n4 n5 -o plan.json\n"),
+            ("remove --node n4 --node=n5 --detach --journal j", "kwscale plan scale-in n4 n5 -o plan.json\n"),
             ("remove n4 --journal j", "kwscale apply plan.json --journal j\n"),
             ("undo --journal j", "kwscale resume --undo --journal j\n"),
             ("init", "such as --seed 10.0.0.1:26257"),
@@ -264,7 +294,26 @@ mod tests {
     }
 
     #[test]
+    fn a_change_that_takes_a_guess_leads_to_its_help() {
+        for line in [
+            "remove",
+            "remove --host n4",
+            "node decommission --self --host=n4",
+            "remove n4 --timeout 5",
+            "remove n4 --wipe-old-data",
+            "add n5 --gone",
+            "replace n3 n4 n7",
+            "plan replace n3",
+        ] {
+            let told = told(line);
+            let tips: Vec<&str> = told.lines().filter(|line| line.contains("tip:")).collect();
+            assert!(matches!(tips[..], [tip] if tip.ends_with(" --help")), "{line}: {told}");
+        }
+    }
+
+    #[test]
     fn nothing_is_made_up() {
+        assert!(!told("node drain 4").contains("scale-in"), "a drained node stays a member");
         assert!(!told("lab remove n4").contains("plan"));
         assert!(!told("frobnicate").contains("tip"));
         assert!(!told("scale-in a\u{1b}[31mb").contains('\u{1b}'));
