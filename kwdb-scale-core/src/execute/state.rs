@@ -88,6 +88,8 @@ pub(super) struct Scratch {
     pub down: BTreeMap<NodeId, Down>,
     /// Nodes that go and whose owner could not be told in an undo, with the reason.
     pub untold: BTreeMap<NodeId, String>,
+    /// Marked nodes that an undo found down and empty. `None` until it has counted.
+    pub removed: Option<BTreeSet<NodeId>>,
     /// A wait ends at this time already.
     pub wake: Option<Timestamp>,
     /// Hosts that were seen to have the certificates that they had before, since the last act.
@@ -125,6 +127,7 @@ impl Scratch {
             settled: None,
             down: BTreeMap::new(),
             untold: BTreeMap::new(),
+            removed: None,
             wake: None,
             as_before: BTreeSet::new(),
             over: Vec::new(),

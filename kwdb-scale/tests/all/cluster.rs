@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use kwdb_scale::core::assess::{Finding, Severity};
 use kwdb_scale::core::execute::{Act, End, Progress, StopReason};
-use kwdb_scale::core::topology::NodeId;
+use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{MemJournals, SimHost, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, Event, Operation, Plan, Why};
 use kwdb_scale_sim::memory::{Call, Faulty};
@@ -27,7 +27,11 @@ async fn plan(cluster: &Cluster, change: Change) -> Plan {
 
 /// Starts to remove node 5, and returns when it is marked.
 async fn begin(cluster: &Cluster) -> Operation {
-    let operation = cluster.start(plan(cluster, Change::remove(["n5"])).await).await.unwrap();
+    mark(cluster, &["n5"]).await
+}
+
+async fn mark(cluster: &Cluster, hosts: &[&str]) -> Operation {
+    let operation = cluster.start(plan(cluster, Change::remove(hosts.iter().copied())).await).await.unwrap();
     let mut events = operation.events();
     while let Some(event) = events.next().await {
         if matches!(&event, Event::Progress { progress: Progress::StepDone { step: 1, .. }, .. }) {
@@ -35,6 +39,13 @@ async fn begin(cluster: &Cluster) -> Operation {
         }
     }
     panic!("it ended: {:?}", operation.wait().await)
+}
+
+async fn n6_starts(world: &World, operation: &Operation) {
+    while !world.cluster().listening(&SimHost::numbered(6).address) {
+        assert_eq!(operation.snapshot().end, None);
+        tokio::task::yield_now().await;
+    }
 }
 
 #[tokio::test]
@@ -133,9 +144,7 @@ fn a_join_that_was_cut_off_is_resumed() {
         };
         while !starts(&events.next().await.unwrap()) {}
         // It runs, and that is not recorded any more.
-        while !world.cluster().listening(&SimHost::numbered(6).address) {
-            tokio::task::yield_now().await;
-        }
+        n6_starts(&world, &operation).await;
     });
     drop(first);
     runtime().block_on(async {
@@ -153,9 +162,7 @@ async fn an_undo_knows_a_node_that_joined_and_died_as_a_member() {
     let (world, address) = (world(), SimHost::numbered(6).address);
     let cluster = Cluster::simulated(&world);
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
-    while !world.cluster().listening(&address) {
-        tokio::task::yield_now().await;
-    }
+    n6_starts(&world, &operation).await;
     operation.stop().await.unwrap_err();
     assert!(operation.ledger().joined.is_empty(), "the join is not proven yet");
     world.advance(Duration::from_secs(60));
@@ -164,6 +171,21 @@ async fn an_undo_knows_a_node_that_joined_and_died_as_a_member() {
     let undone = operation.undo().await.unwrap().to_string();
     assert!(undone.contains("node 6 on host n6 has joined and stays a member"), "{undone}");
     assert!(!undone.contains("empty"), "its store is needed: {undone}");
+}
+
+#[tokio::test]
+async fn an_undo_makes_no_dead_member_of_a_node_that_is_removed() {
+    let world = World::started(7);
+    let cluster = Cluster::simulated(&world);
+    let operation = mark(&cluster, &["n6", "n7"]).await;
+    operation.stop().await.unwrap_err();
+    world.advance(Duration::from_secs(3600));
+    assert!(world.cluster().kill_node(&SimHost::numbered(7).address));
+    world.advance(Duration::from_secs(60));
+    let undone = operation.undo().await.unwrap().to_string();
+    let nodes = cluster.observe().await.unwrap().nodes;
+    assert_eq!([6, 7].map(|id| nodes[&NodeId(id)].class), [NodeClass::Member, NodeClass::Removed]);
+    assert!(undone.contains("n7 (node 7) is down and holds no data: it stays removed"), "{undone}");
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use super::super::event::Look;
 use super::super::state::State;
 use super::join::candidate;
+use super::leave::pinned;
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen, successor};
@@ -25,12 +26,21 @@ pub(in super::super) fn look(state: &State, at: Timestamp) -> Look {
     if !names.is_empty() {
         first.push(Query::Settings(names));
     }
-    Look { certificates: certify::look_undo(state, at), ..ask(state, at, &first, &[Query::Liveness]) }
+    let mut further = vec![Query::Liveness];
+    if state.scratch.want_health {
+        let stores = pinned(&state.ledger.plan, &Vec::from_iter(state.ledger.recommissionable()));
+        let count = Query::ReplicaCounts(stores.into_iter().collect());
+        first.push(count.clone());
+        further.push(count);
+    }
+    Look { certificates: certify::look_undo(state, at), ..ask(state, at, &first, &further) }
 }
 
 pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     let needed = ctx.state.views_needed();
-    let mut targets = ctx.state.ledger.recommissionable();
+    let Some(removed) = removed(ctx) else { return Verdict::Again };
+    let back = &ctx.state.ledger.recommissionable() - &removed;
+    let mut targets = back.clone();
     match stayed(ctx) {
         Ok(nodes) => targets.extend(nodes),
         Err(waiting) => return waiting,
@@ -89,7 +99,6 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
             return verdict;
         }
         let list = names(&ctx.state.ledger, &gone);
-        let back: Vec<NodeId> = ctx.state.ledger.recommissionable().into_iter().collect();
         let back = match back.is_empty() {
             true => String::new(),
             false => format!("the mark of {} is taken back; ", names(&ctx.state.ledger, &back)),
@@ -99,11 +108,37 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
             untold(ctx)
         ));
     }
-    let back = ctx.state.ledger.recommissionable();
     Verdict::Done(match back.is_empty() {
-        true => "no node was marked".to_owned(),
+        true if removed.is_empty() => "no node was marked".to_owned(),
+        true => "no mark is taken back".to_owned(),
         false => format!("the mark of {} is taken back", names(&ctx.state.ledger, &back)),
     })
+}
+
+/// Returns the nodes that got empty and went down after our mark. Without its mark such a node would count as a dead member.
+///
+/// Returns `None` to have replicas counted, which is tried once: a count that fails does not hold up the undo.
+fn removed(ctx: &mut Ctx<'_>) -> Option<BTreeSet<NodeId>> {
+    if let Some(removed) = &ctx.state.scratch.removed {
+        return Some(removed.clone());
+    }
+    let (views, needed) = (seen(ctx.looked), ctx.state.views_needed());
+    let mut nodes = ctx.state.ledger.recommissionable();
+    nodes.retain(|node| {
+        let mut rows = views.iter().filter_map(|view| view.row(*node));
+        bit(ctx.looked, *node, needed) == Bit::Set
+            && rows.all(|(row, now)| row.expiration.is_some_and(|e| e <= now))
+    });
+    if !nodes.is_empty() && !ctx.state.scratch.want_health {
+        ctx.state.scratch.want_health = true;
+        return None;
+    }
+    nodes.retain(|node| {
+        let stores = pinned(&ctx.state.ledger.plan, &[*node]);
+        views.iter().filter(|view| matches!(view.count(&stores), Some((0, _)))).count() >= needed
+    });
+    ctx.state.scratch.want_health = false;
+    Some(ctx.state.scratch.removed.insert(nodes).clone())
 }
 
 /// Records a new node that joined and runs no more. It is a member all the same, and needs its store and its certificates.
@@ -116,13 +151,16 @@ fn joined_and_died(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let Some(rows) = views.iter().find_map(|view| view.nodes()) else {
         return Some(Verdict::Wait("a member to list the nodes".into()));
     };
-    let node = candidate(ctx.state, rows, host, address)?.node_id;
+    let row = candidate(ctx.state, rows, host, address)?;
+    let node = row.node_id;
     // Another operation has removed it since.
     if bit(ctx.looked, node, ctx.state.views_needed()) == Bit::Set {
         return None;
     }
     ctx.records.push(Record::Joined { host: host.clone(), node });
-    ctx.note(format!("{host} ({node}) has joined and is down: start it again on its own store"));
+    if row.is_live == Some(false) {
+        ctx.note(format!("{host} ({node}) has joined and is down: start it again on its own store"));
+    }
     Some(Verdict::Again)
 }
 
@@ -192,6 +230,9 @@ fn stayed(ctx: &mut Ctx<'_>) -> Result<Vec<NodeId>, Verdict> {
 /// What the undo came to, one a line.
 pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
     let mut lines = vec![note];
+    for node in state.scratch.removed.iter().flatten() {
+        lines.push(format!("{} is down and holds no data: it stays removed", name(&state.ledger, *node)));
+    }
     if let Some(Step::Join { host, .. }) = state.step_at_hand()
         && state.ledger.started.contains(host)
         && !state.ledger.joined.contains_key(host)
