@@ -155,10 +155,23 @@ impl Cure {
                 match free_hosts(observation, request, request.operation.leaving().len()).filter(|_| is_whole)
                 {
                     Some(hosts) => {
-                        vec![Self::Plan(Change::replace(request.operation.leaving().to_vec(), hosts))]
+                        let change = Change::replace(request.operation.leaving().to_vec(), hosts);
+                        // Two members must stay to prove the others empty.
+                        let too_few = observation.counted_members() < request.operation.leaving().len() + 2;
+                        let in_turn = too_few || request.operation.is_one_by_one();
+                        let change = if in_turn { change.one_by_one() } else { change };
+                        vec![Self::Plan(change.options(request.options))]
                     }
                     None => vec![Self::by_person(finding)],
                 }
+            }
+            ("two-gateways", _) if finding.severity == Severity::Refuse => {
+                let change = Change::from(request.operation.clone()).options(request.options).one_by_one();
+                vec![if change.goal == request.operation {
+                    Self::by_person(finding)
+                } else {
+                    Self::Plan(change)
+                }]
             }
             ("drained-still-running", _) => {
                 let drained =

@@ -1,17 +1,21 @@
-//! What helps with a finding, as options and commands of `kwscale`.
+//! The commands that messages print. A plan is tried on the cluster before it is printed.
 
 use std::fmt::Display;
 use std::path::Path;
 
-use kwdb_scale::Cure;
-use kwdb_scale_core::assess::{Finding, Retry};
+use futures_util::future::join_all;
+use kwdb_scale::{Change, Cluster, Cure, Error};
+use kwdb_scale_core::assess::{Choice, Finding, Retry, Severity};
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::request::{NodeRef, Request};
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale_core::request::{Certificates, OldData, Options, Request};
+use kwdb_scale_core::topology::{HostName, NodeId};
 
-use crate::cli::Global;
+use crate::cli::{Global, change_line, fitting};
 use crate::screen::quoted;
+
+/// A printed plan waits so long for a cluster that is recovering.
+const WAIT: &str = " --wait-healthy 10m";
 
 /// A command of `kwscale` for the same cluster, to be pasted into a shell. It always names the file: another shell may have another
 /// `KWSCALE_CLUSTER`.
@@ -31,25 +35,89 @@ pub(crate) fn command_in(global: &Global, journal: Option<&Path>, words: impl Di
     command(global, words) + &option
 }
 
-/// The commands that help with findings, without repetition.
-pub(crate) fn commands<'a>(
+/// The words of the command that takes marks back.
+pub(crate) fn recommission<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    nodes.into_iter().fold("recommission".to_owned(), |words, node| format!("{words} {}", node.0))
+}
+
+/// The commands that help with findings, without repetition. Plans among them write to `output`.
+pub(crate) async fn commands(
     global: &Global,
-    findings: impl IntoIterator<Item = &'a Finding>,
+    cluster: &Cluster,
     observation: &Observation,
     request: &Request,
+    findings: &[Finding],
+    output: Option<&Path>,
 ) -> Vec<String> {
-    let mut found = Vec::new();
-    for finding in findings {
-        let cures = Cure::of(finding, observation, request);
-        let look = host_of(finding, request).map(|host| format!("hosts {}", quote(host.as_str())));
-        for words in cures.iter().filter_map(words_of).chain(look) {
-            let line = command(global, words);
-            if !found.contains(&line) {
-                found.push(line);
+    let refused = findings.iter().any(|f| f.severity == Severity::Refuse);
+    // Removing a dead node for good cures no refusal that has another reason.
+    let is_aside = |f: &Finding| refused && f.severity == Severity::Warn && f.check == "members-alive";
+    let same = mended(request.options, findings)
+        .map(|options| Change::from(request.operation.clone()).options(options));
+    let (mut changes, mut others) = (Vec::from_iter(same), Vec::new());
+    for finding in findings.iter().filter(|f| !is_aside(f)) {
+        for cure in Cure::of(finding, observation, request) {
+            match cure {
+                Cure::Plan(change) | Cure::PlanIfGone(change) if !changes.contains(&change) => {
+                    changes.push(change)
+                }
+                Cure::Recommission(nodes) if !nodes.is_empty() => others.push(recommission(&nodes)),
+                _ => {}
             }
+        }
+        others.extend(host_of(finding, request).map(|host| format!("hosts {}", quote(host.as_str()))));
+    }
+    let output = output.map(|file| format!(" -o {}", quoted(file))).unwrap_or_default();
+    let plans = join_all(changes.into_iter().map(|change| tried(cluster, change))).await;
+    let mut found = Vec::new();
+    for words in plans.into_iter().flatten().map(|change| format!("plan {change}{output}")).chain(others) {
+        let line = command(global, words);
+        if !found.contains(&line) {
+            found.push(line);
         }
     }
     found
+}
+
+/// Plans a change, and adds the options that its refusals ask for. Returns its words, or `None` if it stays refused.
+async fn tried(cluster: &Cluster, change: Change) -> Option<String> {
+    let goal = change.goal().clone();
+    let mut options = fitting(cluster.request(change).ok()?.options, &goal);
+    loop {
+        let request = cluster.request(Change::from(goal.clone()).options(options)).ok()?;
+        let observation = cluster.observe_for(&request).await.ok()?;
+        let refusal = match cluster.plan_for(&observation, &request).await {
+            Ok(_) => return Some(change_line(&goal, options)),
+            Err(Error::Refused(refusal)) => refusal,
+            Err(_) => return None,
+        };
+        if refusal.reasons().all(|f| matches!(f.retry, Some(Retry::After(_)))) {
+            return Some(change_line(&goal, options) + WAIT);
+        }
+        options = mended(options, &refusal.findings)?;
+    }
+}
+
+/// Adds the options that refusals name as their cure. Returns `None` if there is none to add.
+///
+/// An option that was given is never changed, and old data is never deleted unasked.
+fn mended(before: Options, findings: &[Finding]) -> Option<Options> {
+    let asks = |choice: Choice| {
+        let refusals = findings.iter().filter(|f| f.severity == Severity::Refuse);
+        refusals.filter_map(|f| f.cure.as_ref()).any(|cure| cure.contains(choice.words()))
+    };
+    let mut options = before;
+    if options.old_data == OldData::Refuse && asks(Choice::MoveOldData) {
+        options.old_data = OldData::MoveAside;
+    }
+    if options.certificates.is_present() {
+        if asks(Choice::IssueCertificates) {
+            options.certificates = Certificates::Issue;
+        } else if asks(Choice::ArchiveCertificates) {
+            options.certificates = Certificates::Archive;
+        }
+    }
+    (options != before).then_some(options)
 }
 
 /// The host that a finding asks to look at again.
@@ -57,34 +125,4 @@ fn host_of<'a>(finding: &Finding, request: &'a Request) -> Option<&'a HostName> 
     let Some(Retry::WhenFactChanges(fact)) = &finding.retry else { return None };
     let name = HostName::new(fact.strip_prefix("host ")?);
     request.inventory.hosts.get_key_value(&name).map(|(host, _)| host)
-}
-
-/// The sub-command and its arguments. `None` where a person, or time, is what helps.
-fn words_of(cure: &Cure) -> Option<String> {
-    let refs = |nodes: &[NodeRef]| {
-        let name = |node: &NodeRef| match node {
-            NodeRef::Id(id) => id.0.to_string(),
-            NodeRef::Host(host) => quote(host.as_str()),
-        };
-        nodes.iter().map(name).collect::<Vec<_>>().join(" ")
-    };
-    match cure {
-        Cure::Plan(change) | Cure::PlanIfGone(change) => {
-            let goal = change.goal();
-            let gone = if goal.is_gone() { " --gone" } else { "" };
-            match (goal.leaving(), goal.joining()) {
-                ([], _) => None,
-                (nodes, []) => Some(format!("plan scale-in {}{gone}", refs(nodes))),
-                (nodes, hosts) => {
-                    let hosts: Vec<String> = hosts.iter().map(|host| quote(host.as_str())).collect();
-                    Some(format!("plan replace {} --with {}{gone}", refs(nodes), hosts.join(" ")))
-                }
-            }
-        }
-        Cure::Recommission(nodes) => {
-            let ids: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
-            Some(format!("recommission {}", ids.join(" ")))
-        }
-        _ => None,
-    }
 }

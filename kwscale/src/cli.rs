@@ -20,8 +20,7 @@ pub(crate) use init::{CompletionsArgs, InitArgs};
 pub(crate) use lab::{HostsArg, LoginArg, MethodArg, UpArgs};
 pub(crate) use lab::{LabAdd, LabCommand, LabNode, LabRun};
 pub(crate) use operation::{EventsArg, HistoryArgs, RunArgs, WatchArgs};
-pub(crate) use request::ChangeCommand;
-pub(crate) use request::{PaceArg, RequestOptions};
+pub(crate) use request::{ChangeCommand, PaceArg, RequestOptions, change_line, fitting};
 
 /// See what a KWDB cluster is made of, and change its membership safely.
 #[derive(Debug, Parser)]
@@ -321,6 +320,22 @@ mod tests {
         leaving.iter().for_each(|option| assert_eq!(refusal("scale-in 4", option), None));
         let both = "--redistribution off --pace full --certificates present --finish stop";
         assert_eq!((refusal("scale-in 4", both), refusal("scale-out n5", both)), (None, None));
+    }
+
+    #[test]
+    fn a_change_is_written_as_it_is_read() {
+        for line in [
+            "scale-in 4 n5 --finish leave-drained --drain --redistribution off --pace server --batch 2",
+            "scale-in 4 --gone --redistribution off-during --pace full",
+            "scale-out n5 n6 --certificates issue --wipe-old-data --no-await-balance",
+            "replace 4 --with n5 --gone --certificates archive --wipe-old-data=delete",
+            "replace 3 4 --with n5 n6 --one-by-one",
+            "reach n1 n2 n3 --one-by-one",
+        ] {
+            let cli = Cli::try_parse_from(format!("kwscale plan {line}").split(' ')).unwrap();
+            let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
+            assert_eq!(change_line(&change.operation(), options.options()), line);
+        }
     }
 
     #[test]

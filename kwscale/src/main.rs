@@ -14,6 +14,7 @@ mod run;
 mod screen;
 mod signals;
 mod ui;
+mod ways;
 mod when;
 
 use std::process::ExitCode;

@@ -4,15 +4,14 @@ use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{Operation, Plan, Snapshot, in_words};
-use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
+use kwdb_scale_core::execute::{End, Ledger, StopReason};
 use kwdb_scale_core::request::Finish;
 use serde::Serialize;
 
-use crate::advice::command_in;
-use crate::cli::Global;
 use crate::failure::{Exit, Failure};
-use crate::screen::{Names, with_room};
+use crate::screen::{MORE_EVIDENCE, Names, with_room};
 use crate::ui::Ui;
+use crate::ways::goes_on;
 
 /// What `apply --format json` and `resume --format json` print.
 #[derive(Debug, Serialize)]
@@ -42,22 +41,16 @@ struct Outcome<'a> {
     next: Vec<String>,
 }
 
-/// Says what became of an operation. `given` is the journal, or its directory, that the command line named.
+/// Says what became of an operation. `next` are the commands that go on from here.
 pub(crate) fn show(
     ui: &Ui,
-    global: &Global,
     operation: &Operation,
     end: &End,
     journal: &Path,
-    given: Option<&Path>,
-    may_undo: bool,
+    next: Vec<String>,
 ) -> Result<(), Failure> {
     let ledger = &*operation.ledger();
     let exit = exit_of(end);
-    let next = match end {
-        End::Stopped(stopped) => next_commands(global, given, ledger, Some(stopped.reason), may_undo),
-        _ => Vec::new(),
-    };
     let snapshot = operation.snapshot();
     if !ui.json() {
         tell(ui, ledger, end, &next, &snapshot);
@@ -208,7 +201,7 @@ impl Ending<'_> {
                     line.contains(" steps are done; ") || line.starts_with("marked as decommissioning: ")
                 };
                 let why: Vec<&String> = stopped.evidence.iter().filter(|line| !is_told(line)).collect();
-                let more = format!("and {} more: --verbose shows them", why.len().saturating_sub(evidence));
+                let more = MORE_EVIDENCE.to_owned();
                 let mut shown: Vec<&String> = why.iter().copied().take(evidence).collect();
                 if shown.len() < why.len() {
                     shown.push(&more);
@@ -281,65 +274,16 @@ fn standing(ledger: &Ledger, reason: StopReason) -> Vec<String> {
     lines
 }
 
-/// The commands that go on with an operation which has not ended, and take it back. `journal` is named where they would not find it;
-/// `reason` is why it stopped by itself. An undo that was begun is only gone on with.
-pub(crate) fn next_commands(
-    global: &Global,
-    journal: Option<&Path>,
-    ledger: &Ledger,
-    reason: Option<StopReason>,
-    may_undo: bool,
-) -> Vec<String> {
-    if reason.is_some_and(StopReason::is_final) {
-        return Vec::new();
-    }
-    let mut next = Vec::new();
-    // To go on against somebody who took the mark back is no choice.
-    if reason != Some(StopReason::Recommissioned) {
-        next.push(command_in(global, journal, "resume"));
-    }
-    if ledger.cancel == Some(Cancel::Undo) || !may_undo || is_too_late(ledger) {
-        return next;
-    }
-    let marked: Vec<_> = ledger.recommissionable().difference(&ledger.withdrawn).copied().collect();
-    // One that is named by its journal may not be the one that `recommission` undoes.
-    let named = journal.is_some_and(Path::is_file);
-    // Without its mark a dead node is not replaced: that is no way to go on.
-    let gone = !ledger.plan.gone().is_empty();
-    next.push(if !marked.is_empty() && !named && !gone {
-        let nodes: Vec<String> = marked.iter().map(|n| n.0.to_string()).collect();
-        command_in(global, journal, format_args!("recommission {}", nodes.join(" ")))
-    } else {
-        command_in(global, journal, "resume --undo")
-    });
-    next
-}
-
-/// Whether one of these commands goes on with the operation. The others take it back.
-pub(crate) fn goes_on(command: &str) -> bool {
-    command.contains(" resume ") && !command.contains(" --undo")
-}
-
-/// `true` if an undo would change nothing: what was marked has been stopped.
-fn is_too_late(ledger: &Ledger) -> bool {
-    let has_left = !ledger.stopped.is_empty() && ledger.recommissionable().is_empty();
-    has_left && ledger.restorable().is_empty() && ledger.restorable_certificates().next().is_none()
-}
-
 #[cfg(test)]
 mod tests {
     use kwdb_scale_core::execute::Stopped;
 
     use super::*;
     use crate::screen::tests::{a_ledger, global, keep};
+    use crate::ways::{Marks, next_commands};
 
     fn ending(ledger: &Ledger, end: &End, evidence: usize) -> String {
-        let reason = match end {
-            End::Stopped(stopped) => Some(stopped.reason),
-            _ => None,
-        };
-        let next =
-            reason.map_or_else(Vec::new, |why| next_commands(&global(), None, ledger, Some(why), true));
+        let next = next_commands(&global(), None, ledger, &Marks::default(), true);
         let took = Some(SignedDuration::from_secs(192));
         let goal = if ledger.plan.leaving.is_empty() { "scale-out by n5" } else { "scale-in of n6" };
         let ending = Ending { end, ledger, next: &next, goal, took, verbose: false, brief: true };

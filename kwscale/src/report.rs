@@ -269,10 +269,19 @@ impl Status {
             format!(
                 "{names} {start}; too few members are left to remove a machine that is gone: replace it, with --gone\n"
             )
+        } else if self.is_removing() {
+            format!("{names} {start}; no other node can be removed while one is leaving\n")
         } else {
             let check = command(global, format_args!("check scale-in {} --gone", ids.join(" ")));
             format!("{names} {start}; if {remove} by {check}\n")
         })
+    }
+
+    /// `true` if a marked node still holds replicas.
+    fn is_removing(&self) -> bool {
+        self.nodes
+            .iter()
+            .any(|node| node.class == NodeClass::Leaving && !self.removed_running.contains(&node.id))
     }
 
     fn rest(&self, global: &Global, is_busy: bool, with_settings: bool) -> String {
@@ -284,10 +293,10 @@ impl Status {
                 text.push_str(&format!(
                     "{node} is decommissioned and empty, and runs: end its process for good"
                 ));
-                // Such a plan is refused while a member is down.
-                if down.is_none() {
-                    let plan = command(global, format_args!("plan scale-in {} -o plan.json", node.0));
-                    text.push_str(&format!(", or plan its stop by {plan}"));
+                // Status asks no host, so it leaves the plan to `check`.
+                if down.is_none() && !self.is_removing() {
+                    let check = command(global, format_args!("check scale-in {}", node.0));
+                    text.push_str(&format!(", or see how to stop it by {check}"));
                 }
                 text.push('\n');
             }

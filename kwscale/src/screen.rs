@@ -8,6 +8,6 @@ pub(crate) mod tests;
 mod text;
 
 pub(crate) use change::{NO_LABEL, called, plan, question};
-pub(crate) use findings::{Checked, answer};
+pub(crate) use findings::{Checked, MORE_EVIDENCE, answer};
 pub(crate) use names::Names;
 pub(crate) use text::{Size, cut, fits, quoted, safe, width, with_room, wrap};

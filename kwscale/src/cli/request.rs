@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
+use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::request::{Certificates, Finish, Goal, NodeRef, OldData, Options, Pace, Redistribution};
 use kwdb_scale_core::topology::HostName;
 
@@ -182,29 +183,20 @@ impl ChangeCommand {
 impl RequestOptions {
     /// Whoever gives an option that means nothing for the change expects something that would not be done.
     pub(crate) fn must_fit(&self, change: &ChangeCommand) -> Result<(), Failure> {
-        let options = self.options();
-        let leaving = [
-            ("--finish", options.finish != Finish::Stop),
-            ("--drain", options.drain),
-            ("--batch", options.batch.is_some()),
-        ];
-        let joining = [
-            ("--certificates", !options.certificates.is_present()),
-            ("--wipe-old-data", options.old_data != OldData::Refuse),
-            ("--no-await-balance", !options.await_balance),
-        ];
-        let (kind, why, given) = match change {
-            ChangeCommand::ScaleOut { .. } => ("scale-out", "no node leaves", leaving.to_vec()),
+        let (kind, why) = match change {
+            ChangeCommand::ScaleOut { .. } => ("scale-out", "no node leaves"),
             ChangeCommand::ScaleIn { gone: true, .. } => {
-                ("scale-in with --gone", "no host joins and no node is stopped", [leaving, joining].concat())
+                ("scale-in with --gone", "no host joins and no node is stopped")
             }
             ChangeCommand::Replace { gone: true, .. } => {
-                ("replace with --gone", "no node is stopped and all are marked together", leaving.to_vec())
+                ("replace with --gone", "no node is stopped and all are marked together")
             }
-            ChangeCommand::ScaleIn { .. } => ("scale-in", "no host joins", joining.to_vec()),
+            ChangeCommand::ScaleIn { .. } => ("scale-in", "no host joins"),
             ChangeCommand::Replace { .. } | ChangeCommand::Reach { .. } => return Ok(()),
         };
-        let given: Vec<&str> = given.into_iter().filter(|(_, given)| *given).map(|(name, _)| name).collect();
+        let (all, fit) = (written(self.options()), written(fitting(self.options(), &change.operation())));
+        let idle = all.iter().filter(|option| !fit.contains(option));
+        let given: Vec<&str> = idle.filter_map(|option| option.split([' ', '=']).next()).collect();
         if given.is_empty() {
             return Ok(());
         }
@@ -246,4 +238,58 @@ impl RequestOptions {
             batch: self.batch,
         }
     }
+}
+
+/// Resets the options that mean nothing for a goal.
+pub(crate) fn fitting(mut options: Options, goal: &Goal) -> Options {
+    let Options { finish, drain, batch, certificates, old_data, await_balance, .. } = Options::default();
+    if goal.is_gone() || matches!(goal, Goal::ScaleOut { .. }) {
+        options = Options { finish, drain, batch, ..options };
+    }
+    if matches!(goal, Goal::ScaleIn { .. } | Goal::ScaleInGone { .. }) {
+        options = Options { certificates, old_data, await_balance, ..options };
+    }
+    options
+}
+
+/// Writes a change as `plan` and `check` take it, quoted for a shell.
+pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
+    let hosts =
+        |hosts: &[HostName]| hosts.iter().map(|host| quote(host.as_str())).collect::<Vec<_>>().join(" ");
+    let name = |node: &NodeRef| match node {
+        NodeRef::Id(id) => id.0.to_string(),
+        NodeRef::Host(host) => quote(host.as_str()),
+    };
+    let nodes = goal.leaving().iter().map(name).collect::<Vec<_>>().join(" ");
+    let mut words = vec![match (goal.members(), goal.joining()) {
+        (Some(members), _) => format!("reach {}", hosts(members)),
+        (None, []) => format!("scale-in {nodes}"),
+        (None, new) if nodes.is_empty() => format!("scale-out {}", hosts(new)),
+        (None, new) => format!("replace {nodes} --with {}", hosts(new)),
+    }];
+    words.extend(goal.is_gone().then(|| "--gone".to_owned()));
+    words.extend(goal.is_one_by_one().then(|| "--one-by-one".to_owned()));
+    words.extend(written(options));
+    words.join(" ")
+}
+
+/// Writes the options that differ from their defaults, each with its value.
+fn written(options: Options) -> Vec<String> {
+    let Options { redistribution, finish, await_balance, drain, old_data, certificates, pace, batch } =
+        options;
+    let fixed = [
+        (finish == Finish::LeaveDrained, "--finish leave-drained"),
+        (drain, "--drain"),
+        (certificates == Certificates::Issue, "--certificates issue"),
+        (certificates == Certificates::Archive, "--certificates archive"),
+        (old_data == OldData::MoveAside, "--wipe-old-data"),
+        (old_data == OldData::Delete, "--wipe-old-data=delete"),
+        (!await_balance, "--no-await-balance"),
+        (redistribution == Redistribution::Off, "--redistribution off"),
+        (redistribution == Redistribution::OffDuring, "--redistribution off-during"),
+        (pace == Pace::Server, "--pace server"),
+        (pace == Pace::Full, "--pace full"),
+    ];
+    let given = fixed.into_iter().filter(|(is_given, _)| *is_given).map(|(_, option)| option.to_owned());
+    given.chain(batch.map(|batch| format!("--batch {batch}"))).collect()
 }

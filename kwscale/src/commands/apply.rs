@@ -14,13 +14,14 @@ use super::history;
 use super::plan::{confirmed, read_plan, shown_again};
 use super::unfinished::{self, Survey};
 use super::watch;
-use crate::advice::{command, command_in};
+use crate::advice::command;
 use crate::cli::{ApplyArgs, EventsArg, Global, ResumeArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{directory_of, journal_dir, open_with, own_journals};
 use crate::outcome::{self, exit_of, nothing_to_do};
 use crate::signals::StopSignals;
 use crate::ui::Ui;
+use crate::ways::{Marks, next_commands};
 
 pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<Exit, Failure> {
     if args.run.own_session {
@@ -45,9 +46,22 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     };
     if let Err(e) = cluster.may_start(&order).await {
         is_free(global, &cluster)?;
-        return Err(refused(ui, global, &plan, args, journals, e));
+        return Err(match &e {
+            Error::Unfinished { id, settings } => {
+                let survey = Survey::read(global, &cluster, journals).await?;
+                let past = survey.history.operations().find(|past| past.id() == id);
+                let message = format!(
+                    "an operation was stopped before its end ({}): {}{}",
+                    survey.journals.path(id).display(),
+                    settings.join(", "),
+                    past.map(|past| survey.ways(past)).unwrap_or_default()
+                );
+                Failure { message, ..e.into() }
+            }
+            _ => refused(ui, global, &plan, args, e),
+        });
     }
-    let survey = Survey { global, journals, history: cluster.history().await? };
+    let survey = Survey::read(global, &cluster, journals).await?;
     survey.warn(ui);
     if !args.yes && !confirmed(ui, &cluster, &plan, &args.plan).await? {
         return Err(Failure::other("not confirmed: nothing was done"));
@@ -67,10 +81,9 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     let operation = cluster.start(order).await?;
     // It is the newest, so that nothing bars its undo.
     let shown = Shown { given: args.journal.as_deref(), may_undo: true, events: args.run.events };
-    let exit = drive(ui, global, &survey.journals, operation, shown).await?;
+    let exit = drive(ui, global, &cluster, &survey.journals, operation, shown).await?;
     if let (Exit::Refused, Ok(Some(before))) = (exit, survey.newest()) {
-        let resume = command_in(global, args.journal.as_deref(), "resume");
-        ui.say(format_args!("{} has not ended, and comes first: go on with it by {resume}", before.goal()));
+        ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.ways(before)));
     }
     say_gone(ui, exit, &gone);
     left_by_others(ui, global, &cluster, &survey.journals, exit).await;
@@ -101,14 +114,7 @@ async fn cluster_with(global: &Global, given: Option<&Path>) -> Result<(Cluster,
 }
 
 /// Why a plan is not begun, with the commands of this program.
-fn refused(
-    ui: &Ui,
-    global: &Global,
-    plan: &Plan,
-    args: &ApplyArgs,
-    journals: FileJournals,
-    error: Error,
-) -> Failure {
+fn refused(ui: &Ui, global: &Global, plan: &Plan, args: &ApplyArgs, error: Error) -> Failure {
     let message = match &error {
         Error::Consent { wanted, .. } => {
             shown_again(ui, plan, &args.plan);
@@ -124,13 +130,6 @@ fn refused(
              --cluster, or make a plan for this one",
             plan.id,
             global.cluster.display()
-        ),
-        Error::Unfinished { id, settings } => format!(
-            "an operation was stopped before its end ({}): {}\n  go on with it by {}\n  or take it back by {}",
-            journals.path(id).display(),
-            settings.join(", "),
-            command_in(global, args.journal.as_deref(), "resume"),
-            command_in(global, args.journal.as_deref(), "resume --undo")
         ),
         _ => return error.into(),
     };
@@ -187,11 +186,11 @@ async fn left_by_others(ui: &Ui, global: &Global, cluster: &Cluster, journals: &
         if leftovers.is_empty() {
             return Ok(());
         }
-        let survey = Survey { global, journals: journals.clone(), history: cluster.history().await? };
+        let survey = Survey::read(global, cluster, journals.clone()).await?;
         for leftover in leftovers {
             match leftover.why {
                 None => ui.say(&leftover),
-                Some(_) => ui.say(format_args!("{leftover}\n  {}", survey.ways(&leftover.by).join("\n  "))),
+                Some(_) => ui.say(format_args!("{leftover}{}", survey.ways(&leftover.by))),
             }
         }
         Ok::<_, Error>(())
@@ -270,7 +269,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     }
     let operation = if args.undo { cluster.undo(&past).await? } else { cluster.resume(&past).await? };
     let shown = Shown { given: args.journal.as_deref(), may_undo, events: args.run.events };
-    let exit = drive(ui, global, &survey.journals, operation, shown).await?;
+    let exit = drive(ui, global, &cluster, &survey.journals, operation, shown).await?;
     if !args.undo && !is_undone {
         say_gone(ui, exit, &gone_machines(&cluster, plan));
     }
@@ -285,9 +284,9 @@ async fn survey<'a>(
 ) -> Result<Survey<'a>, Failure> {
     if journals.list().await?.is_empty() {
         // Nothing to ask the cluster for.
-        return Ok(Survey { global, journals, history: History::default() });
+        return Ok(Survey::new(global, journals, History::default()));
     }
-    Ok(Survey { global, journals, history: cluster.history().await? })
+    Ok(Survey::read(global, cluster, journals).await?)
 }
 
 /// The operation that is named by its journal, or the newest one.
@@ -369,6 +368,7 @@ struct Shown<'a> {
 async fn drive(
     ui: &Ui,
     global: &Global,
+    cluster: &Cluster,
     journals: &FileJournals,
     operation: Operation,
     shown: Shown<'_>,
@@ -379,8 +379,13 @@ async fn drive(
         watch::last_event(ui, exit, Some(&operation.snapshot()));
         return Ok(exit);
     }
-    let journal = journals.path(&operation.id());
-    outcome::show(ui, global, &operation, &end, &journal, shown.given, shown.may_undo)?;
+    let mut next = Vec::new();
+    if matches!(exit, Exit::Stopped | Exit::NeedsPerson) {
+        let ledger = operation.ledger();
+        let marks = Marks::read(cluster, [&*ledger]).await;
+        next = next_commands(global, shown.given, &ledger, &marks, shown.may_undo);
+    }
+    outcome::show(ui, &operation, &end, &journals.path(&operation.id()), next)?;
     Ok(exit)
 }
 

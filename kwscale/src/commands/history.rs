@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale::{Cluster, History, Past, PastStep, Resumption, Snapshot, Why, in_words};
+use kwdb_scale::{Cluster, History, Past, PastStep, Resumption, Snapshot, in_words};
 use kwdb_scale_core::execute::{End, StopReason};
-use kwdb_scale_core::topology::{ClusterId, HostName, NodeId};
+use kwdb_scale_core::topology::{ClusterId, HostName};
 use kwdb_scale_local::FileJournals;
 use serde::Serialize;
 
@@ -16,13 +15,11 @@ use crate::advice::command_in;
 use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{open_with, own_journals};
-use crate::outcome::{exit_of, goes_on, next_commands};
+use crate::outcome::exit_of;
 use crate::screen::{Size, cut, width};
 use crate::ui::{Ui, table};
+use crate::ways::{PATIENCE, next_commands};
 use crate::when::{clock, date_and_time};
-
-/// The cluster is asked for its id only where clusters share a directory, and not for long.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 /// An operation in JSON.
 #[derive(Debug, Serialize)]
@@ -54,8 +51,6 @@ pub(crate) struct Entry {
 pub(crate) struct Record<'a> {
     pub(crate) survey: Survey<'a>,
     pub(crate) running: Option<Snapshot>,
-    /// Nodes that the cluster shows as removed, if it was asked. Their marks cannot be taken back.
-    pub(crate) seen_removed: BTreeSet<NodeId>,
     /// `true` unless the command line names another directory.
     is_own: bool,
 }
@@ -70,9 +65,9 @@ impl<'a> Record<'a> {
         let journals = FileJournals::in_dir(given.unwrap_or(own_journals(cluster)));
         let history = cluster.journalled().await?;
         Ok(Self {
-            survey: Survey { global, journals, history },
+            survey: Survey::new(global, journals, history),
             running: cluster.running()?,
-            seen_removed: BTreeSet::new(),
+
             is_own: given.is_none(),
         })
     }
@@ -80,8 +75,8 @@ impl<'a> Record<'a> {
     /// One without operations, where they cannot be read.
     pub(crate) fn empty(global: &'a Global, cluster: &Cluster) -> Self {
         let journals = FileJournals::in_dir(own_journals(cluster));
-        let survey = Survey { global, journals, history: History::default() };
-        Self { survey, running: None, seen_removed: BTreeSet::new(), is_own: true }
+        let survey = Survey::new(global, journals, History::default());
+        Self { survey, running: None, is_own: true }
     }
 
     /// Where the journals lie.
@@ -136,18 +131,15 @@ impl<'a> Record<'a> {
 
     /// The commands that go on with an operation, and take it back.
     pub(crate) fn next(&self, past: &Past) -> Vec<String> {
-        let Some(why) = past.why().filter(|_| !self.runs(past)) else { return Vec::new() };
+        if past.why().is_none() || self.runs(past) {
+            return Vec::new();
+        }
         let newest = self.survey.history.newest_unfinished().ok().flatten();
         let is_found = self.is_own && newest.is_some_and(|newest| newest.id() == past.id());
         let path = self.survey.path(past);
-        let reason = match why {
-            Why::Stopped(reason) => Some(reason),
-            _ => None,
-        };
-        let may_undo = self.survey.bars_undo(past).is_none()
-            && past.ledger().recommissionable().is_disjoint(&self.seen_removed);
+        let may_undo = self.survey.bars_undo(past).is_none();
         let journal = (!is_found).then_some(path.as_path());
-        next_commands(self.survey.global, journal, past.ledger(), reason, may_undo)
+        next_commands(self.survey.global, journal, past.ledger(), &self.survey.marks, may_undo)
     }
 
     pub(crate) fn entry(&self, past: &Past) -> Entry {
@@ -194,11 +186,7 @@ impl<'a> Record<'a> {
             let evidence = stopped.evidence.iter().filter(|_| stopped.reason != StopReason::Cancelled);
             evidence.for_each(|line| text.push_str(&format!("\n    {}", line.replace('\n', "\n    "))));
         }
-        for line in &entry.next {
-            let what = if goes_on(line) { "go on with it by" } else { "take it back by" };
-            text.push_str(&format!("\n  {what} {line}"));
-        }
-        text
+        text + &self.survey.told(past, &entry.next)
     }
 }
 
@@ -246,6 +234,10 @@ pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Res
     record.survey.history = of_one(ui, &cluster, record.survey.history).await;
     for journal in record.survey.history.damaged() {
         ui.say(format_args!("warning: {}", super::unfinished::damage(journal)));
+    }
+    // The table has no commands.
+    if args.id.is_some() || ui.json() {
+        record.survey.ask(&cluster).await;
     }
     match &args.id {
         None => list(ui, &record),
@@ -330,11 +322,7 @@ fn find<'a>(record: &'a Record<'_>, id: &str) -> Result<&'a Past, Failure> {
         [past] => Ok(past),
         [] => Err(Failure::usage(format!(
             "no operation has the id {id}: see {}",
-            command_in(
-                record.survey.global,
-                (!record.is_own).then(|| record.survey.journals.dir()),
-                "history"
-            )
+            command_in(record.survey.global, (!record.is_own).then(|| record.directory()), "history")
         ))),
         many => {
             let ids: Vec<&str> = many.iter().map(|past| past.id()).collect();

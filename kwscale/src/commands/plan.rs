@@ -8,14 +8,13 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::PlanError;
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::schema::ReadError;
-use kwdb_scale_core::topology::NodeClass;
 use kwdb_scale_local::read_text;
 use serde::Serialize;
 
-use super::history::running;
+use super::history::{Record, running};
 use super::status::{must_have_directory, write};
 use crate::advice::{command, commands};
-use crate::cli::{ChangeCommand, Global, RequestOptions};
+use crate::cli::{ChangeCommand, Global, RequestOptions, change_line};
 use crate::failure::{Exit, Failure};
 use crate::open::open;
 use crate::screen::quoted;
@@ -51,8 +50,12 @@ pub(crate) async fn check(
         _ => None,
     };
     let (change, findings) = (&assessment.change, &assessment.findings);
-    let commands = what_helps(global, &cluster, &observation, &request, findings).await;
+    let commands = what_helps(global, &cluster, &observation, &request, findings, None).await;
     report(ui, &observation, &request, change, findings, &commands, forecast.as_ref())?;
+    if forecast.is_some() && !ui.json() {
+        let plan = format!("plan {} -o plan.json", change_line(&request.operation, request.options));
+        ui.say(format_args!("plan it with: {}", command(global, plan)));
+    }
     Ok(if assessment.refused() { Exit::Refused } else { Exit::Done })
 }
 
@@ -85,7 +88,9 @@ async fn make(
     let plan = match cluster.plan_for(&observation, &request).await {
         Err(Error::Refused(refusal)) => {
             let (change, findings) = (&assessment.change, &refusal.findings);
-            let commands = what_helps(global, &cluster, &observation, &request, findings).await;
+            let commands =
+                what_helps(global, &cluster, &observation, &request, findings, options.output.as_deref())
+                    .await;
             report(ui, &observation, &request, change, findings, &commands, None)?;
             return Ok(Exit::Refused);
         }
@@ -208,22 +213,17 @@ async fn what_helps(
     observation: &Observation,
     request: &Request,
     findings: &[Finding],
+    output: Option<&Path>,
 ) -> Vec<String> {
     let refused = findings.iter().any(|f| f.severity == Severity::Refuse);
     if refused && let Some(first) = cluster.comes_first(observation).await {
-        let ways: &[&str] = match first {
-            // It may not get on without the member that is down.
-            Cure::Resume(_) if observation.of_class(NodeClass::Dead).next().is_some() => {
-                &["resume", "resume --undo"]
-            }
-            Cure::Resume(_) => &["resume"],
-            _ => &["watch"],
-        };
-        return ways.iter().map(|way| command(global, way)).collect();
+        let Cure::Resume(id) = first else { return vec![command(global, "watch")] };
+        let Ok(mut record) = Record::read(global, None, cluster).await else { return Vec::new() };
+        record.survey.see(observation);
+        let past = record.survey.history.operations().find(|past| past.id() == id);
+        return past.map(|past| record.next(past)).unwrap_or_default();
     }
-    // Removing a dead node for good cures no refusal that has another reason.
-    let is_aside = |f: &Finding| refused && f.severity == Severity::Warn && f.check == "members-alive";
-    commands(global, findings.iter().filter(|f| !is_aside(f)), observation, request)
+    commands(global, cluster, observation, request, findings, output).await
 }
 
 /// Says what the checks found.
@@ -254,6 +254,7 @@ fn report(
     let (title, verbose) = (&title, ui.verbose);
     let room = page.filter(|_| !verbose);
     let checked = Checked { title, findings, commands, forecast, names: &names, verbose, room };
-    ui.show(with_room(room, 1, |evidence| checked.text(evidence)));
+    // Behind a forecast follows the command that plans the change.
+    ui.show(with_room(room, if forecast.is_empty() { 1 } else { 4 }, |evidence| checked.text(evidence)));
     Ok(())
 }

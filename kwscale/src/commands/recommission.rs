@@ -155,10 +155,15 @@ fn find<'a>(observation: &'a Observation, inventory: &Inventory, name: &str) -> 
             })?;
             match observation.at_address(&entry.address).as_slice() {
                 [node] => Ok(node),
-                [] => Err(refuse(format!(
-                    "no node of the cluster is at {} of host {host}; give the node id",
-                    entry.address
-                ))),
+                [] => {
+                    let was_there = |node: &&Node| node.address.known() == Some(&entry.address);
+                    observation.nodes.values().rfind(was_there).ok_or_else(|| {
+                        refuse(format!(
+                            "no node of the cluster is at {} of host {host}; give the node id",
+                            entry.address
+                        ))
+                    })
+                }
                 _ => Err(refuse(format!(
                     "several nodes are at {} of host {host}; give the node id",
                     entry.address

@@ -7,7 +7,6 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::kwbase::parse::StatusRow;
 use kwdb_scale_core::ports::PortErrorKind;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
@@ -18,7 +17,7 @@ use kwdb_scale::{Cluster, Snapshot};
 
 use super::history::{Entry, Record, running};
 use super::unwatched::Unwatched;
-use crate::advice::command;
+use crate::advice::{command, recommission};
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::{open, open_with, own_journals};
@@ -70,10 +69,7 @@ pub(crate) async fn status(
             return Err(e.into());
         }
     };
-    if let Fact::Known(id) = &observation.cluster_id {
-        record.survey.history = record.survey.history.only(id);
-    }
-    record.seen_removed = observation.of_class(NodeClass::Removed).map(|node| node.id).collect();
+    record.survey.see(&observation);
     let (label, stale) = (cluster.label(), cluster.policy().max_status_age);
     let status = Status::of(label, &cluster.inventory(), &observation, stale);
     let unwatched = Unwatched::find(&cluster, &observation).await;
@@ -107,7 +103,7 @@ pub(crate) async fn status(
     if let ([first, ..], None, None) = (unexplained.as_slice(), &holder, &unwatched) {
         ui.say(format_args!(
             "{first} is being removed, and not by an operation that is recorded here: ask who began it, or take it back by {}",
-            command(global, format_args!("recommission {}", ids(&unexplained).replace(',', "")))
+            command(global, recommission(&unexplained))
         ));
     }
     match &unwatched {

@@ -2,14 +2,16 @@
 
 use std::path::PathBuf;
 
-use kwdb_scale::{Damaged, History, Past};
+use kwdb_scale::{Cluster, Damaged, Error, History, Past};
 use kwdb_scale_core::execute::{Cancel, End};
+use kwdb_scale_core::observation::Observation;
 use kwdb_scale_local::FileJournals;
 
 use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::Failure;
 use crate::ui::Ui;
+use crate::ways::{Marks, in_a_sentence, next_commands};
 
 /// A journal that cannot be read, with its path.
 pub(crate) fn damage(journal: &Damaged) -> Failure {
@@ -25,7 +27,7 @@ fn describe(past: &Past) -> String {
     let plan = &ledger.plan;
     let done = ledger.cursor.min(plan.steps.len());
     let stands = match &ledger.ended {
-        Some(End::Stopped(stopped)) => format!("stopped: {}", stopped.message),
+        Some(End::Stopped(stopped)) => format!("stopped: {}", stopped.message.trim_start_matches("stopped ")),
         _ if ledger.cancel == Some(Cancel::Undo) => "it was being undone".to_owned(),
         _ if done < plan.steps.len() => format!("at hand: {}", plan.describe(done)),
         _ => "all but its end".to_owned(),
@@ -44,9 +46,39 @@ pub(crate) struct Survey<'a> {
     pub(crate) global: &'a Global,
     pub(crate) journals: FileJournals,
     pub(crate) history: History,
+    pub(crate) marks: Marks,
 }
 
-impl Survey<'_> {
+impl<'a> Survey<'a> {
+    /// Knows the journals alone.
+    pub(crate) fn new(global: &'a Global, journals: FileJournals, history: History) -> Self {
+        Self { global, journals, history, marks: Marks::default() }
+    }
+
+    /// Reads the journals of this cluster, and what has become of their marks.
+    pub(crate) async fn read(
+        global: &'a Global,
+        cluster: &Cluster,
+        journals: FileJournals,
+    ) -> Result<Self, Error> {
+        let mut survey = Self::new(global, journals, cluster.history().await?);
+        survey.ask(cluster).await;
+        Ok(survey)
+    }
+
+    /// Asks the cluster what has become of the marks of unfinished operations.
+    pub(crate) async fn ask(&mut self, cluster: &Cluster) {
+        self.marks = Marks::read(cluster, self.history.unfinished().into_iter().map(Past::ledger)).await;
+    }
+
+    /// Takes the marks from an observation, and leaves out the operations of other clusters.
+    pub(crate) fn see(&mut self, observation: &Observation) {
+        if let Some(id) = observation.cluster_id.known() {
+            self.history = std::mem::take(&mut self.history).only(id);
+        }
+        self.marks = Marks::of(observation);
+    }
+
     pub(crate) fn path(&self, past: &Past) -> PathBuf {
         self.journals.path(past.id())
     }
@@ -80,7 +112,7 @@ impl Survey<'_> {
                 self.path(by).display()
             ));
             // What has ended well is not taken back.
-            cures.push(by.why().map(|_| format!("{} --undo", self.resume(by))));
+            cures.push(by.why().map(|_| command_in(self.global, Some(&self.path(by)), "resume --undo")));
         }
         let why = (!reasons.is_empty()).then(|| reasons.join("; "))?;
         // The newest first, as they were found.
@@ -90,18 +122,24 @@ impl Survey<'_> {
         })
     }
 
-    /// The command that goes on with an operation.
-    fn resume(&self, of: &Past) -> String {
-        command_in(self.global, Some(&self.path(of)), "resume")
+    /// Says how to go on with an operation and how to take it back, each on a new, indented line.
+    pub(crate) fn ways(&self, of: &Past) -> String {
+        let barred = self.bars_undo(of);
+        let next =
+            next_commands(self.global, Some(&self.path(of)), of.ledger(), &self.marks, barred.is_none());
+        let barred = barred.map(|why| format!("\n  it cannot be taken back as it stands: {why}"));
+        self.told(of, &next) + &barred.unwrap_or_default()
     }
 
-    /// How an operation is gone on with, and taken back.
-    pub(crate) fn ways(&self, of: &Past) -> [String; 2] {
-        let back = match self.bars_undo(of) {
-            None => format!("take it back by {} --undo", self.resume(of)),
-            Some(why) => format!("it cannot be taken back as it stands: {why}"),
-        };
-        [format!("go on with it by {}", self.resume(of)), back]
+    /// Puts each of an operation's commands on a new, indented line, behind the reason why it cannot go on.
+    pub(crate) fn told(&self, of: &Past, next: &[String]) -> String {
+        let node =
+            of.why().and(self.marks.taken_back(of.ledger())).map(|node| of.ledger().plan.name_of(node));
+        let why = node.map(|node| format!("it cannot go on: the mark of {node} has been taken back"));
+        why.into_iter()
+            .chain(next.iter().map(|line| in_a_sentence(line)))
+            .map(|line| format!("\n  {line}"))
+            .collect()
     }
 
     /// Each that has not ended, with its journal and how it is gone on with on lines of their own.
@@ -111,8 +149,8 @@ impl Survey<'_> {
 
     fn texts_but(&self, told: Option<&Past>) -> Vec<String> {
         let text = |past: &&Past| {
-            let ways = self.ways(past).join("\n  ");
-            format!("{}\n  its journal is {}\n  {ways}", describe(past), self.path(past).display())
+            let ways = self.ways(past);
+            format!("{}\n  its journal is {}{ways}", describe(past), self.path(past).display())
         };
         let is_new = |past: &&&Past| told.is_none_or(|told| told.id() != past.id());
         self.history.unfinished().iter().filter(is_new).map(text).collect()

@@ -12,10 +12,11 @@ use kwdb_scale_core::topology::{NodeClass, NodeId};
 use kwdb_scale_local::FileLock;
 use serde::Serialize;
 
-use crate::advice::command_in;
+use crate::advice::{command_in, recommission};
 use crate::cli::Global;
 use crate::open::own_journals;
 use crate::report::ids;
+use crate::ways::Marks;
 
 /// What `status` says of it.
 #[derive(Debug, Serialize)]
@@ -47,12 +48,13 @@ impl Unwatched {
         let nodes: Vec<NodeId> = observation.of_class(NodeClass::Leaving).map(|n| n.id).collect();
         let history = cluster.history().await.unwrap_or_default();
         let newest = history.newest_unfinished().ok().flatten();
+        let marks = Marks::of(observation);
+        let newest = newest.filter(|past| marks.taken_back(past.ledger()).is_none());
         let is_ours = newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id)));
         Some(Self { nodes, ranges: found.ranges.len(), is_ours })
     }
 
     pub(crate) fn text(&self, global: &Global, journal: Option<&Path>) -> String {
-        let nodes: Vec<String> = self.nodes.iter().map(|n| n.0.to_string()).collect();
         format!(
             "warning: nobody watches the removal of node {}: {} ranges still have more replicas than they will need, and no \
              operation runs here. If a member goes down now, KWDB removes live replicas\n  \
@@ -63,9 +65,9 @@ impl Unwatched {
             match self.is_ours {
                 true => format!("by {}", command_in(global, journal, "resume")),
                 // A new plan is refused until the nodes are empty.
-                false => "where it was begun, which was not with these journals".to_owned(),
+                false => "where it was begun: no operation in these journals can".to_owned(),
             },
-            command_in(global, journal, format_args!("recommission {}", nodes.join(" ")))
+            command_in(global, journal, recommission(&self.nodes))
         )
     }
 }

@@ -53,7 +53,10 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
         }
         last = tokio::join!(show(ui, shown, args.events), last_word(heard)).1;
     }
-    let record = Record::read(global, args.journal.as_deref(), &cluster).await?;
+    let mut record = Record::read(global, args.journal.as_deref(), &cluster).await?;
+    if args.events.is_none() {
+        record.survey.ask(&cluster).await;
+    }
     let past = match &last {
         Some(last) => record.survey.history.operations().find(|past| past.id() == last.id),
         None => record.last(),
@@ -68,7 +71,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
         (None, Some(_)) => Exit::Stopped,
         (None, None) if last.is_some() => Exit::Stopped,
         (None, None) => {
-            let dir = record.survey.journals.dir().display();
+            let dir = record.directory().display();
             return Err(Failure::usage(format!("no operation runs, and none is recorded in {dir}")));
         }
     };

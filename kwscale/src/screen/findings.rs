@@ -8,6 +8,8 @@ use crate::choices::with_options;
 
 /// What is only good to know has so many lines of evidence, however much room there is.
 const GOOD_TO_KNOW: usize = 2;
+/// Ends evidence that was cut. A count of lines would pass for one of ranges.
+pub(crate) const MORE_EVIDENCE: &str = "and more: --verbose shows it";
 
 /// What the checks say of a change that is asked for.
 pub(crate) struct Checked<'a> {
@@ -122,11 +124,10 @@ pub(super) fn one(finding: &Finding, names: &Names, evidence: usize, verbose: bo
     if evidence == 0 && finding.severity != Severity::Refuse {
         finding.cure = None;
     }
-    // A count of lines would pass for one of ranges.
     let has_more = finding.evidence.len() > evidence;
     finding.evidence.truncate(evidence);
     if has_more && evidence > 0 {
-        finding.evidence.push("and more: --verbose shows it".to_owned());
+        finding.evidence.push(MORE_EVIDENCE.to_owned());
     }
     let head = format!("{} [{}] ", finding.severity, finding.check);
     let text = with_options(finding);

@@ -69,7 +69,7 @@ fn printed_commands_work(case: &Case, lab: &TestLab<'_>, change: &[&str], count:
         refused["commands"].as_array().unwrap().iter().map(|l| l.as_str().unwrap()).collect();
     assert_eq!(lines.len(), count, "{lines:?}");
     for line in lines {
-        case.paste(&format!("{line} --wait-healthy 90s")).exit(0);
+        case.paste(line).exit(0);
     }
 }
 

@@ -81,11 +81,8 @@ pub(crate) fn the_mark_is_taken_back(case: &Case) {
         running.end(case).exit(4);
         case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", &host]).exit(0);
         let out = lab.kwscale(&["resume", "--yes"]).exit(5).says(&["recommissioned by someone else"]);
-        assert!(
-            !out.stdout.contains("stays marked") && !out.stdout.contains("kwscale resume"),
-            "{}",
-            out.stdout
-        );
+        assert!(!out.stdout.contains("stays marked"), "{}", out.stdout);
+        assert_eq!(crate::printed::forms(&out), ["resume --undo"]);
         assert!(!lab.status().marked(5));
         // Once another operation is done, the one that was left is overtaken.
         lab.change(&["scale-in", "5"]);
@@ -95,7 +92,7 @@ pub(crate) fn the_mark_is_taken_back(case: &Case) {
             "cannot be taken back",
         ]);
         // Its undo would take back the mark of a node that is gone.
-        let older = out.stderr.split("--journal ").nth(1).unwrap().lines().next().unwrap().trim();
+        let older = out.stderr.split("its journal is ").nth(1).unwrap().lines().next().unwrap().trim();
         let out = lab.kwscale(&["resume", "--undo", "--yes", "--journal", older]).exit(3);
         out.says(&["is not undone", "node 5"]);
         assert_eq!(lab.status().class(5), "removed");

@@ -265,11 +265,11 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older]).exit(3).says(&[
         "is not undone",
         "take the newer back first, by",
-        &format!("--journal {newer} --undo"),
+        &format!("--undo --journal {newer}"),
     ]);
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&[
         "kaiwudb_certs.tar.gz on host n5 is left, with private keys",
-        &format!("--journal {older} --undo"),
+        &format!("--undo --journal {older}"),
     ]);
     assert_eq!(keys(&lab, "n5"), [ARCHIVE]);
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older])

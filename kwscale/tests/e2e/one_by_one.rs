@@ -14,7 +14,8 @@ pub(crate) fn all_of_three(case: &Case) {
     }
     let all = ["replace", "n1", "n2", "n3", "--with", "n4", "n5", "n6"];
     // Without it nobody would be left to be asked.
-    lab.kwscale(&[&["plan"], &all[..]].concat()).exit(3).says(&["two are needed"]);
+    lab.kwscale(&[&["plan"], &all[..]].concat()).exit(3).says(&["two are needed", "n4 n5 n6 --one-by-one"]);
+    lab.kwscale(&["plan", "scale-in", "n1", "n2"]).exit(3).says(&["replace n1 n2 --with n4 n5 --one-by-one"]);
     lab.kwscale(&["plan", "replace", "n1", "--with", "n4", "--one-by-one", "--gone"]).exit(2);
     lab.kwscale(&["plan", "replace", "n1", "n2", "--with", "n4", "n1", "--one-by-one"])
         .exit(3)

@@ -4,10 +4,8 @@
 //! the token that a plan ended with, and another try while the cluster recovers from what came before.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
 
-use crate::support::{Case, KWSCALE, Out, TestLab};
+use crate::support::{Case, Out, TestLab, with_kwscale};
 
 const PAGE: &str = include_str!("../../../docs/operations.md");
 const BETWEEN: &str = "<!-- on the lab: ";
@@ -84,10 +82,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(case: &'a Case) -> Self {
-        let programs = Path::new(KWSCALE).parent().unwrap().display();
-        let path = format!("{programs}:{}", std::env::var("PATH").unwrap_or_default());
-        let env = BTreeMap::from([("PATH".to_owned(), path)]);
-        Self { case, place: case.place(), env, said: String::new(), token: None }
+        Self { case, place: case.place(), env: BTreeMap::new(), said: String::new(), token: None }
     }
 
     fn types(&mut self, written: &str) {
@@ -120,7 +115,7 @@ impl<'a> Reader<'a> {
     }
 
     fn run(&self, line: &str) -> Out {
-        let mut shell = Command::new("sh");
+        let mut shell = with_kwscale("sh");
         shell.args(["-c", line]).current_dir(self.place.path("")).envs(&self.env);
         self.case.start_command(&mut shell, line.to_owned()).end(self.case)
     }

@@ -5,18 +5,16 @@ use std::fs;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::printed::{commands, form};
+use crate::printed::{commands, form, forms};
 use crate::support::{Case, Out, TestLab};
 
 /// The forms of printed commands that change something or wait. The cases here paste each; `printed.rs` lets no message have another.
 pub(crate) const CARRIED_OUT: &[&str] = &[
     "apply",
     "apply --consent",
+    "apply --journal",
     "lab add --dir",
     "lab down --dir",
-    "plan scale-in -o",
-    "plan scale-out -o",
-    "plan scale-out --wipe-old-data -o",
     "recommission",
     "recommission --journal",
     "resume",
@@ -28,8 +26,6 @@ pub(crate) const CARRIED_OUT: &[&str] = &[
     INIT,
     INIT_SECURE,
 ];
-/// Only a secure lab with `deploy.sh` proposes this form.
-pub(crate) const WITH_ARCHIVE: &str = "plan scale-out --certificates -o";
 /// The step after the mark begins.
 const MARKED: &str = "[2/4]";
 const INIT: &str = "init --seed";
@@ -50,7 +46,7 @@ pub(crate) fn with_deploy_sh(case: &Case) {
     let (lab, up) = case.lab_up(3, 20, &["--secure", "--hosts", "netns", "--method", "deploy.sh"]);
     let mut operator = Operator { case, lab, pasted: BTreeSet::new() };
     operator.tries_the_lab(&up);
-    assert!(operator.pasted.contains(WITH_ARCHIVE));
+    assert!(operator.pasted.contains("plan scale-out --certificates -o"));
 }
 
 /// Goes through every situation on a lab with these options. Returns the forms that did not come up.
@@ -66,6 +62,8 @@ fn left_unpasted(case: &Case, options: &[&str]) -> Vec<&'static str> {
     operator.stops_and_goes_on(&[]);
     operator.stops_and_goes_on(&["--journal", &operator.lab.path("other journals")]);
     operator.loses_the_emptied_node();
+    operator.loses_the_mark();
+    operator.is_offered_the_spare();
     operator.pastes(&up, "lab down");
     assert!(!operator.lab.inside("").exists());
     CARRIED_OUT.iter().copied().filter(|form| !operator.pasted.contains(*form)).collect()
@@ -163,8 +161,49 @@ impl Operator<'_> {
         self.lab.lab("kill", &["n3"]);
         self.case.until("it is removed", 60, || self.lab.status().class(node) == "removed");
         let status = self.lab.kwscale(&["status"]).exit(0);
-        assert_eq!(Vec::from_iter(commands(&status).into_iter().map(form)), ["resume"]);
+        self.journals_offer("resume");
+        self.lab.kwscale(&["recommission", "n3"]).exit(3).says(&["is removed"]);
         self.pastes(&status, "resume").says(&["done in"]);
+    }
+
+    /// A colleague with other journals takes back the mark of a stopped removal: there is no way on.
+    fn loses_the_mark(&mut self) {
+        let node = self.adds_n3_again().last().unwrap().to_string();
+        self.stops_a_removal(&[]);
+        let journal = ["--journal", &self.lab.path("of a colleague")];
+        self.pastes(&self.slips(&["node", "recommission", &node, "--host=n1"], &journal), "recommission");
+        self.journals_offer("resume --undo");
+        let status = self.lab.kwscale(&["status"]).exit(0).says(&["it cannot go on"]);
+        self.pastes(&status, "resume --undo").says(&["undone"]);
+
+        let tips = self.slips(&["decommission", &node, "--insecure", "--host=n1"], &journal);
+        self.pastes(&tips, "plan");
+        self.pastes(&tips, "apply");
+        assert_eq!(self.lab.status().members(), [1, 2, 4]);
+    }
+
+    /// Each command that tells of the stopped operation offers this form alone.
+    #[track_caller]
+    fn journals_offer(&self, only: &str) {
+        for words in [&["status"][..], &["watch"], &["history", "--format", "json"]] {
+            let out = self.lab.kwscale(words);
+            assert_eq!(forms(&out), [only], "{}", out.line);
+        }
+    }
+
+    /// Too few members would remain, and the only spare host has old data.
+    fn is_offered_the_spare(&mut self) {
+        let plan = self.lab.path("swap.json");
+        let remove = ["plan", "scale-in", "n4", "--drain", "-o", &plan];
+        let stranger = self.lab.edited("stranger.toml", |text| text.replace("n3/store", "n1/store"));
+        assert_eq!(commands(&self.lab.with(&stranger, &remove).exit(3)), [""; 0], "no option makes n3 fit");
+        fs::remove_file(stranger).unwrap();
+
+        let refused =
+            self.lab.kwscale(&remove).exit(3).says(&["replace n4 --with n3 --drain --wipe-old-data"]);
+        let planned = self.pastes(&refused, "plan");
+        assert_eq!(forms(&planned), ["apply --consent"]);
+        self.pastes(&self.lab.kwscale(&["check", "scale-out", "n3"]).exit(3), "plan scale-out");
     }
 
     /// Returns the members afterwards.

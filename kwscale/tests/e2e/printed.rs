@@ -1,21 +1,21 @@
 //! Collects the commands that messages print, from the output of every case.
 //!
-//! A command that only reads is run at once, one of each form on an insecure and on a secure cluster. Any other would disturb its case:
-//! it must have a form that `pasted.rs` carries out.
+//! A command that only reads is run at once: each form of `plan` and `check` in every case, and each other form on an insecure and on a
+//! secure cluster. A command that changes something would disturb its case: it must have a form that `pasted.rs` carries out.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::{Mutex, PoisonError};
 
-use crate::pasted::{CARRIED_OUT, WITH_ARCHIVE};
+use crate::pasted::CARRIED_OUT;
 use crate::support::{Case, Out};
 
 const READING: [&str; 8] =
     ["check", "history", "hosts", "ok-to-stop", "plan", "safe-to-wipe", "show", "status"];
 const OTHERS: [&str; 8] = ["apply", "bench", "exec", "init", "lab", "recommission", "resume", "watch"];
 
-/// The forms that were run, and `true` where the cluster was insecure.
-static TRIED: Mutex<BTreeSet<(String, bool)>> = Mutex::new(BTreeSet::new());
+/// The forms that were run, and where.
+static TRIED: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
 
 /// The commands in both streams, each to the end of its line or its JSON string, as a person copies it. Lines of usage and comments of files advise none.
 pub(crate) fn commands(out: &Out) -> Vec<&str> {
@@ -53,6 +53,11 @@ pub(crate) fn form(command: &str) -> String {
     words().take(depth).chain(options).collect::<Vec<_>>().join(" ")
 }
 
+/// The form of each printed command.
+pub(crate) fn forms(out: &Out) -> Vec<String> {
+    commands(out).into_iter().map(form).collect()
+}
+
 /// Tries what a command has printed.
 pub(crate) fn work(case: &Case, out: &Out) {
     // These describe commands, and advise none.
@@ -63,17 +68,30 @@ pub(crate) fn work(case: &Case, out: &Out) {
         let goes_on = [",", ";", " and ", " or "].iter().any(|word| command.contains(word));
         assert!(!goes_on, "a sentence goes on behind a command: {command}");
         let form = form(command);
-        let reads = READING.contains(&verb(command)) && !command.contains(" -o ");
-        let is_tried = reads || CARRIED_OUT.contains(&form.as_str()) || form == WITH_ARCHIVE;
+        let reads = READING.contains(&verb(command));
+        let is_tried = reads || CARRIED_OUT.contains(&form.as_str());
         assert!(is_tried, "a message printed `{command}`, and no case pastes `{form}`: add it to pasted.rs");
         // A relative path holds only in the directory of its case.
         let file = command.split(' ').skip_while(|word| *word != "--cluster").nth(1);
         let Some(file) = file.filter(|file| reads && file.starts_with('/')) else { continue };
         let is_insecure = fs::read_to_string(file).is_ok_and(|text| text.contains("secure = false"));
-        if TRIED.lock().unwrap_or_else(PoisonError::into_inner).insert((form, is_insecure)) {
-            // A refusal is an answer to a question that was understood.
-            let works = matches!(case.paste(command).code, Some(0 | 3));
-            assert!(works, "a message printed `{command}`, which does not work");
+        let is_change = ["plan", "check"].contains(&verb(command));
+        let place = if is_change { file.to_owned() } else { is_insecure.to_string() };
+        if TRIED.lock().unwrap_or_else(PoisonError::into_inner).insert((form, place)) {
+            assert!(works(case, command, is_change), "a message printed `{command}`, which does not work");
         }
+    }
+}
+
+fn works(case: &Case, command: &str, is_change: bool) -> bool {
+    // The case needs its own plan.
+    let output = command.split(' ').skip_while(|word| *word != "-o").nth(1);
+    let command = command.replace(&format!(" -o {} ", output.unwrap_or_default()), " -o /dev/null ");
+    match case.paste(&command).code {
+        // Replicas may have begun to move since it was printed.
+        Some(3) if is_change => case.paste(&format!("{command} --wait-healthy 2m")).code == Some(0),
+        // It is advised where a host does not answer, and shows why.
+        Some(3) => verb(&command) == "hosts",
+        code => code == Some(0),
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn run(case: impl Future<Output = ()>) {
 }
 
 /// A program that finds `kwscale` on its path.
-fn with_kwscale(program: &str) -> Command {
+pub(crate) fn with_kwscale(program: &str) -> Command {
     let bin = Path::new(KWSCALE).parent().unwrap().display();
     let mut command = Command::new(program);
     command.env("PATH", format!("{bin}:{}", std::env::var("PATH").unwrap())).env_remove(CLUSTER);

@@ -145,6 +145,14 @@ pub(super) fn two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     if answered.len() >= 2 {
         return Vec::new();
     }
+    // Neither time nor a seed helps where the request itself leaves too few.
+    let is_whole =
+        obs.membership.known().is_some() && obs.of_class(NodeClass::Member).count() == obs.counted_members();
+    if is_whole && cx.at_first.len() < 2 && !cx.leaving.is_empty() {
+        let message =
+            format!("members that stay: {}; two are needed to prove a node empty", cx.at_first.len());
+        return vec![Problem::new(message).cure("remove fewer nodes at once, or replace them one by one")];
+    }
     let message = format!("members that stay and answered: {}; two are needed", answered.len());
     vec![
         Problem::new(message)
