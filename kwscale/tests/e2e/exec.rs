@@ -178,8 +178,14 @@ pub(crate) fn exec_tells_what_failed(case: &Case) {
     fails(&["no-such-program"], &["no-such-program"]);
     fails(&["sleep", "300"], &["2s", "ended"]);
     // Not all that it printed is here. Nobody reads what a daemon prints, and it is no failure.
-    fails(&["sh", "-c", "yes | head -c 5000000"], &[&good, "cut at 4 MiB"]);
-    fails(&["sh", "-c", "yes | head -c 5000000; exit 7"], &["cut at 4 MiB", "exit code 7"]);
+    for (end, words) in [("", good.as_str()), ("; exit 7", "exit code 7")] {
+        let flood = format!("yes {} | head -c 5000000{end}", "y".repeat(200));
+        fleet.exec(&good, &["--command", "sh", "-c", &flood]).exit(1).says(&[
+            words,
+            "cut at 4 MiB",
+            "cure: ",
+        ]);
+    }
     let left = ["--json", "--command", "sh", "-c", "echo ready; sleep 5 &"];
     let line = lines(&fleet.exec(&good, &left).exit(0)).remove(0);
     assert_eq!((&line["stdout"], &line["truncated"]), (&"ready\n".into(), &true.into()));
