@@ -16,9 +16,10 @@ fn decode(bytes: Vec<u8>) -> io::Result<String> {
         [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // UTF-16 without its mark has these.
-        _ => String::from_utf8(bytes).ok().filter(|text| !text.contains('\0')),
+        _ => String::from_utf8(bytes).ok(),
     };
+    // UTF-32, and UTF-16 without its mark, have these.
+    let text = text.filter(|text| !text.contains('\0'));
     text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is no text in UTF-8; save it as UTF-8"))
 }
 
@@ -41,11 +42,12 @@ mod tests {
         for bytes in [text.as_bytes().to_vec(), format!("\u{feff}{text}").into_bytes(), little.clone(), big] {
             assert_eq!(decode(bytes).unwrap(), text);
         }
-        // GBK, Latin-1, UTF-16 without its mark, and half a sign.
+        // GBK, Latin-1, UTF-16 without its mark, UTF-32, and half a sign.
         for bytes in [
             b"label = \"\xb1\xb1\"".to_vec(),
             b"caf\xe9".to_vec(),
             b"l\0a\0".to_vec(),
+            b"\xff\xfe\0\0l\0\0\0".to_vec(),
             little[..little.len() - 1].to_vec(),
         ] {
             assert!(decode(bytes).unwrap_err().to_string().contains("save it as UTF-8"));

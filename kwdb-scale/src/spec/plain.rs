@@ -5,7 +5,13 @@ const NEAR: usize = 2;
 
 /// Says what the parser says so that its reader knows what to write. `line` is where it found the mistake.
 pub(super) fn plain(message: &str, line: &str) -> String {
-    let line = line.split('#').next().unwrap_or_default().trim();
+    let line = line.split('#').next().unwrap_or_default();
+    // Web pages and Chinese input methods make these.
+    let mut unquoted = line.split(['"', '\'']).step_by(2).flat_map(str::chars);
+    if let Some(space) = unquoted.find(|c| c.is_whitespace() && !c.is_ascii()) {
+        return format!("U+{:04X} only looks like a space: put a plain one in its place", u32::from(space));
+    }
+    let line = line.trim();
     let said = names(message, line).or_else(|| match line.split_once('=') {
         _ if line.starts_with('[') => header(message, line),
         Some((key, value)) => pair(message, key.trim(), value.trim()),
@@ -53,7 +59,7 @@ fn header(message: &str, line: &str) -> Option<String> {
     }
     // The parser names the second of them.
     (message == "duplicate key").then(|| match (table, is_list) {
-        ("host", false) => "`[host]` must be `[[host]]`".to_owned(),
+        ("host", false) => "each `[host]` must be `[[host]]`".to_owned(),
         ("host", true) => "a table above it is written `[host]`, and must be `[[host]]`".to_owned(),
         _ => format!("`[{table}]` is there twice: put its keys below the first"),
     })
@@ -97,6 +103,9 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     let is_list = message.ends_with(", expected a sequence")
         || message.starts_with("unexpected key or value") && value.contains("\",") && !value.ends_with(',');
     if is_list {
+        // An address has no comma; a path or a flag may.
+        let seeds = value.split(',').map(|seed| format!("\"{}\"", seed.trim().trim_matches(QUOTES)));
+        let value = if key == "seeds" { &seeds.collect::<Vec<_>>().join(", ") } else { value };
         return Some(format!("a list is wanted here: write `{key} = [{value}]`"));
     }
     let is_text = says(&["expected a string", "expected path string", "string values must be quoted"])
