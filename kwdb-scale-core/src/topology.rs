@@ -227,7 +227,7 @@ pub(crate) fn with_port(address: &Address) -> (String, u16) {
 
 /// Whether the host of an address stands for every address of a machine, and so for none that others could dial.
 pub(crate) fn is_any(host: &str) -> bool {
-    matches!(host, "" | "0.0.0.0" | "::")
+    host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_unspecified())
 }
 
 /// Writes an address; one of IPv6 stands in brackets.

@@ -405,6 +405,10 @@ case!(host_with_a_loopback_address, 4, |c| {
     c.inventory.hosts.get_mut(&host(5)).unwrap().address = Address::new("127.0.0.1:26261");
     scale_out(&[5])
 }, refuse [], warn ["host-address"]);
+case!(host_with_the_loopback_name_in_capitals, 4, |c| {
+    c.inventory.hosts.get_mut(&host(5)).unwrap().address = Address::new("LocalHost:26261");
+    scale_out(&[5])
+}, refuse [], warn ["host-address"]);
 case!(host_that_advertises_every_address, 4, |c| {
     let entry = c.inventory.hosts.get_mut(&host(5)).unwrap();
     entry.address = Address::new("0.0.0.0:26257");

@@ -1,12 +1,14 @@
 //! Checks on hosts that shall join.
 
+use std::net::IpAddr;
+
 use std::collections::BTreeMap;
 
 use super::Problem;
 use super::subjects::{joining, look_again, machines};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
-use crate::topology::{Address, HostName, NodeClass, is_any};
+use crate::topology::{Address, HostName, NodeClass, is_any, with_port};
 
 pub(super) fn facts(cx: &Context<'_>) -> Vec<Problem> {
     cx.change
@@ -163,8 +165,8 @@ pub(super) fn credentials(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 fn is_loopback(address: &Address) -> bool {
-    let host = address.host();
-    host == "localhost" || host == "::1" || host.starts_with("127.")
+    let (host, _) = with_port(address);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// A node that advertises what nobody can dial joins all the same, and can then neither be proven to have joined nor be taken
