@@ -33,6 +33,9 @@ impl Cluster {
             let nodes = leaving.iter().filter(|id| !is_alias(id)).filter_map(|id| observation.nodes.get(id));
             found.extend(undescribed(nodes, &inventory));
         }
+        if !leaving.is_empty() {
+            found.extend(self.unseen_series_disks(observation, &inventory).await);
+        }
         found.extend(self.series_stores(&new));
         found.extend(self.stale_seeds(observation, &inventory).await);
         found.extend(self.other_tiers(observation, &new));
@@ -48,6 +51,30 @@ impl Cluster {
         let Some(real) = self.0.access.real() else { return Vec::new() };
         let is_here = |host: &HostName| matches!(real.resolved.reach.get(host), Some(Reach::Local));
         same_machine(observation, inventory, is_here).await
+    }
+
+    /// Members that run with a `--ts-store` which their host's description lacks: no check has judged that disk.
+    async fn unseen_series_disks(&self, observation: &Observation, inventory: &Inventory) -> Option<Finding> {
+        let warn = |message: String| Finding::new("ts-store-undescribed", Severity::Warn, message);
+        let commands = match self.0.access.real()?.start_commands(&observation.gateway).await {
+            Ok(commands) => commands,
+            Err(e) => {
+                return Some(warn(format!("where members keep their time-series data is unknown: {e}")));
+            }
+        };
+        let unseen = |node: &Node| {
+            let name = inventory.host_at(node.address.known()?)?;
+            let host = self.hosts().iter().find(|host| host.name == *name)?;
+            let flags = commands.iter().find(|command| command.node_id == node.id)?.flags();
+            let (_, directory) = flags.into_iter().find(|(flag, _)| flag == "ts-store")?;
+            host.ts_store.is_empty().then(|| format!("host {name} runs with --ts-store={directory}"))
+        };
+        let mut lines = observation.of_class(NodeClass::Member).filter_map(unseen).peekable();
+        lines.peek()?;
+        let finding = warn(
+            "how full some time-series disks are is unknown: the description does not name them".to_owned(),
+        );
+        Some(lines.fold(finding, Finding::evidence).cure("give each of these hosts its ts_store"))
     }
 
     fn series_stores(&self, new: &[HostName]) -> Vec<Finding> {

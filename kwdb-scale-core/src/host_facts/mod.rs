@@ -146,6 +146,11 @@ fn is_nothing_mounted(mounts: &Fact<Vec<String>>) -> bool {
     mounts.known().is_some_and(Vec::is_empty)
 }
 
+/// The directory of time-series data in the first store of a node that has no `--ts-store`.
+pub(crate) fn series_in(store: &str) -> String {
+    format!("{}/tsdb", store.trim_end_matches('/'))
+}
+
 impl StoreFacts {
     /// A directory in which nothing is mounted.
     pub fn new(path: impl Into<String>, content: Fact<StoreContent>) -> Self {
@@ -167,7 +172,7 @@ impl StoreFacts {
 
     /// The mount point of its time-series data, where that is a disk of its own.
     pub(crate) fn series_mount(&self) -> Option<&str> {
-        let directory = format!("{}/tsdb", self.path.trim_end_matches('/'));
+        let directory = series_in(&self.path);
         self.mounted_below().find(|at| same_path(at, &directory))
     }
 

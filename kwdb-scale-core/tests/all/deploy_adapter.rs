@@ -43,7 +43,7 @@ async fn inspect(security: Security, answer: Result<String, PortError>) -> Resul
                         "sh",
                         "-c",
                     ]
-                && argv.last() == Some(&"/var/lib/kaiwudb")
+                && argv.ends_with(&["/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"])
         })
         .times(1)
         .return_once(move |_, _| {

@@ -499,7 +499,7 @@ fn expect_look(mock: &mut MockHostTransport, answer: CommandOutput) {
     mock.expect_run()
         .withf(|host, command| {
             let argv: Vec<&str> = command.argv.iter().map(String::as_str).collect();
-            let tail = ["sh", "kwbase", "", "", "1", "/var/lib/kaiwudb"];
+            let tail = ["sh", "kwbase", "", "", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"];
             host.as_str() == "n4"
                 && argv[..2] == ["sh", "-c"]
                 && argv[3..8] == ["sh", "docker podman", "kaiwudb-container", "kaiwudb.service", ""]
@@ -603,7 +603,10 @@ async fn inside_a_container_everything_goes_through_the_prefix() {
             );
             // The output of a start is the machine's.
             assert_eq!(c.argv[7], "/var/log");
-            assert_eq!(c.argv[18..], ["sh", "kwbase", "/kaiwudb/certs", "", "1", "/var/lib/kaiwudb"]);
+            assert_eq!(
+                c.argv[18..],
+                ["sh", "kwbase", "/kaiwudb/certs", "", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"]
+            );
             assert!(c.env.is_empty());
             Ok(answer)
         });

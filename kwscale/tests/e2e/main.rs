@@ -20,6 +20,7 @@ mod compat;
 mod container;
 mod contract;
 mod deploy;
+mod disks;
 mod exec;
 mod gone;
 mod guide;
@@ -142,6 +143,12 @@ const CASES: &[Entry] = &[
     both("rpc_scale_in_without_kwbase", rpc::scale_in_without_kwbase),
     both("rpc_in_the_middle", rpc::in_the_middle),
     both("rpc_certificates", rpc::certificates),
+    twin(
+        "full_time_series_disks_refuse",
+        disks::full_time_series_disks_refuse,
+        "it swaps the disks of running nodes",
+    ),
+    both("an_undescribed_time_series_disk_is_unknown", disks::an_undescribed_time_series_disk_is_unknown),
     both("a_live_store_is_never_cleared", wipe::a_live_store_is_never_cleared),
     both("over_ssh", ssh::over_ssh),
     both("two_stores_a_node", change::two_stores_a_node),

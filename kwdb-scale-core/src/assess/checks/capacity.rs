@@ -137,9 +137,7 @@ fn series_disk<'a>(cx: &Context<'a>, node: &Node) -> Result<Option<SeriesDisk<'a
     // Only the first directory holds such data (server/config.go).
     let Some(series) = of(DirectoryUse::TimeSeries).next() else {
         return match facts.stores.first().and_then(StoreFacts::series_mount) {
-            Some(mount) => Err(format!(
-                "host {host}: {mount} is a disk of its own, which is looked at only when ts_store names it"
-            )),
+            Some(mount) => Err(format!("host {host}: {mount} is a disk of its own, whose room was not read")),
             None => Ok(None),
         };
     };

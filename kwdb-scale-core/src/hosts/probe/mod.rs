@@ -42,7 +42,7 @@ pub(crate) mod users;
 pub(crate) use certificates::pair;
 use processes::{KEPT, PROCESSES};
 
-use crate::host_facts::{CONTAINER, Described, DirectoryUse, Owner, UNIT};
+use crate::host_facts::{CONTAINER, Described, DirectoryUse, Owner, UNIT, series_in};
 use crate::topology::Address;
 
 /// Whether a directory holds anything.
@@ -508,6 +508,13 @@ impl Question {
         self.directories.iter().filter(|(_, purpose)| *purpose != DirectoryUse::External).count()
     }
 
+    /// Where time-series data lies without `--ts-store`. A mount or a link may put it on a disk of its own.
+    fn default_series(&self) -> Option<String> {
+        let first = |wanted| self.directories.iter().find(|(_, purpose)| *purpose == wanted);
+        let (store, _) = first(DirectoryUse::Store).filter(|_| first(DirectoryUse::TimeSeries).is_none())?;
+        Some(series_in(store))
+    }
+
     /// The command line, which begins on the machine itself.
     pub(crate) fn argv(&self) -> Vec<String> {
         // A slash at the end would let the search for an existing parent stop at the directory's own name.
@@ -536,6 +543,7 @@ impl Question {
         argv.push(self.authority_key.clone().unwrap_or_default());
         argv.push(self.stores().to_string());
         argv.extend(self.directories.iter().map(|(dir, _)| bare(dir)));
+        argv.extend(self.default_series());
         argv
     }
 }

@@ -13,8 +13,9 @@ use super::told::{Facts, SILENT, limit};
 use super::{Question, users};
 use crate::fact::Fact;
 use crate::host_facts::{
-    ClockOffset, Container, DirectoryUser, FileSystem, Installed, KeyMatch, Leftover, Limits, Listener,
-    Machine, Owner, Rights, Space, StartLine, StoreContent, StoreFacts, System, Unit, Writable, text,
+    ClockOffset, Container, DirectoryUse, DirectoryUser, FileSystem, Installed, KeyMatch, Leftover, Limits,
+    Listener, Machine, Owner, Rights, Space, StartLine, StoreContent, StoreFacts, System, Unit, Writable,
+    text,
 };
 use crate::hosts::command::output;
 use crate::topology::Address;
@@ -402,16 +403,21 @@ fn container(question: &Question, facts: &Facts<'_>, silent: &str) -> Fact<Optio
 }
 
 fn file_systems(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<FileSystem> {
-    let mut lines = facts.all("space").iter();
+    let mut spaces =
+        facts.all("space").iter().map(|line| Fact::from_option(space(line), "df did not answer"));
     let all = question.directories.iter().map(|(directory, purpose)| FileSystem {
         directory: directory.clone(),
         purpose: *purpose,
-        space: match lines.next() {
-            None => Fact::unknown(missing),
-            Some(line) => Fact::from_option(space(line), "df did not answer"),
-        },
+        space: spaces.next().unwrap_or_else(|| Fact::unknown(missing)),
     });
-    all.collect()
+    let mut all: Vec<FileSystem> = all.collect();
+    let mount = |space: &Fact<Space>| space.known().map(|space| space.mount.clone());
+    if let Some((directory, space)) = question.default_series().zip(spaces.next())
+        && all.first().is_some_and(|store| mount(&store.space) != mount(&space))
+    {
+        all.push(FileSystem { directory, purpose: DirectoryUse::TimeSeries, space });
+    }
+    all
 }
 
 /// A line of `df -Pk`: source, 1024-byte blocks, used, available, share, mount. The first and the last may hold blanks.

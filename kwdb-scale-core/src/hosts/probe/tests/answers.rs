@@ -156,7 +156,8 @@ proptest! {
             let found = read(&question, &text, &text, Some(trip));
             // One answer for each question, whatever was said.
             prop_assert_eq!(found.stores.len(), 1);
-            prop_assert_eq!(found.machine.file_systems.len(), 1);
+            let directories: Vec<&str> = found.machine.file_systems.iter().map(|f| &*f.directory).collect();
+            prop_assert!(matches!(directories[..], ["/data"] | ["/data", "/data/tsdb"]));
             let _ = found.machine.unknowns();
             if !text.ends_with('\0') {
                 prop_assert!(found.build.known().is_none());

@@ -1,0 +1,53 @@
+//! Time-series disks that are too full for a scale-in, in each way that a host may have one.
+
+use crate::netns::{on, possible, up};
+use crate::support::Case;
+
+pub(crate) fn full_time_series_disks_refuse(case: &Case) {
+    if !possible("full_time_series_disks_refuse") {
+        return;
+    }
+    let lab = up(case, &[]);
+    // KWDB's own figures leave out a disk that is mounted or linked below the store.
+    let full = |at: &str| {
+        format!("mkdir -p {at}; mount -t tmpfs -o size=1000k none {at}; head -c 940k /dev/zero >{at}/rows")
+    };
+    let default = "/var/lib/kaiwudb/tsdb";
+    on(&lab, "n1", &["sh", "-ec", &full(default)]);
+    on(
+        &lab,
+        "n2",
+        &["sh", "-ec", &format!("{}; rm -rf {default}; ln -s /tmp/ts {default}", full("/tmp/ts"))],
+    );
+    on(&lab, "n3", &["sh", "-ec", &full("/tmp/ts")]);
+    lab.rewrite(|text| text.replace("name = \"n3\"\n", "name = \"n3\"\nts_store = [\"/tmp/ts\"]\n"));
+
+    let refused = lab.kwscale(&["check", "scale-in", "n4"]).exit(3);
+    let status = lab.status();
+    for (node, directory) in [(1, default), (2, default), (3, "/tmp/ts")] {
+        let store = &status.node(node).unwrap()["stores"][0];
+        let disk = format!("disk of s{store} (host n{node}, {directory})");
+        // 94 % are used, and 92.5 % may be.
+        assert!(
+            refused.stdout.lines().any(|line| line.contains(&disk) && line.contains("15360 bytes")),
+            "{disk}"
+        );
+    }
+    for (host, directory) in [("n1", default), ("n2", default), ("n3", "/tmp/ts")] {
+        on(&lab, host, &["rm", &format!("{directory}/rows")]);
+    }
+    lab.plan(&["scale-in", "n4"]);
+}
+
+pub(crate) fn an_undescribed_time_series_disk_is_unknown(case: &Case) {
+    let lab = case.lab(3, 40, &["--ranges", "4"]);
+    lab.lab("add", &[]);
+    let series = lab.path("ts");
+    let line = format!("ts_store = [\"{series}\"]\n");
+    lab.rewrite(|text| text.replace("name = \"n4\"\n", &format!("name = \"n4\"\n{line}")));
+    lab.change(&["scale-out", "n4", "--no-await-balance"]);
+    let check = ["check", "scale-in", "n3", "--wait-healthy", "90s"];
+    assert!(!lab.kwscale(&check).exit(0).stdout.contains("--ts-store"));
+    lab.rewrite(|text| text.replace(&line, ""));
+    lab.kwscale(&check).exit(0).says(&[&format!("host n4 runs with --ts-store={series}")]);
+}
