@@ -50,8 +50,8 @@ pub(crate) async fn commands(
     output: Option<&Path>,
 ) -> Vec<String> {
     let refused = findings.iter().any(|f| f.severity == Severity::Refuse);
-    // Removing a dead node for good cures no refusal that has another reason.
-    let is_aside = |f: &Finding| refused && f.severity == Severity::Warn && f.check == "members-alive";
+    // What helps with a warning would pass for the cure of the refusal.
+    let is_aside = |f: &Finding| refused && f.severity != Severity::Refuse;
     let same = mended(request.options, findings)
         .map(|options| Change::from(request.operation.clone()).options(options));
     let (mut changes, mut others) = (Vec::from_iter(same), Vec::new());
@@ -67,16 +67,25 @@ pub(crate) async fn commands(
         }
         others.extend(host_of(finding, request).map(|host| format!("hosts {}", quote(host.as_str()))));
     }
-    let output = output.map(|file| format!(" -o {}", quoted(file))).unwrap_or_default();
-    let plans = join_all(changes.into_iter().map(|change| tried(cluster, change))).await;
+    let plans = join_all(changes.into_iter().map(|change| plan(global, cluster, change, output))).await;
     let mut found = Vec::new();
-    for words in plans.into_iter().flatten().map(|change| format!("plan {change}{output}")).chain(others) {
-        let line = command(global, words);
+    for line in plans.into_iter().flatten().chain(others.iter().map(|words| command(global, words))) {
         if !found.contains(&line) {
             found.push(line);
         }
     }
     found
+}
+
+/// The command that plans a change. `None` if it would be refused.
+pub(crate) async fn plan(
+    global: &Global,
+    cluster: &Cluster,
+    change: Change,
+    output: Option<&Path>,
+) -> Option<String> {
+    let output = output.map(|file| format!(" -o {}", quoted(file))).unwrap_or_default();
+    Some(command(global, format_args!("plan {}{output}", tried(cluster, change).await?)))
 }
 
 /// Plans a change, and adds the options that its refusals ask for. Returns its words, or `None` if it stays refused.

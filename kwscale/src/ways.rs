@@ -33,15 +33,15 @@ impl Marks {
         }
     }
 
-    /// Asks the cluster if one of these operations has marked a node.
-    pub(crate) async fn read<'a>(cluster: &Cluster, ledgers: impl IntoIterator<Item = &'a Ledger>) -> Self {
-        if ledgers.into_iter().all(|ledger| ledger.marked.is_empty()) {
-            return Self::default();
-        }
+    pub(crate) async fn read(cluster: &Cluster) -> Self {
         match tokio::time::timeout(PATIENCE, cluster.observe()).await {
             Ok(Ok(observation)) => Self::of(&observation),
             _ => Self::default(),
         }
+    }
+
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
+        self.removed.contains(&node)
     }
 
     /// Returns a node whose mark the operation relies on, and somebody else has taken back.

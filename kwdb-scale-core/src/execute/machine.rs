@@ -289,7 +289,7 @@ fn unfit(state: &mut State, at: Timestamp, why: Vec<String>, effects: &mut Vec<E
             reason: StopReason::Refused,
             message: format!("waited {limit:#} to begin, and still {first}; nothing was done"),
             evidence: why,
-            next: vec!["mend what is listed, or make the plan again".to_owned()],
+            next: vec!["mend what is listed, then make the plan again".to_owned()],
         };
         return end(state, End::Stopped(stopped), effects);
     }

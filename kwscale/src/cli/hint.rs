@@ -12,8 +12,8 @@ const IDLE_FLAGS: [&str; 8] =
     ["--dry-run", "--dryrun", "--yes", "-y", "--force", "-f", "--detach", "--insecure"];
 /// The same with a value. The `--host` of `kwbase` names the gateway, never a node to remove.
 const IDLE_OPTIONS: [&str; 7] = ["--host", "--port", "--certs-dir", "--user", "--url", "--wait", "--journal"];
-/// Options that people put before the names of nodes.
-const BEFORE_NAMES: [&str; 2] = ["--node", "--nodes"];
+/// Words that people put before names.
+const BEFORE_NAMES: [&str; 6] = ["--node", "--nodes", "node", "nodes", "host", "hosts"];
 
 /// Adds to an error of the command line what was probably meant.
 pub(super) fn explain(error: clap::Error) -> clap::Error {
@@ -139,6 +139,13 @@ fn of_change(change: &str, before: &[String], rest: &[String], typed: &[String])
     let options = before.iter().filter(|word| !["plan", "check", "apply"].contains(&word.as_str()));
     let (mut words, output) =
         without(&["-o", "--output"], &needed(&Vec::from_iter(rest.iter().chain(options).cloned())));
+    // Without its `=`, the value would pass for a host.
+    if without(&["--wipe-old-data"], &words)
+        .1
+        .is_some_and(|how| ["aside", "delete"].contains(&&*how) && words.contains(&how))
+    {
+        return None;
+    }
     if change == "replace" && without(&["--with"], &words).1.is_none() {
         let names = words.iter().take_while(|word| !word.starts_with('-')).count();
         match words.iter_mut().take(names).find(|word| *word == "with" || *word == "by") {
@@ -172,6 +179,7 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
         return of_command(change, words);
     }
     let name = wrong.split('=').next().unwrap_or(wrong);
+    let is_init = words.iter().any(|word| word == "init");
     let tip = match name {
         "--dry-run" | "--dryrun" if takes_change(words) => "plan and check change nothing: leave it out",
         "--dry-run" | "--dryrun" => "plan changes nothing, and show tells what apply would do with a plan",
@@ -187,7 +195,9 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
         "--node" | "--nodes" | "--hosts" if takes_change(words) => {
             "name nodes and hosts without an option, such as: scale-in n4 n5"
         }
-        "--certs-dir" if words.iter().any(|word| word == "init") => "write --certs",
+        "--certs-dir" if is_init => "write --certs",
+        "--host" | "--url" if is_init => "name a member with --seed, such as --seed 10.0.0.1:26257",
+        "--insecure" if is_init => "leave it out: without --certs the cluster is insecure",
         "--host" | "--seed" | "--insecure" | "--certs-dir" | "--certs" | "--user" | "--url" => {
             return vec![of_connection(words)];
         }
@@ -253,6 +263,8 @@ mod tests {
             ("scale-out n5", "then carry it out: kwscale apply plan.json"),
             ("replace n4 --with n7", "kwscale plan replace n4 --with n7 -o plan.json"),
             ("swap n3 n4 by n7 n8 --gone", "kwscale plan replace n3 n4 --with n7 n8 --gone -o plan.json"),
+            ("remove node 5", "kwscale plan scale-in 5 -o plan.json\n"),
+            ("init --host=a:1", "with --seed"),
             ("check remove n4", "write: kwscale check scale-in n4\n"),
             ("plan -o x --drain remove n4", "write: kwscale plan scale-in n4 --drain -o x\n"),
             ("decommission 4 --host=n1", "kwscale plan scale-in 4 -o plan.json\n"),
@@ -302,6 +314,7 @@ mod tests {
             "remove n4 --timeout 5",
             "remove n4 --wipe-old-data",
             "add n5 --gone",
+            "add n5 --wipe-old-data delete",
             "replace n3 n4 n7",
             "plan replace n3",
         ] {

@@ -11,7 +11,7 @@ use kwdb_scale_local::{FileJournal, FileJournals, FileLock};
 
 use super::detach::{detach, leave_terminal};
 use super::history;
-use super::plan::{confirmed, read_plan, shown_again};
+use super::plan::{after_drift, confirmed, read_plan, shown_again};
 use super::unfinished::{self, Survey};
 use super::watch;
 use crate::advice::command;
@@ -49,14 +49,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         return Err(match &e {
             Error::Unfinished { id, settings } => {
                 let survey = Survey::read(global, &cluster, journals).await?;
-                let past = survey.history.operations().find(|past| past.id() == id);
-                let message = format!(
-                    "an operation was stopped before its end ({}): {}{}",
-                    survey.journals.path(id).display(),
-                    settings.join(", "),
-                    past.map(|past| survey.ways(past)).unwrap_or_default()
-                );
-                Failure { message, ..e.into() }
+                Failure { message: survey.left_settings(id, settings), ..e.into() }
             }
             _ => refused(ui, global, &plan, args, e),
         });
@@ -84,6 +77,11 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     let exit = drive(ui, global, &cluster, &survey.journals, operation, shown).await?;
     if let (Exit::Refused, Ok(Some(before))) = (exit, survey.newest()) {
         ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.ways(before)));
+    } else if exit == Exit::Refused && args.plan.is_file() && !ui.json() && args.run.events.is_none() {
+        let commands = after_drift(global, &cluster, &plan, &args.plan).await;
+        if !commands.is_empty() {
+            ui.say(format_args!("what may help:\n  {}", commands.join("\n  ")));
+        }
     }
     say_gone(ui, exit, &gone);
     left_by_others(ui, global, &cluster, &survey.journals, exit).await;
@@ -382,7 +380,7 @@ async fn drive(
     let mut next = Vec::new();
     if matches!(exit, Exit::Stopped | Exit::NeedsPerson) {
         let ledger = operation.ledger();
-        let marks = Marks::read(cluster, [&*ledger]).await;
+        let marks = if ledger.marked.is_empty() { Marks::default() } else { Marks::read(cluster).await };
         next = next_commands(global, shown.given, &ledger, &marks, shown.may_undo);
     }
     outcome::show(ui, &operation, &end, &journals.path(&operation.id()), next)?;

@@ -18,7 +18,7 @@ use crate::open::{open_with, own_journals};
 use crate::outcome::exit_of;
 use crate::screen::{Size, cut, width};
 use crate::ui::{Ui, table};
-use crate::ways::{PATIENCE, next_commands};
+use crate::ways::PATIENCE;
 use crate::when::{clock, date_and_time};
 
 /// An operation in JSON.
@@ -137,9 +137,7 @@ impl<'a> Record<'a> {
         let newest = self.survey.history.newest_unfinished().ok().flatten();
         let is_found = self.is_own && newest.is_some_and(|newest| newest.id() == past.id());
         let path = self.survey.path(past);
-        let may_undo = self.survey.bars_undo(past).is_none();
-        let journal = (!is_found).then_some(path.as_path());
-        next_commands(self.survey.global, journal, past.ledger(), &self.survey.marks, may_undo)
+        self.survey.next(past, (!is_found).then_some(path.as_path()))
     }
 
     pub(crate) fn entry(&self, past: &Past) -> Entry {

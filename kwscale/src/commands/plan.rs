@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::history::{Record, running};
 use super::status::{must_have_directory, write};
-use crate::advice::{command, commands};
+use crate::advice::{self, command, commands};
 use crate::cli::{ChangeCommand, Global, RequestOptions, change_line};
 use crate::failure::{Exit, Failure};
 use crate::open::open;
@@ -68,6 +68,8 @@ pub(crate) async fn plan(
     let planned = make(ui, global, options, change).await;
     if let Some(file) = &options.output
         && !matches!(planned, Ok(Exit::Done))
+        // To read a pipe would wait for ever.
+        && file.is_file()
         && read_plan(file).is_ok()
     {
         // Whoever goes on with `apply` would carry out what was not asked for.
@@ -114,12 +116,48 @@ async fn make(
     if let (Some(file), true) = (&options.output, plan.is_empty()) {
         ui.say(format_args!("plan {}, which has no steps, written to {}", plan.id, file.display()));
     } else if let Some(file) = &options.output {
+        if let Some(why) = barred(global, &cluster, &observation, &plan).await {
+            ui.say(format_args!("plan {} written to {}, but cannot begin: {why}", plan.id, file.display()));
+            return Ok(Exit::Done);
+        }
         ui.say(format_args!("plan {} written to {}; carry it out with:", plan.id, file.display()));
         let consent = plan.consent().map(|token| format!(" --consent {token}")).unwrap_or_default();
         let apply = format!("apply {}{consent}", quoted(file));
         ui.say(format_args!("  {}", command(global, apply)));
     }
     Ok(Exit::Done)
+}
+
+/// Returns why `apply` would not begin a plan: a stopped operation has settings to put back.
+async fn barred(
+    global: &Global,
+    cluster: &Cluster,
+    observation: &Observation,
+    plan: &Plan,
+) -> Option<String> {
+    let mut record = Record::read(global, None, cluster).await.ok()?;
+    record.survey.see(observation);
+    // The question takes the operation lock for a moment, so it is asked only with a reason.
+    record.survey.newest().ok()?.filter(|past| !past.ledger().restorable().is_empty())?;
+    let order = plan.clone().approve(plan.consent().unwrap_or_default());
+    let Err(Error::Unfinished { id, settings }) = cluster.may_start(&order).await else { return None };
+    Some(record.survey.left_settings(&id, &settings))
+}
+
+/// Returns the commands that help after `apply` has refused the plan of a file.
+pub(crate) async fn after_drift(global: &Global, cluster: &Cluster, plan: &Plan, file: &Path) -> Vec<String> {
+    let change = Change::from(plan.request.operation.clone()).options(plan.request.options);
+    let Ok(request) = cluster.request(change.clone()) else { return Vec::new() };
+    let Ok(observation) = cluster.observe_for(&request).await else { return Vec::new() };
+    let assessment = cluster.assess_for(&observation, &request).await;
+    if assessment.refused() {
+        let cures =
+            what_helps(global, cluster, &observation, &request, &assessment.findings, Some(file)).await;
+        if !cures.is_empty() {
+            return cures;
+        }
+    }
+    Vec::from_iter(advice::plan(global, cluster, change, Some(file)).await)
 }
 
 pub(crate) fn show(ui: &Ui, file: &Path) -> Result<Exit, Failure> {

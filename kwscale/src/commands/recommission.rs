@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use kwdb_scale::{Cluster, Past};
+use kwdb_scale::{Change, Cluster, Past};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::request::{Inventory, NodeRef};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::{apply, unfinished};
-use crate::advice::command_in;
+use crate::advice::{command_in, plan};
 use crate::cli::{Global, RecommissionArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{journal_dir, open_with};
@@ -26,7 +26,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     let mut named: BTreeSet<NodeId> = BTreeSet::new();
     for name in &args.nodes {
         let node = find(&observation, &inventory, name)?;
-        can_come_back(node)?;
+        can_come_back(global, &cluster, node).await?;
         named.insert(node.id);
     }
     let is_marked =
@@ -109,14 +109,22 @@ fn texts(undone: &[String], recommissioned: &[NodeId]) -> [Option<String>; 2] {
 }
 
 /// A node that is gone is no member again because its mark is cleared: it would count as a dead one.
-fn can_come_back(node: &Node) -> Result<(), Failure> {
+async fn can_come_back(global: &Global, cluster: &Cluster, node: &Node) -> Result<(), Failure> {
     let refuse = |why: String| Err(Failure::new(Exit::Refused, why));
     match (node.class, &node.decommissioning) {
-        (NodeClass::Removed, _) => refuse(format!(
-            "node {} is removed: it holds nothing and its process is gone; without its mark it would count as a \
-             dead member; cure: scale out by its host with --wipe-old-data, and it joins as a new node",
-            node.id.0
-        )),
+        (NodeClass::Removed, _) => {
+            let mut why = format!(
+                "{} is removed: it holds nothing and its process is gone; without its mark it would count as a \
+                 dead member; cure: let its host join as a new node",
+                node.id
+            );
+            if let Some(host) = node.address.known().and_then(|at| cluster.inventory().host_at(at).cloned())
+                && let Some(plan) = plan(global, cluster, Change::add([host]), None).await
+            {
+                why.push_str(&format!(", by {plan}"));
+            }
+            refuse(why)
+        }
         (_, Fact::Unknown(why)) => refuse(format!(
             "whether node {} is marked is unknown: {why}; cure: ask again when its liveness can be read",
             node.id.0

@@ -1,6 +1,6 @@
 //! Operations that have not ended: which there are, and the commands that go on with each.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kwdb_scale::{Cluster, Damaged, Error, History, Past};
 use kwdb_scale_core::execute::{Cancel, End};
@@ -11,7 +11,7 @@ use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::Failure;
 use crate::ui::Ui;
-use crate::ways::{Marks, in_a_sentence, next_commands};
+use crate::ways::{Marks, goes_on, in_a_sentence, next_commands};
 
 /// A journal that cannot be read, with its path.
 pub(crate) fn damage(journal: &Damaged) -> Failure {
@@ -68,7 +68,9 @@ impl<'a> Survey<'a> {
 
     /// Asks the cluster what has become of the marks of unfinished operations.
     pub(crate) async fn ask(&mut self, cluster: &Cluster) {
-        self.marks = Marks::read(cluster, self.history.unfinished().into_iter().map(Past::ledger)).await;
+        if !self.history.unfinished().is_empty() {
+            self.marks = Marks::read(cluster).await;
+        }
     }
 
     /// Takes the marks from an observation, and leaves out the operations of other clusters.
@@ -122,24 +124,55 @@ impl<'a> Survey<'a> {
         })
     }
 
+    /// `true` if a newer operation has carried out its plan, or has removed the node of a host that it adds.
+    fn is_overtaken(&self, of: &Past) -> bool {
+        let newer = self.history.operations().take_while(|past| past.id() != of.id()).map(Past::ledger);
+        let mut left =
+            newer.flat_map(|ledger| ledger.marked.iter().filter_map(|node| ledger.plan.leaving(*node)));
+        left.any(|left| {
+            self.marks.is_removed(left.node)
+                && left.host.as_ref().is_some_and(|host| of.ledger().plan.change.add.contains(host))
+        }) || self.history.unfinished().iter().all(|past| past.id() != of.id())
+    }
+
+    /// The commands that go on with an operation, and take it back. `journal` is named where they would not find it.
+    pub(crate) fn next(&self, of: &Past, journal: Option<&Path>) -> Vec<String> {
+        let mut next =
+            next_commands(self.global, journal, of.ledger(), &self.marks, self.bars_undo(of).is_none());
+        if self.is_overtaken(of) && of.ledger().cancel != Some(Cancel::Undo) {
+            next.retain(|line| !goes_on(line));
+        }
+        next
+    }
+
     /// Says how to go on with an operation and how to take it back, each on a new, indented line.
     pub(crate) fn ways(&self, of: &Past) -> String {
-        let barred = self.bars_undo(of);
-        let next =
-            next_commands(self.global, Some(&self.path(of)), of.ledger(), &self.marks, barred.is_none());
-        let barred = barred.map(|why| format!("\n  it cannot be taken back as it stands: {why}"));
-        self.told(of, &next) + &barred.unwrap_or_default()
+        let barred = self.bars_undo(of).map(|why| format!("\n  it cannot be taken back as it stands: {why}"));
+        self.told(of, &self.next(of, Some(&self.path(of)))) + &barred.unwrap_or_default()
     }
 
     /// Puts each of an operation's commands on a new, indented line, behind the reason why it cannot go on.
     pub(crate) fn told(&self, of: &Past, next: &[String]) -> String {
-        let node =
-            of.why().and(self.marks.taken_back(of.ledger())).map(|node| of.ledger().plan.name_of(node));
-        let why = node.map(|node| format!("it cannot go on: the mark of {node} has been taken back"));
-        why.into_iter()
-            .chain(next.iter().map(|line| in_a_sentence(line)))
-            .map(|line| format!("\n  {line}"))
-            .collect()
+        let why = match self.marks.taken_back(of.ledger()) {
+            _ if of.why().is_none() || next.iter().any(|line| goes_on(line)) => None,
+            _ if self.is_overtaken(of) => Some("a newer operation has overtaken it".to_owned()),
+            node => {
+                node.map(|node| format!("the mark of {} has been taken back", of.ledger().plan.name_of(node)))
+            }
+        };
+        let lines = why.map(|why| format!("it cannot go on: {why}")).into_iter();
+        lines.chain(next.iter().map(|line| in_a_sentence(line))).map(|line| format!("\n  {line}")).collect()
+    }
+
+    /// Says that the operation of this id has settings to put back, which bars any other.
+    pub(crate) fn left_settings(&self, id: &str, settings: &[String]) -> String {
+        let past = self.history.operations().find(|past| past.id() == id);
+        format!(
+            "an operation was stopped before its end ({}): {}{}",
+            self.journals.path(id).display(),
+            settings.join(", "),
+            past.map(|past| self.ways(past)).unwrap_or_default()
+        )
     }
 
     /// Each that has not ended, with its journal and how it is gone on with on lines of their own.

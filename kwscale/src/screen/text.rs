@@ -161,7 +161,9 @@ pub(crate) fn with_room(size: Option<Size>, taken: usize, write: impl Fn(usize) 
 
 /// A path as a word of a shell.
 pub(crate) fn quoted(path: &Path) -> String {
-    quote(&path.display().to_string())
+    let path = path.display().to_string();
+    // It would pass for an option.
+    quote(&if path.starts_with('-') { format!("./{path}") } else { path })
 }
 
 #[cfg(test)]

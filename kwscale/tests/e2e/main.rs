@@ -103,6 +103,7 @@ const CASES: &[Entry] = &[
         netns_certificates::issued_and_carried,
         "a real node leaves logs and sockets of its own behind, and another case issues certificates for one",
     ),
+    both("pasted_beside_a_stopped_operation", pasted::beside_a_stopped_operation),
     both("pasted_with_deploy_sh", pasted::with_deploy_sh),
     both("the_mark_is_taken_back", middle::the_mark_is_taken_back),
     both("out_in_out_in", change::out_in_out_in),

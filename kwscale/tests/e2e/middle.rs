@@ -97,7 +97,7 @@ pub(crate) fn the_mark_is_taken_back(case: &Case) {
         out.says(&["is not undone", "node 5"]);
         assert_eq!(lab.status().class(5), "removed");
         // Nobody comes back from the dead.
-        lab.kwscale(&["recommission", "5"]).exit(3).says(&["removed", "cure", "joins as a new node"]);
+        lab.kwscale(&["recommission", "5"]).exit(3).says(&["removed", "cure", "join as a new node"]);
         assert_eq!(lab.status().class(5), "removed");
     }
 }

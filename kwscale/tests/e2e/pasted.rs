@@ -49,16 +49,52 @@ pub(crate) fn with_deploy_sh(case: &Case) {
     assert!(operator.pasted.contains("plan scale-out --certificates -o"));
 }
 
+/// A removal is stopped, and its node gets empty. The operator plans it anew.
+pub(crate) fn beside_a_stopped_operation(case: &Case) {
+    let mut operator = Operator { case, lab: case.lab(4, 40, &[]), pasted: BTreeSet::new() };
+    operator.slows_the_stop();
+    let plan = operator.lab.plan(&["scale-in", "n3", "--redistribution", "off-during"]);
+    let running = operator.lab.start(&["apply", &plan, "--yes"]);
+    case.until("the node is marked", 60, || running.stderr().contains("[3/"));
+    running.signal(Signal::INT);
+    running.end(case).exit(4);
+    let planned = operator.plans_the_stop_of_n3().says(&["cannot begin"]);
+    assert_eq!(forms(&planned), ["resume --journal", "resume --journal --undo"], "its setting bars an apply");
+    operator.pastes(&planned, "resume --undo");
+
+    operator.stops_a_removal(&[]);
+    operator
+        .lab
+        .kwscale(&["apply", &plan, "--yes", "--journal", &operator.lab.path("other")])
+        .exit(3)
+        .says(&["what may help"]);
+    operator.plans_the_stop_of_n3();
+    let odd = format!("kwscale plan scale-in 3 --output=-x.json --cluster {}", operator.lab.cluster_file());
+    let planned = operator.runs("", &odd);
+    operator.pastes(&planned, "apply");
+    operator.pastes(&operator.lab.kwscale(&["history", "2"]).exit(0), "resume");
+
+    // An earlier try of the last plan was cut off at once.
+    let last = operator.lab.kwscale(&["history", "3", "--format", "json"]).exit(0).json();
+    let (journal, id) = (last["journal"].as_str().unwrap(), last["id"].as_str().unwrap());
+    let begun = fs::read_to_string(journal).unwrap().lines().next().unwrap().to_owned();
+    fs::write(journal.replace(id, &format!("2020{}", &id[4..])), begun + "\n").unwrap();
+    let overtaken = operator.lab.kwscale(&["history", "2020"]).exit(0).says(&["has overtaken it"]);
+    assert_eq!(forms(&overtaken), ["resume --journal --undo"]);
+    operator.pastes(&overtaken, "resume --undo");
+
+    let pipe = operator.lab.path("pipe");
+    case.paste(&format!("mkfifo {pipe}")).exit(0);
+    operator.lab.kwscale(&["plan", "scale-in", "9", "-o", &pipe]).exit(3);
+}
+
 /// Goes through every situation on a lab with these options. Returns the forms that did not come up.
 fn left_unpasted(case: &Case, options: &[&str]) -> Vec<&'static str> {
     let (lab, up) = case.lab_up(3, 40, options);
     let mut operator = Operator { case, lab, pasted: BTreeSet::new() };
     operator.describes_the_cluster();
     operator.tries_the_lab(&up);
-    // An empty node waits for 3 s of our clock before its stop, so that a signal comes in time.
-    if case.real.is_none() {
-        operator.lab.rewrite(|text| text.replace("sample_spacing = \"2s\"", "sample_spacing = \"60s\""));
-    }
+    operator.slows_the_stop();
     operator.stops_and_goes_on(&[]);
     operator.stops_and_goes_on(&["--journal", &operator.lab.path("other journals")]);
     operator.loses_the_emptied_node();
@@ -94,9 +130,24 @@ impl Operator<'_> {
         self.case.until("the cluster has settled", 60, || {
             let out =
                 last.insert(self.case.paste_and_confirm(&self.lab.path(""), &format!("{before}{command}")));
-            out.code != Some(3) || !command.starts_with("kwscale plan ")
+            out.code != Some(3)
+                || !["kwscale plan ", "kwscale check "].iter().any(|verb| command.starts_with(verb))
         });
         last.unwrap().exit(0)
+    }
+
+    /// Lets an empty node wait for 3 s of our clock before its stop, so that a signal comes in time.
+    fn slows_the_stop(&self) {
+        if self.case.real.is_none() {
+            self.lab.rewrite(|text| text.replace("sample_spacing = \"2s\"", "sample_spacing = \"60s\""));
+        }
+    }
+
+    /// Follows `status` from an empty node 3 that runs to a plan.
+    fn plans_the_stop_of_n3(&mut self) -> Out {
+        self.case.until("it is empty", 120, || self.lab.status().0["removed_running"][0] == 3);
+        let checked = self.pastes(&self.lab.kwscale(&["status"]).exit(0), "check");
+        self.pastes(&checked, "plan")
     }
 
     /// Types a command that is wrong.
@@ -162,7 +213,10 @@ impl Operator<'_> {
         self.case.until("it is removed", 60, || self.lab.status().class(node) == "removed");
         let status = self.lab.kwscale(&["status"]).exit(0);
         self.journals_offer("resume");
-        self.lab.kwscale(&["recommission", "n3"]).exit(3).says(&["is removed"]);
+        self.lab
+            .kwscale(&["recommission", "n3"])
+            .exit(3)
+            .says(&["is removed", "plan scale-out n3 --wipe-old-data"]);
         self.pastes(&status, "resume").says(&["done in"]);
     }
 

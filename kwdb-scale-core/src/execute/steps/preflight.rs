@@ -90,7 +90,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     let next = match is_marked_since(&plan, ctx.obs) && ctx.obs.of_class(NodeClass::Leaving).next().is_some()
     {
         true => "go on with the operation that has marked a node, or take its mark back",
-        false => "mend what is listed, or make the plan again",
+        false => "mend what is listed, then make the plan again",
     };
     Verdict::stop_with(StopReason::Refused, message, evidence, vec![next.to_owned()])
 }
