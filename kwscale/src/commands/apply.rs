@@ -284,7 +284,12 @@ async fn survey<'a>(
         // Nothing to ask the cluster for.
         return Ok(Survey::new(global, journals, History::default()));
     }
-    Ok(Survey::read(global, cluster, journals).await?)
+    let mut survey = Survey::new(global, journals, cluster.history().await?);
+    // Only the list of older operations needs the marks: an undo does not wait for them.
+    if matches!(survey.newest(), Ok(None)) {
+        survey.ask(cluster).await;
+    }
+    Ok(survey)
 }
 
 /// The operation that is named by its journal, or the newest one.

@@ -67,7 +67,6 @@ impl<'a> Record<'a> {
         Ok(Self {
             survey: Survey::new(global, journals, history),
             running: cluster.running()?,
-
             is_own: given.is_none(),
         })
     }
