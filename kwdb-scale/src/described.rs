@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -67,7 +68,14 @@ impl Cluster {
             let host = self.hosts().iter().find(|host| host.name == *name)?;
             let flags = commands.iter().find(|command| command.node_id == node.id)?.flags();
             let (_, directory) = flags.into_iter().find(|(flag, _)| flag == "ts-store")?;
-            host.ts_store.is_empty().then(|| format!("host {name} runs with --ts-store={directory}"))
+            // A relative path cannot be compared.
+            let differs = |described: &String| {
+                directory.starts_with('/') && Path::new(described) != Path::new(&directory)
+            };
+            host.ts_store
+                .first()
+                .is_none_or(differs)
+                .then(|| format!("host {name} runs with --ts-store={directory}"))
         };
         let mut lines = observation.of_class(NodeClass::Member).filter_map(unseen).peekable();
         lines.peek()?;
@@ -160,9 +168,10 @@ impl Cluster {
                 "" => "no tiers".to_owned(),
                 tiers => format!("the tiers {tiers}"),
             };
+            let made_up = if usual.is_empty() { " but the region that KWDB makes up" } else { "" };
             let whose = if members.len() == 1 { "the members" } else { "most members" };
             let message = format!(
-                "the locality of host {} has {}, and those of {whose} have {}",
+                "the locality of host {} has {}, and those of {whose} have {}{made_up}",
                 host.name,
                 said(&own),
                 said(usual)

@@ -48,6 +48,8 @@ pub(crate) fn an_undescribed_time_series_disk_is_unknown(case: &Case) {
     lab.change(&["scale-out", "n4", "--no-await-balance"]);
     let check = ["check", "scale-in", "n3", "--wait-healthy", "90s"];
     assert!(!lab.kwscale(&check).exit(0).stdout.contains("--ts-store"));
-    lab.rewrite(|text| text.replace(&line, ""));
-    lab.kwscale(&check).exit(0).says(&[&format!("host n4 runs with --ts-store={series}")]);
+    for wrong in ["", &line.replace("/ts\"", "/elsewhere\"")] {
+        let file = lab.edited("wrong.toml", |text| text.replace(&line, wrong));
+        lab.with(&file, &check).exit(0).says(&[&format!("host n4 runs with --ts-store={series}")]);
+    }
 }

@@ -7,7 +7,7 @@ use super::Problem;
 use super::machine::amount;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
-use crate::host_facts::{DirectoryUse, Space, StoreFacts};
+use crate::host_facts::{DirectoryUse, Space, StoreContent, StoreFacts};
 use crate::observation::Node;
 use crate::rows::{RangeKind, StoreRow};
 use crate::topology::{HostName, StoreId};
@@ -136,6 +136,10 @@ fn series_disk<'a>(cx: &Context<'a>, node: &Node) -> Result<Option<SeriesDisk<'a
         of(DirectoryUse::Store).filter_map(|f| Some(f.space.known()?.mount.as_str())).collect();
     // Only the first directory holds such data (server/config.go).
     let Some(series) = of(DirectoryUse::TimeSeries).next() else {
+        // The disk of a directory that is not the node's says nothing.
+        if let Some(store) = facts.stores.first().filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
+            return Err(format!("host {host}: its described store {} does not exist", store.path));
+        }
         return match facts.stores.first().and_then(StoreFacts::series_mount) {
             Some(mount) => Err(format!("host {host}: {mount} is a disk of its own, whose room was not read")),
             None => Ok(None),
@@ -152,23 +156,32 @@ fn has_series(cx: &Context<'_>) -> bool {
     cx.obs.ranges.known().is_some_and(|ranges| ranges.iter().any(|r| r.kind == RangeKind::TimeSeries))
 }
 
+/// The most that a node can hold of time-series data: all on its disk for such data, or else all in its stores.
+fn series_bytes(cx: &Context<'_>, node: &Node) -> u64 {
+    match series_disk(cx, node) {
+        Ok(Some(disk)) => disk.used(),
+        // `disk-unknown` and `ts-disk-unknown` name the figures that are missing.
+        _ if has_series(cx) => {
+            node.stores.values().filter_map(|s| s.status.used).fold(0, u64::saturating_add)
+        }
+        _ => 0,
+    }
+}
+
 /// KWDB guards no time-series disk: a node whose disk is full ends itself.
 pub(super) fn series_full(cx: &Context<'_>) -> Vec<Problem> {
-    let of = |nodes: &[&'_ Node]| -> Vec<(Vec<StoreId>, SeriesDisk<'_>)> {
-        let disk = |node: &&Node| Some((node.stores.keys().copied().collect(), series_disk(cx, node).ok()??));
-        nodes.iter().filter_map(disk).collect()
-    };
-    let moving = of(&cx.leaving).iter().map(|(_, disk)| disk.used()).fold(0, u64::saturating_add);
+    let moving = cx.leaving.iter().map(|node| series_bytes(cx, node)).fold(0, u64::saturating_add);
     let takers = u64::try_from(cx.staying.len() + cx.change.add.len()).unwrap_or(u64::MAX).max(1);
     let share = moving / takers;
     let mut found = Vec::new();
-    for (stores, disk) in of(&cx.staying) {
+    for node in &cx.staying {
+        let Ok(Some(disk)) = series_disk(cx, node) else { continue };
         let after = disk.used().saturating_add(share);
         let most = disk.space.size / 1000 * PROJECTED_PERMILLE;
         if after <= most {
             continue;
         }
-        let names: Vec<String> = stores.iter().map(ToString::to_string).collect();
+        let names: Vec<String> = node.stores.keys().map(ToString::to_string).collect();
         found.push(
             Problem::new(format!(
                 "the time-series disk of {} (host {}, {}) has too little room for its share of what leaves: {} bytes ({}) are missing",
@@ -179,7 +192,7 @@ pub(super) fn series_full(cx: &Context<'_>) -> Vec<Problem> {
                 amount(after - most),
             ))
             .evidence([format!(
-                "{} on {}: {} of {} used, and {} would come; at most {} are to be used",
+                "{} on {}: {} of {} used, and up to {} would come; at most {} are to be used",
                 disk.space.source,
                 disk.space.mount,
                 amount(disk.used()),
@@ -188,7 +201,7 @@ pub(super) fn series_full(cx: &Context<'_>) -> Vec<Problem> {
                 percent(PROJECTED)
             )])
             // Where it is too full as it is, fewer bytes that come are no help.
-            .cure(match disk.used() > most {
+            .cure(match disk.used() > most || !cx.change.add.is_empty() {
                 true => "free or add disk space there",
                 false => "free or add disk space there, scale out first, or replace instead",
             })
@@ -198,12 +211,12 @@ pub(super) fn series_full(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Nodes whose time-series disk cannot be told, on a cluster that has such data.
+/// Nodes whose time-series disk cannot be told, on a cluster that has such data or such disks.
 pub(super) fn series_unknown(cx: &Context<'_>) -> Vec<Problem> {
-    if !has_series(cx) {
+    let nodes = cx.staying.iter().chain(&cx.leaving);
+    if !has_series(cx) && !nodes.clone().any(|node| matches!(series_disk(cx, node), Ok(Some(_)))) {
         return Vec::new();
     }
-    let nodes = cx.staying.iter().chain(&cx.leaving);
     let lines: Vec<String> =
         nodes.filter_map(|node| Some(format!("{}: {}", node.id, series_disk(cx, node).err()?))).collect();
     if lines.is_empty() {

@@ -238,7 +238,8 @@ pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn amount(bytes: u64) -> String {
-    format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30))
+    let (unit, power) = if bytes >> 30 > 0 { ("GiB", 30) } else { ("MiB", 20) };
+    format!("{:.1} {unit}", bytes as f64 / f64::from(1 << power))
 }
 
 pub(super) fn disk_full(cx: &Context<'_>) -> Vec<Problem> {

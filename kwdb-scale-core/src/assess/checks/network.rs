@@ -7,8 +7,8 @@ use super::Problem;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::PortState;
-use crate::observation::{Reach, Service};
-use crate::topology::HostName;
+use crate::observation::{Node, Reach, Service};
+use crate::topology::{HostName, NodeClass, with_port};
 use crate::version::Capabilities;
 
 fn is_new(cx: &Context<'_>, host: &HostName) -> bool {
@@ -31,10 +31,21 @@ fn problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec<Problem> {
     if lines.is_empty() {
         return Vec::new();
     }
+    let is_to = |way: &Reach, node: &Node| {
+        [&node.address, &node.sql_address]
+            .iter()
+            .any(|at| at.known().is_some_and(|at| with_port(at).0 == with_port(&way.to).0))
+    };
+    let mut down = cx.obs.of_class(NodeClass::Member).filter(|node| node.is_live == Fact::Known(false));
+    let cure = match down.find(|node| all.iter().any(|way| fault(cx, way).is_some() && is_to(way, node))) {
+        Some(node) => format!("{} is not alive: start it again, or ask again in 15 s", node.id),
+        None => "if a node ended just now, ask again in 15 s; else open the ports in the firewalls both ways, and look whether each node \
+                 advertises an address that the others can dial".to_owned(),
+    };
     vec![
         Problem::new(format!("{} of {} ways between new hosts and members are shut", lines.len(), all.len()))
             .evidence(super::some(lines, cx.policy.list_ranges))
-            .cure("if a node ended just now, ask again in 15 s; else open the ports in the firewalls both ways, and look whether each node advertises an address that the others can dial")
+            .cure(cure)
             .retry(Retry::WhenFactChanges("ways between new hosts and members".to_owned())),
     ]
 }

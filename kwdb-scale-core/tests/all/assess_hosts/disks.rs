@@ -52,6 +52,24 @@ fn time_series_disks_that_are_too_full() {
 }
 
 #[test]
+fn time_series_data_that_leaves_a_shared_disk_needs_room_too() {
+    let mut scene = Scene::new();
+    series(&mut scene, 4, "/ts", 925);
+    assert!(!scene.assess(scale_in(&[5])).refused(), "there is no such data");
+    scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    scene.finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+}
+
+#[test]
+fn a_store_that_is_not_there_tells_nothing_of_a_disk() {
+    let mut scene = Scene::new();
+    series(&mut scene, 4, "/ts", 100);
+    scene.cluster.host_mut(3).stores[0].content = Fact::Known(StoreContent::Absent);
+    let found = scene.assess(scale_in(&[5])).findings.into_iter().find(|f| f.check == "ts-disk-unknown");
+    assert_eq!(found.unwrap().evidence, ["node 3: host h3: its described store /data/n3 does not exist"]);
+}
+
+#[test]
 fn disks_and_rights() {
     let with = |size: u64, free: u64| {
         let mut scene = Scene::new();
@@ -59,7 +77,7 @@ fn disks_and_rights() {
         scene.machine(NEW).file_systems[0].space = Fact::Known(space);
         scene
     };
-    with(1 << 40, 100 << 20).refuses("host-disk-full", &[STORE, "0.1 GiB free", "/dev/sdb"]);
+    with(1 << 40, 100 << 20).refuses("host-disk-full", &[STORE, "100.0 MiB free", "/dev/sdb"]);
     let median = Scene::new().cluster.stores[0].capacity.unwrap();
     with(median / 2 - 1, 1 << 36).warns("host-disk-small", &[STORE, "50 %"]);
     assert!(checks(&with(median / 2 + 1, 1 << 36).assess(scale_out(&[NEW])), Severity::Warn).is_empty());

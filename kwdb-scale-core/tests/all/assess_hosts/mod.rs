@@ -523,6 +523,10 @@ fn ways_that_are_shut() {
     let closed = Fact::Known(PortState::Closed);
     shut(NEW, Service::Rpc, silent.clone()).refuses("host-reach", &["from host h6 to", "no answer"]);
     shut(NEW, Service::Rpc, closed.clone()).refuses("host-reach", &["from host h6 to", "refused"]);
+    let mut died = shut(NEW, Service::Rpc, closed.clone());
+    died.cluster.node_row(1).is_live = Some(false);
+    let found = died.assess(scale_out(&[NEW])).findings.into_iter().find(|f| f.check == "host-reach");
+    assert_eq!(found.unwrap().cure.unwrap(), "node 1 is not alive: start it again, or ask again in 15 s");
     shut(2, Service::Rpc, silent.clone()).refuses("host-reach", &["from host h2 to", "(RPC): no answer"]);
     shut(NEW, Service::Brpc, closed).warns("host-reach-brpc", &["(brpc): refused"]);
     shut(2, Service::Brpc, silent).warns("host-reach-brpc", &["from host h2"]);

@@ -180,6 +180,13 @@ fn a_leaving_node_whose_process_is_not_found() {
             .contains("is not found on host h5, so its stop would end nothing")
     );
     assert!(refusals(Fact::unknown("denied")).ends_with("denied"));
+
+    let mut scene = Scene::new();
+    scene.machine(LEAVING).owner = Owner::Pid;
+    let facts = scene.cluster.host_mut(LEAVING);
+    facts.users = user(DirectoryHold::Node);
+    facts.stores[0].advertised = Fact::Known(Some("10.0.0.1:26257".into()));
+    scene.finds(scale_in(&[LEAVING]), Severity::Refuse, "process-owner", &["store is that of node 1"]);
 }
 
 /// A stop past what starts the node again would not last.
