@@ -14,9 +14,10 @@ pub use means::Means;
 
 use crate::fact::Fact;
 use crate::host_facts::{AuthorityFacts, HostFacts, PortState};
+use crate::policy::{READ_ONLY, SETTINGS, SYNC_PERIOD};
 use crate::request::Inventory;
 use crate::rows::{
-    Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeRow, Rows, StoreRow, ZoneRow,
+    Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, StoreRow, ZoneRow,
 };
 use crate::schema::{self, ReadError};
 use crate::topology::{
@@ -61,7 +62,7 @@ pub struct Observation {
     pub ranges: Fact<Vec<RangeRow>>,
     /// Every zone configuration.
     pub zones: Fact<Vec<ZoneRow>>,
-    /// The settings of [`crate::policy::SETTINGS`] that were answered. A name that the server does not know is
+    /// The settings of [`full_survey`] that were answered. A name that the server does not know is
     /// absent from a known map.
     pub settings: Fact<BTreeMap<String, String>>,
     /// Jobs that have not ended.
@@ -236,7 +237,7 @@ pub fn full_survey() -> Vec<Query> {
         Query::Ranges,
         Query::Zones,
         Query::Jobs,
-        Query::Settings(crate::policy::SETTINGS.iter().map(|s| (*s).to_owned()).collect()),
+        Query::Settings(SETTINGS.into_iter().chain([SYNC_PERIOD, READ_ONLY]).map(str::to_owned).collect()),
     ]
 }
 
@@ -406,6 +407,17 @@ impl Observation {
     /// A setting in force: `None` inside a known fact when the server does not know the name.
     pub fn setting(&self, name: &str) -> Fact<Option<&str>> {
         self.settings.as_ref().map(|all| all.get(name).map(String::as_str))
+    }
+
+    /// Returns the value of [`SYNC_PERIOD`] if it is above zero. KWDB then acknowledges time-series rows before another replica has them
+    /// (replica_raft.go).
+    pub(crate) fn sync_period(&self) -> Fact<Option<&str>> {
+        self.setting(SYNC_PERIOD).map(|period| period.filter(|p| p.chars().any(|c| matches!(c, '1'..='9'))))
+    }
+
+    /// `true` if the cluster is known to have time-series ranges.
+    pub(crate) fn has_series(&self) -> bool {
+        self.ranges.known().is_some_and(|ranges| ranges.iter().any(|r| r.kind == RangeKind::TimeSeries))
     }
 
     /// The node as a gateway, when its addresses are known.

@@ -15,9 +15,10 @@ pub const TS_REBALANCE: &str = "kv.allocator.ts_consider_rebalance.enabled";
 pub const TS_DEAD_REBALANCE: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
 /// Name of the setting after which a silent node counts as dead.
 pub const TIME_UNTIL_DEAD: &str = "server.time_until_store_dead";
-/// Name of the setting after which time-series rows reach the disks of the other replicas (from V3.0.0). Asked before dead nodes are
-/// removed.
+/// Name of the setting after which time-series rows reach the disks of the other replicas (from V3.0.0).
 pub const SYNC_PERIOD: &str = "ts.raft_log.sync_period";
+/// Name of the setting under which the cluster refuses every write, and every change of another setting.
+pub const READ_ONLY: &str = "default_transaction_read_only.enabled";
 /// Name of the setting that says what "even" means to the allocator.
 pub const REBALANCE_THRESHOLD: &str = "kv.allocator.range_rebalance_threshold";
 /// Rate limit of snapshots that replace replicas.
@@ -25,7 +26,7 @@ pub const RECOVERY_RATE: &str = "kv.snapshot_recovery.max_rate";
 /// Rate limit of snapshots that balance replicas.
 pub const REBALANCE_RATE: &str = "kv.snapshot_rebalance.max_rate";
 
-/// The settings that an observation reads.
+/// The settings that an observation reads, beside [`SYNC_PERIOD`] and [`READ_ONLY`].
 pub const SETTINGS: [&str; 6] =
     [TS_REBALANCE, TS_DEAD_REBALANCE, TIME_UNTIL_DEAD, REBALANCE_THRESHOLD, RECOVERY_RATE, REBALANCE_RATE];
 

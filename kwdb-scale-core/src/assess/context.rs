@@ -10,7 +10,7 @@ use crate::request::Request;
 use crate::topology::{HostName, Locality, NodeClass, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
-use super::{Change, leaving_first};
+use super::{Change, Disks, leaving_first};
 
 /// The input of a [`Check`](super::Check).
 #[derive(Debug)]
@@ -97,6 +97,11 @@ impl<'a> Context<'a> {
     /// Stores of the leaving nodes.
     pub(crate) fn leaving_stores(&self) -> BTreeSet<StoreId> {
         self.leaving.iter().flat_map(|n| n.stores.keys().copied()).collect()
+    }
+
+    /// The disks of the nodes.
+    pub(crate) fn disks(&self) -> Disks<'a> {
+        Disks { obs: self.obs, inventory: &self.request.inventory }
     }
 
     /// The inventory's host of a node.

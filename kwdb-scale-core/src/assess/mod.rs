@@ -6,6 +6,7 @@
 mod checks;
 mod choice;
 mod context;
+mod disks;
 mod finding;
 mod resolve;
 mod rounds;
@@ -20,6 +21,7 @@ pub use checks::{Check, catalogue};
 pub(crate) use checks::{OldDataOf, is_foreign};
 pub use choice::Choice;
 pub(crate) use context::Context;
+pub(crate) use disks::{Disks, SeriesDisk};
 pub use finding::{Finding, Retry, Severity};
 pub use resolve::resolve;
 pub(crate) use rounds::{Round, leaving_first, rounds};

@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use super::{Finding, Retry, Severity};
 use crate::fact::Fact;
 use crate::health::range_health;
-use crate::host_facts::{DirectoryHold, HostFacts, ProcessState, StoreContent, StoreFacts};
+use crate::host_facts::{HostFacts, ProcessState, StoreContent, StoreFacts};
 use crate::observation::{Node, Observation};
+use crate::policy::SYNC_PERIOD;
 use crate::rows::RangeRow;
 use crate::topology::{HostName, NodeClass, NodeId, StoreId, ids};
 
@@ -236,11 +237,43 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
     answer
 }
 
-/// Whether nothing of the cluster lives on the disks of `nodes`: each is Removed (bit set, liveness expired) by every
+/// Answers yes if nothing of the cluster lives on the disks of `nodes`: each is Removed (bit set, liveness expired) by every
 /// gateway that was asked, no range names one of its stores, and no range of the cluster is short of a quorum.
 ///
-/// Two gateways must have answered where two members are left.
+/// Two gateways must have answered where two members are left. While `ts.raft_log.sync_period` is above zero, the answer is no for a node
+/// that died: its disk may hold the only copy of time-series rows.
 pub fn safe_to_wipe(obs: &Observation, nodes: &[NodeId]) -> Answer {
+    let mut answer = safe_to_move(obs, nodes);
+    for message in last_copies(obs, &answer.nodes.clone()) {
+        answer.object(message, KEEP_LAST_COPY, Retry::NeedsPerson);
+    }
+    answer
+}
+
+pub(crate) const KEEP_LAST_COPY: &str =
+    "keep its data until you have found those rows in the cluster, or given them up";
+
+/// Says of each removed node that died why its disk may hold the only copy of time-series rows. A node that was stopped has drained,
+/// and a lease moves only after all its writes (cmd_lease_transfer.go).
+pub(crate) fn last_copies(obs: &Observation, nodes: &[NodeId]) -> Vec<String> {
+    let why = match obs.sync_period() {
+        _ if !obs.has_series() => return Vec::new(),
+        Fact::Known(None) => return Vec::new(),
+        Fact::Known(Some(period)) => format!("{SYNC_PERIOD} is {period}"),
+        Fact::Unknown(why) => format!("{SYNC_PERIOD} is unknown: {why}"),
+    };
+    let died = |node: &&Node| nodes.contains(&node.id) && node.draining != Fact::Known(true);
+    let message = |node: &Node| {
+        format!(
+            "{} ended without a drain, and may hold the only copy of its last time-series rows: {why}",
+            node.id
+        )
+    };
+    obs.of_class(NodeClass::Removed).filter(died).map(message).collect()
+}
+
+/// The part of [`safe_to_wipe`] that must hold even if the data is only moved aside.
+pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     let mut answer = Answer::new(Question::SafeToWipe, nodes);
     for node in answer.known(obs) {
         removed(&mut answer, obs, node);
@@ -321,7 +354,7 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     }
 }
 
-const LIVED_ON: &str =
+pub(crate) const LIVED_ON: &str =
     "leave it alone: that node lives on this data; where it is not wanted, scale it in first";
 
 /// What speaks against clearing the directories of a host that `nodes` left, by the host itself: each with its cure.
@@ -345,7 +378,7 @@ pub(crate) fn directory_objections(
             "leave it alone until you have seen, on the machine itself, that no process has files open there",
         )),
         Fact::Known(users) => found.extend(users.iter().map(|user| {
-            let cure = if matches!(user.hold, DirectoryHold::Node | DirectoryHold::Data) {
+            let cure = if user.lives_on_it() {
                 LIVED_ON
             } else {
                 "look what that process does there, end it, and ask again"

@@ -10,7 +10,6 @@ use super::perform::look_at_authority;
 use super::reach::reach;
 use crate::fact::Fact;
 use crate::observation::{Observation, Reply, full_survey, view_survey};
-use crate::policy::SYNC_PERIOD;
 use crate::ports::{
     CertificateControl, FactSource, HostFacts, NodeLifecycle, PortError, PortErrorKind, Ports,
 };
@@ -169,10 +168,7 @@ pub async fn observe(
     replies.retain(|r| r.gateway == primary);
     let is_gone = request.is_some_and(|r| r.operation.is_gone());
     let is_one_by_one = request.is_some_and(|r| r.operation.is_one_by_one());
-    for mut query in full_survey().into_iter().filter(|q| *q != Query::Cluster) {
-        if let (Query::Settings(names), true) = (&mut query, is_gone) {
-            names.push(SYNC_PERIOD.to_owned());
-        }
+    for query in full_survey().into_iter().filter(|q| *q != Query::Cluster) {
         replies.push(ask(facts, &primary, query).await);
     }
     let first = Observation::build(&primary, &replies, BTreeMap::new());

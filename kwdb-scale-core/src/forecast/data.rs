@@ -5,12 +5,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::assess::{Disks, SeriesDisk};
 use crate::fact::Fact;
 use crate::health::needed;
-use crate::host_facts::{DirectoryUse, Space};
 use crate::observation::{Node, Observation};
 use crate::plan::{Plan, Step};
-use crate::rows::{RangeKind, StoreRow};
+use crate::rows::RangeKind;
 use crate::topology::{HostName, NodeClass, NodeId, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
@@ -282,7 +282,7 @@ fn series(obs: &Observation, plan: &Plan, node: &Node) -> Fact<u64> {
         return Fact::Known(0);
     }
     match series_disk(obs, plan, node) {
-        Ok(Some((_, space))) => Fact::Known(space.size.saturating_sub(space.free)),
+        Ok(Some(series)) => Fact::Known(series.disk().used),
         Ok(None) => Fact::unknown(format!("{} tells one figure for both", name(plan, node))),
         Err(why) => Fact::Unknown(why),
     }
@@ -293,40 +293,17 @@ fn apart(obs: &Observation, plan: &Plan, node: &Node) -> u64 {
     series(obs, plan, node).known().copied().unwrap_or_default()
 }
 
-/// The directory of a node's time-series data and its disk, by its host. `None` where a store shares the disk.
-fn series_disk<'a>(
-    obs: &'a Observation,
-    plan: &Plan,
-    node: &Node,
-) -> Result<Option<(&'a str, &'a Space)>, String> {
-    let host = host(plan, node).ok_or_else(|| format!("no host is described for {}", node.id))?;
-    let facts = match obs.hosts.get(host) {
-        Some(Fact::Known(facts)) => facts,
-        Some(Fact::Unknown(why)) => return Err(format!("host {host}: {why}")),
-        None => return Err(format!("host {host} was not looked at")),
-    };
-    let machine =
-        facts.machine.as_deref().ok_or_else(|| format!("the disks of host {host} were not looked at"))?;
-    let of = |purpose| machine.file_systems.iter().filter(move |f| f.purpose == purpose);
-    // Only the first directory holds such data (server/config.go).
-    let Some(series) = of(DirectoryUse::TimeSeries).next() else { return Ok(None) };
-    let space = match &series.space {
-        Fact::Known(space) => space,
-        Fact::Unknown(why) => return Err(format!("{} of host {host}: {why}", series.directory)),
-    };
-    let shared = of(DirectoryUse::Store).any(|f| f.space.known().is_some_and(|s| s.mount == space.mount));
-    Ok((!shared).then_some((series.directory.as_str(), space)))
+fn disks<'a>(obs: &'a Observation, plan: &'a Plan) -> Disks<'a> {
+    Disks { obs, inventory: &plan.request.inventory }
 }
 
-/// Bytes that a store has, and that it may have: what others keep on its disk counts as not there, as the allocator sees it. `used` is 0
-/// in the first minute of a process; then all that is not available counts.
-fn room(row: &StoreRow) -> Option<(u64, u64)> {
-    let (capacity, available) = (row.capacity?, row.available?);
-    let (used, room) = match row.used? {
-        0 => (capacity.saturating_sub(available), capacity),
-        used => (used, available.saturating_add(used)),
-    };
-    (room > 0).then_some((used, room))
+/// The disk that has a node's time-series data and none of its stores.
+fn series_disk<'a>(
+    obs: &'a Observation,
+    plan: &'a Plan,
+    node: &Node,
+) -> Result<Option<SeriesDisk<'a>>, String> {
+    Ok(disks(obs, plan).of_series(node)?.filter(|series| series.is_own))
 }
 
 /// Finds the fullest disk of the members that stay, each with its share of what leaves.
@@ -362,16 +339,15 @@ pub(super) fn fullest(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fa
         }
     };
     for node in &staying {
-        for store in node.stores.values() {
-            let Some((used, room)) = room(&store.status) else {
+        for (_, disk) in disks(obs, plan).of_stores(node) {
+            let Some(disk) = disk else {
                 return Fact::unknown(format!("{} does not tell how full its disk is", name(plan, node)));
             };
-            add(node, None, (used as f64 * eased + coming / takers.max(1) as f64) / room as f64);
+            add(node, None, (disk.used as f64 * eased + coming / takers.max(1) as f64) / disk.room as f64);
         }
-        if let Ok(Some((directory, space))) = series_disk(obs, plan, node) {
-            let used = space.size.saturating_sub(space.free) as f64;
-            let share = series / (staying.len() + new).max(1) as f64;
-            add(node, Some(directory), (used * eased + share) / space.size.max(1) as f64);
+        if let Ok(Some(own)) = series_disk(obs, plan, node) {
+            let (disk, share) = (own.disk(), series / (staying.len() + new).max(1) as f64);
+            add(node, Some(own.directory), (disk.used as f64 * eased + share) / disk.room.max(1) as f64);
         }
     }
     Fact::from_option(found.map(|(_, fullest)| fullest), "no member that stays has told of its disks")

@@ -43,6 +43,11 @@ impl DirectoryUser {
     pub fn is_node(&self) -> bool {
         self.hold == DirectoryHold::Node
     }
+
+    /// `true` if it is a node that keeps any of its data there.
+    pub(crate) fn lives_on_it(&self) -> bool {
+        matches!(self.hold, DirectoryHold::Node | DirectoryHold::Data)
+    }
 }
 
 impl fmt::Display for DirectoryUser {

@@ -62,6 +62,20 @@ fn lose(cluster: &mut Cluster, node: u32) {
 
 // Members above 3 are not asked in these clusters.
 case!(gone_and_dead, 5, |c| { lose(&mut c, 5); c.set("ts.raft_log.sync_period", "10s"); gone(&[5]) }, refuse [], warn ["gone-unheard", "gone-last-copy"]);
+case!(
+    gone_and_read_only,
+    5,
+    |c| {
+        lose(&mut c, 5);
+        c.set("default_transaction_read_only.enabled", "true");
+        c.set("kv.allocator.ts_store_dead_rebalance.enabled", "false");
+        gone(&[5])
+    },
+    refuse["settings-writable"],
+    warn["gone-unheard"]
+);
+case!(read_only_and_no_setting_to_change, 5, |c| { c.set("default_transaction_read_only.enabled", "true"); scale_in(&[5]) }, refuse [], warn []);
+case!(a_build_after_the_newest_release, 5, |c| { c.all_nodes(|n| n.build = Some("V3.2.1-28-ga5c90efc1".into())); scale_in(&[5]) }, refuse [], warn ["version-known"]);
 case!(gone_and_alive, 5, |c| { gone(&[5]) }, refuse["gone-down"], warn["gone-unheard"]);
 case!(gone_and_another_dead, 6, |c| { lose(&mut c, 5); lose(&mut c, 6); gone(&[6]) }, refuse ["members-alive", "zone-need", "ranges-available"], warn ["gone-unheard", "hosts-of-members"]);
 case!(gone_of_three, 3, |c| { lose(&mut c, 3); gone(&[3]) }, refuse ["members-remain", "zone-need"], warn []);

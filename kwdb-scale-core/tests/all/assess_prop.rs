@@ -251,6 +251,7 @@ const OTHERS: [&str; 30] = [
     "ts-disk-full",
     // `assess` has its cases.
     "gone-down",
+    "settings-writable",
 ];
 
 fn judge(spec: &Spec) -> Result<Option<bool>, TestCaseError> {

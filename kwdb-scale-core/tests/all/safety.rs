@@ -5,6 +5,7 @@ use jiff::SignedDuration;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser, HostFacts, StoreContent};
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::rows::RangeKind;
 use kwdb_scale_core::safety::{Answer, ok_to_stop, safe_to_wipe};
 use kwdb_scale_core::topology::NodeId;
 use support::*;
@@ -98,6 +99,25 @@ fn a_view_that_disagrees_or_none_at_all_refuses() {
     let alone = asked(|o| o.other_views.clear());
     refused(&alone, "only one gateway answered");
     assert!(!has(&alone, "says the same"), "{alone}");
+}
+
+#[test]
+fn a_node_that_died_may_hold_the_only_copy_of_time_series_rows() {
+    let with = |period: &str, kind: RangeKind, has_drained: bool| {
+        let mut cluster = Cluster::new(5);
+        cluster.remove(5);
+        cluster.set("ts.raft_log.sync_period", period);
+        cluster.ranges[0].kind = kind;
+        cluster.live_row(5).draining = Some(has_drained);
+        safe_to_wipe(&cluster.observe(), &[GONE])
+    };
+    refused(
+        &with("10s", RangeKind::TimeSeries, false),
+        "last time-series rows: ts.raft_log.sync_period is 10s",
+    );
+    assert!(with("0s", RangeKind::TimeSeries, false).is_yes());
+    assert!(with("10s", RangeKind::Relational, false).is_yes());
+    assert!(with("10s", RangeKind::TimeSeries, true).is_yes());
 }
 
 /// What the host of the removed node adds, which by the members may be wiped.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kwdb_scale_core::policy::READ_ONLY;
 use kwdb_scale_core::rows::ZoneRow;
 
 use super::cluster::{Cluster, Event};
@@ -22,6 +23,11 @@ impl Cluster {
     /// # Errors
     /// When the setting is not known, or the value is not of its type.
     pub fn set_setting(&mut self, name: &str, value: &str) -> Result<(), SqlRefusal> {
+        if name != READ_ONLY && self.setting(READ_ONLY) == Some("true") {
+            let message =
+                format!("cannot SET CLUSTER SETTING in a read-only transaction except \"{READ_ONLY}\";");
+            return Err(SqlRefusal { code: "XXUUU", message });
+        }
         let Some(old) = self.settings.get_mut(name) else {
             return Err(SqlRefusal { code: "42704", message: format!("unknown cluster setting '{name}'") });
         };

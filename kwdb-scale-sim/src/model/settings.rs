@@ -11,6 +11,7 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
     let rate = format!("{} MiB", can.snapshot_mib_per_s);
     let mut all: BTreeMap<String, String> = [
         ("cluster.organization", ""),
+        ("default_transaction_read_only.enabled", "false"),
         ("kv.allocator.load_based_lease_rebalancing.enabled", "true"),
         ("kv.allocator.load_based_rebalancing", "leases and replicas"),
         ("kv.allocator.qps_rebalance_threshold", "0.25"),
@@ -36,6 +37,7 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
     .collect();
     if can.ts_store_dead_rebalance {
         all.insert("kv.allocator.ts_store_dead_rebalance.enabled".to_owned(), "true".to_owned());
+        all.insert("ts.raft_log.sync_period".to_owned(), "0s".to_owned());
     }
     all
 }

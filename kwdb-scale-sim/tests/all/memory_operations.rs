@@ -12,7 +12,7 @@ use kwdb_scale_core::execute::{
     observe,
 };
 use kwdb_scale_core::plan::{Plan, Refusal, Step, plan};
-use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::policy::{Policy, TS_REBALANCE};
 use kwdb_scale_core::ports::{
     DecommissionControl, DecommissionStatus, FactSource, Gateway, Journal as _, PortError, PortErrorKind,
     async_trait,
@@ -282,6 +282,25 @@ async fn a_copy_that_fails_again_and_again_is_a_stall() {
     match Operation::resume(ports).await.unwrap().run().await {
         End::Done(_) => assert_eq!(world.cluster().replica_count(NodeId(5)), 0),
         other => panic!("{other:?}"),
+    }
+}
+
+/// Relational ranges alone can make the counts even.
+#[tokio::test]
+async fn a_scale_out_tells_how_many_time_series_ranges_the_new_node_has() {
+    for moves in [true, false] {
+        let world = settled(4);
+        let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "readings", 20) };
+        world.cluster().create_table(table).unwrap();
+        world.advance(Duration::from_secs(3600));
+        world.cluster().set_setting(TS_REBALANCE, &moves.to_string()).unwrap();
+        world.add_host(SimHost::numbered(5));
+        let proof = applied(&world, scale_out(&["n5"])).await.join("\n");
+        let (_, rest) = proof
+            .split_once("of 20 time-series ranges n5 (node 5) has ")
+            .unwrap_or_else(|| panic!("{proof}"));
+        let count: u32 = rest.lines().next().unwrap().parse().unwrap();
+        assert_eq!(count > 0, moves, "{proof}");
     }
 }
 

@@ -1,16 +1,13 @@
-//! Checks on disks.
-//!
-//! `used` is what the node's own files take; what else is on the disk counts as not there, as the allocator sees
-//! it (`FractionUsed`, roachpb/metadata.go).
+//! Checks on the room that the disks of the remaining members have.
 
 use super::Problem;
 use super::machine::amount;
+use crate::assess::disks::Disk;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
-use crate::host_facts::{DirectoryUse, Space, StoreContent, StoreFacts};
 use crate::observation::Node;
-use crate::rows::{RangeKind, StoreRow};
-use crate::topology::{HostName, StoreId};
+use crate::rows::StoreRow;
+use crate::topology::StoreId;
 
 /// At and above this fraction a store gets no replica (`maxFractionUsedThreshold`).
 const FULL: f64 = 0.95;
@@ -18,35 +15,13 @@ const FULL: f64 = 0.95;
 const PROJECTED: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
 const PROJECTED_PERMILLE: u64 = 925;
 
-/// Bytes of KWDB's own files, and bytes that they may take in all.
-#[derive(Clone, Copy)]
-struct Disk {
-    used: u64,
-    room: u64,
-}
-
-impl Disk {
-    /// `None` when unknown. `used` is 0 in the first minute of a process; then all that is not available counts.
-    fn of(row: &StoreRow) -> Option<Self> {
-        let (capacity, available) = (row.capacity?, row.available?);
-        let disk = match row.used? {
-            0 => Self { used: capacity.saturating_sub(available), room: capacity },
-            used => Self { used, room: available.saturating_add(used) },
-        };
-        (disk.room > 0).then_some(disk)
-    }
-
-    fn fraction(self) -> f64 {
-        self.used as f64 / self.room as f64
-    }
-
-    fn with(self, more: u64) -> Self {
-        Self { used: self.used.saturating_add(more), ..self }
-    }
-}
-
-fn disks<'a>(nodes: &'a [&'a Node]) -> impl Iterator<Item = (&'a Node, StoreId, Option<Disk>)> {
-    nodes.iter().flat_map(|n| n.stores.values().map(|s| (*n, s.id, Disk::of(&s.status))))
+/// The stores of the remaining members.
+fn staying<'a>(cx: &Context<'a>) -> Vec<(&'a Node, StoreId, Option<Disk>)> {
+    let of = |node: &&'a Node| {
+        let node = *node;
+        cx.disks().of_stores(node).into_iter().map(move |(store, disk)| (node, store, disk))
+    };
+    cx.staying.iter().flat_map(of).collect()
 }
 
 fn percent(fraction: f64) -> String {
@@ -54,7 +29,8 @@ fn percent(fraction: f64) -> String {
 }
 
 pub(super) fn full(cx: &Context<'_>) -> Vec<Problem> {
-    disks(&cx.staying)
+    staying(cx)
+        .into_iter()
         .filter_map(|(node, store, disk)| Some((node, store, disk?.fraction())))
         .filter(|(_, _, fraction)| *fraction >= FULL)
         .map(|(node, store, fraction)| {
@@ -86,7 +62,7 @@ fn leaving<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, StoreId, 
 
 pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
     let bytes: Option<Vec<u64>> = leaving(cx).map(|(_, _, bytes)| bytes).collect();
-    let staying: Vec<_> = disks(&cx.staying).collect();
+    let staying = staying(cx);
     let (Some(bytes), Ok(stores)) = (bytes, u64::try_from(staying.len())) else { return Vec::new() };
     if stores == 0 {
         return Vec::new();
@@ -108,131 +84,120 @@ pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// A file system that has time-series data and no store. The server's figures leave it out, or add it to the store's.
-struct SeriesDisk<'a> {
-    host: &'a HostName,
-    directory: &'a str,
-    space: &'a Space,
-}
-
-impl SeriesDisk<'_> {
-    fn used(&self) -> u64 {
-        self.space.size.saturating_sub(self.space.free)
-    }
-}
-
-/// The time-series disk of a node, as its host tells it. `None` where the data shares the disk of the store.
-fn series_disk<'a>(cx: &Context<'a>, node: &Node) -> Result<Option<SeriesDisk<'a>>, String> {
-    let host = cx.host_of(node).ok_or("no host is described for it")?;
-    let facts = match cx.obs.hosts.get(host) {
-        Some(Fact::Known(facts)) => facts,
-        Some(Fact::Unknown(why)) => return Err(format!("host {host}: {why}")),
-        None => return Err(format!("host {host} was not looked at")),
-    };
-    let machine =
-        facts.machine.as_deref().ok_or_else(|| format!("host {host}: its machine was not looked at"))?;
-    let of = |purpose: DirectoryUse| machine.file_systems.iter().filter(move |f| f.purpose == purpose);
-    let stores: Vec<&str> =
-        of(DirectoryUse::Store).filter_map(|f| Some(f.space.known()?.mount.as_str())).collect();
-    // Only the first directory holds such data (server/config.go).
-    let Some(series) = of(DirectoryUse::TimeSeries).next() else {
-        // The disk of a directory that is not the node's says nothing.
-        if let Some(store) = facts.stores.first().filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
-            return Err(format!("host {host}: its described store {} does not exist", store.path));
+/// The most that a leaving node gives to the disks of time-series data: all on its own such disk, or else all in its stores. Its stores
+/// count too where `with_relational`.
+fn leaving_bytes(cx: &Context<'_>, node: &Node, with_relational: bool) -> u64 {
+    // `disk-unknown` and `ts-disk-unknown` name the figures that are missing.
+    let stores = node.stores.values().filter_map(|s| s.status.used).fold(0, u64::saturating_add);
+    match cx.disks().of_series(node) {
+        Ok(Some(own)) if own.is_own => {
+            own.disk().used.saturating_add(if with_relational { stores } else { 0 })
         }
-        return match facts.stores.first().and_then(StoreFacts::series_mount) {
-            Some(mount) => Err(format!("host {host}: {mount} is a disk of its own, whose room was not read")),
-            None => Ok(None),
-        };
-    };
-    match &series.space {
-        Fact::Unknown(why) => Err(format!("{} of host {host}: {why}", series.directory)),
-        Fact::Known(space) if stores.contains(&space.mount.as_str()) => Ok(None),
-        Fact::Known(space) => Ok(Some(SeriesDisk { host, directory: &series.directory, space })),
-    }
-}
-
-fn has_series(cx: &Context<'_>) -> bool {
-    cx.obs.ranges.known().is_some_and(|ranges| ranges.iter().any(|r| r.kind == RangeKind::TimeSeries))
-}
-
-/// The most that a node can hold of time-series data: all on its disk for such data, or else all in its stores.
-fn series_bytes(cx: &Context<'_>, node: &Node) -> u64 {
-    match series_disk(cx, node) {
-        Ok(Some(disk)) => disk.used(),
-        // `disk-unknown` and `ts-disk-unknown` name the figures that are missing.
-        _ if has_series(cx) => {
-            node.stores.values().filter_map(|s| s.status.used).fold(0, u64::saturating_add)
-        }
+        _ if cx.obs.has_series() => stores,
         _ => 0,
     }
 }
 
-/// KWDB guards no time-series disk: a node whose disk is full ends itself.
+/// The disk to which a remaining member writes time-series data.
+struct Target {
+    disk: Disk,
+    /// Its host and directory, or else its node.
+    place: String,
+    /// Who has told the figures.
+    source: String,
+    /// `true` if a store is on it too.
+    is_shared: bool,
+}
+
+/// Returns `None` where the node gets no time-series data, or its disk is unknown.
+fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
+    let disks = cx.disks();
+    if let Ok(Some(series)) = disks.of_series(node) {
+        return (series.is_own || cx.obs.has_series()).then(|| Target {
+            disk: series.disk(),
+            place: format!("host {}, {}", series.host, series.directory),
+            source: format!("{} on {}", series.space.source, series.space.mount),
+            is_shared: !series.is_own,
+        });
+    }
+    // KWDB guards the disk of a store, so that new nodes take what it has no room for.
+    if !cx.obs.has_series() || !cx.change.add.is_empty() {
+        return None;
+    }
+    let (_, disk) = disks.of_stores(node).into_iter().next()?;
+    let place = disks.first_store(node).map(|(host, directory)| format!("host {host}, {directory}"));
+    Some(Target {
+        disk: disk?,
+        place: place.unwrap_or_else(|| node.id.to_string()),
+        source: "by KWDB's figures of the store".to_owned(),
+        is_shared: true,
+    })
+}
+
+/// A node ends itself when its time-series disk is full. Where KWDB guards that disk, the decommission hangs instead.
 pub(super) fn series_full(cx: &Context<'_>) -> Vec<Problem> {
-    let moving = cx.leaving.iter().map(|node| series_bytes(cx, node)).fold(0, u64::saturating_add);
     let takers = u64::try_from(cx.staying.len() + cx.change.add.len()).unwrap_or(u64::MAX).max(1);
-    let share = moving / takers;
+    let problem = |node: &&Node| {
+        let Target { disk, place, source, is_shared } = target(cx, node)?;
+        let moving = cx.leaving.iter().map(|leaving| leaving_bytes(cx, leaving, is_shared));
+        let share = moving.fold(0, u64::saturating_add) / takers;
+        let most = disk.room / 1000 * PROJECTED_PERMILLE;
+        let missing = disk.with(share).used.checked_sub(most).filter(|missing| *missing > 0)?;
+        let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);
+        let message = format!(
+            "the time-series disk of {store} ({place}) has too little room for its share of what leaves: {missing} bytes ({}) are missing",
+            amount(missing),
+        );
+        let evidence = format!(
+            "{source}: {} of {} used, and up to {} would come; at most {} are to be used",
+            amount(disk.used),
+            amount(disk.room),
+            amount(share),
+            percent(PROJECTED)
+        );
+        // Where it is too full as it is, fewer bytes that come are no help.
+        let cure = match disk.used > most || !cx.change.add.is_empty() {
+            true => "free or add disk space there",
+            false => "free or add disk space there, scale out first, or replace instead",
+        };
+        let whose = cx.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
+        let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
+        Some(Problem::new(message).evidence([evidence]).cure(cure).retry(retry))
+    };
+    cx.staying.iter().filter_map(problem).collect()
+}
+
+/// Nodes whose time-series disk or data cannot be measured, on a cluster that has such data or such disks.
+pub(super) fn series_unknown(cx: &Context<'_>) -> Vec<Problem> {
+    let disks = cx.disks();
+    let nodes = cx.staying.iter().chain(&cx.leaving);
+    let has_own = |node: &&Node| matches!(disks.of_series(node), Ok(Some(disk)) if disk.is_own);
+    if !cx.obs.has_series() && !nodes.clone().any(has_own) {
+        return Vec::new();
+    }
     let mut found = Vec::new();
-    for node in &cx.staying {
-        let Ok(Some(disk)) = series_disk(cx, node) else { continue };
-        let after = disk.used().saturating_add(share);
-        let most = disk.space.size / 1000 * PROJECTED_PERMILLE;
-        if after <= most {
-            continue;
-        }
-        let names: Vec<String> = node.stores.keys().map(ToString::to_string).collect();
+    let lines: Vec<String> =
+        nodes.filter_map(|node| Some(format!("{}: {}", node.id, disks.of_series(node).err()?))).collect();
+    if !lines.is_empty() {
         found.push(
-            Problem::new(format!(
-                "the time-series disk of {} (host {}, {}) has too little room for its share of what leaves: {} bytes ({}) are missing",
-                names.join(", "),
-                disk.host,
-                disk.directory,
-                after - most,
-                amount(after - most),
-            ))
-            .evidence([format!(
-                "{} on {}: {} of {} used, and up to {} would come; at most {} are to be used",
-                disk.space.source,
-                disk.space.mount,
-                amount(disk.used()),
-                amount(disk.space.size),
-                amount(share),
-                percent(PROJECTED)
-            )])
-            // Where it is too full as it is, fewer bytes that come are no help.
-            .cure(match disk.used() > most || !cx.change.add.is_empty() {
-                true => "free or add disk space there",
-                false => "free or add disk space there, scale out first, or replace instead",
-            })
-            .retry(Retry::WhenFactChanges(format!("disk of host {}", disk.host))),
+            Problem::new("how full some time-series disks are is unknown")
+                .evidence(super::some(lines, cx.policy.list_ranges))
+                .cure("describe the hosts, and let them be looked at; or look at the disks yourself"),
         );
     }
+    let uncounted = cx.leaving.iter().filter_map(|node| disks.of_series(node).ok()?).filter(|d| !d.is_own);
+    found.extend(uncounted.map(|series| {
+        Problem::new(format!(
+            "how much time-series data leaves host {} is unknown: KWDB does not count {}, which shares the disk of a store",
+            series.host, series.directory
+        ))
+        .cure("measure that directory, and see that the remaining members have room for it")
+    }));
     found
 }
 
-/// Nodes whose time-series disk cannot be told, on a cluster that has such data or such disks.
-pub(super) fn series_unknown(cx: &Context<'_>) -> Vec<Problem> {
-    let nodes = cx.staying.iter().chain(&cx.leaving);
-    if !has_series(cx) && !nodes.clone().any(|node| matches!(series_disk(cx, node), Ok(Some(_)))) {
-        return Vec::new();
-    }
-    let lines: Vec<String> =
-        nodes.filter_map(|node| Some(format!("{}: {}", node.id, series_disk(cx, node).err()?))).collect();
-    if lines.is_empty() {
-        return Vec::new();
-    }
-    vec![
-        Problem::new(
-            "how full the disks of time-series data are is unknown where they are not those of the stores",
-        )
-        .evidence(super::some(lines, cx.policy.list_ranges))
-        .cure("describe the hosts, and let them be looked at; or look at the disks yourself"),
-    ]
-}
-
 pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
-    let staying = disks(&cx.staying).filter(|(_, _, disk)| disk.is_none()).map(|(n, s, _)| (n, s));
+    let staying = staying(cx).into_iter().filter(|(_, _, disk)| disk.is_none()).map(|(n, s, _)| (n, s));
     let leaving = leaving(cx).filter(|(_, _, bytes)| bytes.is_none()).map(|(n, s, _)| (n, s));
     let missing: Vec<String> =
         staying.chain(leaving).map(|(node, store)| format!("{store} of {}", node.id)).collect();

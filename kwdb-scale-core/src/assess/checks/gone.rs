@@ -139,10 +139,7 @@ pub(super) fn last_copy(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_gone() || cx.leaving.is_empty() {
         return Vec::new();
     }
-    let period = match cx.obs.setting(SYNC_PERIOD) {
-        Fact::Known(Some(period)) if period.chars().any(|c| matches!(c, '1'..='9')) => period.to_owned(),
-        _ => return Vec::new(),
-    };
+    let Fact::Known(Some(period)) = cx.obs.sync_period() else { return Vec::new() };
     vec![
         Problem::new(format!(
             "{SYNC_PERIOD} is {period}: the disks of the dead nodes may hold the only copy of time-series rows that were \

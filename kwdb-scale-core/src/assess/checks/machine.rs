@@ -11,7 +11,7 @@ use crate::host_facts::{
 };
 use crate::topology::{HostName, NodeClass};
 
-/// Below so many bytes free kwbase refuses a store (`MinimumStoreSize`, base/store_spec.go).
+/// The smallest `size=` that kwbase accepts for a store (`MinimumStoreSize`, base/store_spec.go). It does not check the disk itself.
 const LEAST_FREE: u64 = 640 << 20;
 /// Open files that kwbase demands and recommends (server/config_unix.go, storage/rocksdb.go): for each store, and for
 /// connections.
@@ -250,7 +250,7 @@ pub(super) fn disk_full(cx: &Context<'_>) -> Vec<Problem> {
             if space.free < LEAST_FREE {
                 found.push(
                     Problem::new(format!(
-                        "{} of host {} has {} free, less than kwbase takes for a store ({})",
+                        "{} of host {} has {} free, less than KWDB's smallest store ({})",
                         file_system.directory,
                         new.host,
                         amount(space.free),
@@ -269,7 +269,7 @@ pub(super) fn disk_full(cx: &Context<'_>) -> Vec<Problem> {
 pub(super) fn disk_small(cx: &Context<'_>) -> Vec<Problem> {
     let members = cx.obs.of_class(NodeClass::Member);
     let mut sizes: Vec<u64> =
-        members.flat_map(|n| n.stores.values()).filter_map(|s| s.status.capacity).collect();
+        members.flat_map(|n| cx.disks().of_stores(n)).filter_map(|(_, disk)| Some(disk?.size)).collect();
     sizes.sort_unstable();
     let Some(median) = sizes.get(sizes.len() / 2).copied().filter(|m| *m > 0) else { return Vec::new() };
     let wanted = u128::from(median) * u128::from(cx.policy.min_disk_percent) / 100;

@@ -243,11 +243,23 @@ pub(super) fn version_uniform(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
+/// `true` for a build of a later commit, which `git describe` calls `V3.2.1-28-ga5c90efc1` (kwbase/Makefile).
+fn is_after_tag(build: &str) -> bool {
+    let parts: Vec<&str> = build.split('-').collect();
+    parts
+        .windows(2)
+        .any(|pair| matches!(pair, [count, hash] if count.parse::<u32>().is_ok() && hash.starts_with('g')))
+}
+
 pub(super) fn version_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut strange: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in present(cx) {
         let Some(build) = node.build.known() else { continue };
-        if node.version().known().is_none_or(|v| *v > Version::NEWEST) {
+        if node
+            .version()
+            .known()
+            .is_none_or(|v| *v > Version::NEWEST || *v == Version::NEWEST && is_after_tag(build))
+        {
             strange.entry(build).or_default().push(node.id.to_string());
         }
     }

@@ -319,12 +319,14 @@ static CATALOGUE: &[Check] = table! {
     "disk-unknown", [NO WARN WARN NO], capacity::unknown,
         "how full the disks are is known", "unknown is never zero";
     "ts-disk-full", [NO REFUSE REFUSE NO], capacity::series_full,
-        "the remaining disks for time-series data have room for what leaves", "KWDB guards no such disk (storage/mvcc.go)";
+        "the remaining disks for time-series data have room for what leaves", "KWDB guards no such disk outside a store (storage/mvcc.go)";
     "ts-disk-unknown", [NO INFO INFO NO], capacity::series_unknown,
         "how full the disks for time-series data are is known", "unknown is never zero";
     // Time-series settings.
     "settings-known", [WARN WARN WARN NO], settings::known,
         "the cluster settings could be read", "unknown is never a pass";
+    "settings-writable", [REFUSE REFUSE REFUSE NO], settings::writable,
+        "the cluster is not read-only if the plan changes a setting", "checkPlanNodeType (sql/conn_executor_exec.go)";
     "ts-rebalance-off", [WARN NO WARN NO], settings::ts_rebalance,
         "time-series ranges may move to the new node", "kv.allocator.ts_consider_rebalance.enabled";
     "ts-dead-rebalance-off", [INFO INFO INFO NO], settings::ts_dead_rebalance,

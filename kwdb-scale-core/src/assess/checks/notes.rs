@@ -45,7 +45,7 @@ pub(super) fn redistribution(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     let effect = format!(
-        "{TS_REBALANCE} = false stops only the balancing of time-series ranges; relational ranges, repair and decommissioning go on"
+        "{TS_REBALANCE} = false stops most balancing of time-series ranges; relational ranges, repair and decommissioning go on"
     );
     note(match cx.request.options.redistribution {
         Redistribution::Leave => {

@@ -1,9 +1,9 @@
 //! Checks on jobs and on the cluster settings of time-series data.
 
 use super::{Problem, known_or, some};
-use crate::assess::Context;
+use crate::assess::{Context, Retry};
 use crate::fact::Fact;
-use crate::policy::{TS_DEAD_REBALANCE, TS_REBALANCE};
+use crate::policy::{READ_ONLY, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::Redistribution;
 
 pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
@@ -38,12 +38,28 @@ fn is_off(cx: &Context<'_>, name: &str) -> bool {
     matches!(cx.obs.setting(name), Fact::Known(Some(value)) if value.eq_ignore_ascii_case("false"))
 }
 
+/// A read-only cluster moves replicas as ever, but lets no plan change a setting.
+pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
+    let switches_off =
+        cx.request.options.redistribution != Redistribution::Leave && !is_off(cx, TS_REBALANCE);
+    let repairs = cx.is_gone() && is_off(cx, TS_DEAD_REBALANCE);
+    if cx.obs.setting(READ_ONLY) != Fact::Known(Some("true")) || !(switches_off || repairs) {
+        return Vec::new();
+    }
+    let name = if switches_off { TS_REBALANCE } else { TS_DEAD_REBALANCE };
+    vec![
+        Problem::new(format!("the plan has to change {name}, and the cluster is read-only"))
+            .cure(format!("SET CLUSTER SETTING {READ_ONLY} = false;"))
+            .retry(Retry::WhenFactChanges(format!("setting {READ_ONLY}"))),
+    ]
+}
+
 pub(super) fn ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
     }
     let consequence =
-        "time-series ranges are not balanced onto the new node, which stays without time-series data";
+        "time-series ranges are not balanced onto the new node, which gets little or no such data";
     let cure = format!("SET CLUSTER SETTING {TS_REBALANCE} = true;");
     match (is_off(cx, TS_REBALANCE), cx.request.options.redistribution) {
         (true, _) => {

@@ -2,7 +2,7 @@
 
 use super::Problem;
 use super::subjects::joining;
-use crate::assess::safety::{Answer, safe_to_wipe};
+use crate::assess::safety::{Answer, KEEP_LAST_COPY, LIVED_ON, last_copies, safe_to_move};
 use crate::assess::{Choice, Context, Finding, Retry};
 use crate::fact::Fact;
 use crate::host_facts::{
@@ -41,10 +41,10 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// The live member whose directory a store is, by the address that its node wrote there.
+/// The node of the cluster whose directory a store is, by the address that it wrote there. Never a removed one.
 pub(super) fn member_with<'a>(cx: &Context<'a>, store: &StoreFacts) -> Option<&'a Node> {
     let Fact::Known(Some(address)) = &store.advertised else { return None };
-    cx.obs.at_address(address).into_iter().find(|node| node.class == NodeClass::Member)
+    cx.obs.at_address(address).pop()
 }
 
 /// Members that run, and would not start again: their stores lack the start mode.
@@ -70,15 +70,27 @@ pub(super) fn startable(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 fn a_members(host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
-    Problem::new(format!("store {} of host {host} is that of {}, a live member", store.path, node.id))
+    let class = if node.class == NodeClass::Member { "a live member" } else { "which is not removed" };
+    Problem::new(format!("store {} of host {host} is that of {}, {class}", store.path, node.id))
         .cure(format!("leave it alone, and give host {host} a directory of its own"))
         .retry(Retry::WhenFactChanges(format!("store of host {host}")))
+}
+
+/// Says that a node runs on the directories of a host. It may be a member that its store does not name.
+fn lived_on(cx: &Context<'_>, host: &HostName, path: &str) -> Option<Problem> {
+    let users = cx.obs.hosts.get(host)?.known()?.users.known()?;
+    let node = users.iter().find(|user| user.lives_on_it())?;
+    let problem = Problem::new(format!("{path} of host {host} is in use by {node}")).cure(LIVED_ON);
+    Some(problem.retry(Retry::WhenFactChanges(format!("store of host {host}"))))
 }
 
 /// A store that holds something, where nobody asked for it to be cleared.
 fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
     if let Some(node) = member_with(cx, store) {
         return a_members(host, store, node);
+    }
+    if let Some(problem) = lived_on(cx, host, &store.path) {
+        return problem;
     }
     let Some(strange) = strange(cx, host, store, names) else {
         return strangers(host, store, names);
@@ -172,6 +184,10 @@ impl<'a> OldDataOf<'a> {
         (!in_use.is_empty()).then_some(Self { nodes, in_use })
     }
 
+    fn ids(&self) -> Vec<NodeId> {
+        self.nodes.iter().map(|n| n.id).collect()
+    }
+
     /// To where a directory is moved: beside itself, with the id of the newest of its nodes, and a number where something
     /// lies there already, such as what was moved away before a start that failed.
     pub(crate) fn aside(&self, store: &StoreFacts) -> Option<String> {
@@ -211,8 +227,9 @@ fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<
     if old.nodes.is_empty() {
         let mut paths = Vec::new();
         for store in &old.in_use {
-            if let Some(node) = member_with(cx, store) {
-                found.push(a_members(host, store, node));
+            let of_member = member_with(cx, store).map(|node| a_members(host, store, node));
+            if let Some(problem) = of_member.or_else(|| lived_on(cx, host, &store.path)) {
+                found.push(problem);
                 continue;
             }
             match &store.content {
@@ -280,8 +297,7 @@ fn objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Pro
 
 /// The answer of the cluster and of the host itself.
 fn may_be_wiped(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Answer {
-    let ids: Vec<NodeId> = old.nodes.iter().map(|n| n.id).collect();
-    let answer = safe_to_wipe(cx.obs, &ids);
+    let answer = safe_to_move(cx.obs, &old.ids());
     match cx.obs.hosts.get(host).and_then(Fact::known) {
         Some(facts) => answer.with_directories(cx.obs, facts),
         None => answer,
@@ -296,6 +312,9 @@ fn in_the_way(
     fate: OldData,
 ) -> Vec<(String, &'static str)> {
     let mut found = Vec::new();
+    if fate == OldData::Delete {
+        found.extend(last_copies(cx.obs, &old.ids()).into_iter().map(|message| (message, KEEP_LAST_COPY)));
+    }
     for store in &old.in_use {
         let (path, Fact::Known(StoreContent::InUse(names))) = (&store.path, &store.content) else { continue };
         if fate == OldData::Delete {
@@ -409,7 +428,7 @@ pub(super) fn old_data(cx: &Context<'_>) -> Vec<Problem> {
         if !refusals(cx, host, &old, cx.request.options.old_data).is_empty() {
             continue;
         }
-        let ids: Vec<NodeId> = old.nodes.iter().map(|n| n.id).collect();
+        let ids = old.ids();
         let fate = match cx.request.options.old_data {
             OldData::Delete => "is deleted",
             OldData::MoveAside | OldData::Refuse => "is moved aside",

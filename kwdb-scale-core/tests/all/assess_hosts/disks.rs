@@ -32,7 +32,7 @@ fn time_series_disks_that_are_too_full() {
     assert!(with([100, 100, 100, 901, 100]).assess(scale_in(&[5])).refused());
     // The one that is full leaves.
     assert!(!scene.assess(scale_in(&[4])).refused());
-    // The server counts what shares the disk of the store.
+    // A disk that is shared with the store counts only where there is such data.
     let mut shared = Scene::new();
     series(&mut shared, 4, "/", 990);
     assert!(!shared.assess(scale_in(&[5])).refused());
@@ -58,6 +58,75 @@ fn time_series_data_that_leaves_a_shared_disk_needs_room_too() {
     assert!(!scene.assess(scale_in(&[5])).refused(), "there is no such data");
     scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
     scene.finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+}
+
+/// KWDB's figures of a node's store, in GiB.
+fn figures(scene: &mut Scene, node: u32, capacity: u64, available: u64, used: u64) {
+    let row = scene.cluster.stores.iter_mut().find(|row| row.node_id.0 == node).unwrap();
+    (row.capacity, row.available, row.used) = (Some(capacity << 30), Some(available << 30), Some(used << 30));
+}
+
+fn refusals(scene: &Scene, goal: Goal) -> Vec<String> {
+    scene.assess(goal).refusals().map(|f| f.message.clone()).collect()
+}
+
+#[test]
+fn time_series_data_in_a_store_is_judged_by_the_figures_of_that_store() {
+    let mut scene = Scene::new();
+    figures(&mut scene, 4, 1000, 60, 940);
+    figures(&mut scene, 5, 1000, 980, 20);
+    assert_eq!(refusals(&scene, scale_in(&[5])), [""; 0], "there is no such data");
+    scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    let store = scene.cluster.stores[3].store_id;
+    let refusal = |place: &str| {
+        format!(
+            "the time-series disk of {store} ({place}) has too little room for its share of what leaves: 21474836480 bytes (20.0 GiB) are \
+             missing"
+        )
+    };
+    assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("host h4, /data/n4")]);
+    assert_eq!(refusals(&scene, replace(&[5], &[NEW])), [""; 0], "the new node takes it");
+    scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
+    assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("node 4")]);
+}
+
+#[test]
+fn time_series_data_beside_the_store_is_not_in_its_figures() {
+    let mut scene = Scene::new();
+    scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    series(&mut scene, 4, "/", 940);
+    scene.finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+    let leaves = scene.assess(scale_in(&[4]));
+    let unknown = leaves.findings.iter().find(|f| f.check == "ts-disk-unknown").unwrap();
+    assert!(unknown.message.starts_with("how much time-series data leaves host h4 is unknown"), "{unknown}");
+    // Within the store KWDB counts it.
+    scene.machine(4).file_systems.last_mut().unwrap().directory = "/data/n4/ts".into();
+    assert!(!scene.assess(scale_in(&[5])).refused());
+    assert!(scene.assess(scale_in(&[4])).findings.iter().all(|f| f.check != "ts-disk-unknown"));
+}
+
+/// KWDB adds the file system of `--ts-store` to that of the store.
+#[test]
+fn a_large_time_series_disk_does_not_hide_the_disk_of_the_store() {
+    let with = |free: u64| {
+        let mut scene = Scene::new();
+        for node in 1..=NEW {
+            let free = if node == 4 { free } else { 90 };
+            let space =
+                Space { source: "/dev/sda".into(), mount: "/".into(), size: 100 << 30, free: free << 30 };
+            scene.machine(node).file_systems[0].space = Fact::Known(space);
+            series(&mut scene, node, "/ts", 10);
+            if node != NEW {
+                figures(&mut scene, node, 1100, 990 + free, 100 - free);
+            }
+        }
+        scene
+    };
+    with(3).finds(scale_in(&[5]), Severity::Refuse, "disk-full", &["of node 4 is 97.0 % full"]);
+    assert!(
+        checks(&with(90).assess(scale_out(&[NEW])), Severity::Warn).is_empty(),
+        "its disks are like the others'"
+    );
 }
 
 #[test]

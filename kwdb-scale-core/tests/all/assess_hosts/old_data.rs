@@ -230,3 +230,45 @@ fn what_is_said_of_old_data_is_one_story() {
         }
     }
 }
+
+/// What the check of stores says of a scale-out by a host.
+fn of_store(scene: &Scene, node: u32, old_data: OldData) -> String {
+    let mut request = scene.cluster.request(scale_out(&[node]));
+    request.options.old_data = old_data;
+    let all = assess(&scene.cluster.observe(), &request, &Policy::default()).findings;
+    all.iter().filter(|f| f.check == "host-store-empty").map(|f| format!("{f}\n")).collect()
+}
+
+#[test]
+fn what_a_node_lives_on_is_left_alone() {
+    let with = |change: fn(&mut Cluster)| {
+        let mut scene = Scene::new();
+        scene.cluster.host_mut(NEW).stores[0].content = scene.cluster.host_mut(4).stores[0].content.clone();
+        change(&mut scene.cluster);
+        [OldData::Refuse, OldData::MoveAside, OldData::Delete].map(|old_data| of_store(&scene, NEW, old_data))
+    };
+    assert!(with(|_| {}).iter().all(|said| said.contains("clear the directory by hand")), "it is nobody's");
+    let runs = with(|c| {
+        c.host_mut(NEW).users =
+            Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "ops", "kwbase")]);
+    });
+    let is_down = with(|c| {
+        c.host_mut(NEW).stores[0].advertised = Fact::Known(Some(address(4)));
+        c.kill(4);
+    });
+    for said in runs.iter().chain(&is_down) {
+        assert!(said.contains("leave it alone") && !said.contains("clear"), "{said}");
+    }
+}
+
+#[test]
+fn what_may_be_the_only_copy_of_time_series_rows_is_moved_aside_but_not_deleted() {
+    let mut scene = Scene::new();
+    scene.cluster.remove(5);
+    scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    assert_eq!(of_store(&scene, 5, OldData::Delete), "");
+    scene.cluster.set("ts.raft_log.sync_period", "10s");
+    let refused = of_store(&scene, 5, OldData::Delete);
+    assert!(refused.contains("only copy") && refused.contains(Choice::MoveOldData.words()), "{refused}");
+    assert_eq!(of_store(&scene, 5, OldData::MoveAside), "");
+}

@@ -1,0 +1,137 @@
+//! The disks of a node: those of its stores by KWDB's figures, and that of its time-series data by its host.
+//!
+//! KWDB's figures mislead where time-series data lies outside the store (`computeCapacity`, storage/mvcc.go). `used` leaves that data
+//! out, and `capacity` and `available` are sums of both file systems, or leave out one that is mounted below the store.
+
+use std::path::Path;
+
+use crate::fact::Fact;
+use crate::host_facts::{DirectoryUse, FileSystem, HostFacts, Space, StoreContent, StoreFacts};
+use crate::observation::{Node, Observation};
+use crate::request::Inventory;
+use crate::rows::StoreRow;
+use crate::topology::{HostName, StoreId};
+
+/// The disk of a store as the allocator sees it: what others keep there counts as not there (`FractionUsed`, roachpb/metadata.go).
+#[derive(Clone, Copy)]
+pub(crate) struct Disk {
+    /// Bytes of the node's files.
+    pub(crate) used: u64,
+    /// Bytes that they may take in all.
+    pub(crate) room: u64,
+    /// Bytes of the whole disk.
+    pub(crate) size: u64,
+}
+
+impl Disk {
+    /// Returns `None` if a figure is unknown. `own` is the file system of the store alone, where KWDB adds another one to it.
+    fn of(row: &StoreRow, own: Option<&Space>) -> Option<Self> {
+        let size = row.capacity?.min(own.map_or(u64::MAX, |space| space.size));
+        let free = row.available?.min(own.map_or(u64::MAX, |space| space.free));
+        let disk = match row.used? {
+            // In the first minute of a process. All that is not free counts then.
+            0 => Self { used: size.saturating_sub(free), room: size, size },
+            used => Self { used, room: free.saturating_add(used), size },
+        };
+        (disk.room > 0).then_some(disk)
+    }
+
+    pub(crate) fn fraction(self) -> f64 {
+        self.used as f64 / self.room as f64
+    }
+
+    pub(crate) fn with(self, more: u64) -> Self {
+        Self { used: self.used.saturating_add(more), ..self }
+    }
+}
+
+/// A directory of time-series data that KWDB's figures leave out, and its file system.
+pub(crate) struct SeriesDisk<'a> {
+    pub(crate) host: &'a HostName,
+    pub(crate) directory: &'a str,
+    pub(crate) space: &'a Space,
+    /// `true` if no store of the node is on this file system.
+    pub(crate) is_own: bool,
+}
+
+impl SeriesDisk<'_> {
+    /// All that is on the file system counts: nothing tells the time-series data apart.
+    pub(crate) fn disk(&self) -> Disk {
+        let Space { size, free, .. } = *self.space;
+        Disk { used: size.saturating_sub(free), room: size, size }
+    }
+}
+
+/// Finds the disks of nodes in an observation.
+#[derive(Clone, Copy)]
+pub(crate) struct Disks<'a> {
+    pub(crate) obs: &'a Observation,
+    pub(crate) inventory: &'a Inventory,
+}
+
+impl<'a> Disks<'a> {
+    /// Returns each store of a node with its disk, or with `None` where a figure is unknown.
+    pub(crate) fn of_stores(self, node: &Node) -> Vec<(StoreId, Option<Disk>)> {
+        let is_apart = matches!(self.of_series(node), Ok(Some(disk)) if disk.is_own);
+        let told = self.host(node).ok().filter(|_| is_apart);
+        // A node numbers its stores in the order of its command line.
+        let mut spaces = told.into_iter().flat_map(|(_, _, all)| used_for(all, DirectoryUse::Store));
+        let disk = |row| Disk::of(row, spaces.next().and_then(|f| f.space.known()));
+        node.stores.keys().copied().zip(node.stores.values().map(|store| &store.status).map(disk)).collect()
+    }
+
+    /// Returns the time-series disk of a node. `None` where the data lies in the first store, whose figures count it.
+    ///
+    /// # Errors
+    /// Why that is unknown.
+    pub(crate) fn of_series(self, node: &Node) -> Result<Option<SeriesDisk<'a>>, String> {
+        let (host, facts, all) = self.host(node)?;
+        // Only the first directory holds such data (server/config.go).
+        let Some(series) = used_for(all, DirectoryUse::TimeSeries).next() else {
+            let first = facts.stores.first();
+            // The disk of a directory that is not the node's says nothing.
+            if let Some(store) = first.filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
+                return Err(format!("host {host}: its described store {} does not exist", store.path));
+            }
+            return match first.and_then(StoreFacts::series_mount) {
+                Some(mount) => {
+                    Err(format!("host {host}: {mount} is a disk of its own, whose room was not read"))
+                }
+                None => Ok(None),
+            };
+        };
+        let space = match &series.space {
+            Fact::Known(space) => space,
+            Fact::Unknown(why) => return Err(format!("{} of host {host}: {why}", series.directory)),
+        };
+        let shares = |store: &&FileSystem| store.space.known().is_some_and(|s| s.mount == space.mount);
+        let beside: Vec<&FileSystem> = used_for(all, DirectoryUse::Store).filter(shares).collect();
+        let is_counted =
+            beside.iter().any(|store| Path::new(&series.directory).starts_with(&store.directory));
+        let disk = SeriesDisk { host, directory: &series.directory, space, is_own: beside.is_empty() };
+        Ok((!is_counted).then_some(disk))
+    }
+
+    /// Returns the host of a node and its first store there, if the host was looked at.
+    pub(crate) fn first_store(self, node: &Node) -> Option<(&'a HostName, &'a str)> {
+        let (host, facts, _) = self.host(node).ok()?;
+        Some((host, &facts.stores.first()?.path))
+    }
+
+    fn host(self, node: &Node) -> Result<(&'a HostName, &'a HostFacts, &'a [FileSystem]), String> {
+        let host = node.address.known().and_then(|address| self.inventory.host_at(address));
+        let host = host.ok_or_else(|| format!("no host is described for {}", node.id))?;
+        let facts = match self.obs.hosts.get(host) {
+            Some(Fact::Known(facts)) => facts,
+            Some(Fact::Unknown(why)) => return Err(format!("host {host}: {why}")),
+            None => return Err(format!("host {host} was not looked at")),
+        };
+        let machine = facts.machine.as_deref();
+        let machine = machine.ok_or_else(|| format!("the disks of host {host} were not looked at"))?;
+        Ok((host, facts, &machine.file_systems))
+    }
+}
+
+fn used_for(all: &[FileSystem], purpose: DirectoryUse) -> impl Iterator<Item = &FileSystem> {
+    all.iter().filter(move |f| f.purpose == purpose)
+}
