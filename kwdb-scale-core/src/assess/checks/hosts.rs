@@ -93,7 +93,7 @@ pub(super) fn ports(cx: &Context<'_>) -> Vec<Problem> {
                     true => {
                         "give the new node other ports, or name another host: a node of KWDB runs on that machine, and what listens may be its"
                     }
-                    false => "stop what listens there, or give the node other ports",
+                    false => "see what listens there, or give the node other ports",
                 };
                 found.push(
                     Problem::new(format!("something listens on host {host} already: {}", list.join(", ")))

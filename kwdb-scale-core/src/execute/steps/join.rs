@@ -21,6 +21,8 @@ use crate::ports::{Readiness, StoreContent};
 use crate::rows::{NodeRow, Query};
 use crate::topology::{Address, HostName, NodeClass, NodeId, RangeId, StartMode};
 
+const CLEAR_NEW: &str = "clear the new store if the start has made its files and no process uses them";
+
 pub(super) fn look(state: &State, at: Timestamp, host: &HostName) -> Look {
     let mut first = vec![Query::Cluster, Query::Liveness, Query::Nodes];
     if state.scratch.want_health {
@@ -131,8 +133,8 @@ fn start(
             if !kind.may_have_been_done() && !kind.is_transient() =>
         {
             let next = vec![
-                format!("look at the start output on host {host}, mend the cause and clear the new store"),
-                "resume the operation, or make another plan".to_owned(),
+                format!("read the start output on host {host}, and mend the cause"),
+                format!("{CLEAR_NEW}; then resume the operation, or make another plan"),
             ];
             let message = format!("the node on host {host} did not start: {message}");
             return Verdict::stop_with(StopReason::ActFailed, message, Vec::new(), next);
@@ -181,6 +183,8 @@ fn start(
         let mut evidence: Vec<String> =
             listening.iter().map(|a| format!("something listens at {a}")).collect();
         evidence.extend(in_use);
+        let users = facts.users.known().map_or(&[][..], Vec::as_slice);
+        evidence.extend(users.iter().map(|user| format!("in use by {user}")));
         let (reason, message) = if tried {
             (
                 StopReason::ActFailed,
@@ -189,9 +193,13 @@ fn start(
         } else {
             (StopReason::GateClosed, format!("host {host} is not fresh any more"))
         };
-        let next = vec![format!(
-            "read the start output, clear the new node's stores on host {host} (never those of a member), then resume"
-        )];
+        // Files that this operation has not made may be a member's.
+        let next = vec![match tried && users.is_empty() {
+            true => format!("read the start output on host {host}; {CLEAR_NEW}, then resume"),
+            false => {
+                format!("leave what is on host {host} alone: take the operation back, and make another plan")
+            }
+        }];
         return Verdict::stop_with(reason, message, evidence, next);
     }
     verdict::attempt(ctx, act, &format!("starting the node on host {host}"))

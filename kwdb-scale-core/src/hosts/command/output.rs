@@ -150,9 +150,9 @@ impl StartFailure {
                  with {should}"
             ),
             Self::PortInUse { flag: Some(flag) } => {
-                format!("the port of {flag} is in use: stop what listens there, or change {flag}")
+                format!("the port of {flag} is in use: see what listens there, or change {flag}")
             }
-            Self::PortInUse { flag: None } => "a port is in use: stop what listens there, or change it".to_owned(),
+            Self::PortInUse { flag: None } => "a port is in use: see what listens there, or change it".to_owned(),
             Self::AddressNotLocal { flag } => {
                 let flag = flag.as_deref().unwrap_or("an address of its command line");
                 format!(
@@ -168,11 +168,11 @@ impl StartFailure {
                 )
             }
             Self::BrpcPort => "--brpc-addr has no port: give one, such as :27257".to_owned(),
-            Self::OtherCluster => "the store belongs to another cluster: empty it, or name another".to_owned(),
+            Self::OtherCluster => "the store belongs to another cluster: name an empty directory as the store".to_owned(),
             Self::StartModeFile => {
-                "the store holds traces of an earlier life (kwbase.start_mode): empty it, or name another".to_owned()
+                "another node has used the store (kwbase.start_mode): name an empty directory as the store".to_owned()
             }
-            Self::StoreLocked => "another process uses the store: stop it, or name another store".to_owned(),
+            Self::StoreLocked => "another process uses the store, and may be a member: leave it alone, and name another store".to_owned(),
             Self::Certificates => {
                 "the certificates cannot be used: check certs_dir (ca.crt, node.crt, node.key of mode 0600, the \
                  node's address in node.crt, the cluster's authority)"

@@ -119,7 +119,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
     /// The host is not one of the script's, or cannot be reached.
     pub async fn show(&self, host: &HostName) -> Result<Shown, PortError> {
         let Some(deploy) = self.hosts.get(host) else {
-            let message = format!("host {host} does not use deploy.sh; ask kwbase node status");
+            let message = format!("host {host} does not use deploy.sh; name a host that does");
             return Err(PortError::new(PortErrorKind::Config, message));
         };
         let kwbase = self.kwbase.known(host)?;
@@ -496,7 +496,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         let kwbase = self.kwbase.known(&job.host)?;
         // A node in a container has its store under another path, by which the clearing would not know it.
         if !kwbase.exec_prefix.is_empty() && self.look(deploy, kwbase).await?.runs() {
-            let message = format!("KWDB runs on host {}: stop it first; nothing was cleared", job.host);
+            let message = format!("KWDB runs on host {}, and may be a member; nothing was cleared", job.host);
             return Err(PortError::new(PortErrorKind::Config, message));
         }
         self.machines.clear_data(job).await

@@ -352,7 +352,7 @@ impl Installation {
             Err(PortError::new(PortErrorKind::Config, message))
         };
         if self.runs() {
-            return fail("KWDB runs there already: stop it first, or take another host".to_owned());
+            return fail("KWDB runs there already, and may be a member: take another host".to_owned());
         }
         if mode.start_mode != *start {
             let (is, should) = (&mode.start_mode, start);

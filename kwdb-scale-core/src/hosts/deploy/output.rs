@@ -109,7 +109,7 @@ pub enum DeployError {
     #[error("KWDB is not installed by the script there (no kaiwudb.service); run deploy.sh install first")]
     NotInstalled,
     /// `join` on a host on which KWDB runs.
-    #[error("KWDB runs there already; stop it first, or take another host")]
+    #[error("KWDB runs there already, and may be a member; take another host")]
     AlreadyRunning,
     /// `decommission` on a host on which it does not.
     #[error(

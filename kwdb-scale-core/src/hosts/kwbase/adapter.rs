@@ -249,7 +249,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         owner::fits(host, &node.mode, &found.command)?;
         if found.pid.is_some_and(|pid| pid != 0) {
             let message =
-                format!("{owner} on {} runs already; stop it first, or take another host", host.name);
+                format!("{owner} on {} runs already, and may be a member; take another host", host.name);
             return Err(PortError::new(PortErrorKind::Config, message));
         }
         let settle = node.deadline.min(FOREGROUND).as_secs();
