@@ -1,9 +1,8 @@
 //! Compares the description of a cluster with the cluster itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use kwdb_scale_core::assess::{Finding, Retry, Severity, resolve};
@@ -12,11 +11,9 @@ use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::request::{Inventory, InventoryHost, Request};
 use kwdb_scale_core::topology::{Address, HostName, Locality, NodeClass, NodeId};
 
+use crate::aliases::{self, numbers};
 use crate::cluster::Cluster;
 use crate::spec::Reach;
-
-/// For the look-up of one name.
-const LOOK_UP: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Compares the description with the cluster. Finds hosts whose address is another spelling of a member's, and seeds that lead nowhere;
@@ -27,10 +24,22 @@ impl Cluster {
             None => (Vec::new(), Vec::new()),
         };
         let inventory = self.inventory();
-        let other_names = self.other_names(observation, &inventory).await;
-        let mut found = aliases(&other_names, request, &new, &inventory);
+        let reach = self.0.access.real().map(|real| &real.resolved.reach);
+        let aliases = match reach {
+            Some(reach) => {
+                let is_here = |host: &HostName| matches!(reach.get(host), Some(Reach::Local));
+                aliases::find(observation, &inventory, is_here, numbers).await
+            }
+            None => Vec::new(),
+        };
+        let named = request.map_or(&[][..], |request| request.operation.leaving());
+        let concerns = |host: &HostName, node: NodeId| {
+            new.contains(host) || leaving.contains(&node) || named.contains(&host.clone().into())
+        };
+        let mut found: Vec<Finding> =
+            aliases.iter().map(|alias| alias.finding(&inventory, concerns)).collect();
         if request.is_some_and(|request| !request.operation.is_gone()) {
-            let is_alias = |id: &NodeId| other_names.iter().any(|(.., node)| node.id == *id);
+            let is_alias = |id: &NodeId| aliases.iter().any(|alias| alias.node() == Some(*id));
             let nodes = leaving.iter().filter(|id| !is_alias(id)).filter_map(|id| observation.nodes.get(id));
             found.extend(undescribed(nodes, &inventory));
         }
@@ -41,17 +50,6 @@ impl Cluster {
         found.extend(self.stale_seeds(observation, &inventory).await);
         found.extend(self.other_tiers(observation, &new));
         found
-    }
-
-    /// Hosts that are described by another spelling of a member's address, with that and the member.
-    async fn other_names<'a>(
-        &self,
-        observation: &'a Observation,
-        inventory: &'a Inventory,
-    ) -> Vec<(&'a HostName, Address, &'a Node)> {
-        let Some(real) = self.0.access.real() else { return Vec::new() };
-        let is_here = |host: &HostName| matches!(real.resolved.reach.get(host), Some(Reach::Local));
-        same_machine(observation, inventory, is_here).await
     }
 
     /// Members that run with a `--ts-store` which their host's description lacks: no check has judged that disk.
@@ -183,38 +181,6 @@ impl Cluster {
     }
 }
 
-/// A host whose address is written in another way matches no node, so what is described of it would be ignored.
-fn aliases(
-    other_names: &[(&HostName, Address, &Node)],
-    request: Option<&Request>,
-    new: &[HostName],
-    inventory: &Inventory,
-) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for (host, written, node) in other_names {
-        let advertised = node.address.known().map(ToString::to_string).unwrap_or_default();
-        let is_concerned = request.is_some_and(|request| {
-            let mut leaving = request.operation.leaving().iter();
-            new.contains(host)
-                || leaving.any(|name| *name == node.id.into() || *name == HostName::clone(host).into())
-        });
-        let severity = if is_concerned { Severity::Refuse } else { Severity::Warn };
-        let message = format!(
-            "host {host} is described at {written}, and that is {} of this cluster, which advertises {advertised}",
-            node.id
-        );
-        let cure = match node.address.known().and_then(|address| inventory.host_at(address)) {
-            Some(same) => {
-                format!("take host {host} out of the description: host {same} is the same machine's")
-            }
-            None => format!("write advertise_addr = \"{advertised}\" for host {host} in the description"),
-        };
-        let finding = Finding::new("host-alias", severity, message).cure(cure);
-        found.push(if is_concerned { finding.retry(Retry::NeedsPerson) } else { finding });
-    }
-    found
-}
-
 /// Leaving nodes at whose address no host is described: who owns their processes is not known then.
 fn undescribed<'a>(leaving: impl Iterator<Item = &'a Node>, inventory: &Inventory) -> Vec<Finding> {
     let problem = |node: &Node| {
@@ -230,51 +196,57 @@ fn undescribed<'a>(leaving: impl Iterator<Item = &'a Node>, inventory: &Inventor
     leaving.filter_map(problem).collect()
 }
 
-/// Hosts that match no node by their address, with the node that is at it all the same.
-async fn same_machine<'a>(
-    observation: &'a Observation,
-    inventory: &'a Inventory,
-    is_here: impl Fn(&HostName) -> bool,
-) -> Vec<(&'a HostName, Address, &'a Node)> {
-    let is_number = |address: &Address| address.host().parse::<IpAddr>().is_ok();
-    // Two numbers were compared already.
-    let candidates = |written: &Address| -> Vec<(&'a Node, &'a Address)> {
-        let there = observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
-        let may_be = |address: &Address| {
-            address.port() == written.port() && !(is_number(address) && is_number(written))
-        };
-        there.filter_map(|node| Some((node, node.address.known().filter(|a| may_be(a))?))).collect()
-    };
-    let unmatched =
-        inventory.hosts.iter().filter(|(_, host)| observation.at_address(&host.address).is_empty());
-    let looks = unmatched.map(|(name, host)| {
-        let (candidates, is_here) = (candidates(&host.address), is_here(name));
-        async move {
-            if candidates.is_empty() {
-                return None;
-            }
-            let own = numbers(&host.address).await;
-            for (node, theirs) in candidates {
-                // Every machine has the loopback addresses.
-                let tells = |ip: &IpAddr| !ip.is_loopback() || is_here;
-                if own.intersection(&numbers(theirs).await).any(tells) {
-                    return Some((name, host.address.clone(), node));
-                }
-            }
-            None
-        }
-    });
-    join_all(looks).await.into_iter().flatten().collect()
-}
+#[cfg(test)]
+mod tests {
+    use kwdb_scale_core::fact::Fact;
 
-/// The IP addresses that an address stands for. None where its name cannot be looked up.
-pub(crate) async fn numbers(address: &Address) -> BTreeSet<IpAddr> {
-    if let Ok(ip) = address.host().parse::<IpAddr>() {
-        return [ip.to_canonical()].into();
+    use super::*;
+    use crate::Change;
+    use crate::draft::tests::observed;
+
+    /// The findings on a new host with these keys, beside three members with this locality.
+    async fn told(keys: &str, of_members: Option<&str>) -> Vec<String> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("cluster.toml");
+        let host = "[[host]]\nname = \"n4\"\ntransport = \"local\"\nlisten_addr = \"127.0.0.4:1\"";
+        std::fs::write(&file, format!("[cluster]\nsecure = false\n{host}\n{keys}\n")).unwrap();
+        let cluster = Cluster::open(&file).await.unwrap();
+        let mut observation = observed(&[(1, "127.0.0.1:1"), (2, "127.0.0.2:1"), (3, "127.0.0.3:1")]);
+        if let Some(locality) = of_members {
+            observation.nodes.values_mut().for_each(|node| node.locality = Fact::Known(locality.into()));
+        }
+        let request = cluster.request(Change::add(["n4"])).unwrap();
+        let found = cluster.described(&observation, Some(&request)).await;
+        found.iter().map(|f| format!("{} [{}] {}", f.severity, f.check, f.message)).collect()
     }
-    let name = (address.host().to_owned(), 0);
-    match tokio::time::timeout(LOOK_UP, tokio::net::lookup_host(name)).await {
-        Ok(Ok(found)) => found.map(|at| at.ip().to_canonical()).collect(),
-        _ => BTreeSet::new(),
+
+    #[tokio::test]
+    async fn other_tiers_and_another_order_are_a_warning() {
+        let members = Some("region=a,zone=b");
+        assert_eq!(told("locality = \"region=x,zone=y\"", members).await, [""; 0]);
+        assert_eq!(told("", None).await, [""; 0], "KWDB makes the same tier up for all");
+        for (keys, has) in [
+            ("locality = \"zone=y,region=x\"", "the tiers zone, region"),
+            ("locality = \"region=x\"", "the tiers region"),
+            ("", "no tiers"),
+        ] {
+            let warning = format!(
+                "warning [locality-tiers] the locality of host n4 has {has}, and those of the members have the tiers region, zone"
+            );
+            assert_eq!(told(keys, members).await, [warning]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_host_has_one_time_series_directory_for_each_store_or_none() {
+        let with = async |series: &str| {
+            told(&format!("stores = [\"/a\", \"/b\"]\nts_store = [{series}]"), None).await
+        };
+        assert_eq!(with("").await, [""; 0]);
+        assert_eq!(with("\"/c\", \"/d\"").await, [""; 0]);
+        for wrong in ["\"/c\"", "\"/c\", \"/d\", \"/e\""] {
+            let said = with(wrong).await.concat();
+            assert!(said.starts_with("refused [host-ts-store] host n4 has "), "{wrong}: {said}");
+        }
     }
 }

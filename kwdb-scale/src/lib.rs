@@ -67,6 +67,7 @@
 //! | `sim` | no | `Cluster::simulated`, and all of the simulated KWDB in `sim` |
 
 mod access;
+mod aliases;
 mod builder;
 mod change;
 mod cluster;

@@ -16,8 +16,8 @@ use kwdb_scale_core::start_command::StartCommand;
 use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 use toml::Table;
 
+use crate::aliases::numbers;
 use crate::builder::ClusterBuilder;
-use crate::described::numbers;
 use crate::error::Error;
 use crate::spec::{ClusterSpec, HostSpec};
 use host::Found;
@@ -252,4 +252,4 @@ fn with_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

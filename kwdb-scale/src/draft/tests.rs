@@ -12,7 +12,7 @@ use super::*;
 use crate::spec::Resolved;
 
 /// What the cluster tells of live nodes at these addresses.
-fn observed(nodes: &[(u32, &str)]) -> Observation {
+pub(crate) fn observed(nodes: &[(u32, &str)]) -> Observation {
     let (gateway, now) = (Address::new(nodes[0].1), "2026-12-22T12:00:00Z".parse::<Timestamp>().unwrap());
     let cluster = ClusterRow {
         cluster_id: "3f2c".into(),

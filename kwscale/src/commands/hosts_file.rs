@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use kwdb_scale_core::topology::HostName;
+use kwdb_scale_core::topology::{Address, HostName};
 use kwdb_scale_local::read_text;
 
 use crate::failure::Failure;
 
 /// A host of the file.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Debug)]
 pub(crate) struct Target {
     /// A DNS name or an IP address, without brackets.
     pub(crate) host: String,
@@ -25,6 +25,11 @@ impl Target {
             Some(port) if self.host.contains(':') => format!("[{}]:{port}", self.host),
             Some(port) => format!("{}:{port}", self.host),
         })
+    }
+
+    /// Equal for two spellings of one host. A port that is left out counts as 0, because `--port` chooses it.
+    fn address(&self) -> Address {
+        Address::new(format!("[{}]:{}", self.host, self.port.unwrap_or_default()))
     }
 
     fn parse(text: &str) -> Result<Self, &'static str> {
@@ -79,7 +84,7 @@ fn parse(text: &str) -> Result<Vec<Target>, String> {
                 ", line {number}: '{word}' cannot be used: {why}; write host, host:port or [address]:port"
             )
         })?;
-        if let Some(first) = seen.insert(target.clone(), number) {
+        if let Some(first) = seen.insert(target.address(), number) {
             return Err(format!(
                 ", line {number}: '{}' stands in line {first} already; write each host once",
                 target.name()
@@ -110,6 +115,8 @@ mod tests {
             ("", "names no host"),
             ("# none\n", "names no host"),
             ("a\nb\na", "line 3: 'a' stands in line 1"),
+            ("db1:22\nDB1:22", "line 2: 'DB1:22' stands in line 1"),
+            ("::1\n[0:0::1]", "line 2: '0:0::1' stands in line 1"),
             ("a\n-oProxyCommand=x", "line 2"),
             ("$(touch x)", "line 1"),
             ("a;reboot", "line 1"),

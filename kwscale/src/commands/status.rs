@@ -7,6 +7,7 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use kwdb_scale_core::assess::Finding;
 use kwdb_scale_core::kwbase::parse::StatusRow;
 use kwdb_scale_core::ports::PortErrorKind;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
@@ -33,6 +34,8 @@ struct Shown<'a> {
     running: Option<&'a Snapshot>,
     /// The newest operation that has not ended and does not run, else the one that ended last.
     last: Option<Entry>,
+    /// Where the cluster's file does not fit the cluster.
+    findings: &'a [Finding],
     /// Left out unless ranges give up replicas and no operation runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     unwatched: Option<&'a Unwatched>,
@@ -74,11 +77,13 @@ pub(crate) async fn status(
     let status = Status::of(label, &cluster.inventory(), &observation, stale);
     let unwatched = Unwatched::find(&cluster, &observation).await;
     let said = if deploy { Some(scripts(&cluster).await) } else { None };
+    let findings = cluster.described(&observation, None).await;
     if ui.json() {
         ui.print_json(&Shown {
             status: &status,
             running: record.running.as_ref(),
             last: record.last().map(|past| record.entry(past)),
+            findings: &findings,
             unwatched: unwatched.as_ref(),
             deploy: said.as_ref(),
         })?;
@@ -93,8 +98,8 @@ pub(crate) async fn status(
         (None, None) => print_last(ui, &record),
     }
     ui.print(status.text(global, holder.is_some(), ui.verbose));
-    for finding in cluster.described(&observation, None).await {
-        ui.say(ui.finding(&finding));
+    for finding in &findings {
+        ui.say(ui.finding(finding));
     }
     let leaving =
         observation.of_class(NodeClass::Leaving).filter(|node| !node.is_drained()).map(|node| node.id);

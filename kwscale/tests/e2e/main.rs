@@ -14,6 +14,7 @@
     reason = "a test without a harness"
 )]
 
+mod addresses;
 mod certificates;
 mod change;
 mod compat;
@@ -151,6 +152,7 @@ const CASES: &[Entry] = &[
     ),
     both("an_undescribed_time_series_disk_is_unknown", disks::an_undescribed_time_series_disk_is_unknown),
     both("a_live_store_is_never_cleared", wipe::a_live_store_is_never_cleared),
+    both("a_node_with_a_relative_store_is_stopped", wipe::a_node_with_a_relative_store_is_stopped),
     both("over_ssh", ssh::over_ssh),
     both("two_stores_a_node", change::two_stores_a_node),
     both("single_replica_out_but_never_in", change::single_replica_out_but_never_in),
@@ -164,7 +166,8 @@ const CASES: &[Entry] = &[
     ),
     both("the_leaving_node_killed_in_the_middle", middle::the_leaving_node_killed_in_the_middle),
     both("three_nodes_and_wrong_names", refuse::three_nodes_and_wrong_names),
-    both("what_the_file_has_wrong", refuse::what_the_file_has_wrong),
+    both("addresses_of_seeds_that_are_gone", addresses::seeds_that_are_gone),
+    both("addresses_in_other_spellings", addresses::other_spellings),
     both("a_dead_node_and_drift", refuse::a_dead_node_and_drift),
     both("a_constraint_names_the_leaving_node", refuse::a_constraint_names_the_leaving_node),
     both("a_host_that_is_not_fit", refuse::a_host_that_is_not_fit),

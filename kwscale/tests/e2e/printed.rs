@@ -64,6 +64,10 @@ pub(crate) fn work(case: &Case, out: &Out) {
     if out.line.split(' ').any(|word| ["--help", "completions"].contains(&word)) {
         return;
     }
+    // `kwscale` has a command of its own for each of kwbase that a person needs here. The log shows those that it ran itself.
+    for line in out.stdout.lines().chain(out.stderr.lines()).filter(|line| !line.contains(" DEBUG ")) {
+        assert!(!advises_kwbase(line), "a message printed a command of kwbase, which no case pastes: {line}");
+    }
     for command in commands(out) {
         let goes_on = [",", ";", " and ", " or "].iter().any(|word| command.contains(word));
         assert!(!goes_on, "a sentence goes on behind a command: {command}");
@@ -81,6 +85,15 @@ pub(crate) fn work(case: &Case, out: &Out) {
             assert!(works(case, command, is_change), "a message printed `{command}`, which does not work");
         }
     }
+}
+
+/// `true` if a line has a client command of `kwbase` with a node id or a flag. Without them it only names the command.
+fn advises_kwbase(line: &str) -> bool {
+    let is_argument = |word: &str| word.starts_with(|c: char| c == '-' || c.is_ascii_digit());
+    line.split("kwbase ").skip(1).any(|rest| match rest.split(' ').collect::<Vec<_>>()[..] {
+        ["node" | "cert", _, word, ..] | ["quit" | "init" | "sql", word, ..] => is_argument(word),
+        _ => false,
+    })
 }
 
 fn works(case: &Case, command: &str, is_change: bool) -> bool {

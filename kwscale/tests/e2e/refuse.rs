@@ -35,39 +35,6 @@ pub(crate) fn three_nodes_and_wrong_names(case: &Case) {
     assert!(out.code == Some(3) || out.stdout.contains("nothing to do"), "{}", out.stdout);
 }
 
-/// The file names a seed that is gone, one that is to leave, and a member by another spelling of its address.
-pub(crate) fn what_the_file_has_wrong(case: &Case) {
-    let lab = case.lab(5, SPEED, &[]);
-    let text = fs::read_to_string(lab.cluster_file()).unwrap();
-    let address = |name: &str| {
-        let host = text.split(&format!("name = \"{name}\"")).nth(1).unwrap();
-        host.split("listen_addr = \"").nth(1).unwrap().split('"').next().unwrap().to_owned()
-    };
-    let (first, last) = (address("n1"), address("n5"));
-    let with = |seeds: &str| {
-        let lines = text
-            .lines()
-            .map(|l| if l.starts_with("seeds") { format!("seeds = [{seeds}]") } else { l.to_owned() });
-        lines.collect::<Vec<_>>().join("\r\n")
-    };
-    let stale = lab.edited("stale.toml", |_| with(&format!("\"127.0.0.1:1\", \"{last}\"")));
-    for change in ["5", "n5"] {
-        lab.with(&stale, &["check", "scale-in", change]).exit(0).says(&["no member is at 127.0.0.1:1"]);
-    }
-    // None of them answers: the hosts of the file do.
-    let stale = lab.edited("gone.toml", |_| format!("\u{feff}{}", with("\"127.0.0.1:1\"")));
-    lab.with(&stale, &["status"]).exit(0).says(&["no member is at 127.0.0.1:1"]);
-    let nameless = lab.edited("nameless.toml", |_| with(&format!("\"gone.invalid:26257\", \"{last}\"")));
-    lab.with(&nameless, &["status"]).exit(0).says(&["cannot be looked up here of gone.invalid:26257"]);
-    let named = first.replace("127.0.0.1", "localhost");
-    let alias = lab.edited("alias.toml", |text| {
-        text.replace(&format!("listen_addr = \"{first}\""), &format!("listen_addr = \"{named}\""))
-    });
-    let words = [&*format!("host n1 is described at {named}"), "that is node 1 of this cluster", &first];
-    lab.with(&alias, &["status"]).exit(0).says(&words);
-    lab.with(&alias, &["plan", "scale-out", "n1"]).exit(3).says(&words);
-}
-
 pub(crate) fn a_dead_node_and_drift(case: &Case) {
     let lab = case.lab(5, SPEED, &[]);
     let plan = lab.plan(&["scale-in", "5"]);
@@ -214,8 +181,7 @@ pub(crate) fn a_host_that_is_not_fit(case: &Case) {
     // No program at all.
     let file = with_program("/nonexistent/kwbase".to_owned());
     lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["n4", "/nonexistent/kwbase"]);
-    let address = fs::read_to_string(lab.cluster_file()).unwrap();
-    let address = address.rsplit_once("listen_addr = \"").unwrap().1.split('"').next().unwrap().to_owned();
+    let address = lab.listen_addr("n4");
     // What the description alone makes impossible.
     let with_line = |key: &str, value: &str| {
         lab.edited("edited.toml", |text| {

@@ -394,6 +394,13 @@ impl TestLab<'_> {
         (out.code == Some(0)).then(|| Status(out.json()))
     }
 
+    /// The address of a host, as the file has it.
+    pub(crate) fn listen_addr(&self, name: &str) -> String {
+        let text = fs::read_to_string(self.cluster_file()).unwrap();
+        let host = text.split(&format!("name = \"{name}\"")).nth(1).unwrap();
+        host.split("listen_addr = \"").nth(1).unwrap().split('"').next().unwrap().to_owned()
+    }
+
     /// The program that the hosts run as kwbase.
     pub(crate) fn kwbase(&self) -> PathBuf {
         match &self.case.real {

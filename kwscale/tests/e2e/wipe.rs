@@ -1,4 +1,4 @@
-//! The store of a node that runs is never cleared, by whatever path the node was started with.
+//! A node is known by its store, by whatever path it was started with: the store is never cleared, and a stop finds the process.
 
 use std::fs;
 use std::net::TcpListener;
@@ -56,6 +56,27 @@ pub(crate) fn a_live_store_is_never_cleared(case: &Case) {
     let mounted = by_hand(case, &lab, mount, &home);
     is_refused(&lab, &lab.cluster_file(), mounted);
     end(case, mounted);
+}
+
+/// The host's `owner = "pid"` has the node stopped by a signal.
+pub(crate) fn a_node_with_a_relative_store_is_stopped(case: &Case) {
+    let lab = case.lab(3, 40, &["--ranges", "4"]);
+    lab.lab("add", &[]);
+    let home = lab.inside("nodes/n4");
+    fs::create_dir_all(&home).unwrap();
+    let pid = by_hand(case, &lab, "cd \"$1\"; shift; exec \"$@\" --store store", &home);
+    let address = lab.status().node(4).unwrap()["address"].to_string();
+    let described = format!("\"{}\"", lab.listen_addr("n4"));
+    lab.rewrite(|text| {
+        text.replace(&described, &address).replace("name = \"n4\"\n", "name = \"n4\"\nowner = \"pid\"\n")
+    });
+
+    let astray = lab.edited("astray.toml", |text| text.replace("/nodes/n4/store", "/nodes/n4/other"));
+    lab.with(&astray, &["check", "scale-in", "n4"]).exit(3).says(&["the process of node 4 is not found"]);
+    lab.change(&["scale-in", "n4"]);
+    case.until("the node has ended", 20, || test_kill_process(pid).is_err());
+    // `safe-to-wipe` tells a node that was stopped from one that died by this.
+    assert_eq!(lab.status().node(4).unwrap()["draining"], true);
 }
 
 /// Starts a node as the shell text has it, which gets its home and the command line. Gives its process.

@@ -1,0 +1,87 @@
+//! Files whose seeds lead nowhere, or whose hosts have other spellings of the nodes' addresses.
+
+use rustix::process::Signal;
+
+use crate::support::Case;
+
+/// Returns the text of a file with other seeds, and with the line ends of Windows.
+fn with_seeds(text: &str, seeds: &[&str]) -> String {
+    let line =
+        |line: &str| if line.starts_with("seeds") { format!("seeds = {seeds:?}") } else { line.to_owned() };
+    text.lines().map(line).collect::<Vec<_>>().join("\r\n")
+}
+
+/// A member is found through a leaving seed, else through a host of the file, else through the plan in the journal.
+pub(crate) fn seeds_that_are_gone(case: &Case) {
+    const GONE: &str = "127.0.0.1:1";
+    const NAMED: &str = "no member is at 127.0.0.1:1";
+    let lab = case.lab(4, 40, &["--ranges", "10"]);
+    lab.control("rpc");
+    let last = lab.listen_addr("n4");
+    let stale = lab.edited("stale.toml", |text| with_seeds(&text, &[GONE, &last]));
+    for change in ["4", "n4"] {
+        lab.with(&stale, &["check", "scale-in", change, "--wait-healthy", "90s"]).exit(0).says(&[NAMED]);
+    }
+    let gone = lab.edited("gone.toml", |text| format!("\u{feff}{}", with_seeds(&text, &[GONE])));
+    lab.with(&gone, &["status"]).exit(0).says(&[NAMED]);
+    let nameless = lab.edited("nameless.toml", |text| with_seeds(&text, &["gone.invalid:26257", &last]));
+    lab.with(&nameless, &["status"]).exit(0).says(&["cannot be looked up here of gone.invalid:26257"]);
+
+    let bare = lab.edited("bare.toml", |text| with_seeds(text.split("[[host]]").next().unwrap(), &[GONE]));
+    lab.with(&bare, &["status"]).exit(3).says(&["cannot be read"]);
+    for (words, class) in [(&["resume", "--undo", "--yes"][..], "member"), (&["resume", "--yes"], "removed")]
+    {
+        let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
+        let running = lab.start(&["apply", &plan, "--yes"]);
+        case.until("the node is marked", 60, || running.stderr().contains("[2/4]"));
+        running.signal(Signal::KILL);
+        running.end(case);
+        lab.with(&bare, words).exit(0);
+        assert_eq!(lab.status().class(4), class);
+    }
+}
+
+pub(crate) fn other_spellings(case: &Case) {
+    let lab = case.lab(3, 40, &["--ranges", "4"]);
+    lab.lab("add", &[]);
+    let with_line = |text: String, host: &str, line: &str| {
+        text.replace(&format!("name = \"{host}\"\n"), &format!("name = \"{host}\"\n{line}\n"))
+    };
+
+    // KWDB keeps the capitals.
+    let capitals = lab.listen_addr("n4").replace("127.0.0.1", "LocalHost");
+    lab.rewrite(|text| with_line(text, "n4", &format!("advertise_addr = \"{capitals}\"")));
+    lab.change(&["scale-out", "n4", "--no-await-balance"]).says(&["node 4 joined"]);
+    lab.rewrite(|text| text.replace("LocalHost", "localHOST"));
+    let status = lab.status();
+    assert_eq!(
+        (&status.node(4).unwrap()["host"], &status.0["findings"]),
+        (&"n4".into(), &serde_json::json!([]))
+    );
+
+    // A name in place of the IP address matches no node, so that the host's owner would be ignored.
+    let first = lab.listen_addr("n1");
+    let named = first.replace("127.0.0.1", "localhost");
+    let alias = lab.edited("alias.toml", |text| {
+        let text = text.replace(&format!("listen_addr = \"{first}\""), &format!("listen_addr = \"{named}\""));
+        with_line(text, "n1", "owner = \"systemd\"")
+    });
+    let words = [&*format!("host n1 is described at {named}"), "that is node 1 of this cluster", &first];
+    lab.with(&alias, &["status"]).exit(0).says(&words).says(&["without a node: n1"]);
+    lab.with(&alias, &["status", "--format", "json"]).exit(0).says(&words);
+    for change in
+        [&["scale-out", "n1"][..], &["scale-in", "n1"], &["scale-in", "1"], &["reach", "n2", "n3", "n4"]]
+    {
+        let refused =
+            lab.with(&alias, &[&["check"], change].concat()).exit(3).says(&["refused [host-alias]"]);
+        assert!(
+            !refused.stdout.contains("stop what") && !refused.stdout.contains("clear"),
+            "node 1 is a member"
+        );
+        refused.says(&words);
+    }
+
+    lab.change(&["scale-in", "n4"]);
+    assert_eq!(lab.status().node(4).unwrap()["draining"], true);
+    lab.kwscale(&["safe-to-wipe", "n4"]).exit(0).says(&["no process uses the directories of host n4"]);
+}
