@@ -5,6 +5,8 @@ use std::path::Path;
 
 /// Reads a text file: UTF-8, with or without a byte-order mark, or UTF-16 with its mark.
 ///
+/// Mends what conversions and joined files leave: line ends of CR alone or CR CR LF, and a mark at the start of a later line.
+///
 /// # Errors
 /// What the system says; [`InvalidData`](io::ErrorKind::InvalidData) for another encoding.
 pub fn read_text(file: &Path) -> io::Result<String> {
@@ -20,7 +22,13 @@ fn decode(bytes: Vec<u8>) -> io::Result<String> {
     };
     // UTF-32, and UTF-16 without its mark, have these.
     let text = text.filter(|text| !text.contains('\0'));
-    text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is no text in UTF-8; save it as UTF-8"))
+    text.map(mended)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is no text in UTF-8; save it as UTF-8"))
+}
+
+fn mended(text: String) -> String {
+    let text = if text.contains('\n') { text.replace("\r\r\n", "\r\n") } else { text.replace('\r', "\n") };
+    text.replace("\n\u{feff}", "\n")
 }
 
 fn utf16(bytes: &[u8], read: fn([u8; 2]) -> u16) -> Option<String> {
@@ -41,6 +49,9 @@ mod tests {
         let big: Vec<u8> = [0xfeff].into_iter().chain(units()).flat_map(u16::to_be_bytes).collect();
         for bytes in [text.as_bytes().to_vec(), format!("\u{feff}{text}").into_bytes(), little.clone(), big] {
             assert_eq!(decode(bytes).unwrap(), text);
+        }
+        for odd in ["a\rb\r", "a\r\r\nb\r\r\n", "\u{feff}a\n\u{feff}b"] {
+            assert_eq!(decode(odd.into()).unwrap().lines().collect::<Vec<_>>(), ["a", "b"], "{odd:?}");
         }
         // GBK, Latin-1, UTF-16 without its mark, UTF-32, and half a sign.
         for bytes in [

@@ -1,5 +1,7 @@
 //! Mistakes in a file in plain words.
 
+use super::ClusterSpec;
+
 /// Most changes of a letter between a key and what was meant.
 const NEAR: usize = 2;
 
@@ -7,8 +9,16 @@ const NEAR: usize = 2;
 pub(super) fn plain(message: &str, line: &str) -> String {
     let line = line.split('#').next().unwrap_or_default();
     // Web pages and Chinese input methods make these.
-    let mut unquoted = line.split(['"', '\'']).step_by(2).flat_map(str::chars);
-    if let Some(space) = unquoted.find(|c| c.is_whitespace() && !c.is_ascii()) {
+    let unquoted: String = line.split(['"', '\'']).step_by(2).collect();
+    if let Some(sign) =
+        unquoted.chars().find(|c| matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'))
+    {
+        return format!("U+{:04X} cannot be seen: type the line anew", u32::from(sign));
+    }
+    if unquoted.contains(" //") || unquoted.contains(" ;") {
+        return "a comment begins with `#`".to_owned();
+    }
+    if let Some(space) = unquoted.chars().find(|c| c.is_whitespace() && !c.is_ascii()) {
         return format!("U+{:04X} only looks like a space: put a plain one in its place", u32::from(space));
     }
     let line = line.trim();
@@ -36,15 +46,33 @@ fn names(message: &str, line: &str) -> Option<String> {
     }
     // The tables are known at the top only.
     let is_above = known.contains(&"cluster") && !line.starts_with('[');
-    Some(match is_above {
-        true => format!("`{unknown}` stands above all tables: put it below its own, such as `[cluster]`"),
-        false => unknown_key(unknown, known),
+    Some(match table_of(unknown) {
+        _ if is_above => {
+            format!("`{unknown}` stands above all tables: put it below its own, such as `[cluster]`")
+        }
+        Some(table) if !line.starts_with('[') => format!("`{unknown}` belongs below `{table}`"),
+        _ if *unknown == "insecure" => {
+            "write `secure = false` below `[cluster]` for an insecure cluster".to_owned()
+        }
+        _ => unknown_key(unknown, known),
     })
+}
+
+/// The first table that has this key.
+fn table_of(key: &str) -> Option<&'static str> {
+    let knows = |table: &&str| {
+        let read = toml::from_str::<ClusterSpec>(&format!("{table}\n{} = 1", toml::Value::from(key)));
+        read.is_ok() || read.is_err_and(|e| !e.message().starts_with("unknown field"))
+    };
+    ["[cluster]", "[[host]]", "[sql]", "[ssh]", "[certificates]"].into_iter().find(knows)
 }
 
 /// `[table]` and `[[table]]`.
 fn header(message: &str, line: &str) -> Option<String> {
     let (table, is_list) = (line.trim_matches(['[', ']', ' ']), line.starts_with("[["));
+    if line.starts_with("[ [") || line.ends_with("] ]") {
+        return Some(format!("write `[[{table}]]`"));
+    }
     if message.starts_with("unclosed") {
         return Some(if is_list { format!("write `[[{table}]]`") } else { format!("write `[{table}]`") });
     }
@@ -71,7 +99,8 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     let says = |all: &[&str]| all.iter().any(|words| message.contains(words));
     let bare = value.trim_matches(QUOTES);
     if message == "duplicate key" {
-        return Some(format!("`{key}` is there twice: keep one"));
+        let or = if key == "name" { ", or begin the next host with `[[host]]`" } else { "" };
+        return Some(format!("`{key}` is there twice: keep one{or}"));
     }
     if key.is_empty() {
         return Some("the key before `=` is missing".to_owned());
@@ -95,7 +124,7 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
         let length = if value.parse::<u32>().is_ok() { value } else { "30" };
         return Some(format!("`{key}` is a length of time: write such as `{key} = \"{length}s\"`"));
     }
-    if says(&["missing escaped value"]) {
+    if says(&["missing escaped value", "unicode value"]) {
         return Some(format!(
             "write `{key} = '{bare}'`: between double quotes `\\` has a meaning of its own"
         ));

@@ -213,6 +213,14 @@ fn seeds(access: &AccessSpec, hosts: &Hosts) -> Result<Vec<Address>, String> {
         return Err("[cluster]: no seeds and no [[host]]; name at least one SQL address of a node in seeds"
             .to_owned());
     }
+    for seed in seeds.iter().map(Address::as_str) {
+        if let Some(odd) = seed.chars().find(|c| !c.is_ascii_graphic() || *c == ',') {
+            let seed = seed.escape_debug();
+            return Err(format!(
+                "[cluster]: the seed '{seed}' holds {odd:?}; write each as \"host:port\", in quotes of its own"
+            ));
+        }
+    }
     if let Some(seed) = seeds.iter().find(|s| s.port().is_none_or(|p| p == 0) || s.host().is_empty()) {
         return Err(format!("[cluster]: the seed '{seed}' is no SQL address; write host:port"));
     }

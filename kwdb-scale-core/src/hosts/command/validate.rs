@@ -29,6 +29,9 @@ impl KwbaseHost {
             if !text.starts_with('/') {
                 return fail(field, &format!("'{text}' is not an absolute path"), "start it with /");
             }
+            if text.ends_with(char::is_whitespace) {
+                return fail(field, &format!("'{text}' ends with a space"), "take it out");
+            }
             if text.split('/').any(|part| part == "..") {
                 return fail(field, &format!("'{text}' holds .."), "write the path that is meant");
             }
@@ -195,8 +198,11 @@ pub(super) fn check_address(address: &Address) -> Result<(), String> {
     if text.is_empty() {
         return Err("is empty".to_owned());
     }
-    if text.starts_with('-') || text.chars().any(|c| c.is_control() || c.is_whitespace() || c == ',') {
+    if text.starts_with('-') {
         return Err(format!("'{}' is no address", text.escape_debug()));
+    }
+    if let Some(odd) = text.chars().find(|c| !c.is_ascii_graphic() || *c == ',') {
+        return Err(format!("'{}' is no address: it holds {odd:?}", text.escape_debug()));
     }
     let (host, port) = text.rsplit_once(':').map_or((text, None), |(h, p)| (h, Some(p)));
     if text.contains("://") {
