@@ -25,6 +25,8 @@ pub(crate) struct Alias<'a> {
     node: Option<(NodeId, &'a Address)>,
     /// Why it is unknown whether a node is there.
     doubt: Option<&'static str>,
+    /// The nodes without a host that may be there, where a loopback address hides which.
+    hidden: Vec<NodeId>,
 }
 
 impl Alias<'_> {
@@ -32,19 +34,26 @@ impl Alias<'_> {
         self.node.map(|(id, _)| id)
     }
 
-    /// Warns, or refuses if the change `concerns` the host or its node.
+    /// Refuses if a node that may be there leaves, or if the request names a host that shares an address with a node. Warns otherwise.
     pub(crate) fn finding(
         &self,
         inventory: &Inventory,
-        concerns: impl Fn(&HostName, NodeId) -> bool,
+        is_named: impl Fn(&HostName) -> bool,
+        leaving: &[NodeId],
     ) -> Finding {
         let Self { host, written, .. } = self;
-        let finding = |severity, what: String| {
-            Finding::new("host-alias", severity, format!("host {host} is described at {written}, and {what}"))
+        let finding = |refuses: bool, what: String, cure: String| {
+            let severity = if refuses { Severity::Refuse } else { Severity::Warn };
+            let message = format!("host {host} is described at {written}, and {what}");
+            let finding = Finding::new("host-alias", severity, message).cure(cure);
+            if refuses { finding.retry(Retry::NeedsPerson) } else { finding }
         };
         let Some((node, advertised)) = self.node else {
-            return finding(Severity::Warn, format!("whether a member is there is unknown: {LOOPBACK}"))
-                .cure("if one is, write the address that it advertises as advertise_addr of that host");
+            return finding(
+                self.hidden.iter().any(|node| leaving.contains(node)),
+                format!("whether a member is there is unknown: {LOOPBACK}"),
+                "describe each member's host by the address that its node advertises".to_owned(),
+            );
         };
         let cure = match inventory.host_at(advertised) {
             Some(same) => {
@@ -60,10 +69,7 @@ impl Alias<'_> {
                 format!("if it is, {cure}; if not, describe the host by an address of its own"),
             ),
         };
-        match concerns(host, node) {
-            true => finding(Severity::Refuse, what).cure(cure).retry(Retry::NeedsPerson),
-            false => finding(Severity::Warn, what).cure(cure),
-        }
+        finding(is_named(host) || leaving.contains(&node), what, cure)
     }
 }
 
@@ -97,18 +103,15 @@ pub(crate) async fn find<'a, Numbers: Future<Output = BTreeSet<IpAddr>>>(
         let candidates = || nodes.iter().zip(&of_nodes).filter(|((_, at), _)| may_match(written, at));
         let before = found.len();
         for (node, theirs) in candidates().filter(|(_, theirs)| !own.is_disjoint(theirs)) {
-            found.push(Alias {
-                host,
-                written,
-                node: Some(*node),
-                doubt: doubt(&(&own | theirs), is_here(host)),
-            });
+            let doubt = doubt(&(&own | theirs), is_here(host));
+            found.push(Alias { host, written, node: Some(*node), doubt, hidden: Vec::new() });
         }
-        let may_be_there = |((_, at), theirs): (&(NodeId, &Address), _)| {
+        let hidden = candidates().filter(|((_, at), theirs)| {
             inventory.host_at(at).is_none() && (is_hidden(written, &own) || is_hidden(at, theirs))
-        };
-        if found.len() == before && candidates().any(may_be_there) {
-            found.push(Alias { host, written, node: None, doubt: Some(LOOPBACK) });
+        });
+        let hidden: Vec<NodeId> = hidden.map(|((id, _), _)| *id).collect();
+        if found.len() == before && !hidden.is_empty() {
+            found.push(Alias { host, written, node: None, doubt: None, hidden });
         }
     }
     found
@@ -164,7 +167,7 @@ mod tests {
         numbers.split_whitespace().map(|ip| ip.parse().unwrap()).collect()
     }
 
-    /// The findings on host h, for a change that concerns it. The other hosts have the addresses of `described`.
+    /// The findings on host h, for a change that names it and removes node 1. The other hosts have the addresses of `described`.
     async fn told(written: &str, is_here: bool, nodes: &[(u32, &str)], described: &[&str]) -> Vec<String> {
         let host =
             |at: &str| InventoryHost { address: Address::new(at), sql_address: None, brpc_address: None };
@@ -172,7 +175,7 @@ mod tests {
         let hosts = others.chain([("h".into(), host(written))]).collect();
         let (observation, inventory) = (observed(nodes), Inventory { hosts, ..Inventory::default() });
         let found = find(&observation, &inventory, |_| is_here, look_up).await;
-        let findings = found.iter().map(|alias| alias.finding(&inventory, |_, _| true));
+        let findings = found.iter().map(|alias| alias.finding(&inventory, |_| true, &[NodeId(1)]));
         findings.map(|finding| format!("{}: {}", finding.severity, finding.message)).collect()
     }
 
@@ -211,6 +214,8 @@ mod tests {
         assert!(here.contains("and that is node 1"), "{here}");
         let elsewhere = told("localhost:1", false, &local, &[]).await.concat();
         assert!(elsewhere.contains("whether that is node 1") && elsewhere.ends_with(LOOPBACK), "{elsewhere}");
+        let leaves = told("bastion:1", false, &TWO, &["10.0.0.2:1"]).await.concat();
+        assert!(leaves.starts_with("refused: "), "the host of node 1 may have an owner: {leaves}");
         assert_eq!(
             told("bastion:1", false, &TWO, &["10.0.0.1:1"]).await,
             [format!(

@@ -13,6 +13,7 @@ use kwdb_scale_core::topology::{Address, HostName, Locality, NodeClass, NodeId};
 
 use crate::aliases::{self, numbers};
 use crate::cluster::Cluster;
+use crate::draft::store;
 use crate::spec::Reach;
 
 impl Cluster {
@@ -33,11 +34,9 @@ impl Cluster {
             None => Vec::new(),
         };
         let named = request.map_or(&[][..], |request| request.operation.leaving());
-        let concerns = |host: &HostName, node: NodeId| {
-            new.contains(host) || leaving.contains(&node) || named.contains(&host.clone().into())
-        };
+        let is_named = |host: &HostName| new.contains(host) || named.contains(&host.clone().into());
         let mut found: Vec<Finding> =
-            aliases.iter().map(|alias| alias.finding(&inventory, concerns)).collect();
+            aliases.iter().map(|alias| alias.finding(&inventory, is_named, &leaving)).collect();
         if request.is_some_and(|request| !request.operation.is_gone()) {
             let is_alias = |id: &NodeId| aliases.iter().any(|alias| alias.node() == Some(*id));
             let nodes = leaving.iter().filter(|id| !is_alias(id)).filter_map(|id| observation.nodes.get(id));
@@ -52,7 +51,7 @@ impl Cluster {
         found
     }
 
-    /// Members that run with a `--ts-store` which their host's description lacks: no check has judged that disk.
+    /// Members that keep time-series data elsewhere than their hosts' descriptions say: no check has judged those disks.
     async fn unseen_series_disks(&self, observation: &Observation, inventory: &Inventory) -> Option<Finding> {
         let warn = |message: String| Finding::new("ts-store-undescribed", Severity::Warn, message);
         let commands = match self.0.access.real()?.start_commands(&observation.gateway).await {
@@ -65,22 +64,18 @@ impl Cluster {
             let name = inventory.host_at(node.address.known()?)?;
             let host = self.hosts().iter().find(|host| host.name == *name)?;
             let flags = commands.iter().find(|command| command.node_id == node.id)?.flags();
-            let (_, directory) = flags.into_iter().find(|(flag, _)| flag == "ts-store")?;
-            // A relative path cannot be compared.
-            let differs = |described: &String| {
-                directory.starts_with('/') && Path::new(described) != Path::new(&directory)
-            };
-            host.ts_store
-                .first()
-                .is_none_or(differs)
-                .then(|| format!("host {name} runs with --ts-store={directory}"))
+            Some(format!("host {name} runs with {}", other_series_flag(host, &flags)?))
         };
         let mut lines = observation.of_class(NodeClass::Member).filter_map(unseen).peekable();
         lines.peek()?;
         let finding = warn(
             "how full some time-series disks are is unknown: the description does not name them".to_owned(),
         );
-        Some(lines.fold(finding, Finding::evidence).cure("give each of these hosts its ts_store"))
+        Some(
+            lines
+                .fold(finding, Finding::evidence)
+                .cure("give each of these hosts the stores and the ts_store that its node runs with"),
+        )
     }
 
     fn series_stores(&self, new: &[HostName]) -> Vec<Finding> {
@@ -109,7 +104,14 @@ impl Cluster {
             return Vec::new();
         }
         let is_member = |seed: &Address| {
+            // A node may listen at another address than it advertises.
+            let listens = |host: &KwbaseHost| {
+                host.sql_addr.as_ref().or(host.listen_addr.as_ref()) == Some(seed)
+                    && host.rpc_address().is_some_and(|at| !observation.at_address(&at).is_empty())
+            };
             nodes().any(|node| [&node.sql_address, &node.address].iter().any(|a| a.known() == Some(seed)))
+                || observation.gateway == *seed
+                || self.hosts().iter().any(listens)
         };
         let strange: Vec<&Address> = real.resolved.seeds.iter().filter(|seed| !is_member(seed)).collect();
         let looked_up = join_all(strange.into_iter().map(async |seed| (seed, numbers(seed).await))).await;
@@ -178,6 +180,23 @@ impl Cluster {
             found.push(Finding::new("locality-tiers", Severity::Warn, message).cure(cure));
         }
         found
+    }
+}
+
+/// Returns the flag of a node that puts its time-series data elsewhere than the description of its host does.
+fn other_series_flag(host: &KwbaseHost, flags: &[(String, String)]) -> Option<String> {
+    let first = |name: &str| flags.iter().find(|(flag, _)| flag == name).map(|(_, value)| value);
+    // A relative path cannot be compared.
+    let differs =
+        |runs: &str, described: &str| runs.starts_with('/') && Path::new(runs) != Path::new(described);
+    match (first("ts-store"), host.ts_store.first()) {
+        (Some(runs), Some(described)) if !differs(runs, described) => None,
+        (Some(runs), _) => Some(format!("--ts-store={runs}")),
+        (None, Some(_)) => Some("no --ts-store".to_owned()),
+        (None, None) => {
+            let runs = store(first("store")?).path;
+            differs(&runs, &host.stores.first()?.path).then(|| format!("--store={runs}"))
+        }
     }
 }
 

@@ -86,13 +86,18 @@ impl<'a> Disks<'a> {
     /// Why that is unknown.
     pub(crate) fn of_series(self, node: &Node) -> Result<Option<SeriesDisk<'a>>, String> {
         let (host, facts, all) = self.host(node)?;
+        let first = facts.stores.first();
+        // The disk of a directory that is not the node's says nothing.
+        if let Some(store) = first.filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
+            return Err(format!("host {host}: its described store {} does not exist", store.path));
+        }
+        if let Some(other) =
+            first.and_then(|store| node_of(self.obs, store)).filter(|other| other.id != node.id)
+        {
+            return Err(format!("host {host}: its described store is that of {}", other.id));
+        }
         // Only the first directory holds such data (server/config.go).
         let Some(series) = used_for(all, DirectoryUse::TimeSeries).next() else {
-            let first = facts.stores.first();
-            // The disk of a directory that is not the node's says nothing.
-            if let Some(store) = first.filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
-                return Err(format!("host {host}: its described store {} does not exist", store.path));
-            }
             return match first.and_then(StoreFacts::series_mount) {
                 Some(mount) => {
                     Err(format!("host {host}: {mount} is a disk of its own, whose room was not read"))
@@ -110,6 +115,19 @@ impl<'a> Disks<'a> {
             beside.iter().any(|store| Path::new(&series.directory).starts_with(&store.directory));
         let disk = SeriesDisk { host, directory: &series.directory, space, is_own: beside.is_empty() };
         Ok((!is_counted).then_some(disk))
+    }
+
+    /// Says of each of these nodes why its time-series disk is unknown. Says nothing unless the cluster has such data, or one of them
+    /// such a disk.
+    pub(crate) fn unknown_series(self, nodes: &[&Node]) -> Vec<String> {
+        let has_own = |node: &&Node| matches!(self.of_series(node), Ok(Some(disk)) if disk.is_own);
+        if !self.obs.has_series() && !nodes.iter().any(has_own) {
+            return Vec::new();
+        }
+        nodes
+            .iter()
+            .filter_map(|node| Some(format!("{}: {}", node.id, self.of_series(node).err()?)))
+            .collect()
     }
 
     /// Returns the host of a node and its first store there, if the host was looked at.
@@ -130,6 +148,11 @@ impl<'a> Disks<'a> {
         let machine = machine.ok_or_else(|| format!("the disks of host {host} were not looked at"))?;
         Ok((host, facts, &machine.file_systems))
     }
+}
+
+/// The node of the cluster whose directory a store is, by the address that it wrote there. Never a removed one.
+pub(super) fn node_of<'a>(obs: &'a Observation, store: &StoreFacts) -> Option<&'a Node> {
+    obs.at_address(store.advertised.known()?.as_ref()?).pop()
 }
 
 fn used_for(all: &[FileSystem], purpose: DirectoryUse) -> impl Iterator<Item = &FileSystem> {

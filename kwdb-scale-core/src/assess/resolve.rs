@@ -272,7 +272,10 @@ impl<'a> Resolver<'a> {
         if !unnamed.is_empty() {
             message.push_str(&format!("; the address of {} is unknown", list(&unnamed)));
         }
-        let cure = format!("name the node by its id: {}", self.known_nodes());
+        let cure = format!(
+            "describe the host by the address that its node advertises, or name the node by its id: {}",
+            self.known_nodes()
+        );
         self.refuse(TARGETS, message, Some(cure), Retry::NeedsPerson);
         None
     }

@@ -311,6 +311,9 @@ pub(super) fn fullest(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fa
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
     let staying: Vec<&Node> =
         obs.of_class(NodeClass::Member).filter(|n| plan.leaving(n.id).is_none()).collect();
+    if let Some(why) = disks(obs, plan).unknown_series(&staying).into_iter().next() {
+        return Fact::Unknown(format!("a time-series disk was not read: {why}"));
+    }
     let new = plan.change.add.len();
     let kept = match moves {
         Fact::Known(moves) => moves.kept,

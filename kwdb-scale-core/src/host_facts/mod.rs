@@ -170,10 +170,10 @@ impl StoreFacts {
         self.mounts.known().is_some_and(|all| all.iter().any(|at| same_path(at, &self.path)))
     }
 
-    /// The mount point of its time-series data, where that is a disk of its own.
+    /// The mount point of its time-series data, or of a part of it, where that is a disk of its own.
     pub(crate) fn series_mount(&self) -> Option<&str> {
         let directory = series_in(&self.path);
-        self.mounted_below().find(|at| same_path(at, &directory))
+        self.mounted_below().find(|at| std::path::Path::new(at).starts_with(&directory))
     }
 
     /// The mount points that are known below it.

@@ -373,7 +373,7 @@ case!(constraint_that_kwdb_gives_up, 5, |c| {
     c.ranges[8].kind = RangeKind::TimeSeries;
     c.ranges[8].table_id = Some(79);
     scale_in(&[5])
-}, refuse [], warn ["constraints-name"]);
+}, refuse [], warn ["constraints-name", "ts-disk-unknown"]);
 case!(constraint_names_the_leaving_node, 5, |c| {
     c.zones.push(partition(1, "a", 3, "constraints = '[-region=NODE5]',\n\tlease_preferences = '[[+region=NODE5], [+region=NODE1]]'"));
     scale_in(&[5])

@@ -255,7 +255,7 @@ impl Found {
 }
 
 /// Reads a `--store`: a path, or `path=…,attrs=…,size=…`.
-fn store(value: &str) -> StoreSpec {
+pub(crate) fn store(value: &str) -> StoreSpec {
     let mut store = StoreSpec::new("");
     for part in value.split(',') {
         match part.split_once('=') {

@@ -142,9 +142,10 @@ fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     }
     for file_system in &machine.file_systems {
         shown(out, "room", &file_system.space, |space| {
-            let (free, size) = (gib(space.free), gib(space.size));
+            let (unit, power) = if space.size >> 30 > 0 { ("GiB", 30) } else { ("MiB", 20) };
+            let [free, size] = [space.free, space.size].map(|bytes| bytes as f64 / f64::from(1 << power));
             format!(
-                "{}: {free} of {size} GiB free on {} ({})",
+                "{}: {free:.1} of {size:.1} {unit} free on {} ({})",
                 file_system.directory, space.mount, space.source
             )
         });
@@ -184,10 +185,6 @@ fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
 
 fn lines(items: impl Iterator<Item = String>) -> String {
     items.collect::<Vec<_>>().join("\n")
-}
-
-fn gib(bytes: u64) -> String {
-    format!("{:.1}", bytes as f64 / f64::from(1 << 30))
 }
 
 fn installation(i: &Installed) -> String {

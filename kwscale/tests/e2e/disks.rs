@@ -52,4 +52,12 @@ pub(crate) fn an_undescribed_time_series_disk_is_unknown(case: &Case) {
         let file = lab.edited("wrong.toml", |text| text.replace(&line, wrong));
         lab.with(&file, &check).exit(0).says(&[&format!("host n4 runs with --ts-store={series}")]);
     }
+    let store = lab.inside("nodes/n1/store").display().to_string();
+    let file = lab.edited("wrong.toml", |text| {
+        text.replace(&store, "/data/kwdb")
+            .replace("name = \"n2\"\n", "name = \"n2\"\nts_store = [\"/data/ts\"]\n")
+    });
+    lab.with(&file, &check)
+        .exit(0)
+        .says(&[&format!("host n1 runs with --store={store}"), "host n2 runs with no --ts-store"]);
 }

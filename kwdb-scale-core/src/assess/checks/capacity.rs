@@ -170,14 +170,10 @@ pub(super) fn series_full(cx: &Context<'_>) -> Vec<Problem> {
 /// Nodes whose time-series disk or data cannot be measured, on a cluster that has such data or such disks.
 pub(super) fn series_unknown(cx: &Context<'_>) -> Vec<Problem> {
     let disks = cx.disks();
-    let nodes = cx.staying.iter().chain(&cx.leaving);
-    let has_own = |node: &&Node| matches!(disks.of_series(node), Ok(Some(disk)) if disk.is_own);
-    if !cx.obs.has_series() && !nodes.clone().any(has_own) {
-        return Vec::new();
-    }
     let mut found = Vec::new();
-    let lines: Vec<String> =
-        nodes.filter_map(|node| Some(format!("{}: {}", node.id, disks.of_series(node).err()?))).collect();
+    // Nothing is read from a machine that is gone.
+    let leaving = cx.leaving.iter().filter(|node| !cx.states_gone(node));
+    let lines = disks.unknown_series(&cx.staying.iter().chain(leaving).copied().collect::<Vec<_>>());
     if !lines.is_empty() {
         found.push(
             Problem::new("how full some time-series disks are is unknown")
@@ -186,7 +182,7 @@ pub(super) fn series_unknown(cx: &Context<'_>) -> Vec<Problem> {
         );
     }
     let uncounted = cx.leaving.iter().filter_map(|node| disks.of_series(node).ok()?).filter(|d| !d.is_own);
-    found.extend(uncounted.map(|series| {
+    found.extend(uncounted.filter(|_| cx.obs.has_series()).map(|series| {
         Problem::new(format!(
             "how much time-series data leaves host {} is unknown: KWDB does not count {}, which shares the disk of a store",
             series.host, series.directory

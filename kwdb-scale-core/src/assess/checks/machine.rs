@@ -2,8 +2,8 @@
 //! certificates stand in `certificates`, those of the network in `network`.
 
 use super::Problem;
-use super::stores::member_with;
 use super::subjects::{Joining, machines};
+use crate::assess::disks::node_of;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::{
@@ -157,7 +157,7 @@ pub(super) fn running(cx: &Context<'_>) -> Vec<Problem> {
             }
         }
         if !lines.is_empty() {
-            let cure = match new.facts.stores.iter().find_map(|store| member_with(cx, store)) {
+            let cure = match new.facts.stores.iter().find_map(|store| node_of(cx.obs, store)) {
                 Some(node) => {
                     format!("that is {} of this cluster: leave it alone, and name another host", node.id)
                 }

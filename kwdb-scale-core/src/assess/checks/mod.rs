@@ -320,7 +320,7 @@ static CATALOGUE: &[Check] = table! {
         "how full the disks are is known", "unknown is never zero";
     "ts-disk-full", [NO REFUSE REFUSE NO], capacity::series_full,
         "the remaining disks for time-series data have room for what leaves", "KWDB guards no such disk outside a store (storage/mvcc.go)";
-    "ts-disk-unknown", [NO INFO INFO NO], capacity::series_unknown,
+    "ts-disk-unknown", [NO WARN WARN NO], capacity::series_unknown,
         "how full the disks for time-series data are is known", "unknown is never zero";
     // Time-series settings.
     "settings-known", [WARN WARN WARN NO], settings::known,

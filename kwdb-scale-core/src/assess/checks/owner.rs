@@ -1,7 +1,7 @@
 //! Checks on what owns the process of a node: a unit or a container, by whose name it is started and stopped.
 
-use super::stores::member_with;
 use super::{Problem, means, subjects};
+use crate::assess::disks::node_of;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryUser, HostFacts, Machine, NodeProcess, Owner, StartLine, UNIT};
@@ -64,13 +64,8 @@ fn another(facts: &HostFacts, main: u32) -> Option<&[String]> {
 }
 
 /// Why the process of a node is not found that is to be stopped by a signal. `None` where it is, or is stopped in another way.
-fn unfound(cx: &Context<'_>, node: &Node, facts: &HostFacts) -> Option<String> {
+fn unfound(facts: &HostFacts) -> Option<String> {
     facts.machine.as_deref().filter(|machine| machine.owner == Owner::Pid)?;
-    if let Some(other) =
-        facts.stores.iter().filter_map(|store| member_with(cx, store)).find(|other| other.id != node.id)
-    {
-        return Some(format!("the described store is that of {}", other.id));
-    }
     match &facts.users {
         Fact::Known(users) if users.iter().any(DirectoryUser::is_node) => None,
         Fact::Known(_) => Some("no node holds the lock of its store".to_owned()),
@@ -179,7 +174,19 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
             }
             _ => continue,
         };
-        if let Some(why) = unfound(cx, node, facts).filter(|_| node.is_live != Fact::Known(false)) {
+        let mut others = facts.stores.iter().filter_map(|store| Some((store, node_of(cx.obs, store)?)));
+        if let Some((store, other)) = others.find(|(_, other)| other.id != node.id) {
+            found.push(
+                Problem::new(format!(
+                    "host {host} does not confirm {}: its store {} is that of {}",
+                    node.id, store.path, other.id
+                ))
+                .cure(format!("correct how host {host} is reached, or its stores, in its description"))
+                .retry(Retry::WhenFactChanges(format!("store of host {host}"))),
+            );
+            continue;
+        }
+        if let Some(why) = unfound(facts).filter(|_| node.is_live != Fact::Known(false)) {
             found.push(
                 Problem::new(format!("the process of {} is not found on host {host}, so its stop would end nothing: {why}", node.id))
                     .cure(format!("correct the stores of host {host} in its description, or leave its owner out: kwbase quit stops it then"))

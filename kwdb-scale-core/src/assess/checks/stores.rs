@@ -2,6 +2,7 @@
 
 use super::Problem;
 use super::subjects::joining;
+use crate::assess::disks::node_of;
 use crate::assess::safety::{Answer, KEEP_LAST_COPY, LIVED_ON, last_copies, safe_to_move};
 use crate::assess::{Choice, Context, Finding, Retry};
 use crate::fact::Fact;
@@ -39,12 +40,6 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
     found
-}
-
-/// The node of the cluster whose directory a store is, by the address that it wrote there. Never a removed one.
-pub(super) fn member_with<'a>(cx: &Context<'a>, store: &StoreFacts) -> Option<&'a Node> {
-    let Fact::Known(Some(address)) = &store.advertised else { return None };
-    cx.obs.at_address(address).pop()
 }
 
 /// Members that run, and would not start again: their stores lack the start mode.
@@ -86,7 +81,7 @@ fn lived_on(cx: &Context<'_>, host: &HostName, path: &str) -> Option<Problem> {
 
 /// A store that holds something, where nobody asked for it to be cleared.
 fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
-    if let Some(node) = member_with(cx, store) {
+    if let Some(node) = node_of(cx.obs, store) {
         return a_members(host, store, node);
     }
     if let Some(problem) = lived_on(cx, host, &store.path) {
@@ -227,7 +222,7 @@ fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<
     if old.nodes.is_empty() {
         let mut paths = Vec::new();
         for store in &old.in_use {
-            let of_member = member_with(cx, store).map(|node| a_members(host, store, node));
+            let of_member = node_of(cx.obs, store).map(|node| a_members(host, store, node));
             if let Some(problem) = of_member.or_else(|| lived_on(cx, host, &store.path)) {
                 found.push(problem);
                 continue;

@@ -49,6 +49,15 @@ fn time_series_disks_that_are_too_full() {
     // Beside the relational data it is, unless it is a disk of its own.
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb".into()]);
     assert!(told(&scene).unwrap().contains("host h3: /data/n3/tsdb is a disk of its own"));
+    scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb/78".into()]);
+    assert!(told(&scene).unwrap().contains("host h3: /data/n3/tsdb/78 is a disk of its own"));
+    // Its way leads to another machine.
+    scene.cluster.host_mut(2).stores[0].advertised = Fact::Known(Some(address(1)));
+    let all = told(&scene).unwrap();
+    assert!(
+        all.starts_with("warning") && all.contains("host h2: its described store is that of node 1"),
+        "{all}"
+    );
 }
 
 #[test]

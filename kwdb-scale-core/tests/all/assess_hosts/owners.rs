@@ -180,13 +180,26 @@ fn a_leaving_node_whose_process_is_not_found() {
             .contains("is not found on host h5, so its stop would end nothing")
     );
     assert!(refusals(Fact::unknown("denied")).ends_with("denied"));
+}
 
-    let mut scene = Scene::new();
-    scene.machine(LEAVING).owner = Owner::Pid;
-    let facts = scene.cluster.host_mut(LEAVING);
-    facts.users = user(DirectoryHold::Node);
-    facts.stores[0].advertised = Fact::Known(Some("10.0.0.1:26257".into()));
-    scene.finds(scale_in(&[LEAVING]), Severity::Refuse, "process-owner", &["store is that of node 1"]);
+/// The way to the host leads to another machine, or its description names another member's store.
+#[test]
+fn the_host_of_a_leaving_node_must_confirm_it() {
+    for owner in [Owner::Quit, Owner::Pid, Owner::Systemd { unit: "kaiwudb".into() }] {
+        let mut scene = Scene::new();
+        scene.machine(5).owner = owner;
+        let facts = scene.cluster.host_mut(5);
+        facts.users = Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "root", "kwbase")]);
+        facts.stores[0].advertised = Fact::Known(Some("10.0.0.1:26257".into()));
+        let words = [
+            "host h5 does not confirm node 5: its store /data/n5 is that of node 1",
+            "how host h5 is reached",
+        ];
+        let refused = scene.assess(scale_in(&[5]));
+        let said: String =
+            refused.refusals().filter(|f| f.check == "process-owner").map(ToString::to_string).collect();
+        assert!(words.iter().all(|words| said.contains(words)), "{said}");
+    }
 }
 
 /// A stop past what starts the node again would not last.
