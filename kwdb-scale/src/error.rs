@@ -142,6 +142,11 @@ impl Cure {
     pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
         // No live node may leave while a member is down.
         let is_whole = observation.of_class(NodeClass::Dead).next().is_none();
+        let drained = || observation.of_class(NodeClass::Leaving).filter(|n| n.is_drained()).map(|n| n.id);
+        let of_drained = |nodes: Vec<NodeId>| {
+            let stop = is_whole.then(|| Self::Plan(Change::remove(nodes.clone())));
+            stop.into_iter().chain([Self::Recommission(nodes)]).collect()
+        };
         match (finding.check.as_str(), &finding.retry) {
             (_, Some(Retry::After(wait))) => {
                 vec![Self::Wait(Duration::try_from(*wait).unwrap_or(Duration::from_secs(1)))]
@@ -173,12 +178,13 @@ impl Cure {
                     Self::Plan(change)
                 }]
             }
-            ("drained-still-running", _) => {
-                let drained =
-                    observation.of_class(NodeClass::Leaving).filter(|n| n.is_drained()).map(|n| n.id);
-                let drained: Vec<NodeId> = drained.collect();
-                let stop = is_whole.then(|| Self::Plan(Change::remove(drained.clone())));
-                stop.into_iter().chain([Self::Recommission(drained)]).collect()
+            ("drained-still-running", _) => of_drained(drained().collect()),
+            // An empty node still runs at the address of a new host.
+            ("hosts-known", Some(Retry::WhenFactChanges(fact))) => {
+                match drained().find(|id| *fact == format!("class of {id}")) {
+                    Some(node) => of_drained(vec![node]),
+                    None => vec![Self::by_person(finding)],
+                }
             }
             ("none-leaving", _) => {
                 let marked = observation.of_class(NodeClass::Leaving).filter(|n| !n.is_drained());

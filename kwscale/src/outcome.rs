@@ -213,10 +213,7 @@ impl Ending<'_> {
                         &standing(self.ledger, stopped.reason).iter().collect::<Vec<_>>(),
                     );
                 }
-                let is_command = |line: &str| {
-                    !self.next.is_empty()
-                        && ["resume ", "recommission "].iter().any(|verb| line.starts_with(verb))
-                };
+                let is_command = |line: &str| !self.next.is_empty() && names_a_command(line);
                 let advice: Vec<&String> = stopped.next.iter().filter(|line| !is_command(line)).collect();
                 list("what can be done:\n", &advice);
             }
@@ -226,6 +223,11 @@ impl Ending<'_> {
         list("take it back with:\n", &back);
         text
     }
+}
+
+/// `true` for advice of the library that `kwscale` replaces by a command to paste.
+pub(crate) fn names_a_command(advice: &str) -> bool {
+    ["resume ", "recommission "].iter().any(|verb| advice.starts_with(verb))
 }
 
 /// What was done so far, one a line.

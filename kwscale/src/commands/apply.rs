@@ -21,7 +21,7 @@ use crate::open::{directory_of, journal_dir, open_with, own_journals};
 use crate::outcome::{self, exit_of, nothing_to_do};
 use crate::signals::StopSignals;
 use crate::ui::Ui;
-use crate::ways::{Marks, next_commands};
+use crate::ways::{Marks, in_a_sentence, next_commands};
 
 pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<Exit, Failure> {
     if args.run.own_session {
@@ -72,10 +72,16 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     }
     let gone = gone_machines(&cluster, &plan);
     let operation = cluster.start(order).await?;
+    let before = survey.newest().ok().flatten();
     // It is the newest, so that nothing bars its undo.
-    let shown = Shown { given: args.journal.as_deref(), may_undo: true, events: args.run.events };
+    let shown = Shown {
+        given: args.journal.as_deref(),
+        may_undo: true,
+        follows_unfinished: before.is_some(),
+        events: args.run.events,
+    };
     let exit = drive(ui, global, &cluster, &survey.journals, operation, shown).await?;
-    if let (Exit::Refused, Ok(Some(before))) = (exit, survey.newest()) {
+    if let (Exit::Refused, Some(before)) = (exit, before) {
         ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.ways(before)));
     } else if exit == Exit::Refused && args.plan.is_file() && !ui.json() && args.run.events.is_none() {
         let commands = after_drift(global, &cluster, &plan, &args.plan).await;
@@ -266,7 +272,12 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         return detach(ui, global, &cluster, words, args.journal.as_deref(), None).await;
     }
     let operation = if args.undo { cluster.undo(&past).await? } else { cluster.resume(&past).await? };
-    let shown = Shown { given: args.journal.as_deref(), may_undo, events: args.run.events };
+    let shown = Shown {
+        given: args.journal.as_deref(),
+        may_undo,
+        follows_unfinished: false,
+        events: args.run.events,
+    };
     let exit = drive(ui, global, &cluster, &survey.journals, operation, shown).await?;
     if !args.undo && !is_undone {
         say_gone(ui, exit, &gone_machines(&cluster, plan));
@@ -331,14 +342,26 @@ async fn to_resume(survey: &Survey<'_>, named: Option<&Path>) -> Result<Past, Fa
 ///
 /// # Errors
 /// With exit code 4 or 5 when the undo stopped on the way; what it came to otherwise.
-pub(crate) async fn undo(ui: &Ui, cluster: &Cluster, past: &Past) -> Result<Vec<String>, Failure> {
+pub(crate) async fn undo(
+    ui: &Ui,
+    global: &Global,
+    cluster: &Cluster,
+    past: &Past,
+    journal: Option<&Path>,
+) -> Result<Vec<String>, Failure> {
     let operation = cluster.undo(past).await?;
-    match run(ui, &operation, None).await? {
+    let end = run(ui, &operation, None).await?;
+    let exit = exit_of(&end);
+    match end {
         End::Done(what) | End::Undone(what) => Ok(what),
         End::Stopped(stopped) => {
-            let next = stopped.next.join("; ");
-            let exit = exit_of(&End::Stopped(stopped.clone()));
-            Err(Failure::new(exit, format!("the undo stopped: {}; {next}", stopped.message)))
+            let advice = stopped.next.into_iter().filter(|line| !outcome::names_a_command(line));
+            let next = next_commands(global, journal, &operation.ledger(), &Marks::default(), true);
+            let lines: String = advice
+                .chain(next.iter().map(|line| in_a_sentence(line)))
+                .map(|line| format!("\n  {line}"))
+                .collect();
+            Err(Failure::new(exit, format!("the undo stopped: {}{lines}", stopped.message)))
         }
     }
 }
@@ -364,6 +387,8 @@ struct Shown<'a> {
     /// The journal, or its directory, that the command line names.
     given: Option<&'a Path>,
     may_undo: bool,
+    /// `true` if an older operation has not ended, which would refuse a new plan too.
+    follows_unfinished: bool,
     events: Option<EventsArg>,
 }
 
@@ -376,8 +401,11 @@ async fn drive(
     operation: Operation,
     shown: Shown<'_>,
 ) -> Result<Exit, Failure> {
-    let end = run(ui, &operation, shown.events).await?;
+    let mut end = run(ui, &operation, shown.events).await?;
     let exit = exit_of(&end);
+    if let (End::Stopped(stopped), Exit::Refused, true) = (&mut end, exit, shown.follows_unfinished) {
+        stopped.next = vec!["go on with the operation that has not ended, or take it back".to_owned()];
+    }
     if shown.events.is_some() {
         watch::last_event(ui, exit, Some(&operation.snapshot()));
         return Ok(exit);

@@ -48,7 +48,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
         }
         ours.retain(is_there);
         if !ours.is_empty() && ours.is_subset(&named) {
-            undone = apply::undo(ui, &cluster, &past).await?;
+            undone = apply::undo(ui, global, &cluster, &past, args.journal.as_deref()).await?;
             ids.retain(|id| !ours.contains(id));
         } else if !ours.is_disjoint(&named) {
             let others: Vec<NodeId> = ours.difference(&named).copied().collect();

@@ -17,6 +17,7 @@ pub(crate) fn seeds_that_are_gone(case: &Case) {
     const NAMED: &str = "no member is at 127.0.0.1:1";
     let lab = case.lab(4, 40, &["--ranges", "10"]);
     lab.control("rpc");
+    lab.slow_the_stop();
     let last = lab.listen_addr("n4");
     let stale = lab.edited("stale.toml", |text| with_seeds(&text, &[GONE, &last]));
     for change in ["4", "n4"] {
@@ -52,7 +53,10 @@ pub(crate) fn other_spellings(case: &Case) {
     let capitals = lab.listen_addr("n4").replace("127.0.0.1", "LocalHost");
     lab.rewrite(|text| with_line(text, "n4", &format!("advertise_addr = \"{capitals}\"")));
     lab.change(&["scale-out", "n4", "--no-await-balance"]).says(&["node 4 joined"]);
-    lab.rewrite(|text| text.replace("LocalHost", "localHOST"));
+    let seeds = [lab.listen_addr("n1"), lab.listen_addr("n4")];
+    lab.rewrite(|text| {
+        with_seeds(&text, &[&seeds[0], &seeds[1]]).replace("\r\n", "\n").replace("LocalHost", "localHOST")
+    });
     let status = lab.status();
     assert_eq!(
         (&status.node(4).unwrap()["host"], &status.0["findings"]),

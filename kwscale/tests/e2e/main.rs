@@ -105,6 +105,7 @@ const CASES: &[Entry] = &[
         "a real node leaves logs and sockets of its own behind, and another case issues certificates for one",
     ),
     both("pasted_beside_a_stopped_operation", pasted::beside_a_stopped_operation),
+    both("pasted_after_a_second_stop", pasted::after_a_second_stop),
     both("pasted_with_deploy_sh", pasted::with_deploy_sh),
     both("the_mark_is_taken_back", middle::the_mark_is_taken_back),
     both("out_in_out_in", change::out_in_out_in),

@@ -52,7 +52,7 @@ pub(crate) fn with_deploy_sh(case: &Case) {
 /// A removal is stopped, and its node gets empty. The operator plans it anew.
 pub(crate) fn beside_a_stopped_operation(case: &Case) {
     let mut operator = Operator { case, lab: case.lab(4, 40, &[]), pasted: BTreeSet::new() };
-    operator.slows_the_stop();
+    operator.lab.slow_the_stop();
     let plan = operator.lab.plan(&["scale-in", "n3", "--redistribution", "off-during"]);
     let running = operator.lab.start(&["apply", &plan, "--yes"]);
     case.until("the node is marked", 60, || running.stderr().contains("[3/"));
@@ -69,6 +69,8 @@ pub(crate) fn beside_a_stopped_operation(case: &Case) {
         .exit(3)
         .says(&["what may help"]);
     operator.plans_the_stop_of_n3();
+    let occupied = operator.lab.kwscale(&["check", "scale-out", "n3", "--wipe-old-data"]).exit(3);
+    assert!(!commands(&occupied).is_empty(), "an empty node runs there, and a command stops it");
     let odd = format!("kwscale plan scale-in 3 --output=-x.json --cluster {}", operator.lab.cluster_file());
     let planned = operator.runs("", &odd);
     operator.pastes(&planned, "apply");
@@ -88,13 +90,38 @@ pub(crate) fn beside_a_stopped_operation(case: &Case) {
     operator.lab.kwscale(&["plan", "scale-in", "9", "-o", &pipe]).exit(3);
 }
 
+/// An undo fails, and a scale-out is stopped and applied again.
+pub(crate) fn after_a_second_stop(case: &Case) {
+    let mut operator = Operator { case, lab: case.lab(4, 40, &["--ranges", "10"]), pasted: BTreeSet::new() };
+    operator.lab.slow_the_stop();
+    operator.stops_a_removal(&[]);
+    operator.lab.control("command-line");
+    let program = format!("program = \"{}\"", operator.lab.kwbase().display());
+    let missing = "program = \"/nonexistent/kwbase\"";
+    operator.lab.rewrite(|text| text.replace(&program, missing));
+    let failed = operator.lab.kwscale(&["recommission", "3"]).says(&["the undo stopped"]);
+    assert_eq!(forms(&failed), ["resume"]);
+    operator.lab.rewrite(|text| text.replace(missing, &program));
+    operator.pastes(&failed, "resume").says(&["undone"]);
+
+    operator.lab.lab("add", &[]);
+    let plan = operator.lab.plan(&["scale-out", "n5"]);
+    let running = operator.lab.start(&["apply", &plan, "--yes"]);
+    case.until("the node has joined", 60, || running.stderr().contains("[2/3]"));
+    running.signal(Signal::INT);
+    running.end(case).exit(4);
+    let refused = operator.lab.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["comes first"]);
+    assert!(!refused.stdout.contains("make the plan again"), "the stopped operation comes first");
+    operator.pastes(&refused, "resume --undo").says(&["stays a member"]);
+}
+
 /// Goes through every situation on a lab with these options. Returns the forms that did not come up.
 fn left_unpasted(case: &Case, options: &[&str]) -> Vec<&'static str> {
     let (lab, up) = case.lab_up(3, 40, options);
     let mut operator = Operator { case, lab, pasted: BTreeSet::new() };
     operator.describes_the_cluster();
     operator.tries_the_lab(&up);
-    operator.slows_the_stop();
+    operator.lab.slow_the_stop();
     operator.stops_and_goes_on(&[]);
     operator.stops_and_goes_on(&["--journal", &operator.lab.path("other journals")]);
     operator.loses_the_emptied_node();
@@ -134,13 +161,6 @@ impl Operator<'_> {
                 || !["kwscale plan ", "kwscale check "].iter().any(|verb| command.starts_with(verb))
         });
         last.unwrap().exit(0)
-    }
-
-    /// Lets an empty node wait for 3 s of our clock before its stop, so that a signal comes in time.
-    fn slows_the_stop(&self) {
-        if self.case.real.is_none() {
-            self.lab.rewrite(|text| text.replace("sample_spacing = \"2s\"", "sample_spacing = \"60s\""));
-        }
     }
 
     /// Follows `status` from an empty node 3 that runs to a plan.

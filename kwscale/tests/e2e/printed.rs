@@ -64,8 +64,11 @@ pub(crate) fn work(case: &Case, out: &Out) {
     if out.line.split(' ').any(|word| ["--help", "completions"].contains(&word)) {
         return;
     }
-    // `kwscale` has a command of its own for each of kwbase that a person needs here. The log shows those that it ran itself.
-    for line in out.stdout.lines().chain(out.stderr.lines()).filter(|line| !line.contains(" DEBUG ")) {
+    // `kwscale` has its own command for each of kwbase that a person needs. Its log and a host's processes show those that it runs.
+    let is_of_a_host = out.line.split(' ').any(|word| ["run", "exec", "ssh"].contains(&word));
+    for line in
+        out.stdout.lines().chain(out.stderr.lines()).filter(|line| !is_of_a_host && !line.contains(" DEBUG "))
+    {
         assert!(!advises_kwbase(line), "a message printed a command of kwbase, which no case pastes: {line}");
     }
     for command in commands(out) {

@@ -428,6 +428,13 @@ impl TestLab<'_> {
         fs::write(self.cluster_file(), changed).unwrap();
     }
 
+    /// Lets an empty node of a lab at speed 40 wait for 3 s of our clock before its stop, so that a signal comes in time.
+    pub(crate) fn slow_the_stop(&self) {
+        if self.case.real.is_none() {
+            self.rewrite(|text| text.replace("sample_spacing = \"2s\"", "sample_spacing = \"60s\""));
+        }
+    }
+
     /// Says in the file how nodes are marked and stopped, whatever it said.
     pub(crate) fn control(&self, control: &str) {
         let text = fs::read_to_string(self.cluster_file()).unwrap();
