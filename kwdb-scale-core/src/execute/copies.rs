@@ -2,7 +2,7 @@
 //!
 //! A copy shows as a learner of its range. When it fails, KWDB takes the learner away and begins anew, with another store or the same one
 //! (`replicateQueue.process`, replicate_queue.go), and does so for ever. So a learner alone is no progress: it counts until its range
-//! has lost [`TRIES`] of them without any number falling.
+//! has lost [`TRIES`] of them without any number falling. Once all ranges together have lost so many, it counts only while it is there.
 
 use std::collections::BTreeMap;
 
@@ -59,9 +59,21 @@ impl Copies {
         }
     }
 
+    /// How many copies have failed, of all ranges together.
+    fn failures(&self) -> u32 {
+        self.by_range.values().map(|copy| copy.given_up).sum()
+    }
+
+    /// `true` if so many copies have failed that more are likely to.
+    pub(super) fn keep_failing(&self) -> bool {
+        self.failures() >= TRIES
+    }
+
     /// When a copy was last seen that may come to its end.
     pub(super) fn last_good(&self) -> Option<Timestamp> {
-        self.by_range.values().filter(|copy| copy.given_up < TRIES).map(|copy| copy.seen).max()
+        let keep_failing = self.keep_failing();
+        let is_good = |copy: &&Copy| copy.given_up < TRIES && (copy.to.is_some() || !keep_failing);
+        self.by_range.values().filter(is_good).map(|copy| copy.seen).max()
     }
 
     /// A range that is being copied now, with the store that takes it.
@@ -76,9 +88,10 @@ impl Copies {
         self.is_idle_series
     }
 
-    /// Ranges whose copies failed again and again: how often, and the store that was to take the last one.
+    /// Ranges whose copies failed, if they [keep failing](Self::keep_failing): how often, and the store that was to take the last one.
     pub(super) fn failing(&self) -> impl Iterator<Item = (RangeId, u32, StoreId)> + '_ {
-        let failing = self.by_range.iter().filter(|(_, copy)| copy.given_up >= TRIES);
+        let keep_failing = self.keep_failing();
+        let failing = self.by_range.iter().filter(move |(_, copy)| keep_failing && copy.given_up > 0);
         failing.map(|(range, copy)| (*range, copy.given_up, copy.last_to))
     }
 }
@@ -133,6 +146,27 @@ mod tests {
             copies.seen(t(10), [&range(&[1, 2, 5], Some(3))]);
             assert_eq!((copies.last_good(), copies.under_way()), (None, None));
         }
+    }
+
+    /// A copy that fails at once is seldom seen, and seldom twice of one range.
+    #[test]
+    fn failures_of_several_ranges_add_up() {
+        let mut copies = Copies::default();
+        let all = |copied: u64| -> Vec<RangeRow> {
+            let of =
+                |id| RangeRow { range_id: RangeId(id), ..range(&[1, 2, 5], (id == copied).then_some(3)) };
+            (1..=10).map(of).collect()
+        };
+        for (at, copied) in (0..).zip([1, 0, 2, 0]) {
+            copies.seen(t(at), &all(copied));
+        }
+        assert_eq!((copies.last_good(), copies.failing().count()), (Some(t(2)), 0));
+        for (at, copied) in (4..).zip([3, 0]) {
+            copies.seen(t(at), &all(copied));
+        }
+        assert_eq!((copies.last_good(), copies.failing().count()), (None, 3));
+        copies.seen(t(6), &all(4));
+        assert_eq!(copies.last_good(), Some(t(6)), "it may be a large one that comes to its end");
     }
 
     #[test]

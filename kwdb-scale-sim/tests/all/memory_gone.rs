@@ -142,6 +142,29 @@ async fn a_dead_node_is_removed_from_four_and_five() {
     }
 }
 
+/// Without failures a stall counts only when the stores are dead for all, and the scanner has come round: after 40 minutes.
+#[tokio::test]
+async fn a_repair_whose_copies_fail_is_a_stall() {
+    let world = with_dead(4, 0);
+    let rate = world.cluster().config().timings.snapshot_bytes_per_second;
+    let spec = TableSpec::new("tsdb", "large", 4);
+    world
+        .cluster()
+        .create_table(TableSpec { kind: RangeKind::TimeSeries, bytes_per_range: rate * 10, ..spec })
+        .unwrap();
+    world.advance(Duration::from_secs(3600));
+    world.cluster().kill_node(&address(4));
+    world.advance(Duration::from_secs(20));
+    for node in 1..=3 {
+        world.cluster().refuse_series(NodeId(node), true);
+    }
+    let began = world.now();
+    let stopped = stopped(run(&world, world.ports(), scale_in(&[4])).await);
+    let took = world.now().duration_since(began);
+    assert!(stopped.message.contains("KWDB begins to copy r"), "{stopped:?}");
+    assert!(took < SignedDuration::from_mins(35), "{took:#}");
+}
+
 #[tokio::test]
 async fn by_command_line_secure_and_insecure() {
     for security in [Security::Insecure, Security::Ca("lab".to_owned())] {

@@ -299,8 +299,12 @@ async fn a_scale_out_tells_how_many_time_series_ranges_the_new_node_has() {
         let (_, rest) = proof
             .split_once("of 20 time-series ranges n5 (node 5) has ")
             .unwrap_or_else(|| panic!("{proof}"));
-        let count: u32 = rest.lines().next().unwrap().parse().unwrap();
-        assert_eq!(count > 0, moves, "{proof}");
+        let count: u32 = rest.split([',', '\n']).next().unwrap().parse().unwrap();
+        assert_eq!(
+            (count > 0, proof.contains("time-series data is not balanced")),
+            (moves, !moves),
+            "{proof}"
+        );
     }
 }
 

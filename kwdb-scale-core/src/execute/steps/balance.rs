@@ -58,31 +58,43 @@ pub(super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
             ctx.state.scratch.want_leftovers = true;
             Verdict::Again
         }
-        Verdict::Done(note) => Verdict::Done(format!("{note}{}", series(ctx))),
+        Verdict::Done(note) => Verdict::Done(with_series(ctx, note)),
         waits => waits,
     }
 }
 
-/// How many time-series ranges the new nodes have, where the cluster has some.
-fn series(ctx: &Ctx<'_>) -> String {
+/// Adds how many time-series ranges the new nodes have, where the cluster has some. KWDB evens out all ranges together, so to wait for
+/// these is no help.
+#[allow(clippy::cast_precision_loss)]
+fn with_series(ctx: &Ctx<'_>, note: String) -> String {
     let ranges = match &ctx.obs.ranges {
         Fact::Known(ranges) => ranges,
         Fact::Unknown(why) => {
-            return format!("; how many time-series ranges the new nodes have is unknown: {why}");
+            return format!("{note}; how many time-series ranges the new nodes have is unknown: {why}");
         }
     };
     let series: Vec<_> = ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries).collect();
     if series.is_empty() {
-        return String::new();
+        return note;
     }
-    let on = |id: &NodeId| {
+    let count = |id: &NodeId| {
         let stores = ctx.obs.nodes.get(id).map(|node| &node.stores);
         let is_there = |store: &StoreId| stores.is_some_and(|stores| stores.contains_key(store));
-        let count = series.iter().filter(|range| range.replicas.iter().any(is_there)).count();
-        format!("{} has {count}", name(&ctx.state.ledger, *id))
+        series.iter().filter(|range| range.replicas.iter().any(is_there)).count() as u64
     };
-    let new: Vec<String> = ctx.state.ledger.joined.values().map(on).collect();
-    format!("; of {} time-series ranges {}", series.len(), new.join(", "))
+    let members: Vec<u64> = ctx.obs.of_class(NodeClass::Member).map(|node| count(&node.id)).collect();
+    let share = mean(members.into_iter());
+    let joined = || ctx.state.ledger.joined.values();
+    let new: Vec<String> =
+        joined().map(|id| format!("{} has {}", name(&ctx.state.ledger, *id), count(id))).collect();
+    let told = format!("of {} time-series ranges {}", series.len(), new.join(", "));
+    // KWDB picks ranges of either kind, so only half of an even share is expected.
+    match joined().any(|id| (count(id) as f64) < (share / 2.0).floor()) {
+        true => format!(
+            "time-series data is not balanced: {told}, and {share:.0} would be even; all ranges together: {note}"
+        ),
+        false => format!("{note}; {told}"),
+    }
 }
 
 fn spread(ctx: &mut Ctx<'_>) -> Verdict {

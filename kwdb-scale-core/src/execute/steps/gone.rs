@@ -444,7 +444,8 @@ fn moving(
         (Fact::Known(dead), Fact::Known(now)) => later(dead, SCANNER) > *now,
         _ => idle < limit.saturating_mul(2),
     };
-    if idle < limit || begins && hindered.is_none() {
+    let has_begun = ctx.state.scratch.drain.copies().keep_failing();
+    if idle < limit || begins && !has_begun && hindered.is_none() {
         return go_on(ctx, waiting);
     }
     let verdict = stall::stalled(ctx, left, nodes, &ranges.on_dead, "been replaced");

@@ -302,7 +302,7 @@ fn prove(ctx: &mut Ctx<'_>, host: &HostName, address: &Address, mode: &StartMode
         };
         let failing = ctx.state.scratch.drain.copies().failing().next();
         let failing = failing.map_or_else(String::new, |(range, times, store)| {
-            format!("; {times} copies of {range} failed, the last one to {store}")
+            format!("; the copy of {range} to {store} failed (failures seen: {times})")
         });
         return Verdict::Wait(format!("every range to have its replicas: {}{failing}{down}", brief(first)));
     }

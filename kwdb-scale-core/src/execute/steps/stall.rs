@@ -24,6 +24,9 @@ pub(super) fn wants_list(state: &State, at: Timestamp) -> bool {
 pub(super) fn waiting(ctx: &Ctx<'_>, left: u64, to: &str) -> String {
     let copies = ctx.state.scratch.drain.copies();
     let replicas = if left == 1 { "replica" } else { "replicas" };
+    if let Some((range, _, store)) = copies.failing().next() {
+        return format!("{left} {replicas} to {to}; copies fail, such as that of {range} to {store}");
+    }
     if copies.wait_for_scanner() {
         return format!(
             "{left} {replicas} of time-series ranges to {to}: KWDB gets to them by itself, mostly within 10 minutes"
@@ -55,7 +58,16 @@ pub(super) fn stalled(
     if !down.is_empty() {
         next.insert(0, format!("start {} again on its own store, then go on", names(ledger, &down)));
     }
+    let only_series = !ranges.is_empty() && ranges.iter().all(|range| range.kind == RangeKind::TimeSeries);
     let why = match failing.as_slice() {
+        // A copy that fails between two looks leaves no trace in its range.
+        [] if down.is_empty() && only_series => {
+            next.insert(
+                0,
+                "search the members' logs for these ranges, and look at their time-series disks".to_owned(),
+            );
+            "no other store takes them, or their copies fail at once".to_owned()
+        }
         [] if down.is_empty() => "no other store takes them".to_owned(),
         [] => format!(
             "no other store takes them, and {} {} down",
@@ -69,22 +81,19 @@ pub(super) fn stalled(
                     "search the log of the node with {store} for {range}, and look at its free space, time-series directories included"
                 ),
             );
-            format!("KWDB begins to copy {range} and fails, {times} times so far, the last time to {store}")
+            format!(
+                "KWDB begins to copy {range} and fails, the last time to {store} (failures seen: {times})"
+            )
         }
     };
-    evidence.extend(
-        failing
-            .iter()
-            .skip(1)
-            .take(most)
-            .map(|(range, times, store)| format!("{range}: {times} copies failed, the last one to {store}")),
-    );
+    evidence.extend(failing.iter().skip(1).take(most).map(|(range, times, store)| {
+        format!("{range}: its copy to {store} failed (failures seen: {times})")
+    }));
     if !failing.is_empty() && !down.is_empty() {
         evidence.push(format!("down: {}", names(ledger, &down)));
     }
     evidence.extend(ranges.iter().take(most).map(range_line));
     let is_down = |id: &NodeId| ctx.obs.nodes.get(id).is_some_and(|n| n.is_available == Fact::Known(false));
-    let only_series = !ranges.is_empty() && ranges.iter().all(|range| range.kind == RangeKind::TimeSeries);
     if only_series && nodes.iter().any(is_down) {
         next.insert(
             0,
