@@ -10,7 +10,7 @@ use crate::host_facts::{DirectoryUse, FileSystem, HostFacts, Space, StoreContent
 use crate::observation::{Node, Observation};
 use crate::request::Inventory;
 use crate::rows::StoreRow;
-use crate::topology::{HostName, StoreId};
+use crate::topology::{HostName, NodeClass, StoreId, with_port};
 
 /// The disk of a store as the allocator sees it: what others keep there counts as not there (`FractionUsed`, roachpb/metadata.go).
 #[derive(Clone, Copy)]
@@ -115,6 +115,25 @@ impl<'a> Disks<'a> {
             beside.iter().any(|store| Path::new(&series.directory).starts_with(&store.directory));
         let disk = SeriesDisk { host, directory: &series.directory, space, is_own: beside.is_empty() };
         Ok((!is_counted).then_some(disk))
+    }
+
+    /// Counts those of `nodes` whose time-series data lies on the same file system of the same machine as that of `node`. At least 1.
+    pub(crate) fn sharing<'n>(self, node: &Node, nodes: impl IntoIterator<Item = &'n Node>) -> u64 {
+        let machine = |node: &Node| node.address.known().map(|address| with_port(address).0);
+        let space = |node: &Node| Some(self.of_series(node).ok()??.space);
+        let (Some(own), here) = (space(node), machine(node)) else { return 1 };
+        // Every tmpfs has the same source. A device may be mounted in several places.
+        let is_same = |other: &Space| {
+            other.source == own.source && (other.mount == own.mount || own.source.starts_with("/dev/"))
+        };
+        let shares = |other: &&Node| machine(other) == here && space(other).is_some_and(is_same);
+        (nodes.into_iter().filter(shares).count() as u64).max(1)
+    }
+
+    /// Returns a node's part of all that is on its time-series disk.
+    pub(crate) fn series_bytes(self, node: &Node, series: &SeriesDisk<'_>) -> u64 {
+        let present = self.obs.nodes.values().filter(|other| other.class != NodeClass::Removed);
+        series.disk().used / self.sharing(node, present)
     }
 
     /// Says of each of these nodes why its time-series disk is unknown. Says nothing unless the cluster has such data, or one of them

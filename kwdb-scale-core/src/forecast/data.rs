@@ -282,7 +282,7 @@ fn series(obs: &Observation, plan: &Plan, node: &Node) -> Fact<u64> {
         return Fact::Known(0);
     }
     match series_disk(obs, plan, node) {
-        Ok(Some(series)) => Fact::Known(series.disk().used),
+        Ok(Some(series)) => Fact::Known(disks(obs, plan).series_bytes(node, &series)),
         Ok(None) => Fact::unknown(format!("{} tells one figure for both", name(plan, node))),
         Err(why) => Fact::Unknown(why),
     }
@@ -349,7 +349,8 @@ pub(super) fn fullest(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fa
             add(node, None, (disk.used as f64 * eased + coming / takers.max(1) as f64) / disk.room as f64);
         }
         if let Ok(Some(own)) = series_disk(obs, plan, node) {
-            let (disk, share) = (own.disk(), series / (staying.len() + new).max(1) as f64);
+            let sharing = disks(obs, plan).sharing(node, staying.iter().copied()) as f64;
+            let (disk, share) = (own.disk(), sharing * series / (staying.len() + new).max(1) as f64);
             add(node, Some(own.directory), (disk.used as f64 * eased + share) / disk.room.max(1) as f64);
         }
     }

@@ -91,7 +91,7 @@ fn leaving_bytes(cx: &Context<'_>, node: &Node, with_relational: bool) -> u64 {
     let stores = node.stores.values().filter_map(|s| s.status.used).fold(0, u64::saturating_add);
     match cx.disks().of_series(node) {
         Ok(Some(own)) if own.is_own => {
-            own.disk().used.saturating_add(if with_relational { stores } else { 0 })
+            cx.disks().series_bytes(node, &own).saturating_add(if with_relational { stores } else { 0 })
         }
         _ if cx.obs.has_series() => stores,
         _ => 0,
@@ -137,10 +137,14 @@ fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
 /// A node ends itself when its time-series disk is full. Where KWDB guards that disk, the decommission hangs instead.
 pub(super) fn series_full(cx: &Context<'_>) -> Vec<Problem> {
     let takers = u64::try_from(cx.staying.len() + cx.change.add.len()).unwrap_or(u64::MAX).max(1);
+    let [series_alone, with_relational] = [false, true].map(|with_relational| {
+        let moving = cx.leaving.iter().map(|node| leaving_bytes(cx, node, with_relational));
+        moving.fold(0, u64::saturating_add) / takers
+    });
     let problem = |node: &&Node| {
         let Target { disk, place, source, is_shared } = target(cx, node)?;
-        let moving = cx.leaving.iter().map(|leaving| leaving_bytes(cx, leaving, is_shared));
-        let share = moving.fold(0, u64::saturating_add) / takers;
+        let each = if is_shared { with_relational } else { series_alone };
+        let share = each.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
         let most = disk.room / 1000 * PROJECTED_PERMILLE;
         let missing = disk.with(share).used.checked_sub(most).filter(|missing| *missing > 0)?;
         let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);

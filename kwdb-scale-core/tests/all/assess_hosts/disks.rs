@@ -139,6 +139,26 @@ fn a_large_time_series_disk_does_not_hide_the_disk_of_the_store() {
 }
 
 #[test]
+fn nodes_of_one_machine_share_the_room_of_a_disk() {
+    let with = |on_one_machine: &[u32], used: [u64; 5]| {
+        let mut scene = Scene::new();
+        for (node, used) in (1..).zip(used) {
+            series(&mut scene, node, "/ts", used);
+        }
+        for node in on_one_machine {
+            let at = Address::new(format!("10.0.0.9:{node}"));
+            scene.cluster.node_row(*node).address = Some(at.clone());
+            scene.cluster.inventory.hosts.get_mut(&host(*node)).unwrap().address = at;
+        }
+        refusals(&scene, scale_in(&[5])).concat()
+    };
+    assert_eq!(with(&[], [0, 0, 800, 800, 400]), "");
+    let twice = with(&[3, 4], [0, 0, 800, 800, 400]);
+    assert!(twice.contains("(host h4, /ts)") && twice.contains("(75.0 GiB) are missing"), "{twice}");
+    assert_eq!(with(&[4, 5], [0, 0, 0, 800, 800]), "", "only half of it is the leaving node's");
+}
+
+#[test]
 fn a_store_that_is_not_there_tells_nothing_of_a_disk() {
     let mut scene = Scene::new();
     series(&mut scene, 4, "/ts", 100);
