@@ -60,6 +60,11 @@ pub struct Certificate {
 pub struct CertificateError(x509_cert::der::Error);
 
 impl Certificate {
+    /// `true` if its file holds other certificates too.
+    pub(crate) fn is_of_a_bundle(&self) -> bool {
+        !self.others.is_empty()
+    }
+
     /// The first certificate of a PEM text. It remembers the others, as far as they can be read.
     ///
     /// ```

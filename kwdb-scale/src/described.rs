@@ -1,6 +1,6 @@
 //! Compares the description of a cluster with the cluster itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -93,7 +93,8 @@ impl Cluster {
         self.hosts().iter().filter(joins).map(problem).collect()
     }
 
-    /// Seeds that are no member's address, and names that cannot be looked up. A name that can be may be that of a load balancer.
+    /// Seeds that are no member's address, and names that cannot be looked up. Another name counts only if it leads to a former member or to
+    /// a described host: it may be that of a load balancer.
     async fn stale_seeds(&self, observation: &Observation, inventory: &Inventory) -> Vec<Finding> {
         let Some(real) = self.0.access.real().filter(|real| real.resolved.names_seeds) else {
             return Vec::new();
@@ -114,15 +115,26 @@ impl Cluster {
                 || self.hosts().iter().any(listens)
         };
         let strange: Vec<&Address> = real.resolved.seeds.iter().filter(|seed| !is_member(seed)).collect();
-        let looked_up = join_all(strange.into_iter().map(async |seed| (seed, numbers(seed).await))).await;
+        if strange.is_empty() {
+            return Vec::new();
+        }
+        let present: Vec<&Address> = nodes().filter_map(|node| node.sql_address.known()).collect();
+        let former = observation.of_class(NodeClass::Removed).filter_map(|node| node.address.known());
+        let others: Vec<&Address> = former.chain(inventory.hosts.values().map(sql_address)).collect();
+        let all: BTreeSet<&Address> = strange.iter().chain(&present).chain(&others).copied().collect();
+        let found: BTreeMap<_, _> =
+            join_all(all.into_iter().map(async |at| (at, numbers(at).await))).await.into_iter().collect();
+        let leads_to = |seed: &Address, at: &Address| {
+            seed.port() == at.port()
+                && found.get(seed).zip(found.get(at)).is_some_and(|(a, b)| !a.is_disjoint(b))
+        };
         let (mut nobodys, mut nameless) = (Vec::new(), Vec::new());
-        for (seed, found) in looked_up {
-            if found.is_empty() {
+        for seed in strange.into_iter().filter(|seed| !present.iter().any(|at| leads_to(seed, at))) {
+            let is_number = seed.host().parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
+            if found.get(seed).is_none_or(BTreeSet::is_empty) {
                 nameless.push(seed.to_string());
-            } else if seed.host().parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified()) {
-                let is_its =
-                    |host: &InventoryHost| host.address == *seed || host.sql_address.as_ref() == Some(seed);
-                let host = inventory.hosts.iter().find(|(_, host)| is_its(host));
+            } else if is_number || others.iter().any(|at| leads_to(seed, at)) {
+                let host = inventory.hosts.iter().find(|(_, host)| leads_to(seed, sql_address(host)));
                 nobodys.push(match host {
                     Some((name, _)) => format!("{seed} (host {name})"),
                     None => seed.to_string(),
@@ -161,7 +173,8 @@ impl Cluster {
         let mut found = Vec::new();
         for host in new.filter_map(|name| self.hosts().iter().find(|host| host.name == *name)) {
             let own = host.locality.as_ref().map(tiers).unwrap_or_default();
-            if own == *usual {
+            // KWDB makes up a region for members without a locality.
+            if own == *usual || usual.is_empty() && own == "region" {
                 continue;
             }
             let said = |tiers: &str| match tiers {
@@ -181,6 +194,10 @@ impl Cluster {
         }
         found
     }
+}
+
+fn sql_address(host: &InventoryHost) -> &Address {
+    host.sql_address.as_ref().unwrap_or(&host.address)
 }
 
 /// Returns the flag of a node that puts its time-series data elsewhere than the description of its host does.
@@ -244,6 +261,7 @@ mod tests {
         let members = Some("region=a,zone=b");
         assert_eq!(told("locality = \"region=x,zone=y\"", members).await, [""; 0]);
         assert_eq!(told("", None).await, [""; 0], "KWDB makes the same tier up for all");
+        assert_eq!(told("locality = \"region=NODE4\"", None).await, [""; 0]);
         for (keys, has) in [
             ("locality = \"zone=y,region=x\"", "the tiers zone, region"),
             ("locality = \"region=x\"", "the tiers region"),

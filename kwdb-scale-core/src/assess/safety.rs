@@ -251,7 +251,7 @@ pub fn safe_to_wipe(obs: &Observation, nodes: &[NodeId]) -> Answer {
 }
 
 pub(crate) const KEEP_LAST_COPY: &str =
-    "keep its data until you have found those rows in the cluster, or given them up";
+    "keep its data; clear it yourself once you have found those rows in the cluster, or given them up";
 
 /// Says of each removed node that died why its disk may hold the only copy of time-series rows. A node that was stopped has drained,
 /// and a lease moves only after all its writes (cmd_lease_transfer.go).
@@ -313,6 +313,9 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     if node.class != NodeClass::Removed {
         let cure = match node.class {
             NodeClass::Member => "scale it in first",
+            NodeClass::Leaving if node.is_live == Fact::Known(false) => {
+                "wait until its replicas are replaced, and ask again"
+            }
             NodeClass::Leaving => "wait until it is empty, stop it, and ask again",
             NodeClass::Dead => "start it again and scale it in; a dead node's data may be needed",
             NodeClass::Removed | NodeClass::Unknown => "ask again when its state is known",

@@ -368,6 +368,10 @@ case!(constraint_wants_only_the_leaving_node, 5, |c| {
     c.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
     scale_in(&[5])
 }, refuse ["constraints-block"], warn []);
+case!(constraint_that_a_new_host_may_meet, 5, |c| {
+    c.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
+    replace(&[5], &[6])
+}, refuse ["constraints-block"], warn []);
 case!(constraint_that_kwdb_gives_up, 5, |c| {
     c.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
     c.ranges[8].kind = RangeKind::TimeSeries;

@@ -40,6 +40,11 @@ pub(crate) fn seeds_that_are_gone(case: &Case) {
         lab.with(&bare, words).exit(0);
         assert_eq!(lab.status().class(4), class);
     }
+
+    let [removed, member] = [last, lab.listen_addr("n2")].map(|at| at.replace("127.0.0.1", "localhost"));
+    let named =
+        lab.edited("named.toml", |text| with_seeds(&text, &[&removed, &lab.listen_addr("n1"), &member]));
+    lab.with(&named, &["status"]).exit(0).says(&[&format!("no member is at {removed} (host n4), which")]);
 }
 
 pub(crate) fn other_spellings(case: &Case) {

@@ -337,6 +337,8 @@ pub(crate) fn the_authority_is_rotated(case: &Case) {
     cert(&["create-node", "localhost", "127.0.0.1"]);
     cert(&["create-client", "root"]);
     case.until("the members take the new certificates", 20, || lab.try_status().is_some());
+    let checked = lab.kwscale(&["check", "scale-out", "n4", "--wait-healthy", "90s"]).exit(0);
+    assert!(!checked.stdout.contains("damaged"), "ca.key is the key of the old authority");
     lab.change(&["scale-out", "n4"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
 }

@@ -286,7 +286,9 @@ fn damaged<'a>(
     hosts.filter(|(_, facts)| facts.secure).filter_map(|(host, facts)| {
         let directory = facts.certificates()?;
         let mut lines = directory.damage(&ALL);
-        lines.extend(directory.key_damage("ca"));
+        // Only the first certificate is compared, and after a rotation the key may be that of a later one.
+        let is_rotated = directory.certificate("ca.crt").known().is_some_and(|ca| ca.is_of_a_bundle());
+        lines.extend(directory.key_damage("ca").filter(|_| !is_rotated));
         (!lines.is_empty()).then_some((host, lines))
     })
 }

@@ -193,7 +193,13 @@ fn blocked<'a>(cx: &Context<'_>, zones: &'a ZoneSet) -> Vec<Blocked<'a>> {
             let mut problem = Problem::new(format!("{} {} {why}", zone.target, zone.constraints_text()))
                 .evidence(lines)
                 .retry(Retry::WhenFactChanges(format!("constraints of {}", zone.target)));
-            problem.cure = zone.constraint_cure(&localities, all).map(|c| cure_text(&c));
+            // The locality of a host is known only when its node has joined.
+            let first = match cx.change.add.is_empty() {
+                true => "",
+                false => "new hosts are not counted: if they meet the constraint, scale out first; else ",
+            };
+            problem.cure =
+                zone.constraint_cure(&localities, all).map(|c| format!("{first}{}", cure_text(&c)));
             Some(Blocked { zone, problem })
         })
         .collect()
