@@ -99,29 +99,31 @@ impl TransportFixture {
 /// `transport_contract!(posix, fixture)` those and the ones of [`contract::posix`](crate::contract::posix), for hosts
 /// with a POSIX shell and the usual tools. `fixture` is an expression that makes a
 /// [`TransportFixture`](crate::contract::TransportFixture) of its own for each test. The calling crate
-/// needs tokio with `macros` and `rt-multi-thread`.
+/// needs tokio with `macros` and `rt-multi-thread`. Attributes before the first argument, such as `#[ignore]`, apply to each test.
 #[macro_export]
 macro_rules! transport_contract {
-    (any, $fixture:expr) => {
-        $crate::transport_contract!(@ transport, $fixture;
+    ($(#[$attribute:meta])* any, $fixture:expr) => {
+        $crate::transport_contract!(@ transport, $fixture, [$(#[$attribute])*];
             unknown_host, command_ends, output_is_cut, no_such_program, detached_ends, files, probes);
     };
-    (posix, $fixture:expr) => {
-        $crate::transport_contract!(any, $fixture);
-        $crate::transport_contract!(@ posix, $fixture;
+    ($(#[$attribute:meta])* posix, $fixture:expr) => {
+        $crate::transport_contract!($(#[$attribute])* any, $fixture);
+        $crate::transport_contract!(@ posix, $fixture, [$(#[$attribute])*];
             exit_code_and_streams, end_by_signal, missing_program, standard_input, unread_standard_input,
             large_outputs, output_cap, environment, hostile_arguments, deadline_ends_descendants,
             dropped_run_ends_the_command, descendant_that_holds_the_pipes, put_and_get, put_replaces_atomically,
             put_and_get_failures, put_replaces_files_only, detached_that_ends, detached_output, detached_stays, dropped_spawn_leaves_it,
             detached_failures, probe_open_and_closed, probe_no_answer);
     };
-    (@ $suite:ident, $fixture:expr; $($name:ident),+) => {
-        $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $name() {
-                $crate::contract::$suite::$name(&$fixture).await;
-            }
-        )+
+    (@ $suite:ident, $fixture:expr, $attributes:tt; $($name:ident),+) => {
+        $($crate::transport_contract!(@ $suite, $fixture, $attributes $name);)+
+    };
+    (@ $suite:ident, $fixture:expr, [$(#[$attribute:meta])*] $name:ident) => {
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        $(#[$attribute])*
+        async fn $name() {
+            $crate::contract::$suite::$name(&$fixture).await;
+        }
     };
 }
 

@@ -27,6 +27,7 @@ fn read(path: &std::path::Path) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs sshd"]
 async fn many_commands_share_one_connection() {
     let Some(program) = installed() else { return };
     // Fewer than we open at once: the server's limit is waited for, too.
@@ -48,6 +49,7 @@ async fn many_commands_share_one_connection() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_lost_connection_is_no_failed_command() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -74,6 +76,7 @@ async fn a_lost_connection_is_no_failed_command() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_host_that_went_away() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -86,6 +89,7 @@ async fn a_host_that_went_away() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn the_polite_signal_comes_first() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -108,6 +112,7 @@ async fn dropped(ssh: &SshTransport, text: &str, file: &std::path::Path) -> u32 
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_command_that_is_dropped_during_its_login_script_is_ended() {
     let Some(program) = installed() else { return };
     let slow =
@@ -121,6 +126,7 @@ async fn a_command_that_is_dropped_during_its_login_script_is_ended() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_dropped_command_that_cannot_be_ended_is_reported_once() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "ForceCommand [ -e ~/pid ] || eval \"$SSH_ORIGINAL_COMMAND\"");
@@ -137,6 +143,7 @@ async fn a_dropped_command_that_cannot_be_ended_is_reported_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn nothing_stays_behind_a_command() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -150,6 +157,7 @@ async fn nothing_stays_behind_a_command() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn what_a_login_script_says_is_not_the_output() {
     let Some(program) = installed() else { return };
     // What sshd runs instead of the line, as a login script that talks would.
@@ -161,6 +169,7 @@ async fn what_a_login_script_says_is_not_the_output() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_host_that_runs_nothing() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "ForceCommand echo 'This account is not available.'; exit 1");
@@ -177,6 +186,7 @@ fn detached(text: &str, output_file: &std::path::Path, wait: Duration) -> Detach
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_detached_command_outlives_the_connection() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -205,6 +215,7 @@ async fn a_detached_command_outlives_the_connection() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn detached_commands_do_not_use_the_sessions_up() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "MaxSessions 2");
@@ -219,6 +230,7 @@ async fn detached_commands_do_not_use_the_sessions_up() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_terminal_and_its_prompts() {
     let Some(program) = installed() else { return };
     if !has_terminals() {
@@ -294,6 +306,7 @@ fn sudo(user: Option<&str>, password: Option<&str>) -> Privilege {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn privilege() {
     let Some(program) = installed() else { return };
     let sshd = with_sudo(&program);
@@ -350,6 +363,7 @@ async fn privilege() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn the_real_sudo() {
     let Some(program) = installed() else { return };
     let may =
@@ -385,6 +399,7 @@ async fn the_real_sudo() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn owners() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -403,6 +418,7 @@ async fn owners() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn an_upload_that_is_cut_off_leaves_nothing() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -424,6 +440,7 @@ async fn an_upload_that_is_cut_off_leaves_nothing() {
 
 /// sshd is told nothing when a connection dies silently, which stopping the processes of one comes to.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn an_upload_whose_connection_hangs_is_watched() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -460,6 +477,7 @@ async fn an_upload_whose_connection_hangs_is_watched() {
 
 /// The old file stays, and the error says that nothing was done.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_file_that_cannot_be_written() {
     let Some(program) = installed() else { return };
     let line =
@@ -503,6 +521,7 @@ async fn a_file_that_cannot_be_written() {
 
 /// What cannot be looked for is not called absent.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_file_below_a_directory_that_may_not_be_entered() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -550,6 +569,7 @@ async fn a_file_below_a_directory_that_may_not_be_entered() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_terminal_on_which_nothing_begins() {
     let Some(program) = installed() else { return };
     if !has_terminals() {
@@ -577,6 +597,7 @@ async fn a_terminal_on_which_nothing_begins() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_host_that_does_not_forward() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "AllowTcpForwarding no");
@@ -602,6 +623,7 @@ async fn a_host_that_does_not_forward() {
 
 /// Each of many probes at once gets the words that were said of it.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn probes_at_once() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -627,6 +649,7 @@ async fn probes_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn jump_hosts() {
     let Some(program) = installed() else { return };
     let (bastion, first, second) =

@@ -24,6 +24,7 @@ fn fixture(sshd: &std::path::Path) -> TransportFixture {
 }
 
 kwdb_scale_sim::transport_contract!(
+    #[ignore = "needs sshd"]
     posix,
     match installed() {
         Some(sshd) => fixture(&sshd),

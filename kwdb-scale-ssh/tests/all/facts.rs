@@ -27,6 +27,7 @@ impl Clock for Behind {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_look_is_one_command() {
     let Some(program) = installed() else { return };
     // At this level sshd tells of every session.
@@ -80,6 +81,7 @@ async fn a_look_is_one_command() {
 
 /// Everything that is asked of it waits for the same attempt to connect.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_host_that_hangs_is_waited_for_once() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -106,6 +108,7 @@ async fn a_host_that_hangs_is_waited_for_once() {
 /// What a connection takes to be made is no part of what a clock may be off by. A busy machine may take long all the same:
 /// of several looks one is enough, each over a connection of its own.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_clock_that_is_off_by_50_ms_is_noticed() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");

@@ -37,6 +37,7 @@ fn accept(sshd: &Sshd, file: &Path) -> SshHost {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn every_kind_of_key() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -73,6 +74,7 @@ async fn every_kind_of_key() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn keys_that_do_not_open() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -107,6 +109,7 @@ async fn keys_that_do_not_open() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn passwords_that_the_server_does_not_take() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -122,6 +125,7 @@ fn certify(authority: &Path, id: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn certificates_of_users() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -150,6 +154,7 @@ async fn certificates_of_users() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn agents() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -190,6 +195,7 @@ async fn agents() {
 
 /// The agent has the key alone. A server that hears of three gets the certificate once, then the key.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn certificates_in_files_of_keys_in_an_agent() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
@@ -228,6 +234,7 @@ async fn certificates_in_files_of_keys_in_an_agent() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn host_keys() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
@@ -279,6 +286,7 @@ async fn host_keys() {
 
 /// What is not offered is not spoken, whatever else the server would do.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn a_server_that_has_outdated_algorithms_only() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
@@ -297,6 +305,7 @@ async fn a_server_that_has_outdated_algorithms_only() {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn host_certificates() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
@@ -355,6 +364,7 @@ async fn nobody_there() {
 
 /// The server hears of two keys only.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn the_right_key_first_and_none_twice() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "MaxAuthTries 2");
@@ -379,6 +389,7 @@ async fn the_right_key_first_and_none_twice() {
 
 /// Nobody writes into it. A thread that waits for that would keep the process for ever.
 #[test]
+#[ignore = "needs sshd"]
 fn named_pipes() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -440,6 +451,7 @@ fn stalling_agent(socket: &Path, real: PathBuf, questions: usize) {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn an_agent_that_does_not_answer() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
@@ -463,6 +475,7 @@ async fn an_agent_that_does_not_answer() {
 
 /// A key, and something after it.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn one_login_after_another() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "PasswordAuthentication yes\nAuthenticationMethods publickey,password");

@@ -7,6 +7,7 @@ use kwdb_scale_ssh::{SshConfig, SshFault};
 use sshd::{SshAgent, Sshd, installed, key, keygen, n1, public, sh, transport, user};
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn hosts_of_a_file() {
     let Some(program) = installed() else { return };
     let (bastion, node) = (Sshd::start(&program, ""), Sshd::start(&program, ""));
@@ -115,6 +116,7 @@ Host *
 
 /// A server that hears of two keys, and an agent with more.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn keys_of_an_agent() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "MaxAuthTries 2");
@@ -172,6 +174,7 @@ Host *
 
 /// The agent has the key, and its certificate lies in a file.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn certificates_of_keys_in_an_agent() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
@@ -225,6 +228,7 @@ Host *
 
 /// Paths with tokens and spaces, found where `ssh` finds them.
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn paths_as_ssh_reads_them() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");

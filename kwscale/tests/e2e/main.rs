@@ -1,11 +1,11 @@
-//! End to end through `kwscale`: every command against clusters of real processes.
+//! End-to-end tests of `kwscale` on clusters of real processes.
 //!
-//! The processes are the twin's. With `KWDB_SCALE_KWBASE=/path/to/kwbase` they are those of a real KWDB; cases that
-//! cannot be had there are left out, and each is printed with the reason. With `KWDB_SCALE_CONTROL=command-line` (or
-//! `rpc`, or `auto`) the files of the clusters have that `control`, but for cases that are about one of them.
+//! The nodes are simulated. With `KWDB_SCALE_KWBASE=/path/to/kwbase` they are those of a real KWDB; cases that cannot run
+//! there are left out, and each is printed with the reason. `KWDB_SCALE_CONTROL=command-line` (or `rpc`, or `auto`) sets
+//! `control` in each `cluster.toml`, except in cases that set it themselves.
 //!
-//! `cargo test --workspace --test e2e -- WORD…` runs the cases whose names hold one of the words;
-//! `--list` names them, `--show` prints what every command said.
+//! The options are those of any Rust test program. Slow cases run only with `--ignored` or `--include-ignored`.
+//! `--show-output` also prints the output of the commands of cases that pass.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -46,19 +46,16 @@ mod support;
 mod usage;
 mod wipe;
 
-use std::cell::Cell;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::env;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
 
+use libtest_mimic::{Arguments, Trial};
 use support::{Case, run};
 
-/// A case and, where it cannot run on a real KWDB, why.
 struct Entry {
     name: &'static str,
+    /// Reason why the case cannot run on a real KWDB.
     not_real: Option<&'static str>,
     run: fn(&Case),
 }
@@ -77,8 +74,55 @@ const OWN_PROGRAM: &str = "its image holds the twin's program alone";
 const OF_THE_TWIN: &str = "it tests the twin itself";
 const NO_CLUSTER: &str = "no cluster has a part in it";
 
-/// The longest first, so that none is left over at the end.
-const CASES: &[Entry] = &[
+/// The quick tier: one lab each for scale-out, scale-in and replace, and the cases that need no lab and no sshd.
+const QUICK: &[Entry] = &[
+    both("replace", change::replace),
+    both("out_by_two_then_factor_five_shrinks", change::out_by_two_then_factor_five_shrinks),
+    both("two_of_six_at_once", change::two_of_six_at_once),
+    twin(
+        "compat_plans_keep_every_field_and_their_id",
+        compat::files::plans_keep_every_field_and_their_id,
+        NO_CLUSTER,
+    ),
+    twin("compat_journals_keep_every_field", compat::files::journals_keep_every_field, NO_CLUSTER),
+    twin("compat_observations_keep_every_field", compat::files::observations_keep_every_field, NO_CLUSTER),
+    twin(
+        "compat_the_same_cluster_has_the_same_fingerprint",
+        compat::files::the_same_cluster_has_the_same_fingerprint,
+        NO_CLUSTER,
+    ),
+    twin(
+        "compat_a_consent_that_was_given_stays_valid",
+        compat::files::a_consent_that_was_given_stays_valid,
+        NO_CLUSTER,
+    ),
+    twin(
+        "compat_what_is_left_out_means_what_it_meant",
+        compat::files::what_is_left_out_means_what_it_meant,
+        NO_CLUSTER,
+    ),
+    twin("compat_kwscale_shows_every_plan", compat::files::kwscale_shows_every_plan, NO_CLUSTER),
+    twin(
+        "compat_every_journal_is_resumed_from_every_record",
+        |_| run(compat::resume::every_journal_is_resumed_from_every_record()),
+        NO_CLUSTER,
+    ),
+    twin("completions", init::completions, NO_CLUSTER),
+    twin(
+        "compat_the_event_log_keeps_every_field",
+        compat::files::the_event_log_keeps_every_field,
+        NO_CLUSTER,
+    ),
+    twin(
+        "compat_kwscale_lists_a_journal_directory",
+        compat::files::kwscale_lists_a_journal_directory,
+        NO_CLUSTER,
+    ),
+    twin("compat_every_check_keeps_its_name", compat::files::every_check_keeps_its_name, NO_CLUSTER),
+];
+
+/// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
+const SLOW: &[Entry] = &[
     twin("operations_page", operations_page::every_situation, TWIN_GUIDE),
     both("pasted_on_a_secure_cluster", pasted::secure),
     both("pasted_on_an_insecure_cluster", pasted::insecure),
@@ -123,9 +167,7 @@ const CASES: &[Entry] = &[
     both("secure_out_and_in", change::secure_out_and_in),
     both("the_authority_is_rotated", certificates::the_authority_is_rotated),
     both("one_by_one_all_of_three", one_by_one::all_of_three),
-    both("two_of_six_at_once", change::two_of_six_at_once),
     both("two_of_five_one_at_a_time", change::two_of_five_one_at_a_time),
-    both("out_by_two_then_factor_five_shrinks", change::out_by_two_then_factor_five_shrinks),
     both("netns_secure_out_and_in_by_sudo", netns::secure_out_and_in_by_sudo),
     twin("netns_deploy_out_and_in_killed", netns_deploy::out_and_in_killed, REAL_FILES),
     twin(
@@ -141,7 +183,6 @@ const CASES: &[Entry] = &[
     both("contract_of_facts_settings_control_lifecycle", contract::facts_settings_control_lifecycle),
     both("contract_of_control_lifecycle_ranges_over_rpc", contract::control_lifecycle_ranges_over_rpc),
     both("contract_of_control_of_single_replica", contract::control_of_single_replica),
-    both("replace", change::replace),
     both("gone_secure_killed_and_resumed", gone::secure_killed_and_resumed),
     both("rpc_scale_in_without_kwbase", rpc::scale_in_without_kwbase),
     both("rpc_in_the_middle", rpc::in_the_middle),
@@ -217,121 +258,38 @@ const CASES: &[Entry] = &[
     ),
     both("lab_a_node_joins_dies_and_comes_back", lab::a_node_joins_dies_and_comes_back),
     both("lab_secure_with_two_stores_a_node", lab::secure_with_two_stores_a_node),
-    twin(
-        "compat_plans_keep_every_field_and_their_id",
-        compat::files::plans_keep_every_field_and_their_id,
-        NO_CLUSTER,
-    ),
-    twin("compat_journals_keep_every_field", compat::files::journals_keep_every_field, NO_CLUSTER),
-    twin("compat_observations_keep_every_field", compat::files::observations_keep_every_field, NO_CLUSTER),
-    twin(
-        "compat_the_same_cluster_has_the_same_fingerprint",
-        compat::files::the_same_cluster_has_the_same_fingerprint,
-        NO_CLUSTER,
-    ),
-    twin(
-        "compat_a_consent_that_was_given_stays_valid",
-        compat::files::a_consent_that_was_given_stays_valid,
-        NO_CLUSTER,
-    ),
-    twin(
-        "compat_what_is_left_out_means_what_it_meant",
-        compat::files::what_is_left_out_means_what_it_meant,
-        NO_CLUSTER,
-    ),
-    twin("compat_kwscale_shows_every_plan", compat::files::kwscale_shows_every_plan, NO_CLUSTER),
-    twin(
-        "compat_every_journal_is_resumed_from_every_record",
-        |_| run(compat::resume::every_journal_is_resumed_from_every_record()),
-        NO_CLUSTER,
-    ),
-    twin("completions", init::completions, NO_CLUSTER),
     both("usage", usage::usage),
 ];
 
-thread_local! {
-    /// Where the case of this thread failed.
-    static FAILED_AT: Cell<String> = const { Cell::new(String::new()) };
-}
-
 fn main() -> ExitCode {
-    // Nodes of the twin may be this executable, started again.
+    // Simulated nodes may be this executable, started again.
     kwdb_scale_sim::process::hook();
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    if let [flag, dir] = &args[..]
+    if let [_, flag, dir] = &env::args().collect::<Vec<_>>()[..]
         && flag == "--write-samples"
     {
         run(compat::write::samples(dir.into()));
         return ExitCode::SUCCESS;
     }
-    let show = args.iter().any(|a| a == "--show");
-    let words: Vec<&String> = args.iter().filter(|a| !a.starts_with('-')).collect();
-    let wanted = |name: &str| words.is_empty() || words.iter().any(|w| name.contains(w.as_str()));
-    if args.iter().any(|a| a == "--list") {
-        for entry in CASES {
-            println!("{}: test", entry.name);
-        }
-        return ExitCode::SUCCESS;
-    }
-    let real = std::env::var_os("KWDB_SCALE_KWBASE").map(PathBuf::from);
-    if let Some(kwbase) = &real {
-        println!("on the real KWDB of {}", kwbase.display());
-        for (entry, why) in CASES.iter().filter_map(|e| Some((e, e.not_real?))) {
-            println!("left out {}: {why}", entry.name);
-        }
-    }
-    let control = std::env::var("KWDB_SCALE_CONTROL").ok().filter(|control| !control.is_empty());
-    if let Some(control) = &control {
-        println!("with control = \"{control}\", but for cases that say another");
-    }
-    let cases: Vec<&Entry> =
-        CASES.iter().filter(|e| wanted(e.name) && (real.is_none() || e.not_real.is_none())).collect();
+    let real = env::var_os("KWDB_SCALE_KWBASE").map(PathBuf::from);
+    let control = env::var("KWDB_SCALE_CONTROL").ok().filter(|control| !control.is_empty());
+    let mut arguments = Arguments::from_args();
+    // Simulated nodes mostly sleep. Two cores carry about fifteen real ones.
+    arguments.test_threads.get_or_insert(if real.is_some() { 3 } else { 6 });
 
-    // Twin nodes mostly sleep; fifteen real ones are about what two cores carry.
-    let workers = if real.is_some() { 3 } else { 6 };
-    let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    // What a case says when it fails is printed with its transcript.
-    std::panic::set_hook(Box::new(|panic| {
-        FAILED_AT.set(panic.location().map(ToString::to_string).unwrap_or_default());
-    }));
-    let begun = Instant::now();
-    std::thread::scope(|scope| {
-        for _ in 0..workers {
-            scope.spawn(|| {
-                while let Some(entry) = cases.get(next.fetch_add(1, Ordering::SeqCst)) {
-                    let (case, start) =
-                        (Case::new(entry.name, real.clone(), control.clone()), Instant::now());
-                    let result = catch_unwind(AssertUnwindSafe(|| (entry.run)(&case)));
-                    let took = start.elapsed().as_secs_f32();
-                    match result {
-                        Ok(()) if show => println!("ok {} ({took:.1} s)\n{}", entry.name, case.transcript()),
-                        Ok(()) => println!("ok {} ({took:.1} s)", entry.name),
-                        Err(why) => {
-                            let why = why
-                                .downcast_ref::<String>()
-                                .cloned()
-                                .or_else(|| why.downcast_ref::<&str>().map(|s| (*s).to_owned()))
-                                .unwrap_or_default();
-                            let at = FAILED_AT.take();
-                            let what = format!("FAILED {} ({took:.1} s)\n", entry.name);
-                            println!("{what}{}\n{at}: {why}\n", case.transcript());
-                            failed.lock().unwrap().push(format!("{what}{at}: {why}"));
-                        }
-                    }
-                }
+    let mut trials = Vec::new();
+    for (entries, is_slow) in [(SLOW, true), (QUICK, false)] {
+        for entry in entries {
+            if let (Some(why), Some(_)) = (entry.not_real, &real) {
+                eprintln!("left out {}: {why}", entry.name);
+                continue;
+            }
+            let (real, control, show) = (real.clone(), control.clone(), arguments.show_output);
+            let trial = Trial::test(entry.name, move || {
+                (entry.run)(&Case::new(entry.name, real, control, show));
+                Ok(())
             });
+            trials.push(trial.with_ignored_flag(is_slow));
         }
-    });
-    let failed = failed.into_inner().unwrap();
-    // Once more, where nobody has to look for it among the transcripts.
-    for case in &failed {
-        println!("{case}");
     }
-    let passed = cases.len() - failed.len();
-    println!(
-        "end to end: {passed} of {} cases passed in {:.0} s",
-        cases.len(),
-        begun.elapsed().as_secs_f32()
-    );
-    if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    libtest_mimic::run(&arguments, trials).exit_code()
 }

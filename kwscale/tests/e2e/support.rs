@@ -57,8 +57,18 @@ pub(crate) struct Case {
     control: Option<String>,
     name: &'static str,
     transcript: Mutex<String>,
+    /// Print the transcript even if the case passes.
+    show: bool,
     /// While printed commands are tried: what these print is not.
     tries: AtomicBool,
+}
+
+impl Drop for Case {
+    fn drop(&mut self) {
+        if self.show || std::thread::panicking() {
+            println!("---- {} ----\n{}", self.name, self.transcript());
+        }
+    }
 }
 
 /// What a command left.
@@ -95,8 +105,13 @@ impl Out {
 }
 
 impl Case {
-    pub(crate) fn new(name: &'static str, real: Option<PathBuf>, control: Option<String>) -> Self {
-        Self { real, control, name, transcript: Mutex::new(String::new()), tries: AtomicBool::new(false) }
+    pub(crate) fn new(
+        name: &'static str,
+        real: Option<PathBuf>,
+        control: Option<String>,
+        show: bool,
+    ) -> Self {
+        Self { real, control, name, transcript: Mutex::default(), show, tries: AtomicBool::new(false) }
     }
 
     pub(crate) fn transcript(&self) -> String {

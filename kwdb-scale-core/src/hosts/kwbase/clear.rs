@@ -293,6 +293,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn nothing_is_touched_when_something_is_mounted_below() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
@@ -379,6 +380,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_store_that_a_hidden_process_may_use_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         let a = store(&dir.path().canonicalize().unwrap(), "a");

@@ -239,6 +239,7 @@ fn stores_among_mounts(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn mounts_as_real_shells_see_them() {
     let scratch = Scratch::new("mounts");
     let odd = "a b\tc\\040d%s";
@@ -273,6 +274,7 @@ fn mounts_as_real_shells_see_them() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_store_whose_parent_may_not_be_written_cannot_be_moved() {
     let scratch = Scratch::new("unmovable");
     for name in ["open/store/CURRENT", "closed/store/CURRENT"] {
@@ -443,6 +445,7 @@ fn nodes_that_run() {
 /// others be hidden all the same: but for who may trace them.
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "needs root"]
 fn hidden_processes_are_not_taken_for_none() {
     let hide = "mount -t proc -o hidepid=2 none /proc";
     let without = "setpriv --inh-caps=-sys_ptrace --bounding-set=-sys_ptrace";

@@ -1,6 +1,6 @@
 # Whether a directory holds anything but what every new file system has.
 used() (
-  cd "$1" || exit 1
+  cd "$1" 2>/dev/null || exit 1
   for name in .[!.]* ..?* *; do
     [ "$name" = lost+found ] && continue
     if [ -e "$name" ] || [ -L "$name" ]; then exit 0; fi

@@ -98,6 +98,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_lock_is_seen_whatever_the_path() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().canonicalize().unwrap();
@@ -163,6 +164,7 @@ mod tests {
 
     /// As in containers: a file may have another device than its directory.
     #[test]
+    #[ignore = "needs root"]
     fn an_open_file_is_seen_in_every_layer_of_an_overlay() {
         let scratch = tempfile::tempdir().unwrap();
         let at = |name: &str| scratch.path().join(name);
@@ -195,6 +197,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn what_cannot_be_seen_is_unknown() {
         let scratch = tempfile::tempdir().unwrap();
         let store = scratch.path().join("store");

@@ -42,6 +42,7 @@ pub(crate) async fn suffer(scene: &Scene, call: Call, which: Which, fault: Fault
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_act_fails_once() {
     let scene = Scene::replace_with_everything().await;
     let mut clean = scene.stage();

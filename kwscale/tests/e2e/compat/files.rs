@@ -1,6 +1,11 @@
 //! Plans, journals and observations keep every field, their ids and their meaning.
 
+use std::fs;
+use std::path::Path;
+
 use jiff::SignedDuration;
+use kwdb_scale::Event;
+use kwdb_scale_core::assess::catalogue;
 use kwdb_scale_core::execute::journal::encode;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Fingerprint, Plan, check};
@@ -8,7 +13,7 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{Certificates, Finish, OldData, Options, Pace, Redistribution};
 use serde_json::Value;
 
-use super::{journals, plan_of, sample, samples};
+use super::{SAMPLES, journals, plan_of, sample, samples};
 use crate::support::Case;
 
 pub(crate) fn plans_keep_every_field_and_their_id(_: &Case) {
@@ -25,7 +30,7 @@ pub(crate) fn plans_keep_every_field_and_their_id(_: &Case) {
 pub(crate) fn journals_keep_every_field(_: &Case) {
     for (path, records) in journals() {
         let lines: String = records.iter().map(|r| encode(r).unwrap()).collect();
-        assert_eq!(lines, std::fs::read_to_string(&path).unwrap(), "{}", path.display());
+        assert_eq!(lines, fs::read_to_string(&path).unwrap(), "{}", path.display());
         let plan = plan_of(&records);
         assert_eq!(plan.content_id().unwrap(), plan.id, "{}", path.display());
     }
@@ -62,7 +67,7 @@ fn assert_kept(was: &Value, is: &Value, at: &str) {
 pub(crate) fn the_same_cluster_has_the_same_fingerprint(_: &Case) {
     for (path, text) in samples("observation-") {
         let plan = path.to_string_lossy().replace("observation-", "plan-");
-        let plan = Plan::from_json(&std::fs::read_to_string(&plan).unwrap()).unwrap();
+        let plan = Plan::from_json(&fs::read_to_string(&plan).unwrap()).unwrap();
         let seen = Observation::from_json(&text).unwrap();
         assert_eq!(Fingerprint::of(&seen, &[]), plan.fingerprint, "{}", path.display());
     }
@@ -125,5 +130,41 @@ pub(crate) fn kwscale_shows_every_plan(case: &Case) {
         for step in 1..=plan.steps.len() {
             assert!(shown.contains(&format!("\n  {step}. ")), "{}: step {step}: {shown}", path.display());
         }
+    }
+}
+
+pub(crate) fn the_event_log_keeps_every_field(_: &Case) {
+    for line in sample("eec158e/lab/kwscale-journal/operation.events").lines() {
+        let written: Value = serde_json::from_str(line).unwrap();
+        let event = Event::from_json(written.clone()).unwrap_or_else(|e| panic!("{line}: {e}"));
+        assert_kept(&written, &event.to_json(), line);
+    }
+}
+
+pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
+    // Journals are opened for writing, so the test uses a copy.
+    let copy = tempfile::tempdir().unwrap();
+    let (lab, to) = (format!("{SAMPLES}/eec158e/lab"), copy.path().to_str().unwrap());
+    case.run(Path::new("cp"), &["-R", &lab, to]).exit(0);
+    let cluster = format!("{to}/lab/cluster.toml");
+    let history = case.kwscale(&["history", "--cluster", &cluster, "--format", "json"]).exit(0).json();
+    let results: Vec<&Value> =
+        history["operations"].as_array().unwrap().iter().map(|o| &o["result"]).collect();
+    assert_eq!(results, ["cut_off", "done"]);
+}
+
+/// Programs match on `Finding::check` and pass the names to `ClusterBuilder::refuse`.
+pub(crate) fn every_check_keeps_its_name(_: &Case) {
+    // These files create the findings that are not in the catalogue.
+    let sources =
+        ["kwdb-scale/src/described.rs", "kwdb-scale/src/aliases.rs", "kwdb-scale-core/src/plan/planner.rs"];
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let sources = sources.map(|file| fs::read_to_string(root.join(file)).unwrap()).concat();
+    for name in sample("eec158e/checks.txt").lines() {
+        let is_listed = catalogue().iter().any(|check| check.name == name);
+        assert!(
+            is_listed || sources.contains(&format!("Finding::new(\"{name}\"")),
+            "no check is named {name}"
+        );
     }
 }

@@ -18,14 +18,14 @@ use kwdb_scale_core::plan::Plan;
 /// Where the samples are.
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/compat");
 
-/// Samples whose names begin with `kind`, by path, with their text. There is at least one.
+/// Returns the path and text of each sample whose name contains `kind`. There is at least one.
 fn samples(kind: &str) -> Vec<(PathBuf, String)> {
     fn walk(dir: &Path, kind: &str, found: &mut Vec<(PathBuf, String)>) {
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 walk(&path, kind, found);
-            } else if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(kind)) {
+            } else if path.file_name().is_some_and(|name| name.to_string_lossy().contains(kind)) {
                 let text = fs::read_to_string(&path).unwrap();
                 found.push((path, text));
             }
@@ -34,7 +34,7 @@ fn samples(kind: &str) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     walk(Path::new(SAMPLES), kind, &mut found);
     found.sort();
-    assert!(!found.is_empty(), "no {kind}* in {SAMPLES}");
+    assert!(!found.is_empty(), "no *{kind}* in {SAMPLES}");
     found
 }
 
@@ -49,7 +49,7 @@ fn journals() -> Vec<(PathBuf, Vec<JournalRecord>)> {
         Ok(records) => (path, records),
         Err(e) => panic!("{}: {e}", path.display()),
     };
-    samples("journal-").into_iter().map(read).collect()
+    samples(".jsonl").into_iter().map(read).collect()
 }
 
 /// The plan with which a journal begins.

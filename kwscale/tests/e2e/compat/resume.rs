@@ -9,12 +9,13 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{
     Act, Cancel, Certification, End, ExecuteError, JournalRecord, Ledger, Operation, Ports, Record,
+    StopReason,
 };
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::plan::{Plan, Step};
 use kwdb_scale_core::ports::{CertifyHost, ClearData, Gateway, Journal as _, StartNode, StopNode};
 use kwdb_scale_core::request::Finish;
-use kwdb_scale_core::topology::{Address, HostName, NodeId};
+use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 use kwdb_scale_sim::memory::{MemJournal, SimHost, World};
 use kwdb_scale_sim::model::{Config, Security, TableSpec, Timings};
 
@@ -53,7 +54,7 @@ pub(crate) async fn every_journal_is_resumed_from_every_record() {
 
 fn is_over(records: &[JournalRecord]) -> bool {
     let ledger = Ledger::replay(records.iter().map(|r| &r.record)).unwrap();
-    matches!(ledger.ended, Some(End::Done(_) | End::Undone(_)))
+    ledger.ended.is_some_and(|end| !matches!(end, End::Stopped(stopped) if !stopped.reason.is_final()))
 }
 
 /// Ports whose journal holds these records.
@@ -128,6 +129,10 @@ fn before(plan: &Plan) -> World {
         world.cluster().shutdown(&address).unwrap();
     }
     world.advance(10 * MINUTE);
+    for leaving in plan.leaving.iter().filter(|l| plan.fingerprint.nodes[&l.node].class == NodeClass::Dead) {
+        world.cluster().kill_node(&leaving.address);
+        world.advance(MINUTE);
+    }
 
     for (name, host) in &inventory.hosts {
         if world.host(name).is_err() {
@@ -172,13 +177,21 @@ async fn go_through(world: &World, plan: &Plan, records: &[JournalRecord], last_
                 assert_eq!(world.node_on(host.as_str()), Some(*node));
             }
             Record::StepDone { step, .. } => match &plan.steps[*step] {
-                Step::Join { .. } => until(world, |w| w.cluster().under_replicated() == 0),
-                Step::AwaitEmpty { nodes } => {
+                Step::Join { .. } if plan.gone().is_empty() => {
+                    until(world, |w| w.cluster().under_replicated() == 0)
+                }
+                Step::AwaitEmpty { nodes } | Step::AwaitRepair { nodes } => {
                     until(world, |w| nodes.iter().all(|n| w.cluster().replica_count(*n) == 0));
                 }
                 Step::Stop { .. } => world.advance(MINUTE),
                 _ => {}
             },
+            // These two are the work of another operator, which a journal shows only by its result.
+            Record::Yielded { to } => act_on(world, plan, &Act::Mark { nodes: to.clone() }).await,
+            Record::Ended { end: End::Stopped(stopped) } if stopped.reason == StopReason::Recommissioned => {
+                act_on(world, plan, &Act::Recommission { nodes: plan.change.remove.clone() }).await;
+                world.advance(MINUTE);
+            }
             _ => {}
         }
     }
@@ -210,7 +223,7 @@ async fn act_on(world: &World, plan: &Plan, act: &Act) {
             let start = StartNode { host: host.clone(), mode: mode.clone(), join: join.clone(), deadline };
             ports.lifecycle.start(&start).await.unwrap();
         }
-        Act::Mark { nodes } | Act::Confirm { nodes } => {
+        Act::Mark { nodes } | Act::MarkGone { nodes } | Act::Confirm { nodes } => {
             ports.control.mark(via, nodes, deadline).await.unwrap();
         }
         Act::Recommission { nodes } => {
@@ -249,8 +262,17 @@ fn until(world: &World, holds: impl Fn(&World) -> bool) {
 
 /// The end is the one that the journal was on the way to, and the cluster is as it says.
 fn assert_ended(world: &World, plan: &Plan, records: &[JournalRecord], end: &End, at: &str) {
-    let undone = records.iter().any(|r| matches!(r.record, Record::CancelAsked { how: Cancel::Undo }));
-    assert!(matches!((end, undone), (End::Done(_), false) | (End::Undone(_), true)), "{at}: {end:?}");
+    let ledger = Ledger::replay(records.iter().map(|r| &r.record)).unwrap();
+    let was_recommissioned =
+        matches!(&ledger.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::Recommissioned);
+    let undone = ledger.cancel == Some(Cancel::Undo) || was_recommissioned;
+    let is_expected = match end {
+        End::Done(_) => !undone,
+        End::Undone(_) => ledger.cancel == Some(Cancel::Undo) && ledger.yielded_to.is_empty(),
+        End::Stopped(stopped) if was_recommissioned => stopped.reason == StopReason::Recommissioned,
+        End::Stopped(stopped) => stopped.reason == StopReason::Yielded && !ledger.yielded_to.is_empty(),
+    };
+    assert!(is_expected, "{at}: {end:?}");
     let via = &plan.gateways[0].address;
     let nodes: Vec<NodeId> = plan.leaving.iter().map(|l| l.node).collect();
     let status = world.cluster().decommission_status(via, &nodes).unwrap();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kwdb_scale_core::execute::journal::encode;
-use kwdb_scale_core::execute::{Advance, Cancel, End, Operation, Ports, Record};
+use kwdb_scale_core::execute::{Advance, Cancel, End, Operation, Ports, Record, StopReason};
 use kwdb_scale_core::plan::plan;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{
@@ -64,6 +64,52 @@ pub(crate) async fn samples(dir: PathBuf) {
     let end = operation.run().await;
     assert!(matches!(end, End::Undone(_)), "{end:?}");
     write_journal(&dir, "undone", &ports).await;
+
+    let world = settled(4, Security::Insecure);
+    world.cluster().kill_node(&SimHost::numbered(4).address);
+    world.advance(Duration::from_secs(60));
+    let goal = Goal::ReplaceGone { nodes: vec![NodeId(4).into()], hosts: vec!["n6".into()] };
+    operate(&dir, "gone", &world, goal, Options::default()).await;
+
+    let world = settled(4, Security::Insecure);
+    world.add_host(SimHost::numbered(7));
+    let nodes = vec![NodeId(3).into(), NodeId(4).into()];
+    let goal = Goal::ReplaceOneByOne { nodes, hosts: vec!["n6".into(), "n7".into()] };
+    operate(&dir, "one-by-one", &world, goal, Options::default()).await;
+
+    // An operator recommissions the node while its replicas move.
+    let world = settled(4, Security::Insecure);
+    let via = SimHost::numbered(1).address;
+    let recommission = |world: &World| drop(world.cluster().recommission(&via, &[NodeId(4)]).unwrap());
+    interfere(&dir, "recommissioned", &world, 4, 1, recommission, StopReason::Recommissioned).await;
+
+    // Another operation marks a node with a lower id at the same time.
+    let world = settled(6, Security::Insecure);
+    let mark = |world: &World| drop(world.cluster().decommission(&via, &[NodeId(5)]).unwrap());
+    interfere(&dir, "yielded", &world, 6, 0, mark, StopReason::Yielded).await;
+}
+
+/// Removes `node`, and calls `interference` once the node is marked and `steps` steps are done.
+async fn interfere(
+    dir: &Path,
+    name: &str,
+    world: &World,
+    node: u32,
+    steps: usize,
+    interference: impl FnOnce(&World),
+    reason: StopReason,
+) {
+    let ports = world.ports();
+    let mut operation = begin(world, ports.clone(), scale_in(&[node]), Options::default()).await;
+    while operation.ledger().marked.is_empty() || operation.ledger().cursor < steps {
+        if let Advance::Waiting { until, .. } = operation.advance(Duration::from_nanos(1)).await {
+            world.advance_to(until);
+        }
+    }
+    interference(world);
+    let end = operation.run().await;
+    assert!(matches!(&end, End::Stopped(stopped) if stopped.reason == reason), "{end:?}");
+    write_journal(dir, name, &ports).await;
 }
 
 /// A settled cluster, and a host n6 beside it that has neither node nor certificates.
