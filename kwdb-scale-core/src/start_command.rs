@@ -1,8 +1,14 @@
-//! The command lines with which the nodes of a cluster were started, as `kwdb_internal.kv_node_status` keeps them.
+//! The commands that start nodes.
 //!
-//! They describe a running cluster to a person. No observation and no plan rests on them, so they are apart from the closed set of
-//! [`rows`](crate::rows). A transport sends [`SQL`] by the simple protocol and gives the answer to [`parse`]; a server that stands in for KWDB
-//! answers with [`encode`].
+//! [`StartCommand`] is the command of a running node, as `kwdb_internal.kv_node_status` records it. It may contain secrets, so it is not among
+//! the [`rows`](crate::rows). A transport sends [`SQL`] by the simple protocol and passes the answer to [`parse`]; a simulated server answers
+//! with [`encode`].
+
+mod arguments;
+mod environment;
+
+pub(crate) use arguments::{Arguments, store_field};
+pub(crate) use environment::{Environment, is_in_shell, split};
 
 use crate::port_error::{PortError, PortErrorKind};
 use crate::topology::{NodeId, StartMode};
@@ -16,22 +22,6 @@ pub const COLUMNS: [&str; 3] = ["node_id", "args", "env"];
 
 /// Is set in the environment of a node that was started with `--background`; the flag itself is taken out of the arguments.
 pub const BACKGROUND: &str = "KWBASE_BACKGROUND_RESTART";
-
-/// Flags of `kwbase start` that take no value from the next word.
-const SWITCHES: [&str; 12] = [
-    "background",
-    "disable-cluster-name-verification",
-    "experimental-dns-srv",
-    "external-io-disable-http",
-    "external-io-disable-implicit-credentials",
-    "help",
-    "insecure",
-    "logtostderr",
-    "no-color",
-    "unencrypted-localhost-http",
-    "upgrade-complete",
-    "use-raft-store",
-];
 
 /// With which command a node was started.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -63,8 +53,7 @@ impl StartCommand {
 
     /// The sub-command; `None` where none of `kwbase`'s stands there.
     pub fn mode(&self) -> Option<StartMode> {
-        let known = [StartMode::MultiReplica, StartMode::SingleReplica, StartMode::SingleNode];
-        self.args.get(1).and_then(|word| known.into_iter().find(|mode| mode.as_str() == word))
+        Arguments::parse(&self.args).mode
     }
 
     /// `true` if the node was started with `--background`. Otherwise something keeps its process: a service manager, a container, a shell.
@@ -74,39 +63,7 @@ impl StartCommand {
 
     /// The flags by their long names without dashes, each with its value, in the order in which they were given. One without a value is `true`.
     pub fn flags(&self) -> Vec<(String, String)> {
-        let mut words = self.args.iter().skip(1);
-        let mut found = Vec::new();
-        while let Some(word) = words.next() {
-            if word == "--" {
-                break;
-            }
-            let (name, value) = match (word.strip_prefix("--"), word.strip_prefix('-')) {
-                (Some(long), _) => match long.split_once('=') {
-                    Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-                    None => (long.to_owned(), None),
-                },
-                // `-s/data`, `-s=/data` and `-s /data` are one.
-                (None, Some(short)) => {
-                    let mut rest = short.chars();
-                    let name = match rest.next() {
-                        Some('s') => "store",
-                        Some('j') => "join",
-                        _ => continue,
-                    };
-                    let rest = rest.as_str();
-                    let value = rest.strip_prefix('=').unwrap_or(rest);
-                    (name.to_owned(), Some(value.to_owned()).filter(|value| !value.is_empty()))
-                }
-                (None, None) => continue,
-            };
-            let value = match value {
-                Some(value) => value,
-                None if SWITCHES.contains(&name.as_str()) => "true".to_owned(),
-                None => words.next().cloned().unwrap_or_default(),
-            };
-            found.push((name, value));
-        }
-        found
+        Arguments::parse(&self.args).flags
     }
 }
 

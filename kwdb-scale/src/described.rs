@@ -6,14 +6,13 @@ use std::path::Path;
 
 use futures_util::future::join_all;
 use kwdb_scale_core::assess::{Finding, Retry, Severity, resolve};
-use kwdb_scale_core::kwbase::KwbaseHost;
+use kwdb_scale_core::kwbase::{KwbaseHost, StoreSpec};
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::request::{Inventory, InventoryHost, Request};
 use kwdb_scale_core::topology::{Address, HostName, Locality, NodeClass, NodeId};
 
 use crate::aliases::{self, numbers};
 use crate::cluster::Cluster;
-use crate::draft::store;
 use crate::spec::Reach;
 
 impl Cluster {
@@ -211,7 +210,7 @@ fn other_series_flag(host: &KwbaseHost, flags: &[(String, String)]) -> Option<St
         (Some(runs), _) => Some(format!("--ts-store={runs}")),
         (None, Some(_)) => Some("no --ts-store".to_owned()),
         (None, None) => {
-            let runs = store(first("store")?).path;
+            let runs = StoreSpec::from_flag(first("store")?).path;
             differs(&runs, &host.stores.first()?.path).then(|| format!("--store={runs}"))
         }
     }

@@ -24,7 +24,7 @@ pub use machine::{
 pub use network::{LocalNetwork, PortState};
 pub use start::{Described, Owner, StartLine};
 pub use users::{DirectoryHold, DirectoryUser};
-pub(crate) use words::{TEXT, flag_values, same_path, store_path, text};
+pub(crate) use words::{TEXT, same_path, text};
 
 use serde::{Deserialize, Serialize};
 

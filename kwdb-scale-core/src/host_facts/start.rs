@@ -5,8 +5,9 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{flag_values, same_path, store_path};
-use crate::topology::{Address, Locality, StartMode, advertised, is_any, with_port};
+use super::{same_path, text};
+use crate::start_command::Arguments;
+use crate::topology::{Address, Locality, StartMode, is_any, with_port};
 
 /// What starts and stops the process of a node.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -111,8 +112,7 @@ pub struct StartLine {
     /// `--locality`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locality: Option<Locality>,
-    /// Whether a word of it is a variable, such as `$KAIWUDB_START_ARG` in the unit of KWDB's installer: it may stand for more
-    /// flags.
+    /// `true` if a variable that could not be expanded may stand for more flags.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_variables: bool,
 }
@@ -148,34 +148,19 @@ impl Described {
 }
 
 impl StartLine {
-    /// Reads what systemd tells of `ExecStart`, or an engine of a container's path and arguments as JSON. `None`
-    /// where that is nothing.
-    pub(crate) fn read(command: &str) -> Option<Self> {
-        let words: Vec<&str> = command
-            .split(|c: char| c.is_whitespace() || "{}\";'\\".contains(c))
-            // What is left of a JSON list between its words. An address may begin with a bracket.
-            .filter(|word| !word.chars().all(|c| "[],".contains(c)))
-            .collect();
-        let modes = [StartMode::MultiReplica, StartMode::SingleReplica, StartMode::SingleNode];
-        let values = |flags: &[&str]| flag_values(&words, flags);
-        let one = |flag: &str| values(&[flag]).pop();
-        let join = values(&["--join", "-j"]);
-        let at = |flag: &str| one(flag).map(Address::new);
-        let address = advertised(at("--advertise-addr").as_ref(), at("--listen-addr").as_ref());
+    /// Returns the parts of a command that are compared with the host's configuration, or `None` if the command is empty.
+    pub(crate) fn of(words: &[String]) -> Option<Self> {
+        let arguments = Arguments::parse(words);
+        let join = arguments.all("join").flat_map(|list| list.split(',')).filter(|at| !at.is_empty());
         (!words.is_empty()).then(|| Self {
-            stores: values(&["--store", "-s"]).iter().map(|spec| store_path(spec)).collect(),
-            insecure: words.iter().any(|w| matches!(*w, "--insecure" | "--insecure=true")),
-            certs_dir: one("--certs-dir"),
-            address,
-            locality: one("--locality").map(Locality::from),
-            has_variables: words.iter().any(|w| w.starts_with('$')),
-            start_mode: words.iter().find_map(|w| modes.iter().find(|m| m.as_str() == *w)).cloned(),
-            join: join
-                .iter()
-                .flat_map(|v| v.split(','))
-                .filter(|v| !v.is_empty())
-                .map(Address::new)
-                .collect(),
+            start_mode: arguments.mode.clone(),
+            join: join.map(|at| Address::new(text(at))).collect(),
+            stores: arguments.stores().map(text).collect(),
+            insecure: arguments.is_set("insecure"),
+            certs_dir: arguments.get("certs-dir").map(text),
+            address: arguments.address().map(|at| Address::new(text(at.as_str()))),
+            locality: arguments.get("locality").map(text).map(Locality::from),
+            has_variables: arguments.has_variables,
         })
     }
 
@@ -197,13 +182,6 @@ impl StartLine {
                 Some(("does not tell its command line".to_owned(), "name the unit or container of the node"))
             }
         }
-    }
-
-    /// Whether a shell takes the command as a text: what is appended to the line then is not kwbase's.
-    pub(crate) fn in_shell(command: &str) -> bool {
-        const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
-        let mut words = command.split_whitespace().take_while(|word| !word.ends_with("kwbase"));
-        words.any(|word| word.rsplit('/').next().is_some_and(|name| SHELLS.contains(&name)))
     }
 
     /// Why its node would not be the one that is described, whatever it joins, and the cure. `mode` is `None` where it is

@@ -92,7 +92,7 @@ docker() {
     if up; then running=true state=running; fi
     printf '%s\n' "$format" | sed "s,{{.Id}},$(told id),; s,{{.RestartCount}},$(told restarts),; s,{{.State.Running}},$running,
       s,{{.State.Status}},$state,; s,{{.Config.Image}},@IMAGE@,; s,{{json .Path}},\"/bin/bash\",; s,{{json .Args}},[\"-c\"],
-      s,{{.HostConfig.RestartPolicy.Name}},on-failure,; s,{{index .*}},,"
+      s,{{.HostConfig.RestartPolicy.Name}},on-failure,; s,{{json .Config.Env}},[],; s,{{index .*}},,"
     ;;
   rm)
     ! up || die 'Error response from daemon: You cannot remove a running container'

@@ -116,6 +116,7 @@ property() {
   UnitFileState) if [ -e "$wants/$name.service" ]; then echo enabled; elif exists; then echo disabled; fi ;;
   # As whom `launch` starts it.
   User) if [ -z "$top" ]; then setting User; fi ;;
+  EnvironmentFiles) [ -z "$(setting EnvironmentFile)" ] || echo "$(setting EnvironmentFile) (ignore_errors=no)" ;;
   ExecMainStartTimestampMonotonic) cat "$state.started" 2>/dev/null || echo 0 ;;
   ExecStart)
     words=$(setting ExecStart)

@@ -171,7 +171,7 @@ impl Found {
             match name.as_str() {
                 // They depend on the cluster, not on the host.
                 "insecure" | "join" | "background" => {}
-                "store" => stores.push(store(&value)),
+                "store" => stores.push(StoreSpec::from_flag(&value)),
                 "ts-store" => series.push(value),
                 "certs-dir" => self.path(&value, |host, dir| host.certs_dir = Some(dir.into()), false),
                 "pid-file" => self.path(&value, |host, file| host.pid_file = Some(file), false),
@@ -252,19 +252,4 @@ impl Found {
             self.host.advertise_sql_addr = Some(sql.clone());
         }
     }
-}
-
-/// Reads a `--store`: a path, or `path=…,attrs=…,size=…`.
-pub(crate) fn store(value: &str) -> StoreSpec {
-    let mut store = StoreSpec::new("");
-    for part in value.split(',') {
-        match part.split_once('=') {
-            Some(("path", path)) => store.path = path.to_owned(),
-            Some(("attrs", attrs)) => store.attrs = attrs.split(':').map(str::to_owned).collect(),
-            Some(("size", size)) => store.size = Some(size.to_owned()),
-            Some(_) => {}
-            None => store.path = part.to_owned(),
-        }
-    }
-    store
 }

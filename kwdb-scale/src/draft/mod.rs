@@ -9,7 +9,6 @@ use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-pub(crate) use host::store;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::ports::HostFacts;

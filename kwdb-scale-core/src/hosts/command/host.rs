@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{BRPC_ADDR, HTTP_PORT, PORT, PROGRAM, STORE};
-use crate::host_facts::Owner;
+use crate::host_facts::{Owner, same_path};
 use crate::request::InventoryHost;
+use crate::start_command::{Arguments, store_field};
 use crate::topology::{Address, HostName, Locality, advertised, is_any, join_address, with_port};
 use crate::version::{Capabilities, Version};
 
@@ -153,6 +154,19 @@ impl StoreSpec {
     /// A store without attributes and size.
     pub fn new(path: impl Into<String>) -> Self {
         Self { path: path.into(), attrs: Vec::new(), size: None }
+    }
+
+    /// Parses the value of a `--store` flag: a path, or `path=…,attrs=…,size=…`.
+    pub fn from_flag(value: &str) -> Self {
+        Self {
+            path: store_field(value, "path").unwrap_or_default().to_owned(),
+            attrs: store_field(value, "attrs")
+                .iter()
+                .flat_map(|all| all.split(':'))
+                .map(str::to_owned)
+                .collect(),
+            size: store_field(value, "size").map(str::to_owned),
+        }
     }
 
     /// The flag's value. The label `path=` is needed with attributes, a size, or a `=` in the path.
@@ -349,6 +363,11 @@ impl KwbaseHost {
 
     pub(crate) fn brpc(&self) -> Address {
         self.brpc_addr.clone().unwrap_or_else(|| Address::new(BRPC_ADDR))
+    }
+
+    /// Returns `true` if a start command names one of this host's stores.
+    pub(crate) fn has_store_of(&self, arguments: &Arguments) -> bool {
+        arguments.stores().any(|path| self.stores.iter().any(|own| same_path(&own.path, path)))
     }
 
     /// Whether `address` is this host's own node, which must not stand in its `--join` list.

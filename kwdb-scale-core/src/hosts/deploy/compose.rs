@@ -3,10 +3,11 @@
 //! Source: `create_compose` of `kaiwudb_install.sh`, V2.2.2 to V3.2.1.
 
 use super::CERTS_DIR;
-use crate::host_facts::{Described, StartLine, flag_values, same_path};
+use crate::host_facts::{Described, StartLine, same_path};
 use crate::hosts::command::{KwbaseHost, PROGRAM_IN_CONTAINER};
 use crate::hosts::owner;
 use crate::hosts::probe::installed::Mode;
+use crate::start_command::{Arguments, split};
 use crate::topology::Address;
 
 /// Where the container has its store.
@@ -36,7 +37,8 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
     let replaced = [("$$", "$MORE_"), ("$KAIWUDB_START_ARG", ""), ("${KAIWUDB_START_ARG}", "")]
         .iter()
         .fold(start.to_owned(), |text, (from, to)| text.replace(from, to));
-    let line = StartLine::read(&replaced)?;
+    let words = split(&replaced);
+    let line = StartLine::of(&words)?;
     if line.start_mode.as_ref() != Some(&mode.start_mode) {
         return Some((format!("does not run kwbase {}, as MODE says", mode.start_mode), AGAIN));
     }
@@ -64,11 +66,11 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
         let what = format!("does not mount {CERTS_DIR}, where the certificates are made, at {CERTS}");
         return Some((what, AGAIN));
     }
-    let words: Vec<&str> = replaced.split_whitespace().collect();
-    let port = |flag: &str| flag_values(&words, &[flag]).pop().and_then(|at| Address::new(at).port());
+    let arguments = Arguments::parse(&words);
+    let port = |flag| arguments.get(flag).and_then(|at| Address::new(at).port());
     let own = Address::new(ADDRESS).port();
     let published = |inside: Option<u16>| outside(&inside?.to_string())?.parse::<u16>().ok();
-    if port("--listen-addr") != own || published(own) != Some(mode.port) {
+    if port("listen-addr") != own || published(own) != Some(mode.port) {
         let what = format!(
             "does not publish port {} of a node that listens at {} in the container",
             mode.port,
@@ -77,7 +79,7 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
         return Some((what, AGAIN));
     }
     // The node tells the others the port that it has in the container.
-    let brpc = port("--brpc-addr");
+    let brpc = port("brpc-addr");
     if brpc.is_some() && published(brpc) != brpc {
         let brpc = brpc.unwrap_or_default();
         let what = format!("does not publish port {brpc} for brpc, at which the other nodes look for it");

@@ -11,13 +11,15 @@ use crate::hosts::command::{KwbaseHost, PROGRAM_IN_CONTAINER, output};
 use crate::hosts::owner;
 use crate::hosts::probe::Also;
 use crate::hosts::probe::installed::{self, InstallSecurity, Mode};
+use crate::hosts::probe::launch::Launch;
 use crate::ports::{PortError, PortErrorKind};
+use crate::start_command::{Environment, is_in_shell, split};
 use crate::topology::StartMode;
 
 const SCRIPT: &str = include_str!("look.sh");
 
 /// What was found.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Default)]
 pub(super) struct Installation {
     /// Root, or sudo without a password.
     privileged: bool,
@@ -27,8 +29,8 @@ pub(super) struct Installation {
     unit: bool,
     /// `ExecStart` of the unit's file, which the script changes; `None` where the file cannot be read.
     starts: Option<String>,
-    /// What `$KAIWUDB_START_ARG` stands for; `None` where that could not be seen.
-    start_arg: Option<String>,
+    /// The unit's environment file, which may contain secrets. `None` if it cannot be read.
+    environment: Option<String>,
     /// What systemd knows of it.
     shown: Option<String>,
     mode: Option<String>,
@@ -74,7 +76,7 @@ pub(super) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Option<I
             Some('D') => found.deploy_sh = value == "+",
             Some('I') => found.unit = value == "+",
             Some('L') => found.starts = Some(value.to_owned()),
-            Some('V') => found.start_arg = Some(value.to_owned()),
+            Some('V') => found.environment = Some(value.to_owned()),
             Some('N') => found.shown = Some(value.to_owned()),
             Some('F') => found.compose = Some(value.to_owned()),
             Some('G') => found.docker = Some(value.to_owned()),
@@ -309,26 +311,26 @@ impl Installation {
         let Some(text) = &self.starts else {
             return fault("cannot be read", "let the user read its file (chmod 644)");
         };
-        let Some(line) = StartLine::read(text) else {
+        let unexpanded = |command| StartLine::of(&Launch::of_unit(command, Err(String::new())).words);
+        let Some(line) = unexpanded(text) else {
             return fault("has no line that begins with ExecStart=", "write it, or install again");
         };
         // A file that was not read again, a drop-in, a line that goes on: the script's change would not be what starts.
-        if self.shown.as_deref().and_then(StartLine::read).as_ref() != Some(&line) {
+        if self.shown.as_deref().and_then(unexpanded).as_ref() != Some(&line) {
             return fault(
                 "has another command line in its file than systemd knows",
                 "run systemctl daemon-reload; ExecStart is to stand in the file only, on one line",
             );
         }
-        if StartLine::in_shell(text) {
+        let words = split(text);
+        if is_in_shell(&words) {
             return fault(
                 "starts kwbase through a shell, to which the script's --join would go",
                 "call kwbase itself",
             );
         }
-        let replaced = self.start_arg.as_ref().map(|arg| {
-            ["$KAIWUDB_START_ARG", "${KAIWUDB_START_ARG}"].iter().fold(text.clone(), |t, v| t.replace(v, arg))
-        });
-        let line = replaced.and_then(|text| StartLine::read(&text)).unwrap_or(line);
+        let expanded = self.environment.as_deref().map(|file| Environment::of_file(file).expand(words));
+        let line = expanded.and_then(|words| StartLine::of(&words)).unwrap_or(line);
         if line.start_mode.as_ref() != Some(&mode.start_mode) {
             return fault(
                 &format!("does not run kwbase {}, as {MODE_FILE} says", mode.start_mode),
@@ -403,8 +405,9 @@ mod tests {
                         --join 10.0.0.4:26257";
 
     fn answer(change: impl Fn(String) -> String) -> Installation {
-        let unit =
-            format!("L{EXEC}\0V\"\"\0N{{ path=/k/kwbase ; argv[]={EXEC} ; ignore_errors=no ; pid=0 }}");
+        let unit = format!(
+            "L{EXEC}\0VKAIWUDB_START_ARG=\"\"\0N{{ path=/k/kwbase ; argv[]={EXEC} ; ignore_errors=no ; pid=0 }}"
+        );
         let text =
             ["S+", "D+", "I+", &unit, &format!("M{MODE}"), "P0", "W+", "Aabsent", "K-", "T+", "H+", "E"];
         read(change(text.join("\0")).split('\0')).unwrap()
@@ -516,13 +519,13 @@ mod tests {
         let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
             answer(change).facts(&host, kwbase).unfit.join("; ")
         };
-        let unset = "V\"\"";
+        let unset = "VKAIWUDB_START_ARG=\"\"";
         // As it is after a join, and with flags in the file that is made for them.
         for good in [" --join 10.0.0.1:26257 ", ""] {
             let joined = |t: String| t.replace("  --join 10.0.0.4:26257", good);
             assert_eq!(unfit(&joined, &insecure), "");
         }
-        assert_eq!(unfit(&|t| t.replace(unset, "V\"--cache=1GiB\""), &insecure), "");
+        assert_eq!(unfit(&|t| t.replace(unset, "VKAIWUDB_START_ARG=\"--cache=1GiB\""), &insecure), "");
         for (from, to, words) in [
             ("--store=/var/lib/kaiwudb", "--store=/data/other", "has --store=/data/other, and"),
             ("--store=/var/lib/kaiwudb", "", "has no --store"),
@@ -537,7 +540,7 @@ mod tests {
             (&format!("L{EXEC}"), "L/k/kwbase start \\", "run systemctl daemon-reload"),
             (&format!("argv[]={EXEC}"), "argv[]=/k/kwbase start --insecure", "run systemctl daemon-reload"),
             // More flags.
-            (unset, "V\"--store=/data/other\"", "has --store=/data/other, and"),
+            (unset, "VKAIWUDB_START_ARG=\"--store=/data/other\"", "has --store=/data/other, and"),
         ] {
             let told = unfit(&|t| t.replace(from, to), &insecure);
             assert!(told.starts_with("its unit kaiwudb ") && told.contains(words), "{words}: {told}");
@@ -550,7 +553,7 @@ mod tests {
         assert!(unfit(&tls, &secure).contains("with --insecure, and the host is described as secure"));
         insecure.locality = Some("region=a".into());
         assert!(unfit(&|t| t, &insecure).contains("has no --locality"));
-        assert_eq!(unfit(&|t| t.replace(unset, "V\"--locality=region=a\""), &insecure), "");
+        assert_eq!(unfit(&|t| t.replace(unset, "VKAIWUDB_START_ARG=\"--locality=region=a\""), &insecure), "");
         // What the variable stands for may have it.
         assert_eq!(unfit(&|t| t.replace(unset, "Y"), &insecure), "");
     }
@@ -603,7 +606,7 @@ mod tests {
         let output =
             std::process::Command::new(&argv[0]).args(&argv[1..]).env("PATH", path).output().unwrap();
         let found = read(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
-        assert!(found.store_key && !found.certs, "{found:?}");
+        assert!(found.store_key && !found.certs);
     }
 
     /// What is written there at the join is tried before anything is done.
@@ -637,7 +640,7 @@ mod tests {
     #[test]
     fn a_cut_answer_is_none() {
         for text in ["", "S+\0D+\0", "noise"] {
-            assert_eq!(read(text.split_terminator('\0')), None);
+            assert!(read(text.split_terminator('\0')).is_none());
         }
     }
 }

@@ -1,6 +1,6 @@
 # Looks at an installation and changes nothing. Arguments: install directory, directory of the archive or empty, root of the
 # tree. Items: S root or sudo without a password (0: no sudo at all, which the script calls as root too), D deploy.sh, I unit,
-# L what its file starts, V what the variable in there stands for, N what systemd would start, M MODE, P main process, W the
+# L what its file starts, V its environment file, N what systemd would start, M MODE, P main process, W the
 # directory of certificates, A and C the archive, K key of an encrypted store, T script(1), H the user of line 7 is known there, O
 # and Q files can be made in the install directory, and in that of the archive where none lies there; E is the end. Of a container
 # installation: F docker-compose.yml, G whether docker answers and what it says of a container that runs, R the release in its image.
@@ -25,7 +25,7 @@ if [ -r "$service" ]; then
   emit "L$(setting ExecStart "$service")"
   environment=$(setting EnvironmentFile "$service")
   environment=${environment#-}
-  if [ -r "$environment" ]; then emit "V$(setting KAIWUDB_START_ARG "$environment")"; fi
+  if [ -r "$environment" ]; then emit "V$(tr -d '\000' <"$environment")"; fi
 fi
 if [ -r "$top/etc/kaiwudb/info/MODE" ]; then
   emit "M$(head -c 4096 "$top/etc/kaiwudb/info/MODE" | tr -d '\000')"

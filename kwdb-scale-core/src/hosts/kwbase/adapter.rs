@@ -14,7 +14,7 @@ use crate::fact::Fact;
 use crate::hosts::command::{
     CommandError, CommandLine, HostError, KwbaseHost, StatusOptions, Wait, error, output, parse,
 };
-use crate::hosts::owner::{self, Owner};
+use crate::hosts::owner::{self, Owner, StartLine};
 use crate::hosts::probe::Also;
 use crate::hosts::probe::read::{self, RoundTrip};
 use crate::ports::{
@@ -22,6 +22,7 @@ use crate::ports::{
     DecommissionStatus, Detached, Gateway, HostFacts, HostTransport, NodeLifecycle, PortError, PortErrorKind,
     PortState, ProcessState, Spawned, StartNode, StartOutcome, StopNode,
 };
+use crate::start_command::Arguments;
 use crate::topology::{Address, HostName, NodeId, StartMode};
 use crate::version::Version;
 
@@ -246,7 +247,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let owner = &host.owner;
         let look = (owner::start(host, false, 0), host.env.clone());
         let found = owner::read_start(&host.name, owner, &self.script(host, look, LOOK).await?.stdout)?;
-        owner::fits(host, &node.mode, &found.command)?;
+        let command = self.probe(host, None).await?.command;
+        owner::fits(host, &node.mode, StartLine::of(&command.words).as_ref())?;
         if found.pid.is_some_and(|pid| pid != 0) {
             let message =
                 format!("{owner} on {} runs already, and may be a member; take another host", host.name);
@@ -279,8 +281,19 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         what: &str,
         groups: &begun::Groups,
     ) -> Result<Option<String>, PortError> {
+        self.goes_on_if(host, what, groups, |_| true).await
+    }
+
+    /// Like [`goes_on`](Self::goes_on), but counts only processes whose words `accept` accepts.
+    async fn goes_on_if(
+        &self,
+        host: &KwbaseHost,
+        what: &str,
+        groups: &begun::Groups,
+        accept: impl Fn(&[&str]) -> bool,
+    ) -> Result<Option<String>, PortError> {
         let output = self.transport.run(&host.name, &begun::command(host, groups).command(LOOK)).await?;
-        let pids = begun::read(host, &output)?;
+        let pids = begun::read(host, &output, accept)?;
         let list: Vec<String> = pids.iter().map(u32::to_string).collect();
         let process = if pids.len() == 1 { "process" } else { "processes" };
         let (name, list) = (&host.name, list.join(", "));
@@ -330,6 +343,19 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         also: Option<Also>,
     ) -> Result<(HostFacts, Fact<Vec<String>>), PortError> {
         let host = self.known(name)?;
+        let found = self.probe(host, also).await?;
+        let told = found.also.clone();
+        let mut facts = inspect::facts(host, found);
+        // Only a machine without Linux's table of sockets is asked in another way. A prefix may lead into a container
+        // with a network of its own, where a probe from outside would meet the engine's proxy instead.
+        if facts.listening.known().is_none() && host.exec_prefix.is_empty() {
+            facts.listening = self.listening(host).await;
+        }
+        Ok((facts, told))
+    }
+
+    async fn probe(&self, host: &KwbaseHost, also: Option<Also>) -> Result<read::Found, PortError> {
+        let name = &host.name;
         let key = self.authority.as_ref().and_then(|a| a.issuer.key_file());
         let key = key.filter(|(at, _)| *at == name).map(|(_, path)| path);
         let question = inspect::question(host, key, also);
@@ -339,7 +365,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             self.transport.connect(name).await?;
         }
         let sent = now();
-        let found = match self.run(host, &inspect::command(host, &question), LOOK).await {
+        Ok(match self.run(host, &inspect::command(host, &question), LOOK).await {
             Ok(output) if output.truncated => read::nothing(&question, "the answer of the host was too long"),
             Ok(output) => {
                 let trip = sent.zip(now()).map(|(sent, answered)| RoundTrip { sent, answered });
@@ -350,15 +376,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
                 read::nothing(&question, &e.chain())
             }
             Err(e) => return Err(e),
-        };
-        let told = found.also.clone();
-        let mut facts = inspect::facts(host, found);
-        // Only a machine without Linux's table of sockets is asked in another way. A prefix may lead into a container
-        // with a network of its own, where a probe from outside would meet the engine's proxy instead.
-        if facts.listening.known().is_none() && host.exec_prefix.is_empty() {
-            facts.listening = self.listening(host).await;
-        }
-        Ok((facts, told))
+        })
     }
 
     async fn failed_start(&self, host: &KwbaseHost, file: &str, end: CommandEnd) -> String {
@@ -581,7 +599,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
                         .filter(|pid| *pid != 0)
                         .map(|pid| format!("the node of {} on host {name} (process {pid})", host.owner)));
                 }
-                self.goes_on(host, "the node that was started", &begun::starting(host)).await
+                let is_own = |words: &[&str]| host.has_store_of(&Arguments::parse(words));
+                self.goes_on_if(host, "the node that was started", &begun::starting(), is_own).await
             }
             BegunWork::ClearData(job) => {
                 let host = self.known(&job.host)?;

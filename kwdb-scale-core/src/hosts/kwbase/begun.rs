@@ -2,7 +2,7 @@
 //!
 //! A process counts when it has, for each of several groups, one of the group's words among its arguments. Words reach the
 //! script as positional arguments with `=` before them, and grep through a pipe, so that nobody's own arguments look like
-//! what is sought. Items of the answer end with a NUL byte: `P<pid>` for each process, `U` when processes cannot be looked
+//! what is sought. Items of the answer end with a NUL byte: `P<pid>` and its words, one a line, for each process, `U` when processes cannot be looked
 //! at, `E` at the end.
 
 use crate::hosts::command::{CommandLine, KwbaseHost};
@@ -39,7 +39,8 @@ for word in "$@" -; do
 done
 for file in $found; do
   pid=${file#/proc/}
-  say "P${pid%/cmdline}"
+  say "P${pid%/cmdline}
+$(head -c 16384 "$file" 2>/dev/null | tr '\000' '\n')"
 done
 say E
 "#;
@@ -59,8 +60,12 @@ pub(crate) fn command(host: &KwbaseHost, groups: &Groups) -> CommandLine {
     host.on_machine("look for what goes on", argv)
 }
 
-/// Ids of the processes that were found.
-pub(crate) fn read(host: &KwbaseHost, output: &CommandOutput) -> Result<Vec<u32>, PortError> {
+/// Returns the ids of the processes that were found and whose words `accept` accepts.
+pub(crate) fn read(
+    host: &KwbaseHost,
+    output: &CommandOutput,
+    accept: impl Fn(&[&str]) -> bool,
+) -> Result<Vec<u32>, PortError> {
     let fail = |kind, why: String| Err(PortError::new(kind, format!("host {}: {why}", host.name)));
     let items: Vec<&str> = output.stdout.split_terminator('\0').collect();
     if items.last() != Some(&"E") || !output.end.success() {
@@ -74,7 +79,12 @@ pub(crate) fn read(host: &KwbaseHost, output: &CommandOutput) -> Result<Vec<u32>
         let why = "its /proc does not show the processes of all users, or its grep cannot search them";
         return fail(PortErrorKind::Unsupported, why.to_owned());
     }
-    Ok(items.iter().filter_map(|item| item.strip_prefix('P')?.parse().ok()).collect())
+    let process = |item: &&str| {
+        let lines: Vec<&str> = item.strip_prefix('P')?.lines().collect();
+        let (pid, words) = lines.split_first()?;
+        pid.parse().ok().filter(|_| accept(words))
+    };
+    Ok(items.iter().filter_map(process).collect())
 }
 
 fn words<const N: usize>(list: [&str; N]) -> Vec<String> {
@@ -94,13 +104,9 @@ pub(crate) fn marking(begun: &BegunMark) -> Groups {
     ]
 }
 
-/// `kwbase start` of a node with one of the host's stores, or the node itself.
-pub(super) fn starting(host: &KwbaseHost) -> Groups {
-    let stores = host.stores.iter().flat_map(|store| {
-        let (path, value) = (store.path.trim_end_matches('/'), store.value());
-        [format!("--store={path}"), format!("--store={value}"), format!("-s={value}")]
-    });
-    vec![words(["start", "start-single-replica", "start-single-node"]), stores.collect()]
+/// `kwbase start` of any node, or a node itself.
+pub(super) fn starting() -> Groups {
+    vec![words(["start", "start-single-replica", "start-single-node"])]
 }
 
 /// The start of a unit or container.
@@ -146,7 +152,7 @@ mod tests {
             stderr: text(&output.stderr),
             truncated: false,
         };
-        read(&host, &output).unwrap()
+        read(&host, &output, |_| true).unwrap()
     }
 
     fn process(arguments: &[&str]) -> Child {
@@ -192,8 +198,9 @@ mod tests {
             truncated: false,
         };
         for (stdout, code) in [("", 0), ("P17\0", 0), ("E\0", 1), ("U\0E\0", 0)] {
-            assert!(read(&host, &output(stdout, code)).is_err(), "{stdout:?}");
+            assert!(read(&host, &output(stdout, code), |_| true).is_err(), "{stdout:?}");
         }
-        assert_eq!(read(&host, &output("P17\0P4\0E\0", 0)).unwrap(), [17, 4]);
+        assert_eq!(read(&host, &output("P17\0P4\nsh\0E\0", 0), |_| true).unwrap(), [17, 4]);
+        assert_eq!(read(&host, &output("P17\0P4\nsh\0E\0", 0), |words| words == ["sh"]).unwrap(), [4]);
     }
 }

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use super::inspect::listening;
-use crate::host_facts::{Listener, flag_values, same_path, store_path};
+use crate::host_facts::Listener;
 use crate::hosts::command::KwbaseHost;
 use crate::hosts::owner::{self, Owner};
 use crate::hosts::probe::network::listener;
 use crate::hosts::probe::processes::{PROCESSES, command_lines};
 use crate::hosts::probe::{LISTENERS, SEES_ALL, sh, users};
 use crate::ports::{PortError, PortErrorKind, StopNode};
-use crate::topology::{Address, advertised};
+use crate::start_command::Arguments;
 
 /// Arguments: the [places](users::places) of the node's directories, and the command line that asks the owner, if any; its answer
 /// is item `O`.
@@ -86,15 +86,11 @@ fn is_node(host: &KwbaseHost, node: &StopNode, words: &[&str]) -> bool {
     if !has_paths(host) {
         return false;
     }
-    let stores = flag_values(words, &["--store", "-s"]);
-    let has_store =
-        stores.iter().any(|spec| host.stores.iter().any(|own| same_path(&own.path, &store_path(spec))));
+    let arguments = Arguments::parse(words);
     // In two containers two stores may have one path: the node of another address is another one.
-    let at = |flag: &str| flag_values(words, &[flag]).pop().map(Address::new);
-    let address = advertised(at("--advertise-addr").as_ref(), at("--listen-addr").as_ref())
-        .filter(|address| !address.ip().is_some_and(|ip| ip.is_unspecified()));
+    let address = arguments.address().filter(|address| !address.ip().is_some_and(|ip| ip.is_unspecified()));
     let is_another = has_prefix && address.is_some_and(|address| address != node.address);
-    has_store && !is_another
+    host.has_store_of(&arguments) && !is_another
 }
 
 #[cfg(test)]
@@ -102,7 +98,7 @@ mod tests {
     use super::*;
     use crate::hosts::kwbase::{Security, StoreSpec};
     use crate::ports::Gateway;
-    use crate::topology::NodeId;
+    use crate::topology::{Address, NodeId};
 
     fn host() -> KwbaseHost {
         let mut host = KwbaseHost::new("n5", Security::Insecure);

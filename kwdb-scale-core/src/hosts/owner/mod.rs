@@ -193,8 +193,6 @@ pub(crate) fn read_stop(
 pub(crate) struct Found {
     /// Its process, 0 when there is none.
     pub(crate) pid: Option<u32>,
-    /// The command line that it would run.
-    pub(crate) command: String,
 }
 
 /// Reads the answer of the start script: what was found, or, after a start, the process that runs.
@@ -205,7 +203,6 @@ pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result
     for (word, rest) in lines(stdout) {
         match word {
             "pid" => found.pid = rest.parse().ok(),
-            "command" => rest.clone_into(&mut found.command),
             "absent" => {
                 return fail(PortErrorKind::NotFound, format!("there is none ({rest}); check its name"));
             }
@@ -217,11 +214,10 @@ pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result
     if ended { Ok(found) } else { fail(PortErrorKind::Other, "its answer was cut off".to_owned()) }
 }
 
-/// Refuses a unit or container whose own command line, as [`StartLine::read`] takes it, would not make a node join.
-pub(crate) fn fits(host: &KwbaseHost, mode: &StartMode, command: &str) -> Result<(), PortError> {
-    let line = StartLine::read(command);
+/// Refuses a unit or container whose command line would not make the configured node join.
+pub(crate) fn fits(host: &KwbaseHost, mode: &StartMode, line: Option<&StartLine>) -> Result<(), PortError> {
     // Who lives now only a plan knows.
-    let fault = StartLine::fault(line.as_ref(), &described(host), host.secure(), Some(mode), |_| false);
+    let fault = StartLine::fault(line, &described(host), host.secure(), Some(mode), |_| false);
     match fault {
         None => Ok(()),
         Some((what, cure)) => Err(PortError::new(
@@ -235,6 +231,7 @@ pub(crate) fn fits(host: &KwbaseHost, mode: &StartMode, command: &str) -> Result
 mod tests {
     use super::*;
     use crate::hosts::command::StoreSpec;
+    use crate::hosts::probe::launch::Launch;
 
     fn host() -> HostName {
         HostName::new("n4")
@@ -319,7 +316,14 @@ mod tests {
         host.owner = unit();
         host.stores = vec![StoreSpec::new("/d/")];
         host.ts_store = vec!["/ts".into()];
-        let check = |command: &str| fits(&host, &StartMode::MultiReplica, command);
+        let fits = |host: &KwbaseHost, command: &str| {
+            let launch = match command.starts_with('"') {
+                true => Launch::of_container(command),
+                false => Launch::of_unit(command, Err(String::new())),
+            };
+            fits(host, &StartMode::MultiReplica, StartLine::of(&launch.words).as_ref())
+        };
+        let check = |command: &str| fits(&host, command);
         for exec in [
             "{ path=/k ; argv[]=/k/kwbase start --insecure --store=/d --join 10.0.0.1:26257 ; ignore_errors=no }",
             "{ path=/k ; argv[]=/k/kwbase start --insecure --listen-addr=0.0.0.0 --advertise-addr=10.0.0.4 -s /d --join=10.0.0.4,[::1]:26258 ; ignore_errors=no }",
@@ -333,7 +337,7 @@ mod tests {
         placed.locality = Some("region=a,zone=b".into());
         let check_placed = |flags: &str| {
             let command = format!("kwbase start --insecure --store=/d -j a:1 {flags}");
-            fits(&placed, &StartMode::MultiReplica, &command)
+            fits(&placed, &command)
         };
         // A variable may have it in it.
         for flags in ["--locality=region=a,zone=b", "--locality region=a,zone=b", "$MORE", "${MORE}"] {

@@ -8,13 +8,6 @@ case $main in
 esac
 if [ "$act" = look ]; then
   say pid "$main"
-  if [ "$kind" = pid ]; then
-    :
-  elif [ "$kind" = systemd ]; then
-    say command "$(unit ExecStart)"
-  else
-    say command "$(inside '{{json .Path}} {{json .Args}}')"
-  fi
   end
 fi
 if [ "$kind" = systemd ]; then

@@ -31,6 +31,7 @@
 
 mod certificates;
 pub(crate) mod installed;
+pub(crate) mod launch;
 pub(crate) mod network;
 pub(crate) mod processes;
 pub(crate) mod read;
@@ -176,16 +177,19 @@ for place in "${HOME:-/}" "${HOME:-/}"/* /home/*/* /opt/* /usr/local/*; do
 done
 emit 'Kdeploy-looked yes'
 if ! command -v systemctl >/dev/null 2>&1; then emit 'Kunit-state absent'
-elif unit=$(bound systemctl show -p LoadState -p ActiveState -p UnitFileState -p MainPID -p User -p ExecStart -- "$service" 2>/dev/null </dev/null) &&
+elif unit=$(bound systemctl show -p LoadState -p ActiveState -p UnitFileState -p MainPID -p User -p ExecStart \
+  -p Environment -p EnvironmentFiles -p UnsetEnvironment -p NeedDaemonReload -- "$service" 2>/dev/null </dev/null) &&
   [ -n "$unit" ]; then
   emit 'Kunit-state there'
   printf '%s\n' "$unit" | while IFS= read -r text; do emit "Kunit $text"; done
+  environment "$unit"
 elif [ ! -d /run/systemd/system ]; then emit 'Kunit-state absent'
 else emit 'Kunit-state denied'; fi
 # A rootless container is its user's, and whoever is in docker's group needs nobody else: root is asked for what the
 # user's own engine does not have. Where that may not be, a daemon has told of every container, and podman has not.
 inspect() {
-  state=$(bound "$@" inspect --type container -f '{{.State.Status}} {{.Config.Image}} {{json .Path}} {{json .Args}}' "$container" 2>&1 </dev/null)
+  state=$(bound "$@" inspect --type container -f '{{.State.Status}} {{.Config.Image}} {{json .Path}} {{json .Args}} {{json .Config.Env}}' \
+    "$container" 2>&1 </dev/null)
 }
 seen() {
   via=
@@ -524,7 +528,7 @@ impl Question {
         };
         let also = self.also.as_ref().map(Also::part).unwrap_or_default();
         let mut argv: Vec<String> =
-            sh(&[CLOCK, MAY_ROOT, &also, RETURNS, SEES_ALL, users::USERS, OUTSIDE]).into();
+            sh(&[CLOCK, MAY_ROOT, &also, RETURNS, launch::SCRIPT, SEES_ALL, users::USERS, OUTSIDE]).into();
         argv.extend(self.also.iter().flat_map(|also| also.arguments.iter().cloned()));
         let (mut engines, mut container, mut unit) = (ENGINES, CONTAINER, UNIT);
         match &self.owner {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::told::{SILENT, limit};
-use crate::host_facts::{NodeProcess, flag_values, store_path, text};
-use crate::topology::{Address, StartMode};
+use crate::host_facts::{NodeProcess, text};
+use crate::start_command::Arguments;
+use crate::topology::Address;
 
 /// What starts a node.
 const STARTS: [&str; 3] = ["start", "start-single-replica", "start-single-node"];
@@ -112,13 +113,13 @@ pub(super) fn processes(items: &[&str]) -> Vec<NodeProcess> {
         limit(row.as_deref(), SILENT)
     };
     let read = |(pid, words): (u32, Vec<&str>)| {
-        let values = |flags: &[&str]| flag_values(words.get(2..).unwrap_or_default(), flags);
+        let arguments = Arguments::parse(&words);
         Some(NodeProcess {
             pid,
             user: text(owners.get(&pid).copied().unwrap_or_default()),
-            start_mode: StartMode::from(words.get(1).copied()?),
-            stores: values(&["--store", "-s"]).iter().map(|spec| store_path(spec)).collect(),
-            listen_addr: values(&["--listen-addr"]).first().map(Address::new),
+            start_mode: arguments.mode.clone()?,
+            stores: arguments.stores().map(text).collect(),
+            listen_addr: arguments.get("listen-addr").map(text).map(Address::new),
             unit: kept("Kof-unit ", pid),
             container: kept("Kin-container ", pid),
             open_files: limited("Max open files", pid),

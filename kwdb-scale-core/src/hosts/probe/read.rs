@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::certificates::{authority_key, directory, pair};
 use super::installed::{self, InfoError};
+use super::launch::Launch;
 use super::network::{addresses, listener};
 use super::processes::processes;
 use super::told::{Facts, SILENT, limit};
@@ -31,13 +32,15 @@ pub(crate) struct RoundTrip {
 }
 
 /// What the probe found.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Found {
     pub(crate) build: Fact<String>,
     pub(crate) stores: Vec<StoreFacts>,
     /// Whether the three files that commands log in with can be read.
     pub(crate) can_authenticate: Fact<bool>,
     pub(crate) machine: Machine,
+    /// The command of the container if one owns the node, and otherwise of the unit.
+    pub(crate) command: Launch,
     /// Who uses the directories of its node.
     pub(crate) users: Fact<Vec<DirectoryUser>>,
     /// The items of the script that the question added; none where it added none.
@@ -106,6 +109,9 @@ fn read_items(
     let silent = if outer.is_empty() { missing } else { SILENT };
     let secure = question.certs_dir.is_some();
     let (stores, can_authenticate, ports) = listed(question, inner, missing);
+    let of_unit = Launch::read_unit(&out);
+    let json = out.one("container").and_then(|line| line.splitn(4, ' ').nth(3));
+    let of_container = Launch::of_container(json.unwrap_or_default());
     let machine = Machine {
         program: question.program.clone(),
         inside: !question.prefix.is_empty(),
@@ -125,8 +131,8 @@ fn read_items(
         deploy_scripts: listed_if(&out, "deploy-looked", silent, || {
             out.all("deploy").iter().map(|p| text(p)).collect()
         }),
-        unit: unit(&out, silent),
-        container: container(question, &out, silent),
+        unit: unit(&out, &of_unit, silent),
+        container: container(question, &out, &of_container, silent),
         owner: question.owner.clone(),
         described: question.described.clone(),
         ports,
@@ -167,6 +173,7 @@ fn read_items(
             _ => can_authenticate,
         },
         machine,
+        command: if matches!(question.owner, Owner::Container { .. }) { of_container } else { of_unit },
         users: match out.one("use-looked") {
             Some(_) => users::read(out.all("use").iter().copied()),
             None => Fact::unknown(silent),
@@ -353,9 +360,8 @@ fn file<T>(
     }
 }
 
-fn unit(facts: &Facts<'_>, silent: &str) -> Fact<Option<Unit>> {
-    let value =
-        |name: &str| facts.all("unit").iter().find_map(|l| l.strip_prefix(name)?.strip_prefix('=')).map(text);
+fn unit(facts: &Facts<'_>, command: &Launch, silent: &str) -> Fact<Option<Unit>> {
+    let value = |name: &str| facts.unit(name).map(text);
     match (facts.one("unit-state"), value("LoadState").as_deref()) {
         (None, _) => Fact::unknown(silent),
         (Some("absent"), _) | (Some("there"), Some("not-found")) => Fact::Known(None),
@@ -368,7 +374,7 @@ fn unit(facts: &Facts<'_>, silent: &str) -> Fact<Option<Unit>> {
                         .unwrap_or_else(|| "none".to_owned()),
                     main_pid: Some(pid).filter(|pid| *pid != 0),
                     user: value("User").map(|user| if user.is_empty() { "root".to_owned() } else { user }),
-                    starts: value("ExecStart").as_deref().and_then(StartLine::read),
+                    starts: StartLine::of(&command.words),
                 })),
                 _ => Fact::unknown("systemctl show left out a part of its state"),
             }
@@ -377,7 +383,12 @@ fn unit(facts: &Facts<'_>, silent: &str) -> Fact<Option<Unit>> {
     }
 }
 
-fn container(question: &Question, facts: &Facts<'_>, silent: &str) -> Fact<Option<Container>> {
+fn container(
+    question: &Question,
+    facts: &Facts<'_>,
+    command: &Launch,
+    silent: &str,
+) -> Fact<Option<Container>> {
     if let Some(line) = facts.one("container") {
         let mut words = line.splitn(4, ' ');
         return match (words.next(), words.next()) {
@@ -386,7 +397,7 @@ fn container(question: &Question, facts: &Facts<'_>, silent: &str) -> Fact<Optio
                 state: text(state),
                 image: text(words.next().unwrap_or_default()),
                 returns: facts.one("container-returns").map(text),
-                starts: words.next().and_then(StartLine::read),
+                starts: StartLine::of(&command.words),
             })),
             _ => Fact::unknown("the engine answered in another form"),
         };

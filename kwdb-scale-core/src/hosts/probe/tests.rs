@@ -307,7 +307,7 @@ fn a_directory_that_may_not_be_read_is_unknown() {
         assert_eq!(found.stores[0].content, Fact::Known(StoreContent::Empty));
         assert_eq!(found.stores[1].content, Fact::Known(StoreContent::Absent));
     } else {
-        assert!(found.stores.iter().all(|s| s.content.known().is_none()), "{found:?}");
+        assert!(found.stores.iter().all(|s| s.content.known().is_none()), "{:?}", found.stores);
         let closed = |w: &&Writable| w.directory == locked;
         assert_eq!(found.machine.writable.iter().find(closed).unwrap().writable, Fact::Known(false));
     }

@@ -36,6 +36,11 @@ impl<'a> Facts<'a> {
         self.all(key).first().copied()
     }
 
+    /// Returns a property of the unit, as `systemctl show` printed it.
+    pub(super) fn unit(&self, property: &str) -> Option<&'a str> {
+        self.all("unit").iter().find_map(|line| line.strip_prefix(property)?.strip_prefix('='))
+    }
+
     pub(super) fn word(&self, key: &str, why: &str) -> Fact<String> {
         Fact::from_option(self.one(key).filter(|v| !v.trim().is_empty()).map(text), why)
     }

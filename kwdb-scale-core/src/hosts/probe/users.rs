@@ -60,6 +60,7 @@ mod tests {
     use super::*;
     use crate::hosts::probe::SEES_ALL;
     use crate::hosts::probe::tests::shells;
+    use crate::start_command::Arguments;
 
     /// What each shell says, run behind `through`. `None` where that cannot be run, which CI does not go without.
     fn said(through: &[&str], places: &str) -> Option<Fact<Vec<DirectoryUser>>> {
@@ -160,6 +161,30 @@ mod tests {
         drop(node.stdin.take());
         node.wait().unwrap();
         assert_eq!(users_of(&[], &[&store, &series]).unwrap(), Fact::Known(Vec::new()));
+    }
+
+    #[test]
+    fn the_script_reads_stores_like_the_parser() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path().canonicalize().unwrap();
+        fs::create_dir(dir.join("d")).unwrap();
+        fs::write(dir.join("d/data"), "").unwrap();
+        fs::write(dir.join("start"), "read -r line\n").unwrap();
+        for flag in ["--store=d", "--store d/", "-s d", "-sd", "-s=d", "--store=size=1GiB,path=d,attrs=a"] {
+            let words: Vec<&str> = ["kwbase", "start"].into_iter().chain(flag.split(' ')).collect();
+            assert_eq!(Arguments::parse(&words).stores().collect::<Vec<_>>(), ["d"]);
+            let mut node = Command::new("sh");
+            node.arg0("kwbase").args(&words[1..]).current_dir(&dir).stdin(Stdio::piped());
+            let mut node = node.spawn().unwrap();
+            let found = users_of(&[], &[&dir.join("d")]).unwrap();
+            drop(node.stdin.take());
+            node.wait().unwrap();
+            assert_eq!(
+                found.known().and_then(|users| users.first()).map(|u| u.pid),
+                Some(node.id()),
+                "{flag}"
+            );
+        }
     }
 
     /// As in containers: a file may have another device than its directory.

@@ -92,9 +92,10 @@ role() {
 
 # Ids of nodes that were started with one of the directories, or with one above or below. No lock tells of time-series data.
 # A machine may run many nodes: no program is run for each. The argument is that of `holders`.
+# This guards a deletion within the same script, so it cannot use the parser in `start_command`. A test compares the two.
 beside() {
   own=$(eval "$1 above" 2>/dev/null </dev/null) && [ -n "$own" ] || return 0
-  started=$(grep -l -e -store /proc/[0-9]*/cmdline 2>/dev/null)
+  started=$(grep -l -e start /proc/[0-9]*/cmdline 2>/dev/null)
   [ -n "$started" ] || return 0
   {
     printf '%s\n' "$own" | sed 's/^/own /'
@@ -103,10 +104,9 @@ beside() {
       /^==> \/proc\/[0-9]+\/cmdline <==$/ { split($2, part, "/"); pid = part[3]; word = node = follows = 0; next }
       ++word == 2 { node = /^start(-single-replica|-single-node)?$/ }
       word < 3 || !node { next }
-      !follows && !/^--(ts-)?store=/ { follows = /^(-s|--(ts-)?store)$/; next }
-      {
+      !follows && /^(-s|--(ts-)?store)$/ { follows = 1; next }
+      follows || sub(/^(-s=?|--(ts-)?store=)/, "") {
         dir = $0
-        if (!follows) sub(/^[^=]*=/, "", dir)
         follows = 0
         sub(/^path=/, "", dir); sub(/^.*,path=/, "", dir); sub(/,attrs=.*/, "", dir); sub(/,size=.*/, "", dir)
         dir = "/proc/" pid (dir ~ /^\// ? "/root" : "/cwd/") dir "/."

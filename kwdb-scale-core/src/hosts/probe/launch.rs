@@ -1,0 +1,71 @@
+//! The command that a unit or container runs, with its variables expanded.
+
+use serde_json::Value;
+
+use super::told::Facts;
+use crate::host_facts::text;
+use crate::start_command::{Environment, is_in_shell, split};
+
+/// Defines the shell function `environment`.
+pub(super) const SCRIPT: &str = include_str!("launch.sh");
+
+/// The command of a unit or container.
+///
+/// Does not implement `Debug`, because words from an environment file may be secrets.
+#[derive(Clone, Default)]
+pub(crate) struct Launch {
+    /// The program and its arguments. Empty if the host did not report them.
+    pub(crate) words: Vec<String>,
+}
+
+impl Launch {
+    /// Parses the `ExecStart` of a unit, as its file or `systemctl show` has it. `environment` is the unit's, or the reason why it is unknown.
+    pub(crate) fn of_unit(exec_start: &str, environment: Result<Environment, String>) -> Self {
+        let words = split(exec_start.split_once("argv[]=").map_or(exec_start, |(_, argv)| argv));
+        match environment {
+            Ok(environment) => Self { words: environment.expand(words) },
+            Err(_) => Self { words },
+        }
+    }
+
+    /// Parses the `.Path`, `.Args` and `.Config.Env` of a container, which are JSON values separated by spaces.
+    pub(crate) fn of_container(json: &str) -> Self {
+        let strings = |value: Value| match value {
+            Value::String(word) => vec![word],
+            list => serde_json::from_value(list).unwrap_or_default(),
+        };
+        let mut values =
+            serde_json::Deserializer::from_str(json).into_iter().map_while(Result::ok).map(strings);
+        let words: Vec<String> = values.by_ref().take(2).flatten().collect();
+        if !is_in_shell(&words) {
+            return Self { words };
+        }
+        let words = words.iter().flat_map(|word| split(word)).collect();
+        let Some(assignments) = values.next() else { return Self { words } };
+        let mut environment = Environment::default();
+        environment.assign(assignments);
+        Self { words: environment.expand(words) }
+    }
+
+    /// Reads the command of the unit from the probe's answer.
+    pub(super) fn read_unit(facts: &Facts<'_>) -> Self {
+        Self::of_unit(facts.unit("ExecStart").unwrap_or_default(), environment(facts))
+    }
+}
+
+/// Merges the sources of a unit's variables in the order of systemd.exec(5).
+fn environment(facts: &Facts<'_>) -> Result<Environment, String> {
+    if let Some(path) = facts.one("environment-denied") {
+        return Err(format!(
+            "its environment file {} cannot be read; set sudo = true for the host",
+            text(path)
+        ));
+    }
+    // The manager quotes values as `NAME=$'a b'`.
+    let manager = facts.one("manager-environment").unwrap_or_default().replace("=$'", "='");
+    let mut environment = Environment::of_file(&manager);
+    environment.assign(split(facts.unit("Environment").unwrap_or_default()));
+    facts.all("environment-file").iter().for_each(|file| environment.read_file(file));
+    split(facts.unit("UnsetEnvironment").unwrap_or_default()).iter().for_each(|name| environment.unset(name));
+    Ok(environment)
+}

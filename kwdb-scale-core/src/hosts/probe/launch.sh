@@ -1,0 +1,21 @@
+# Reports the variables of a unit that `systemctl show` does not print: those of the service manager, and the environment files.
+# The argument is the output of `systemctl show`. Nothing is read for a command without variables.
+environment() {
+  printf '%s\n' "$1" | grep -q '^ExecStart=.*[$]' || return 0
+  emit "Kmanager-environment $(bound systemctl show-environment 2>/dev/null </dev/null)"
+  printf '%s\n' "$1" | sed -n 's/^EnvironmentFiles\{0,1\}=\(..*\) (ignore_errors=[a-z]*)$/\1/p' | while IFS= read -r pattern; do
+    # systemd expands wildcards in the path.
+    IFS=
+    for path in $pattern; do
+      if text=$(environment_file "$path"); then emit "Kenvironment-file $text"; else emit "Kenvironment-denied $path"; fi
+    done
+  done
+}
+
+# Prints a file, or nothing if it does not exist. Fails if it cannot be read.
+environment_file() {
+  # shellcheck disable=SC2016
+  script='[ ! -e "$1" ] || exec cat -- "$1"; d=$1; while d=${d%/*} && [ -n "$d" ] && [ ! -e "$d" ]; do :; done; [ -x "$d/" ]'
+  bound sh -c "$script" sh "$1" 2>/dev/null </dev/null ||
+    { [ "$may_root" = yes ] && bound sudo -n sh -c "$script" sh "$1" 2>/dev/null </dev/null; }
+}

@@ -1,0 +1,166 @@
+//! The parser of `kwbase start` command lines.
+
+use crate::topology::{Address, StartMode, advertised};
+
+/// Flags that do not take the next word as their value.
+const SWITCHES: [&str; 14] = [
+    "background",
+    "disable-cluster-name-verification",
+    "experimental-dns-srv",
+    "external-io-disable-http",
+    "external-io-disable-implicit-credentials",
+    "help",
+    "insecure",
+    "logtostderr",
+    "no-color",
+    "no-redirect-stderr",
+    "tlcp",
+    "unencrypted-localhost-http",
+    "upgrade-complete",
+    "use-raft-store",
+];
+
+/// A parsed start command.
+///
+/// Does not implement `Debug`, because values of flags may be secrets.
+pub(crate) struct Arguments {
+    /// The subcommand.
+    pub(crate) mode: Option<StartMode>,
+    /// Long names and values, in order. A switch without a value has the value `true`.
+    pub(crate) flags: Vec<(String, String)>,
+    /// `true` if a word outside of the flags is an unexpanded variable, which may stand for more flags.
+    pub(crate) has_variables: bool,
+}
+
+impl Arguments {
+    /// Parses the words of a command. Words before the program belong to wrappers such as `sudo`, and are skipped.
+    pub(crate) fn parse<S: AsRef<str>>(words: &[S]) -> Self {
+        let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
+        let modes = [StartMode::MultiReplica, StartMode::SingleReplica, StartMode::SingleNode];
+        let mode_of = |word: &str| modes.iter().find(|mode| mode.as_str() == word).cloned();
+        let subcommand = words.iter().rposition(|word| mode_of(word).is_some());
+        let before = words.get(..subcommand.unwrap_or(words.len())).unwrap_or_default();
+        let program = before.iter().rposition(|word| is_kwbase(word));
+        let program = program.unwrap_or_else(|| subcommand.unwrap_or(0).saturating_sub(1));
+
+        let mut parsed = Self { mode: None, flags: Vec::new(), has_variables: false };
+        let mut rest = words.iter().copied().skip(program + 1).take_while(|word| *word != "--").peekable();
+        while let Some(word) = rest.next() {
+            let Some((name, value)) = flag(word) else {
+                parsed.mode = parsed.mode.or_else(|| mode_of(word));
+                parsed.has_variables |= word.starts_with(['$', '`']);
+                continue;
+            };
+            // A switch of a newer release must not swallow the flag after it.
+            let value =
+                value.or_else(|| rest.next_if(|next| !SWITCHES.contains(&name) && !next.starts_with("--")));
+            parsed.flags.push((name.to_owned(), value.unwrap_or("true").to_owned()));
+        }
+        parsed
+    }
+
+    /// Returns every value of a flag, in order.
+    pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.flags.iter().filter(move |(flag, _)| flag == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns the value of a flag. If the flag is repeated, the last value counts.
+    pub(crate) fn get<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        self.all(name).last()
+    }
+
+    /// Returns `true` if a switch is on, in any spelling that Go's `strconv.ParseBool` accepts.
+    pub(crate) fn is_set(&self, name: &str) -> bool {
+        matches!(self.get(name), Some("true" | "True" | "TRUE" | "t" | "T" | "1"))
+    }
+
+    /// Returns the path of each `--store`, without a trailing slash.
+    pub(crate) fn stores(&self) -> impl Iterator<Item = &str> {
+        self.all("store")
+            .filter_map(|store| store_field(store, "path"))
+            .map(|path| path.trim_end_matches('/'))
+    }
+
+    /// Returns the address that the node advertises, or `None` if no flag names its host.
+    pub(crate) fn address(&self) -> Option<Address> {
+        let at = |name| self.get(name).map(Address::new);
+        advertised(at("advertise-addr").as_ref(), at("listen-addr").as_ref())
+    }
+}
+
+/// Returns `true` if a word is the path of a program whose name starts with `kwbase`.
+pub(super) fn is_kwbase(word: &str) -> bool {
+    !word.starts_with('-') && file_name(word).starts_with("kwbase")
+}
+
+pub(super) fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Returns the long name of a flag, and its value if the word contains one.
+fn flag(word: &str) -> Option<(&str, Option<&str>)> {
+    if let Some(long) = word.strip_prefix("--") {
+        return Some(long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value))));
+    }
+    let (short, value) = word.split_at_checked(2)?;
+    let (_, name) =
+        [("-s", "store"), ("-j", "join"), ("-p", "port")].into_iter().find(|(s, _)| *s == short)?;
+    Some((name, Some(value.strip_prefix('=').unwrap_or(value)).filter(|value| !value.is_empty())))
+}
+
+/// Returns a field of a `--store` value such as `path=/data,attrs=ssd`. A field without a name is the path.
+pub(crate) fn store_field<'a>(store: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields = store.split(',').map(|field| field.split_once('=').unwrap_or(("path", field)));
+    fields.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Arguments {
+        Arguments::parse(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn every_spelling_of_a_store_is_read() {
+        for flag in [
+            "--store=/d",
+            "--store /d/",
+            "-s /d",
+            "-s/d",
+            "-s=/d",
+            "--store=path=/d,size=1GiB",
+            "-sattrs=ssd,/d",
+        ] {
+            assert_eq!(parse(&format!("kwbase start {flag}")).stores().collect::<Vec<_>>(), ["/d"], "{flag}");
+        }
+        assert_eq!(
+            parse("kwbase start --store=type=mem,size=1GiB --store-encryption=/d").stores().count(),
+            0
+        );
+    }
+
+    #[test]
+    fn flags_of_wrappers_are_not_the_nodes() {
+        let parsed =
+            parse("docker run --cluster-name x kwdb/kwdb ./kwbase --cache 1GiB start-single-replica");
+        assert_eq!(parsed.flags, [("cache".to_owned(), "1GiB".to_owned())]);
+        assert_eq!(parsed.mode, Some(StartMode::SingleReplica));
+        assert_eq!(parse("sudo --user db /opt/server start").flags, []);
+        assert_eq!(parse("kwbase start --cluster-name start").get("cluster-name"), Some("start"));
+    }
+
+    #[test]
+    fn an_unknown_switch_hides_no_flag() {
+        let parsed = parse("kwbase start --new-switch --max-offset 1s --insecure=0 --use-raft-store=T");
+        assert_eq!(parsed.get("max-offset"), Some("1s"));
+        assert!(!parsed.is_set("insecure") && parsed.is_set("use-raft-store"));
+    }
+
+    #[test]
+    fn only_a_variable_of_its_own_may_hide_flags() {
+        assert!(parse("kwbase start --insecure $MORE").has_variables);
+        assert!(!parse("kwbase start --cache $SIZE --advertise-addr=$(hostname)").has_variables);
+    }
+}

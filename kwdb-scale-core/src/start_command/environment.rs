@@ -1,0 +1,195 @@
+//! Splits the command of a unit or container into words, and expands its variables.
+
+use std::collections::BTreeMap;
+
+use super::arguments::{file_name, is_kwbase};
+
+const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
+
+/// Splits a command into words, and removes quotes, comments and the operators of a shell.
+///
+/// `systemctl show` prints arguments without their quotes, so a quote that is never closed is an ordinary character.
+pub(crate) fn split(command: &str) -> Vec<String> {
+    let (mut words, mut word) = (Vec::new(), None::<String>);
+    let mut chars = command.chars();
+    while let Some(c) = chars.next() {
+        match c {
+            '\'' | '"' if chars.as_str().contains(c) => quoted(&mut chars, c, word.get_or_insert_default()),
+            '\\' => chars
+                .next()
+                .filter(|c| *c != '\n')
+                .into_iter()
+                .for_each(|c| word.get_or_insert_default().push(c)),
+            '#' if word.is_none() => drop(chars.find(|c| *c == '\n')),
+            _ if c.is_whitespace() || ";&|<>".contains(c) => words.extend(word.take()),
+            _ => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+/// Appends the text up to the closing `quote` to `text`.
+fn quoted(chars: &mut impl Iterator<Item = char>, quote: char, text: &mut String) {
+    while let Some(c) = chars.next().filter(|c| *c != quote) {
+        match c {
+            '\\' if quote == '"' => text.extend(chars.next().filter(|c| *c != '\n')),
+            _ => text.push(c),
+        }
+    }
+}
+
+/// Returns `true` if a shell runs kwbase.
+pub(crate) fn is_in_shell(words: &[String]) -> bool {
+    words.iter().take_while(|word| !is_kwbase(word)).any(|word| SHELLS.contains(&file_name(word)))
+}
+
+/// The variables of a unit or container. A later assignment replaces an earlier one.
+///
+/// Does not implement `Debug`, because values may be secrets.
+#[derive(Default)]
+pub(crate) struct Environment(BTreeMap<String, String>);
+
+impl Environment {
+    /// Returns the variables of one environment file.
+    pub(crate) fn of_file(text: &str) -> Self {
+        let mut environment = Self::default();
+        environment.read_file(text);
+        environment
+    }
+
+    /// Adds assignments of the form `NAME=value`.
+    pub(crate) fn assign(&mut self, assignments: impl IntoIterator<Item = String>) {
+        for assignment in assignments {
+            self.0
+                .extend(assignment.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())));
+        }
+    }
+
+    /// Removes a variable.
+    pub(crate) fn unset(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
+    /// Adds the variables of an `EnvironmentFile`, by the rules of systemd.exec(5).
+    pub(crate) fn read_file(&mut self, text: &str) {
+        let text = text.replace("\r\n", "\n");
+        let mut rest = text.trim_start();
+        while !rest.is_empty() {
+            let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
+            let Some((name, _)) = line.split_once('=').filter(|_| !line.starts_with(['#', ';'])) else {
+                rest = after.trim_start();
+                continue;
+            };
+            let mut chars = rest.get(name.len() + 1..).unwrap_or_default().chars();
+            let (mut value, mut is_unquoted) = (String::new(), false);
+            while let Some(c) = chars.next().filter(|c| *c != '\n') {
+                match c {
+                    '\'' | '"' if !is_unquoted => quoted(&mut chars, c, &mut value),
+                    ' ' | '\t' if !is_unquoted => {}
+                    _ => {
+                        is_unquoted = true;
+                        value.extend(if c == '\\' { chars.next().filter(|c| *c != '\n') } else { Some(c) });
+                    }
+                }
+            }
+            self.0.insert(name.trim_end().to_owned(), value.trim_end().to_owned());
+            rest = chars.as_str().trim_start();
+        }
+    }
+
+    /// Expands the variables of a command as systemd does, or as the shell that runs kwbase does.
+    ///
+    /// If the shell runs other commands first, they may set any variable, and the words are returned unchanged.
+    pub(crate) fn expand(&self, words: Vec<String>) -> Vec<String> {
+        let in_shell = is_in_shell(&words);
+        let is_plain =
+            |word: &String| SHELLS.contains(&file_name(word)) || word.starts_with('-') || word == "exec";
+        if in_shell && !words.iter().take_while(|word| !is_kwbase(word)).all(is_plain) {
+            return words;
+        }
+        let expand = |word: String| match word.strip_prefix('$').filter(|name| is_name(name)) {
+            _ if !word.contains('$') => vec![word],
+            _ if in_shell => self.substitute(&word, true).split_whitespace().map(str::to_owned).collect(),
+            Some(name) => split(self.get(name)),
+            None => vec![self.substitute(&word, false)],
+        };
+        words.into_iter().flat_map(expand).collect()
+    }
+
+    fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// Replaces each `${NAME}` in a word, and in a shell each `$NAME`.
+    fn substitute(&self, word: &str, in_shell: bool) -> String {
+        // In a unit, `$$` passes one `$` to the shell.
+        let word = if in_shell { word.replace("$$", "$") } else { word.to_owned() };
+        let mut parts = word.split('$');
+        let mut text = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
+            let end = part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len());
+            let bare = part.split_at_checked(end).filter(|_| in_shell);
+            match braced.or(bare).filter(|(name, _)| is_name(name)) {
+                Some((name, rest)) => text.extend([self.get(name), rest]),
+                None => text.extend(["$", part]),
+            }
+        }
+        text
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    name.starts_with(|c: char| !c.is_ascii_digit())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expanded(file: &str, command: &str) -> String {
+        Environment::of_file(file).expand(split(command)).join("|")
+    }
+
+    #[test]
+    fn commands_are_split_like_in_a_shell() {
+        assert_eq!(
+            split("a 'b c' d=\"e \\\"f\" \\\n g; h>i # j\nk"),
+            ["a", "b c", "d=e \"f", "g", "h", "i", "k"]
+        );
+        assert_eq!(split("--store=/it's --max-offset=1s"), ["--store=/it's", "--max-offset=1s"]);
+    }
+
+    #[test]
+    fn environment_files_are_read_like_systemd_does() {
+        for file in [
+            "A=\"-x -y\"",
+            "A=-x -y  \r\n",
+            "  A = '-x -y'\n",
+            "A=old\nA=\"-x\n  -y\"\n#A=comment\n;A=comment\n",
+            "A=-x \\\n-y\nexport A=ignored\n",
+            "B=\"\nA=part of B\"\nA=\"-x \\\r\n -y\"",
+        ] {
+            assert_eq!(expanded(file, "kwbase $A"), "kwbase|-x|-y", "{file:?}");
+        }
+    }
+
+    #[test]
+    fn systemd_splits_only_a_bare_variable() {
+        let file = "A=-x '-y z'\nB=1 2";
+        assert_eq!(expanded(file, "kwbase $A ${B} -b=${B} -b=$B $UNSET"), "kwbase|-x|-y z|1 2|-b=1 2|-b=$B");
+    }
+
+    #[test]
+    fn a_shell_expands_everywhere_unless_it_runs_other_commands_first() {
+        let file = "A=-x -y\nB=1";
+        let flags = "kwbase ${A} -b=$B,$$B ${A:-z} $(id)";
+        assert_eq!(
+            expanded(file, &format!("sh -c exec {flags}")),
+            "sh|-c|exec|kwbase|-x|-y|-b=1,1|${A:-z}|$(id)"
+        );
+        assert_eq!(expanded(file, "sh -c . /etc/db; kwbase $A"), "sh|-c|.|/etc/db|kwbase|$A");
+    }
+}
