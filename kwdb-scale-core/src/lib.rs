@@ -14,8 +14,8 @@
 //! ```
 //!
 //! ```
-//! use kwdb_scale_core::execute::{End, Operation, Ports};
-//! use kwdb_scale_core::plan::plan;
+//! use kwdb_scale_core::execute::{End, Operation, Ports, observe_details};
+//! use kwdb_scale_core::plan::plan_with;
 //! use kwdb_scale_core::policy::Policy;
 //! use kwdb_scale_core::request::{Goal, Inventory, NodeRef, Options, Request};
 //! use kwdb_scale_core::topology::NodeId;
@@ -28,7 +28,8 @@
 //!         options: Options::default(),
 //!     };
 //!     let observation = ports.observe(&request).await?;
-//!     let plan = plan(&observation, &request, &Policy::default())?; // or a refusal with reasons and cures
+//!     let details = observe_details(&*ports.facts, &observation).await;
+//!     let plan = plan_with(&observation, &details, &request, &Policy::default())?; // or a refusal with reasons and cures
 //!     println!("{plan}");
 //!     match Operation::begin(plan, ports).await?.run().await {
 //!         End::Done(proof) => proof.iter().for_each(|line| println!("{line}")),
@@ -45,7 +46,7 @@
 //! |---|---|
 //! | [`topology`] | identities, addresses, localities, start modes, the class of a node |
 //! | [`rows`], [`statement`] | the closed set of questions, their SQL, and the typed rows of the answers |
-//! | [`fact`], [`observation`], [`health`] | facts made of rows, each known or visibly unknown |
+//! | [`fact`], [`observation`], [`details`], [`health`] | facts made of rows, each known or visibly unknown |
 //! | [`host_facts`] | what one look at a host tells |
 //! | [`request`], [`policy`] | what the caller wants; thresholds and waits |
 //! | [`mod@shrinking`] | ranges that give up replicas because nodes leave, which somebody has to watch |
@@ -78,6 +79,7 @@
 pub mod assess;
 pub mod canonical;
 pub mod certificate;
+pub mod details;
 pub mod execute;
 pub mod fact;
 pub mod forecast;

@@ -8,6 +8,8 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::fact::Fact;
+use crate::start_command::SharedFlags;
 use crate::topology::{Address, ClusterId, Locality, NodeId, RangeId, StartMode, StoreId};
 
 /// One question out of the closed set.
@@ -55,6 +57,15 @@ pub enum Query {
     Jobs,
     /// The named cluster settings. A name that the server does not know yields no row.
     Settings(Vec<String>),
+    /// The [`SharedFlags`] of every node that ever joined, from `kwdb_internal.kv_node_status.args`.
+    StartFlags,
+}
+
+impl Query {
+    /// Returns `true` if a source may fail this query with `Unsupported`: it is newer than some releases of this crate or of KWDB.
+    pub(crate) fn is_optional(&self) -> bool {
+        matches!(self, Self::StartFlags)
+    }
 }
 
 /// The rows that answer a [`Query`]; the variant matches the query's.
@@ -82,6 +93,8 @@ pub enum Rows {
     Jobs(Vec<JobRow>),
     /// Answer to [`Query::Settings`].
     Settings(Vec<SettingRow>),
+    /// Answer to [`Query::StartFlags`].
+    StartFlags(Vec<StartFlagsRow>),
 }
 
 /// An answer, with the gateway that gave it and the server's `now()` of the same statement.
@@ -317,4 +330,21 @@ pub struct SettingRow {
     pub name: String,
     /// Value as the server prints it.
     pub value: String,
+}
+
+/// See [`Query::StartFlags`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct StartFlagsRow {
+    /// The node.
+    pub node_id: NodeId,
+    /// The flags of its last start.
+    pub flags: Fact<SharedFlags>,
+}
+
+impl StartFlagsRow {
+    /// Creates a row.
+    pub fn new(node_id: NodeId, flags: Fact<SharedFlags>) -> Self {
+        Self { node_id, flags }
+    }
 }

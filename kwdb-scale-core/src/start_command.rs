@@ -6,9 +6,11 @@
 
 mod arguments;
 mod environment;
+mod shared;
 
 pub(crate) use arguments::{Arguments, store_field};
 pub(crate) use environment::{Environment, is_in_shell, split};
+pub use shared::SharedFlags;
 
 use crate::port_error::{PortError, PortErrorKind};
 use crate::topology::{NodeId, StartMode};

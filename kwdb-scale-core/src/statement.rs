@@ -109,6 +109,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Zones => "zones",
         Query::Jobs => "jobs",
         Query::Settings(_) => "settings",
+        Query::StartFlags => "start flags",
     }
 }
 
@@ -193,6 +194,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
             &["server_time", "is_admin", "present", "job_id", "job_type", "status", "description", "made_by"]
         }
         Query::Settings(_) => &["server_time", "present", "variable", "value"],
+        Query::StartFlags => &["server_time", "present", "node_id", "args"],
     }
 }
 
@@ -301,6 +303,9 @@ pub fn sql(query: &Query) -> String {
                 "r.variable",
             )
         },
+        Query::StartFlags => {
+            ("SELECT true AS present, node_id, args FROM kwdb_internal.kv_node_status".to_owned(), "r.node_id")
+        }
     };
     let columns = columns(query);
     let is_head = |column: &str| {
@@ -335,6 +340,7 @@ pub fn query_of(text: &str) -> Option<Query> {
         Query::Ranges,
         Query::Zones,
         Query::Jobs,
+        Query::StartFlags,
     ];
     if text.contains("unnest(ARRAY[") {
         candidates.extend(stores().map(Query::ReplicaCounts));
@@ -392,6 +398,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Zones => Rows::Zones(table.each(row::zone)?),
         Query::Jobs => Rows::Jobs(table.each(row::job)?),
         Query::Settings(_) => Rows::Settings(table.each(row::setting)?),
+        Query::StartFlags => Rows::StartFlags(table.each(row::start_flags)?),
     };
     Ok(Answer { gateway: gateway.clone(), server_time, rows })
 }
@@ -425,6 +432,7 @@ pub fn encode(
         (Query::Settings(_), Rows::Settings(rows)) => {
             rows.iter().map(|r| vec![Some(r.name.clone()), Some(r.value.clone())]).collect()
         }
+        (Query::StartFlags, Rows::StartFlags(rows)) => rows.iter().map(row::start_flags_cells).collect(),
         _ => Vec::new(),
     };
     let mut head = vec![Some(cell::timestamp(server_time))];

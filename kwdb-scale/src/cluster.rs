@@ -6,13 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale_core::assess::{Assessment, Finding, Severity, assess, resolve};
+use kwdb_scale_core::assess::{Assessment, Finding, Severity, assess_with, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
-use kwdb_scale_core::execute::{ObserveOptions, Ports, observe};
+use kwdb_scale_core::details::Details;
+use kwdb_scale_core::execute::{ObserveOptions, Ports, observe, observe_details};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::{Plan as CorePlan, check as check_plan, gateways, plan as make_plan};
+use kwdb_scale_core::plan::{Plan as CorePlan, check as check_plan, gateways, plan_with};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind};
 use kwdb_scale_core::request::{Inventory, Request};
@@ -228,13 +229,19 @@ impl Cluster {
         self.look(Some(request)).await
     }
 
-    /// Plans a request on what was observed for it.
+    /// Reads the facts that an observation has no fields for. A query that fails gives an unknown fact.
+    pub async fn details(&self, observation: &Observation) -> Details {
+        observe_details(&*self.ports().facts, observation).await
+    }
+
+    /// Plans a request on what was observed for it, and on the current [`details`](Self::details).
     ///
     /// # Errors
     /// [`Error::Refused`] with every reason, and what helps.
     pub async fn plan_for(&self, observation: &Observation, request: &Request) -> Result<Plan, Error> {
         let added = self.added(observation, request).await;
-        let mut plan = match make_plan(observation, request, self.policy()) {
+        let mut plan = match plan_with(observation, &self.details(observation).await, request, self.policy())
+        {
             Ok(plan) => plan,
             Err(refusal) => {
                 let findings = [refusal.findings, added].concat();
@@ -257,7 +264,8 @@ impl Cluster {
 
     /// Runs every check on what was observed for a request: those of core, those on the description, and those of the caller.
     pub async fn assess_for(&self, observation: &Observation, request: &Request) -> Assessment {
-        let mut assessment = assess(observation, request, self.policy());
+        let mut assessment =
+            assess_with(observation, &self.details(observation).await, request, self.policy());
         assessment.findings.extend(self.added(observation, request).await);
         self.refuse_warnings(&mut assessment.findings);
         assessment.findings.sort_by_key(|finding| Reverse(finding.severity));

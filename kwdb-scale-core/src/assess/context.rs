@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::details::Details;
 use crate::fact::Fact;
 use crate::health::{RangeHealth, range_health};
 use crate::observation::{Node, Observation};
@@ -17,6 +18,8 @@ use super::{Change, Disks, leaving_first};
 pub(crate) struct Context<'a> {
     /// The cluster.
     pub(crate) obs: &'a Observation,
+    /// Further facts. Without them, the checks that need them do not run.
+    pub(crate) details: Option<&'a Details>,
     /// What was asked.
     pub(crate) request: &'a Request,
     /// The thresholds.
@@ -41,6 +44,7 @@ impl<'a> Context<'a> {
     /// Works out who stays and who leaves.
     pub(crate) fn new(
         obs: &'a Observation,
+        details: Option<&'a Details>,
         request: &'a Request,
         policy: &'a Policy,
         change: &'a Change,
@@ -49,6 +53,7 @@ impl<'a> Context<'a> {
         let first = leaving_first(request, &change.remove.iter().copied().collect());
         Self {
             obs,
+            details,
             request,
             policy,
             change,

@@ -18,7 +18,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use checks::{Check, catalogue};
-pub(crate) use checks::{OldDataOf, is_foreign};
+pub(crate) use checks::{FlagConflict, OldDataOf, flag_conflicts, is_foreign};
 pub use choice::Choice;
 pub(crate) use context::Context;
 pub(crate) use disks::{Disks, SeriesDisk};
@@ -26,6 +26,7 @@ pub use finding::{Finding, Retry, Severity};
 pub use resolve::resolve;
 pub(crate) use rounds::{Round, leaving_first, rounds};
 
+use crate::details::Details;
 use crate::observation::Observation;
 use crate::policy::Policy;
 use crate::request::Request;
@@ -126,10 +127,24 @@ impl Assessment {
     }
 }
 
-/// Resolves the request and runs every check that applies to what it amounts to.
+/// Like [`assess_with`], but skips the checks that need [`Details`]. An operation still runs them before it changes anything.
 pub fn assess(obs: &Observation, request: &Request, policy: &Policy) -> Assessment {
+    run_checks(obs, None, request, policy)
+}
+
+/// Resolves the request, and runs every check that applies to the resulting change.
+pub fn assess_with(obs: &Observation, details: &Details, request: &Request, policy: &Policy) -> Assessment {
+    run_checks(obs, Some(details), request, policy)
+}
+
+fn run_checks(
+    obs: &Observation,
+    details: Option<&Details>,
+    request: &Request,
+    policy: &Policy,
+) -> Assessment {
     let (change, mut findings) = resolve(obs, request);
-    let context = Context::new(obs, request, policy, &change);
+    let context = Context::new(obs, details, request, policy, &change);
     for check in catalogue() {
         let mut found = check.run(&context);
         if !found.is_empty() && passes_with_all_members(check, &context) {
@@ -152,7 +167,7 @@ fn passes_with_all_members(check: &Check, cx: &Context<'_>) -> bool {
     if cx.is_gone() || !checks::COUNT_MEMBERS.contains(&check.name) || down.peek().is_none() {
         return false;
     }
-    let mut whole = Context::new(cx.obs, cx.request, cx.policy, cx.change);
+    let mut whole = Context::new(cx.obs, cx.details, cx.request, cx.policy, cx.change);
     whole.staying.extend(down);
     check.run(&whole).is_empty()
 }

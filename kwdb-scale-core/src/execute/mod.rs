@@ -30,7 +30,7 @@ pub use awaited::Awaited;
 pub use driver::{Advance, Canceller, EventStream, ExecuteError, Operation};
 pub use event::{Begun, EVENT_SCHEMA, Effect, Event, Look, Looked, Nudge, Nudged, Order, Progress, Statuses};
 pub use machine::step;
-pub use observe::{ObserveError, ObserveOptions, observe};
+pub use observe::{ObserveError, ObserveOptions, observe, observe_details};
 pub use overlap::Changed;
 pub use remains::{Remains, clean_certificates};
 pub use state::State;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use futures_util::future::{join, join_all};
 
 use super::awaited::Awaited;
-use super::perform::look_at_authority;
+use super::perform::{look_at_authority, reply};
 use super::reach::reach;
+use crate::details::Details;
 use crate::fact::Fact;
 use crate::observation::{Observation, Reply, full_survey, view_survey};
 use crate::ports::{
@@ -229,6 +230,15 @@ pub async fn observe(
     observation.owned = lifecycle.map(NodeLifecycle::owned).unwrap_or_default();
     observation.authority = authority;
     Ok(observation)
+}
+
+/// Reads the [`Details`] of an observed cluster through the same gateway. A query that fails gives an unknown fact.
+pub async fn observe_details(facts: &dyn FactSource, observation: &Observation) -> Details {
+    let (gateway, mut replies) = (&observation.gateway, Vec::new());
+    for query in &Details::QUERIES {
+        replies.extend(reply(gateway, query, facts.fetch(gateway, query).await));
+    }
+    Details::build(observation, &replies)
 }
 
 async fn inspect(

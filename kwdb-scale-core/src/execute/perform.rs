@@ -75,6 +75,17 @@ async fn fetch(
     }
 }
 
+/// Returns the reply for a result, or `None` if the source does not support an optional query.
+pub(super) fn reply(gateway: &Address, query: &Query, result: Result<Answer, PortError>) -> Option<Reply> {
+    let is_unsupported = result.as_ref().is_err_and(|e| e.kind() == PortErrorKind::Unsupported);
+    let result = result.map_err(|e| format!("{gateway}: {}", e.chain()));
+    (!is_unsupported || !query.is_optional()).then(|| Reply {
+        gateway: gateway.clone(),
+        query: query.clone(),
+        result,
+    })
+}
+
 /// Lets the other questions of a look go on, also where the clock's sleep takes no time.
 async fn give_way() {
     let mut given = false;
@@ -113,8 +124,7 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
                 quickest = Some(took);
             }
             let failed = result.as_ref().err().map(PortError::kind);
-            let result = result.map_err(|e| format!("{gateway}: {}", e.chain()));
-            replies.push(Reply { gateway: gateway.clone(), query: query.clone(), result });
+            replies.extend(reply(gateway, query, result));
             if failed.is_some_and(PortErrorKind::is_transient) {
                 // One deadline is enough to know that this gateway does not answer now.
                 break;

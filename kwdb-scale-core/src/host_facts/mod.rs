@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const START_MODE: &str = "kwbase.start_mode";
 
 use crate::fact::Fact;
+use crate::start_command::SharedFlags;
 use crate::topology::{Address, HostName};
 
 /// What was found in a store directory.
@@ -241,6 +242,10 @@ pub struct HostFacts {
     /// What a look at the machine tells; `None` when the implementation has no such look.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<Box<Machine>>,
+    /// The flags with which a new node would start there. `None` if the implementation does not report them, which causes a warning.
+    /// Unknown flags cause a refusal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_flags: Option<Fact<SharedFlags>>,
 }
 
 impl HostFacts {
@@ -259,6 +264,7 @@ impl HostFacts {
             script: None,
             users: not_looked_at(),
             machine: None,
+            start_flags: None,
         }
     }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::assess::{
-    Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, assess, is_foreign,
-    leaving_first, rounds,
+    Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, assess, assess_with,
+    is_foreign, leaving_first, rounds,
 };
+use crate::details::Details;
 use crate::fact::Fact;
 use crate::gone::started_at;
 use crate::host_facts::{HostFacts, StoreContent, StoreFacts};
@@ -55,14 +56,36 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
+/// Like [`plan_with`], but skips the checks that need [`Details`]. An operation still runs them before it changes anything.
+///
+/// # Errors
+/// As [`plan_with`].
+pub fn plan(observation: &Observation, request: &Request, policy: &Policy) -> Result<Plan, Refusal> {
+    of_assessment(observation, assess(observation, request, policy), request, policy)
+}
+
 /// Makes a plan, or says why there can be none.
 ///
 /// The same input gives the same plan, byte for byte. A request that is true already gives an empty plan.
 ///
 /// # Errors
 /// [`Refusal`] with every finding, when one of them refuses.
-pub fn plan(observation: &Observation, request: &Request, policy: &Policy) -> Result<Plan, Refusal> {
-    let Assessment { change, mut findings, .. } = assess(observation, request, policy);
+pub fn plan_with(
+    observation: &Observation,
+    details: &Details,
+    request: &Request,
+    policy: &Policy,
+) -> Result<Plan, Refusal> {
+    of_assessment(observation, assess_with(observation, details, request, policy), request, policy)
+}
+
+fn of_assessment(
+    observation: &Observation,
+    assessment: Assessment,
+    request: &Request,
+    policy: &Policy,
+) -> Result<Plan, Refusal> {
+    let Assessment { change, mut findings, .. } = assessment;
     if findings.iter().any(|f| f.severity == Severity::Refuse) {
         return Err(Refusal { findings });
     }

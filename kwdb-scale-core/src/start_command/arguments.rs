@@ -24,6 +24,8 @@ const SWITCHES: [&str; 14] = [
 ///
 /// Does not implement `Debug`, because values of flags may be secrets.
 pub(crate) struct Arguments {
+    /// File name of the program.
+    program: String,
     /// The subcommand.
     pub(crate) mode: Option<StartMode>,
     /// Long names and values, in order. A switch without a value has the value `true`.
@@ -43,7 +45,12 @@ impl Arguments {
         let program = before.iter().rposition(|word| is_kwbase(word));
         let program = program.unwrap_or_else(|| subcommand.unwrap_or(0).saturating_sub(1));
 
-        let mut parsed = Self { mode: None, flags: Vec::new(), has_variables: false };
+        let mut parsed = Self {
+            program: words.get(program).map(|word| file_name(word)).unwrap_or_default().to_owned(),
+            mode: None,
+            flags: Vec::new(),
+            has_variables: false,
+        };
         let mut rest = words.iter().copied().skip(program + 1).take_while(|word| *word != "--").peekable();
         while let Some(word) = rest.next() {
             let Some((name, value)) = flag(word) else {
@@ -57,6 +64,11 @@ impl Arguments {
             parsed.flags.push((name.to_owned(), value.unwrap_or("true").to_owned()));
         }
         parsed
+    }
+
+    /// Returns `true` if the program is kwbase itself, or has the file name of the configured `program`.
+    pub(crate) fn runs(&self, program: &str) -> bool {
+        is_kwbase(&self.program) || self.program == file_name(program)
     }
 
     /// Returns every value of a flag, in order.

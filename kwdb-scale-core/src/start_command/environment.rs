@@ -117,7 +117,8 @@ impl Environment {
         words.into_iter().flat_map(expand).collect()
     }
 
-    fn get(&self, name: &str) -> &str {
+    /// Returns the value of a variable, which is empty if it is not set.
+    pub(crate) fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 

@@ -2,10 +2,12 @@
 
 use super::StatementError;
 use super::cell::{self, Cells};
+use crate::fact::Fact;
 use crate::rows::{
     ClusterRow, JobRow, LeaseRow, LivenessRow, NodeRow, RangeKind, RangeRow, ReplicaCountRow, SettingRow,
-    StoreRow, ZoneRow,
+    StartFlagsRow, StoreRow, ZoneRow,
 };
+use crate::start_command::SharedFlags;
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
 
 pub(super) fn cluster(c: &Cells<'_>) -> Result<ClusterRow, StatementError> {
@@ -233,4 +235,17 @@ pub(super) fn job_cells(r: &JobRow) -> Vec<Option<String>> {
 
 pub(super) fn setting(c: &Cells<'_>) -> Result<SettingRow, StatementError> {
     Ok(SettingRow { name: c.required("variable")?.to_owned(), value: c.required("value")?.to_owned() })
+}
+
+/// Keeps only the shared flags, because other arguments may be secrets.
+pub(super) fn start_flags(c: &Cells<'_>) -> Result<StartFlagsRow, StatementError> {
+    let args = c.text("args").and_then(|json| serde_json::from_str::<Vec<String>>(json).ok());
+    let flags =
+        args.map_or_else(|| Fact::unknown("args is not a list of words"), |args| SharedFlags::parse(&args));
+    Ok(StartFlagsRow::new(NodeId(c.required_number("node_id")?), flags))
+}
+
+pub(super) fn start_flags_cells(r: &StartFlagsRow) -> Vec<Option<String>> {
+    let args = r.flags.known().and_then(|flags| serde_json::to_string(&flags.command()).ok());
+    vec![Some(r.node_id.0.to_string()), args]
 }

@@ -210,6 +210,7 @@ fn statements_read_as_intended() {
         Query::Zones,
         Query::Jobs,
         Query::Settings(vec!["server.time_until_store_dead".into(), "it's".into()]),
+        Query::StartFlags,
     ]
     .iter()
     .map(|q| format!("-- {}\n{};", name(q), sql(q)))

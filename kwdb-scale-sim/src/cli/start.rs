@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, Locality, StartMode};
 
 use super::args::{Args, BadFlag, Flag, full_address};
@@ -183,6 +184,22 @@ impl StartArgs {
     }
 }
 
+/// Reads the flags that nodes compare from a command line that begins with the sub-command.
+pub(crate) fn shared_flags(words: &[String]) -> Result<SharedFlags, String> {
+    let args = Args::parse(words.get(1..).unwrap_or_default(), &[FLAGS]).map_err(|BadFlag(text)| text)?;
+    let mut flags = SharedFlags::default();
+    if let Some(text) = args.get("max-offset") {
+        let invalid = |_| {
+            format!("invalid argument {text:?} for \"--max-offset\" flag: time: invalid duration {text:?}")
+        };
+        flags.max_offset = text.parse().map_err(invalid)?;
+    }
+    flags.cluster_name = args.get("cluster-name").map(str::to_owned);
+    flags.disable_cluster_name_verification = args.is_set("disable-cluster-name-verification");
+    flags.use_raft_store = args.is_set("use-raft-store");
+    Ok(flags)
+}
+
 /// The model's key of a store path on a machine.
 pub fn store_key(host: &str, path: &str) -> String {
     format!("{host}:{}", path.trim_end_matches('/'))
@@ -218,6 +235,10 @@ pub(crate) fn begin(cluster: &mut Cluster, words: &[String], env: &ClientEnv, ou
         Ok(args) => args,
         Err(text) => return fail(out, &text),
     };
+    match shared_flags(words) {
+        Ok(flags) => cluster.set_start_flags(&args.advertise, flags),
+        Err(text) => return fail(out, &text),
+    }
     let certs = args.certs_dir.as_ref().map(|dir| env.certs.get(dir));
     let ca = match certs {
         Some(certs) => match certs.and_then(|c| c.ca.clone()) {

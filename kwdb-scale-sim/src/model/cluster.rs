@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::rows::{JobRow, StoreRow};
-use kwdb_scale_core::topology::{ClusterId, NodeId, StartMode, StoreId};
+use kwdb_scale_core::start_command::SharedFlags;
+use kwdb_scale_core::topology::{Address, ClusterId, NodeId, StartMode, StoreId};
 
 use super::config::Config;
 use super::settings::ReadSettings;
@@ -71,6 +72,8 @@ pub struct Cluster {
     pub(crate) settings: BTreeMap<String, String>,
     pub(crate) read_settings: ReadSettings,
     pub(crate) jobs: Vec<JobRow>,
+    /// Flags of the next process at each RPC address, if they are not the defaults.
+    pub(crate) start_flags: BTreeMap<Address, SharedFlags>,
     /// Nodes without the decommissioning bit, dead ones counted.
     pub(crate) counted_nodes: usize,
     pub(crate) replicas_added: u64,
@@ -100,6 +103,7 @@ impl Cluster {
             settings: super::settings::defaults(&config.version),
             read_settings: ReadSettings::default(),
             jobs: Vec::new(),
+            start_flags: BTreeMap::new(),
             counted_nodes: 0,
             replicas_added: 0,
             config,

@@ -62,6 +62,7 @@ impl Cluster {
             number: number as u64,
             sql_address: start.sql_address.clone().unwrap_or_else(|| start.address.clone()),
             build: start.build.clone().unwrap_or_else(|| self.config.version.clone()),
+            flags: self.start_flags(&start.address),
             phase: Phase::Booting,
             node: None,
             joined_at: 0,
@@ -270,6 +271,10 @@ impl Cluster {
         }
         let identity = p.start.stores.iter().find_map(|s| self.disks.get(s).and_then(|d| d.identity));
         let trusted = p.start.security.is_trusted_by(&self.config.security);
+        if trusted && !self.greet(process) {
+            return self.wait_to_join(process);
+        }
+        let Some(p) = self.processes.get(process) else { return };
         if let (Some((node, _)), true) = (identity, trusted) {
             self.become_node(process, node, "restarted pre-existing node");
             return;
@@ -286,11 +291,7 @@ impl Cluster {
         });
         let contact = contact.and_then(|q| q.node);
         if contact.is_none() || !trusted || !self.system_available() {
-            if let Some(p) = self.processes.get_mut(process) {
-                p.phase = Phase::Waiting;
-            }
-            self.events.push(self.now + nanos(self.config.timings.join_retry), Event::Join { process });
-            return;
+            return self.wait_to_join(process);
         }
         let Some(should) = self.mode.clone() else { return };
         let is = p.start.mode.clone();
@@ -316,6 +317,13 @@ impl Cluster {
         }
         let node = self.new_member(process);
         self.become_node(process, node, "initialized new node, joined pre-existing cluster");
+    }
+
+    fn wait_to_join(&mut self, process: usize) {
+        if let Some(p) = self.processes.get_mut(process) {
+            p.phase = Phase::Waiting;
+        }
+        self.events.push(self.now + nanos(self.config.timings.join_retry), Event::Join { process });
     }
 
     fn bootstrap(&mut self, process: usize) {

@@ -40,6 +40,7 @@ mod cluster;
 mod config;
 mod configure;
 mod enqueue;
+mod flags;
 mod lifecycle;
 mod membership;
 mod pool;

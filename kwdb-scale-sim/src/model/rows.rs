@@ -1,8 +1,9 @@
 //! Rows: what each gateway answers, from its own view of gossip.
 
+use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::rows::{
     Answer, ClusterRow, LeaseRow, LivenessRow, NodeRow, Query, RangeRow, ReplicaCountRow, Rows, SettingRow,
-    StoreRow,
+    StartFlagsRow, StoreRow,
 };
 use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
 
@@ -65,6 +66,13 @@ impl Cluster {
                     })
                     .collect(),
             ),
+            Query::StartFlags => {
+                let row = |m: &Member| {
+                    let flags = self.processes.get(m.process as usize)?.flags.clone();
+                    Some(StartFlagsRow::new(m.id, Fact::Known(flags)))
+                };
+                Rows::StartFlags(self.members.iter().filter_map(row).collect())
+            }
             // A query of a newer core: the twin cannot answer it.
             _ => return Err(QueryError::Hang),
         };

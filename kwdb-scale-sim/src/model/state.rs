@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kwdb_scale_core::rows::{RangeKind, StoreRow};
+use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, Locality, NodeId, StartMode, StoreId};
 
 use super::time::Nanos;
@@ -23,6 +24,7 @@ pub(crate) struct Disk {
 pub(crate) struct Process {
     pub(crate) number: u64,
     pub(crate) start: NodeStart,
+    pub(crate) flags: SharedFlags,
     pub(crate) sql_address: Address,
     pub(crate) build: String,
     pub(crate) phase: Phase,

@@ -227,6 +227,7 @@ fn admin_table(query: &Query) -> Option<&'static str> {
         | Query::LeasesOn { .. }
         | Query::LeasesOf(_)
         | Query::ReplicaCounts(_) => Some("ranges_no_leases"),
+        Query::StartFlags => Some("kv_node_status"),
         Query::Settings(_) => Some("cluster_settings"),
         _ => None,
     }

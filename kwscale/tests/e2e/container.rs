@@ -261,7 +261,7 @@ fn described(lab: &TestLab<'_>, file: &str, engine: &str, name: &str, prefix: &s
 }
 
 /// Makes the container that the new node is to run in.
-fn create(lab: &TestLab<'_>, engine: &Engine) {
+fn create(lab: &TestLab<'_>, engine: &Engine, extra_flags: &[&str]) {
     let text = fs::read_to_string(lab.cluster_file()).unwrap();
     let parsed: toml::Value = toml::from_str(&text).unwrap();
     let hosts = parsed["host"].as_array().unwrap();
@@ -289,6 +289,7 @@ fn create(lab: &TestLab<'_>, engine: &Engine) {
     ];
     let mut command = vec![PROGRAM, "start", "--insecure", &store, &join];
     command.extend(flags.iter().map(String::as_str));
+    command.extend(extra_flags);
     engine.make("create", &more, &command).unwrap();
 }
 
@@ -318,8 +319,13 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
         "host n5",
         "check the owner",
     ]);
+    for offset in ["--max-offset=250ms", "--max-offset=1000ms"] {
+        create(&lab, &engine, &[offset]);
+        lab.with(&beside, &refused).exit(3).says(&[&format!("host n5 would start with {offset}")]);
+        engine.call(&["rm", NAME]).unwrap();
+    }
     // A container that does not run cannot be entered; what leads beside it can.
-    create(&lab, &engine);
+    create(&lab, &engine, &[]);
     lab.with(&entering, &refused).exit(3).says(&["host n5", "needs no running container", "--volumes-from"]);
     lab.with(&entering, &["hosts", "n5"]).exit(0).says(&["created, ", IMAGE]);
 

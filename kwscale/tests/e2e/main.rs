@@ -23,6 +23,7 @@ mod contract;
 mod deploy;
 mod disks;
 mod exec;
+mod flags;
 mod gone;
 mod guide;
 mod init;
@@ -137,6 +138,7 @@ const SLOW: &[Entry] = &[
     ),
     both("a_node_killed_in_the_middle", middle::a_node_killed_in_the_middle),
     both("a_container_out_and_in", |_| run(deploy::container::out_and_in())),
+    both("every_way_of_giving_max_offset", |_| run(flags::every_way_of_giving_max_offset())),
     both("kwscale_with_deploy_sh", |_| run(deploy::kwscale::out_and_in())),
     twin(
         "netns_certificates_killed_in_every_phase",

@@ -5,6 +5,7 @@ mod authority;
 mod capacity;
 mod certificates;
 mod cluster;
+mod flags;
 mod gone;
 mod holders;
 mod hosts;
@@ -21,6 +22,7 @@ mod stores;
 mod subjects;
 mod zones;
 
+pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use stores::{OldDataOf, is_foreign};
 
 use super::resolve::{ALREADY, HOSTS, TARGETS};
@@ -235,6 +237,12 @@ static CATALOGUE: &[Check] = table! {
         "what a removed node left on a new host and the plan clears", PAGE;
     "host-version", [REFUSE NO REFUSE NO], hosts::version,
         "a new host has the cluster's release", "mixed releases are refused";
+    "host-flags", [REFUSE NO REFUSE NO], flags::agree,
+        "a new node starts with the members' `--max-offset` and `--cluster-name`", "Ping (rpc/heartbeat.go), runHeartbeat (rpc/context.go)";
+    "host-flags-unreported", [WARN NO WARN NO], flags::unreported,
+        "the caller's own ports report the start flags", "unknown is never a pass";
+    "host-raft-store", [WARN NO WARN NO], flags::raft_store,
+        "a new node starts with `--use-raft-store` if and only if the members do", "UseRaftStore (server/server.go)";
     "host-ports-free", [REFUSE NO REFUSE NO], hosts::ports,
         "nothing listens at a new host's addresses", PAGE;
     "host-secure", [REFUSE NO REFUSE NO], hosts::secure,

@@ -14,8 +14,10 @@ use super::super::state::State;
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{ask, brief, counted, health_queries, replicated, seen, trouble_and_short};
+use crate::assess::{FlagConflict, flag_conflicts};
+use crate::details::Details;
 use crate::fact::Fact;
-use crate::host_facts::{START_MODE, first_names};
+use crate::host_facts::{HostFacts, START_MODE, first_names};
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::ports::{Readiness, StoreContent};
 use crate::rows::{NodeRow, Query};
@@ -27,6 +29,9 @@ pub(super) fn look(state: &State, at: Timestamp, host: &HostName) -> Look {
     let mut first = vec![Query::Cluster, Query::Liveness, Query::Nodes];
     if state.scratch.want_health {
         first.extend(health_queries().into_iter().filter(|q| !matches!(q, Query::Liveness | Query::Nodes)));
+    }
+    if state.scratch.want_host {
+        first.extend(Details::QUERIES);
     }
     let mut look = ask(state, at, &first, &[Query::Liveness, Query::Nodes]);
     if state.scratch.want_health
@@ -202,7 +207,28 @@ fn start(
         }];
         return Verdict::stop_with(reason, message, evidence, next);
     }
+    if let Some(verdict) = conflicting_flags(ctx, facts) {
+        return verdict;
+    }
     verdict::attempt(ctx, act, &format!("starting the node on host {host}"))
+}
+
+/// Compares the start flags again: hours may have passed since the preflight.
+fn conflicting_flags(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
+    Some(match flag_conflicts(ctx.obs, &ctx.details(), host).into_iter().next()? {
+        FlagConflict::MembersUnknown(why) => {
+            verdict::gate(ctx, vec![format!("the start flags of the members are unknown: {why}")])
+        }
+        FlagConflict::Host { message, cure } => {
+            let next = [vec![cure], verdict::next_moves(ctx.state)].concat();
+            Verdict::stop_with(
+                StopReason::GateClosed,
+                format!("{message}; the node was not started"),
+                Vec::new(),
+                next,
+            )
+        }
+    })
 }
 
 /// A new node is at the address: is it a member in every respect?

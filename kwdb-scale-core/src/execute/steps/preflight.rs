@@ -9,7 +9,8 @@ use super::super::state::State;
 use super::clear::differs;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::seen;
-use crate::assess::{Change, Finding, assess};
+use crate::assess::{Change, Finding, assess_with};
+use crate::details::Details;
 use crate::fact::Fact;
 use crate::host_facts::StoreContent;
 use crate::journal::StopReason;
@@ -36,7 +37,8 @@ pub(super) fn hosts(plan: &Plan) -> Vec<HostName> {
 }
 
 pub(in super::super) fn look(state: &State, at: Timestamp) -> Look {
-    let mut look = super::view::ask(state, at, &full_survey(), &view_survey());
+    let first = [full_survey(), Details::QUERIES.into()].concat();
+    let mut look = super::view::ask(state, at, &first, &view_survey());
     let plan = &state.ledger.plan;
     look.hosts = hosts(plan);
     if plan.request.operation.is_gone() {
@@ -55,7 +57,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
         return Verdict::Wait(format!("{} members that stay to answer", ctx.state.views_needed()));
     }
     let plan = ctx.plan();
-    let assessment = assess(ctx.obs, &plan.request, &plan.policy);
+    let assessment = assess_with(ctx.obs, &ctx.details(), &plan.request, &plan.policy);
     let now = Fingerprint::of(ctx.obs, &assessment.findings);
     let mut drift = plan.fingerprint.drift(&now);
     drift.extend(restarted(&plan, ctx.obs));

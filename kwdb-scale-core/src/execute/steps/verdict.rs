@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::super::event::{Looked, Progress};
 use super::super::state::State;
 use super::names::{name, names, short, verb};
+use crate::details::Details;
 use crate::journal::{Act, ActResult, Cancel, Certification, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step};
@@ -67,6 +68,11 @@ pub(in super::super) struct Ctx<'a> {
 impl Ctx<'_> {
     pub(in super::super) fn plan(&self) -> Arc<Plan> {
         self.state.ledger.plan.clone()
+    }
+
+    /// Returns the details that this poll has read.
+    pub(in super::super) fn details(&self) -> Details {
+        Details::build(self.obs, &self.looked.replies)
     }
 
     /// When the step at hand was entered, in this run.

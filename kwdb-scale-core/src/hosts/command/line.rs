@@ -252,6 +252,14 @@ impl KwbaseHost {
             args.extend(address.map(|a| format!("--{flag}={a}")));
         }
         args.push(format!("--join={}", seeds.join(",")));
+        args.extend(self.start_options());
+        args.extend(self.background.then(|| "--background".to_owned()));
+        Ok(self.line(name, args))
+    }
+
+    /// Returns the flags of `start` other than security, stores and addresses.
+    pub(crate) fn start_options(&self) -> Vec<String> {
+        let mut args = Vec::new();
         if let Some(locality) = self.locality.as_ref().filter(|l| !l.tiers().is_empty()) {
             args.push(format!("--locality={locality}"));
         }
@@ -268,8 +276,7 @@ impl KwbaseHost {
         }
         args.extend(self.use_raft_store.then(|| "--use-raft-store".to_owned()));
         args.extend(self.extra_flags.iter().cloned());
-        args.extend(self.background.then(|| "--background".to_owned()));
-        Ok(self.line(name, args))
+        args
     }
 
     /// What stands before every program that is run for kwbase on this host.

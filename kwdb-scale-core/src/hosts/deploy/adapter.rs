@@ -423,6 +423,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
                 let found = look::read(items.iter().map(String::as_str));
                 if let (Some(found), false) = (&found, kwbase.exec_prefix.is_empty()) {
                     facts.build = found.build();
+                    facts.start_flags = Some(found.compose_flags());
                 }
                 let facts = found.map(|found| found.facts(deploy, kwbase));
                 Fact::from_option(facts, "the look at the installation was cut off")

@@ -3,11 +3,12 @@
 //! Source: `create_compose` of `kaiwudb_install.sh`, V2.2.2 to V3.2.1.
 
 use super::CERTS_DIR;
+use crate::fact::Fact;
 use crate::host_facts::{Described, StartLine, same_path};
 use crate::hosts::command::{KwbaseHost, PROGRAM_IN_CONTAINER};
 use crate::hosts::owner;
 use crate::hosts::probe::installed::Mode;
-use crate::start_command::{Arguments, split};
+use crate::start_command::{Arguments, Environment, SharedFlags, split};
 use crate::topology::Address;
 
 /// Where the container has its store.
@@ -32,12 +33,7 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
         let what = "has more behind the line of kwbase, at whose end the script adds its --join".to_owned();
         return Some((what, "write the command line on one line, without quotes around it"));
     }
-    // docker-compose replaces a variable by that of its own environment, which the unit does not set. Of two dollars the
-    // container's shell gets one, and what that variable holds is not known.
-    let replaced = [("$$", "$MORE_"), ("$KAIWUDB_START_ARG", ""), ("${KAIWUDB_START_ARG}", "")]
-        .iter()
-        .fold(start.to_owned(), |text, (from, to)| text.replace(from, to));
-    let words = split(&replaced);
+    let words = words(start, None);
     let line = StartLine::of(&words)?;
     if line.start_mode.as_ref() != Some(&mode.start_mode) {
         return Some((format!("does not run kwbase {}, as MODE says", mode.start_mode), AGAIN));
@@ -88,6 +84,26 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
     None
 }
 
+/// Returns the shared flags of the node. `environment` is the text of the container's environment file.
+pub(super) fn shared_flags(text: &str, environment: Option<&str>) -> Fact<SharedFlags> {
+    let start = text.lines().find(|line| line.contains(PROGRAM_IN_CONTAINER)).unwrap_or_default();
+    SharedFlags::parse(&words(start, environment))
+}
+
+/// Returns the words that the container's shell makes of the line that starts kwbase.
+///
+/// docker-compose replaces `$KAIWUDB_START_ARG` from its own environment, in which the installer does not set it. Only
+/// `$$KAIWUDB_START_ARG` reaches the shell, which has the variable from the environment file. Other variables stay unexpanded.
+fn words(line: &str, environment: Option<&str>) -> Vec<String> {
+    let value = environment.map(|file| Environment::of_file(file).get("KAIWUDB_START_ARG").to_owned());
+    let expand = |word: String| match (word.as_str(), &value) {
+        ("$KAIWUDB_START_ARG" | "${KAIWUDB_START_ARG}", _) => Vec::new(),
+        ("$$KAIWUDB_START_ARG" | "$${KAIWUDB_START_ARG}", Some(value)) => split(value),
+        _ => vec![word],
+    };
+    split(line).into_iter().flat_map(expand).collect()
+}
+
 /// A line of a list of mounts or ports.
 fn pair(line: &str) -> Option<(&str, &str)> {
     let item = line.trim().strip_prefix("- ")?.trim().trim_matches(['"', '\'']);
@@ -131,6 +147,18 @@ services:
 --advertise-addr=10.0.0.4:26258 --http-addr=0.0.0.0:8080 --brpc-addr=0.0.0.0:27257 \
 --store=/kaiwudb/deploy/kaiwudb-container  --join 10.0.0.4:26258
 ";
+
+    #[test]
+    fn only_an_escaped_variable_comes_from_the_environment_file() {
+        let file = Some("KAIWUDB_START_ARG=\"--max-offset=1s\"");
+        let offset =
+            |text: &str, file| shared_flags(text, file).known().map(|flags| flags.max_offset.as_millis());
+        assert_eq!(offset(FILE, file), Some(500));
+        assert_eq!(offset(&FILE.replace(" $KAI", " $$KAI"), file), Some(1000));
+        assert_eq!(offset(&FILE.replace(" $KAI", " $$KAI"), None), None);
+        assert_eq!(offset(&FILE.replace(" $KAI", " $OTHER_"), file), None);
+        assert_eq!(offset(&FILE.replace("  --join", " --max-offset 2s --join"), file), Some(2000));
+    }
 
     #[test]
     fn what_the_installer_writes_is_held_against_the_description() {

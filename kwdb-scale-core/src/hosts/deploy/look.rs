@@ -13,7 +13,7 @@ use crate::hosts::probe::Also;
 use crate::hosts::probe::installed::{self, InstallSecurity, Mode};
 use crate::hosts::probe::launch::Launch;
 use crate::ports::{PortError, PortErrorKind};
-use crate::start_command::{Environment, is_in_shell, split};
+use crate::start_command::{Environment, SharedFlags, is_in_shell, split};
 use crate::topology::StartMode;
 
 const SCRIPT: &str = include_str!("look.sh");
@@ -29,7 +29,7 @@ pub(super) struct Installation {
     unit: bool,
     /// `ExecStart` of the unit's file, which the script changes; `None` where the file cannot be read.
     starts: Option<String>,
-    /// The unit's environment file, which may contain secrets. `None` if it cannot be read.
+    /// The environment file of the unit or container, which may contain secrets. `None` if it cannot be read.
     environment: Option<String>,
     /// What systemd knows of it.
     shown: Option<String>,
@@ -76,7 +76,7 @@ pub(super) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Option<I
             Some('D') => found.deploy_sh = value == "+",
             Some('I') => found.unit = value == "+",
             Some('L') => found.starts = Some(value.to_owned()),
-            Some('V') => found.environment = Some(value.to_owned()),
+            Some('V' | 'U') => found.environment = Some(value.to_owned()),
             Some('N') => found.shown = Some(value.to_owned()),
             Some('F') => found.compose = Some(value.to_owned()),
             Some('G') => found.docker = Some(value.to_owned()),
@@ -211,6 +211,14 @@ impl Installation {
                 let last = said.trim().lines().last().unwrap_or("nothing").escape_debug();
                 Fact::Unknown(format!("the image's kwbase version says '{last}'"))
             }
+        }
+    }
+
+    /// Returns the shared flags of the node of a container installation.
+    pub(super) fn compose_flags(&self) -> Fact<SharedFlags> {
+        match &self.compose {
+            Some(text) => compose::shared_flags(text, self.environment.as_deref()),
+            None => Fact::unknown("its docker-compose.yml cannot be read"),
         }
     }
 

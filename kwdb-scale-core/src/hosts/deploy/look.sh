@@ -3,7 +3,7 @@
 # L what its file starts, V its environment file, N what systemd would start, M MODE, P main process, W the
 # directory of certificates, A and C the archive, K key of an encrypted store, T script(1), H the user of line 7 is known there, O
 # and Q files can be made in the install directory, and in that of the archive where none lies there; E is the end. Of a container
-# installation: F docker-compose.yml, G whether docker answers and what it says of a container that runs, R the release in its image.
+# installation: F docker-compose.yml, U its environment file, G whether docker answers and what it says of a container that runs, R the release in its image.
 dir=$1 ca=$2 top=$3
 service=$top/etc/systemd/system/kaiwudb.service certs=$top/etc/kaiwudb/certs
 has() { if [ "$2" "$3" ]; then emit "$1+"; else emit "$1-"; fi; }
@@ -35,6 +35,8 @@ fi
 if [ "$(sed -n 1p "$top/etc/kaiwudb/info/MODE" 2>/dev/null)" = container ]; then
   compose=$top/etc/kaiwudb/script/docker-compose.yml
   [ ! -r "$compose" ] || emit "F$(head -c 16384 "$compose" | tr -d '\000')"
+  environment=$top/etc/kaiwudb/script/kaiwudb_env
+  [ ! -r "$environment" ] || emit "U$(tr -d '\000' <"$environment")"
   # Without sudo, as the script calls it.
   if running=$(bound docker ps --filter name=kaiwudb-container --format '{{.Status}}' 2>/dev/null </dev/null); then
     emit "G$running"

@@ -7,6 +7,7 @@ use crate::hosts::command::{CommandLine, KwbaseHost, Security};
 use crate::hosts::owner;
 use crate::hosts::probe::read::Found;
 use crate::hosts::probe::{Also, Question};
+use crate::start_command::SharedFlags;
 use crate::topology::Address;
 use crate::version::Version;
 
@@ -53,7 +54,14 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Found) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
     found.machine.clashes = host.clashes(version);
     let listening = found.machine.ports.as_ref().map(|ports| listening(host.listening_addresses(), ports));
+    let start_flags = match host.owner.is_service() {
+        true => found.command.shared_flags(&host.program),
+        false => SharedFlags::parse(
+            &[vec![host.program.clone(), "start".to_owned()], host.start_options()].concat(),
+        ),
+    };
     HostFacts {
+        start_flags: Some(start_flags),
         host: host.name.clone(),
         build: found.build,
         stores: found.stores,

@@ -3,8 +3,9 @@
 use serde_json::Value;
 
 use super::told::Facts;
+use crate::fact::Fact;
 use crate::host_facts::text;
-use crate::start_command::{Environment, is_in_shell, split};
+use crate::start_command::{Arguments, Environment, SharedFlags, is_in_shell, split};
 
 /// Defines the shell function `environment`.
 pub(super) const SCRIPT: &str = include_str!("launch.sh");
@@ -16,15 +17,37 @@ pub(super) const SCRIPT: &str = include_str!("launch.sh");
 pub(crate) struct Launch {
     /// The program and its arguments. Empty if the host did not report them.
     pub(crate) words: Vec<String>,
+    /// Reason why these words may not be what runs.
+    doubt: Option<String>,
 }
 
 impl Launch {
+    pub(crate) fn new(words: Vec<String>) -> Self {
+        Self { words, doubt: None }
+    }
+
+    /// Returns the shared flags of the node. `program` is the configured path of kwbase.
+    pub(crate) fn shared_flags(&self, program: &str) -> Fact<SharedFlags> {
+        let arguments = Arguments::parse(&self.words);
+        match (&self.doubt, SharedFlags::of(&arguments)) {
+            (Some(why), _) => Fact::Unknown(why.clone()),
+            _ if self.words.is_empty() => {
+                Fact::unknown("the host did not report the command of its unit or container")
+            }
+            (None, Err(why)) => Fact::unknown(why),
+            _ if !arguments.runs(program) => {
+                Fact::unknown("the command runs another program than kwbase, which may add flags")
+            }
+            (None, Ok(flags)) => Fact::Known(flags),
+        }
+    }
+
     /// Parses the `ExecStart` of a unit, as its file or `systemctl show` has it. `environment` is the unit's, or the reason why it is unknown.
     pub(crate) fn of_unit(exec_start: &str, environment: Result<Environment, String>) -> Self {
         let words = split(exec_start.split_once("argv[]=").map_or(exec_start, |(_, argv)| argv));
         match environment {
-            Ok(environment) => Self { words: environment.expand(words) },
-            Err(_) => Self { words },
+            Ok(environment) => Self::new(environment.expand(words)),
+            Err(why) => Self { words, doubt: Some(why) },
         }
     }
 
@@ -38,18 +61,22 @@ impl Launch {
             serde_json::Deserializer::from_str(json).into_iter().map_while(Result::ok).map(strings);
         let words: Vec<String> = values.by_ref().take(2).flatten().collect();
         if !is_in_shell(&words) {
-            return Self { words };
+            return Self::new(words);
         }
         let words = words.iter().flat_map(|word| split(word)).collect();
-        let Some(assignments) = values.next() else { return Self { words } };
+        let Some(assignments) = values.next() else { return Self::new(words) };
         let mut environment = Environment::default();
         environment.assign(assignments);
-        Self { words: environment.expand(words) }
+        Self::new(environment.expand(words))
     }
 
     /// Reads the command of the unit from the probe's answer.
     pub(super) fn read_unit(facts: &Facts<'_>) -> Self {
-        Self::of_unit(facts.unit("ExecStart").unwrap_or_default(), environment(facts))
+        let mut launch = Self::of_unit(facts.unit("ExecStart").unwrap_or_default(), environment(facts));
+        if facts.unit("NeedDaemonReload") == Some("yes") {
+            launch.doubt = Some("its unit was changed on disk; run systemctl daemon-reload".to_owned());
+        }
+        launch
     }
 }
 

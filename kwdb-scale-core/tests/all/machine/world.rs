@@ -300,6 +300,7 @@ impl World {
                     })
                     .collect(),
             ),
+            Query::StartFlags => Rows::StartFlags(Vec::new()),
             _ => Rows::Jobs(Vec::new()),
         }
     }

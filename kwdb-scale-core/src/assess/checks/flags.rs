@@ -1,0 +1,152 @@
+//! Compares the start flags of new nodes with those of the nodes that run.
+
+use super::Problem;
+use super::subjects::joining;
+use crate::assess::{Context, Retry};
+use crate::details::Details;
+use crate::fact::Fact;
+use crate::host_facts::HostFacts;
+use crate::observation::Observation;
+use crate::start_command::SharedFlags;
+use crate::topology::{NodeClass, NodeId, ids};
+
+/// A reason not to start a node.
+pub(crate) enum FlagConflict {
+    /// The flags of the members cannot be read now, for this reason.
+    MembersUnknown(String),
+    /// The operator has to correct the host.
+    Host { message: String, cure: String },
+}
+
+/// Returns the flags of the nodes that run, or `None` if the source does not report them.
+///
+/// A node that joined a moment ago has no row yet. It could not have joined with conflicting flags, so the other rows stand for it.
+fn of_members<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<(NodeId, &'a SharedFlags)>>> {
+    let rows = match details.start_flags.as_ref()? {
+        Fact::Known(rows) => rows,
+        Fact::Unknown(why) => return Some(Fact::Unknown(why.clone())),
+    };
+    let runs = |id| {
+        obs.nodes
+            .get(id)
+            .is_some_and(|n| matches!(n.class, NodeClass::Member | NodeClass::Leaving) && !n.is_silent())
+    };
+    let running = rows.iter().filter(|row| runs(&row.node_id));
+    let known: Vec<_> = running.filter_map(|row| Some((row.node_id, row.flags.known()?))).collect();
+    Some(Fact::from_option(
+        (!known.is_empty()).then_some(known),
+        "no live member has recorded its start command",
+    ))
+}
+
+/// Returns the reasons not to start a node on `host`. Flags that a caller's own port does not report are not among them.
+pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFacts) -> Vec<FlagConflict> {
+    let name = &host.host;
+    let (own, members) = match (&host.start_flags, of_members(obs, details)) {
+        (Some(Fact::Unknown(why)), _) => {
+            let message = format!("the start flags of host {name} are unknown: {why}");
+            let cure = "let its unit or container run kwbase directly, with the flags on the command line or in a readable environment file";
+            let cure = if host.by_service { cure } else { "correct max_offset and extra_flags of the host" };
+            return vec![FlagConflict::Host { message, cure: cure.to_owned() }];
+        }
+        (Some(_), Some(Fact::Unknown(why))) => return vec![FlagConflict::MembersUnknown(why)],
+        (Some(Fact::Known(own)), Some(Fact::Known(members))) => (own, members),
+        (None, _) | (_, None) => return Vec::new(),
+    };
+    let place = |key: &str| match host.by_service {
+        true => format!("in the command or environment file of the unit or container on host {name}"),
+        false => format!("in {key} of host {name}"),
+    };
+    let mut conflicts = Vec::new();
+    if let Some((nodes, theirs)) = differing(&members, |theirs| theirs.max_offset != own.max_offset) {
+        let (own, theirs) = (own.max_offset_flag(), theirs.max_offset_flag());
+        conflicts.push(FlagConflict::Host {
+            message: format!(
+                "host {name} would start with {own}, but {nodes} {theirs}: every member would panic"
+            ),
+            cure: match theirs.split_once('=').filter(|_| !host.by_service) {
+                Some((_, value)) => format!("set max_offset = \"{value}\" for host {name}"),
+                None => format!("set {theirs} {}", place("max_offset")),
+            },
+        });
+    }
+    if let Some((nodes, theirs)) = differing(&members, |theirs| theirs.has_other_name(own)) {
+        let show =
+            |flags: &SharedFlags| flags.cluster_name_flag().unwrap_or_else(|| "no --cluster-name".to_owned());
+        let fix = theirs
+            .cluster_name_flag()
+            .map_or_else(|| "remove --cluster-name".to_owned(), |flag| format!("set {flag}"));
+        conflicts.push(FlagConflict::Host {
+            message: format!(
+                "host {name} would start with {}, but {nodes} {}: it could not join",
+                show(own),
+                show(theirs)
+            ),
+            cure: format!("{fix} {}", place("extra_flags")),
+        });
+    }
+    conflicts
+}
+
+/// Returns a phrase such as `nodes 1, 2 run with` for the members that differ, and the flags of the first one.
+fn differing<'a>(
+    members: &[(NodeId, &'a SharedFlags)],
+    differs: impl Fn(&SharedFlags) -> bool,
+) -> Option<(String, &'a SharedFlags)> {
+    let (nodes, flags): (Vec<NodeId>, Vec<&SharedFlags>) =
+        members.iter().filter(|(_, f)| differs(f)).copied().unzip();
+    let verb = if nodes.len() == 1 { "runs" } else { "run" };
+    Some((format!("{} {verb} with", ids(&nodes)), flags.first()?))
+}
+
+pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(details) = cx.details else { return Vec::new() };
+    let conflicts = joining(cx).into_iter().flat_map(|(_, facts)| flag_conflicts(cx.obs, details, facts));
+    let mut problems: Vec<Problem> = conflicts
+        .map(|conflict| match conflict {
+            FlagConflict::MembersUnknown(why) => {
+                Problem::unknown("the start flags of the members are", &why).cure("try again").after_secs(10)
+            }
+            FlagConflict::Host { message, cure } => {
+                Problem::new(message).cure(cure).retry(Retry::NeedsPerson)
+            }
+        })
+        .collect();
+    problems.dedup_by(|a, b| a.message == b.message);
+    problems
+}
+
+pub(super) fn unreported(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(details) = cx.details else { return Vec::new() };
+    let problem = |(host, facts): (_, &HostFacts)| {
+        let whose = match (&facts.start_flags, &details.start_flags) {
+            (None, _) => "the NodeLifecycle does not report the host's",
+            (_, None) => "the FactSource does not report the members'",
+            _ => return None,
+        };
+        let message = format!("the start flags of host {host} were not compared with the members': {whose}");
+        Some(Problem::new(message).cure(
+            "compare --max-offset and --cluster-name yourself: another --max-offset makes every member panic",
+        ))
+    };
+    joining(cx).into_iter().filter_map(problem).collect()
+}
+
+pub(super) fn raft_store(cx: &Context<'_>) -> Vec<Problem> {
+    let Some(Fact::Known(members)) = cx.details.and_then(|details| of_members(cx.obs, details)) else {
+        return Vec::new();
+    };
+    let problem = |(host, facts): (_, &HostFacts)| {
+        let own = facts.start_flags.as_ref()?.known()?.use_raft_store;
+        let (nodes, _) = differing(&members, |theirs| theirs.use_raft_store != own)?;
+        let message = format!(
+            "host {host} would start with --use-raft-store={own}, but {nodes} --use-raft-store={}",
+            !own
+        );
+        Some(
+            Problem::new(message)
+                .cure("give it the members' value before its first start: a store cannot change it later"),
+        )
+    };
+    joining(cx).into_iter().filter_map(problem).collect()
+}

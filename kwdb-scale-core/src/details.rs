@@ -1,0 +1,40 @@
+//! Facts about a cluster beyond those of an [`Observation`].
+
+use crate::fact::Fact;
+use crate::observation::{Observation, Reply};
+use crate::rows::{Query, Rows, StartFlagsRow};
+
+/// Facts about a cluster that [`Observation`] has no fields for.
+///
+/// [`observe_details`](crate::execute::observe_details) reads them, and [`plan_with`](crate::plan::plan_with) checks them. A field is `None`
+/// if the [`FactSource`](crate::ports::FactSource) does not support its query, which causes a warning. An unknown fact causes a refusal.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Details {
+    /// The start flags of every node that ever joined.
+    pub start_flags: Option<Fact<Vec<StartFlagsRow>>>,
+}
+
+impl Details {
+    pub(crate) const QUERIES: [Query; 1] = [Query::StartFlags];
+
+    /// Collects the replies of the observation's gateway.
+    pub(crate) fn build(observation: &Observation, replies: &[Reply]) -> Self {
+        let replies: Vec<&Reply> = replies.iter().filter(|r| r.gateway == observation.gateway).collect();
+        Self {
+            start_flags: find(&replies, &Query::StartFlags, |rows| match rows {
+                Rows::StartFlags(rows) => Some(rows.clone()),
+                _ => None,
+            }),
+        }
+    }
+}
+
+/// Returns the answer to a query. An unsupported query has no reply. Neither has one that was skipped after an error, and it is unknown.
+fn find<T>(replies: &[&Reply], query: &Query, pick: impl Fn(&Rows) -> Option<T>) -> Option<Fact<T>> {
+    let reply = replies.iter().find(|reply| reply.query == *query);
+    Some(match &reply.or_else(|| replies.iter().find(|reply| reply.result.is_err()))?.result {
+        Ok(answer) => Fact::from_option(pick(&answer.rows), "the answer has rows of another query"),
+        Err(why) => Fact::Unknown(why.clone()),
+    })
+}

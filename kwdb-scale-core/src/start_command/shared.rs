@@ -1,0 +1,168 @@
+//! The start flags that the nodes of a cluster must agree on.
+
+use jiff::SignedDuration;
+use serde::{Deserialize, Serialize};
+
+use super::Arguments;
+use crate::fact::Fact;
+
+/// The effective values of the start flags that the nodes of a cluster must agree on.
+///
+/// The default value has KWDB's defaults.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct SharedFlags {
+    /// `--max-offset`. A node panics when a peer with another value connects to it (rpc/heartbeat.go).
+    pub max_offset: SignedDuration,
+    /// `--cluster-name`. Nodes with different names do not connect to each other (rpc/context.go).
+    pub cluster_name: Option<String>,
+    /// `--disable-cluster-name-verification`. Names are not compared if either node has it.
+    pub disable_cluster_name_verification: bool,
+    /// `--use-raft-store`.
+    pub use_raft_store: bool,
+}
+
+impl Default for SharedFlags {
+    fn default() -> Self {
+        Self {
+            max_offset: SignedDuration::from_millis(500),
+            cluster_name: None,
+            disable_cluster_name_verification: false,
+            use_raft_store: false,
+        }
+    }
+}
+
+impl SharedFlags {
+    /// Reads the flags from a start command: the program, then its arguments.
+    ///
+    /// The result is unknown if the command starts no node, or if a value is invalid or depends on a variable. The reason never quotes the
+    /// command.
+    ///
+    /// ```
+    /// use kwdb_scale_core::start_command::SharedFlags;
+    ///
+    /// let flags = SharedFlags::parse(&["kwbase", "start", "--max-offset", "0.5s"]);
+    /// assert_eq!(flags.known(), Some(&SharedFlags::default()));
+    /// ```
+    pub fn parse<S: AsRef<str>>(command: &[S]) -> Fact<Self> {
+        Self::of(&Arguments::parse(command)).map_or_else(Fact::unknown, Fact::Known)
+    }
+
+    pub(crate) fn of(arguments: &Arguments) -> Result<Self, &'static str> {
+        if arguments.mode.is_none() {
+            return Err("the command is not kwbase start");
+        }
+        let has_variable = |name| arguments.get(name).is_some_and(|value| value.contains(['$', '`']));
+        if arguments.has_variables
+            || ["max-offset", "cluster-name", "disable-cluster-name-verification"]
+                .into_iter()
+                .any(has_variable)
+        {
+            return Err("the command has a variable whose value is unknown");
+        }
+        let max_offset = arguments.get("max-offset").map_or(Some(Self::default().max_offset), go_duration);
+        let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
+        let cluster_name = arguments.get("cluster-name");
+        if !cluster_name.is_none_or(|name| !name.is_empty() && is_name(name)) {
+            return Err("the value of --cluster-name is not a valid name");
+        }
+        Ok(Self {
+            max_offset: max_offset.ok_or("the value of --max-offset is not a duration such as 500ms")?,
+            cluster_name: cluster_name.map(str::to_owned),
+            disable_cluster_name_verification: arguments.is_set("disable-cluster-name-verification"),
+            use_raft_store: arguments.is_set("use-raft-store"),
+        })
+    }
+
+    /// Returns a start command that has these flags.
+    pub(crate) fn command(&self) -> Vec<String> {
+        let mut words = vec!["kwbase".to_owned(), "start".to_owned(), self.max_offset_flag()];
+        words.extend(self.cluster_name_flag());
+        words.extend(
+            self.disable_cluster_name_verification.then(|| "--disable-cluster-name-verification".to_owned()),
+        );
+        words.extend(self.use_raft_store.then(|| "--use-raft-store".to_owned()));
+        words
+    }
+
+    pub(crate) fn max_offset_flag(&self) -> String {
+        match self.max_offset.as_nanos() {
+            nanos if nanos % 1_000_000 == 0 => format!("--max-offset={}ms", nanos / 1_000_000),
+            nanos => format!("--max-offset={nanos}ns"),
+        }
+    }
+
+    pub(crate) fn cluster_name_flag(&self) -> Option<String> {
+        self.cluster_name.as_ref().map(|name| format!("--cluster-name={name}"))
+    }
+
+    /// Returns `true` if two nodes refuse each other because of their cluster names.
+    pub(crate) fn has_other_name(&self, other: &Self) -> bool {
+        self.cluster_name != other.cluster_name
+            && !self.disable_cluster_name_verification
+            && !other.disable_cluster_name_verification
+    }
+}
+
+/// Parses a duration that is not negative, like Go's `time.ParseDuration`.
+fn go_duration(text: &str) -> Option<SignedDuration> {
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    if rest == "0" {
+        return Some(SignedDuration::ZERO);
+    }
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut nanos = 0.0;
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        let unit = match unit {
+            "ns" => 1.0,
+            "us" | "µs" | "μs" => 1e3,
+            "ms" => 1e6,
+            "s" => 1e9,
+            "m" => 60e9,
+            "h" => 3600e9,
+            _ => return None,
+        };
+        nanos += number.parse::<f64>().ok()? * unit;
+        if after.is_empty() {
+            return Some(SignedDuration::from_nanos(nanos.round() as i64));
+        }
+        rest = after;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(flags: &str) -> Fact<SharedFlags> {
+        SharedFlags::parse(&format!("kwbase start {flags}").split(' ').collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn offsets_are_compared_by_value() {
+        for value in ["250ms", "0.25s", ".25s", "+250000us", "250000µs", "0s250ms", "200ms50000000ns"] {
+            let flags = parse(&format!("--max-offset=1s --max-offset {value}"));
+            assert_eq!(flags.known().unwrap().max_offset, SignedDuration::from_millis(250), "{value}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_value_is_unknown_and_is_not_quoted() {
+        for flags in
+            ["--max-offset=250", "--max-offset=", "--max-offset=secret", "--cluster-name=a=secret", "$secret"]
+        {
+            assert!(!parse(flags).why_unknown().unwrap().contains("secret"), "{flags}");
+        }
+        assert!(SharedFlags::parse(&["/opt/node.sh"]).known().is_none());
+    }
+
+    #[test]
+    fn the_command_of_flags_has_the_same_flags() {
+        let flags =
+            parse("--max-offset=1.5us --cluster-name a --disable-cluster-name-verification --use-raft-store");
+        assert_eq!(SharedFlags::parse(&flags.known().unwrap().command()), flags);
+    }
+}

@@ -1,0 +1,44 @@
+//! Start flags that nodes compare in their heartbeats.
+
+use kwdb_scale_core::start_command::SharedFlags;
+use kwdb_scale_core::topology::Address;
+
+use super::cluster::Cluster;
+
+impl Cluster {
+    /// Sets the flags of the processes that start at an RPC address from now on.
+    pub fn set_start_flags(&mut self, address: &Address, flags: SharedFlags) {
+        self.start_flags.insert(address.clone(), flags);
+    }
+
+    /// Returns the flags with which a process would start at an RPC address.
+    pub(crate) fn start_flags(&self, address: &Address) -> SharedFlags {
+        self.start_flags.get(address).cloned().unwrap_or_default()
+    }
+
+    /// Sends the first heartbeat of a process to every node. Returns `false` if it cannot connect to them.
+    ///
+    /// A node panics if the sender's `--max-offset` differs from its own, and the sender survives (rpc/heartbeat.go). The sender drops
+    /// the connection if the cluster names differ (rpc/context.go).
+    pub(super) fn greet(&mut self, process: usize) -> bool {
+        let Some(sender) = self.processes.get(process) else { return false };
+        let (address, sent) = (sender.start.address.clone(), sender.flags.clone());
+        let nodes = self.processes.iter().enumerate().filter(|(_, p)| p.is_node() && !p.frozen);
+        let nodes: Vec<(usize, SharedFlags)> = nodes.map(|(number, p)| (number, p.flags.clone())).collect();
+        let mut is_connected = nodes.is_empty();
+        for (number, own) in nodes {
+            if own.max_offset != sent.max_offset && !own.max_offset.is_zero() && !sent.max_offset.is_zero() {
+                let message = format!(
+                    "panic: locally configured maximum clock offset ({:#}) does not match that of node {address} ({:#})",
+                    own.max_offset, sent.max_offset
+                );
+                self.exit(number, 2, message);
+                continue;
+            }
+            is_connected |= own.cluster_name == sent.cluster_name
+                || own.disable_cluster_name_verification
+                || sent.disable_cluster_name_verification;
+        }
+        is_connected
+    }
+}

@@ -1,0 +1,112 @@
+//! Start flags that a new node must share with the members.
+
+use std::time::Duration;
+
+use kwdb_scale::core::assess::{Assessment, Severity};
+use kwdb_scale::core::execute::StopReason;
+use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::start_command::SharedFlags;
+use kwdb_scale::core::topology::{Address, StartMode};
+use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::{Change, Cluster};
+use kwdb_scale_sim::model::Config;
+
+const PATIENCE: Duration = Duration::from_secs(600);
+
+fn address(host: u16) -> Address {
+    SimHost::numbered(host).address
+}
+
+fn set_flags(world: &World, host: u16, flags: &str) {
+    let command = format!("kwbase start {flags}");
+    let flags = SharedFlags::parse(&command.split_whitespace().collect::<Vec<_>>());
+    world.cluster().set_start_flags(&address(host), flags.known().unwrap().clone());
+}
+
+/// Returns three members, and the empty hosts n4 and n5.
+fn world(of_members: &str, of_new_hosts: &str) -> World {
+    let world = World::new(Config::default());
+    (1..=3).for_each(|host| set_flags(&world, host, of_members));
+    world.start_all(&StartMode::MultiReplica, (1..=3).map(SimHost::numbered).collect());
+    for host in 4..=5 {
+        set_flags(&world, host, of_new_hosts);
+        world.add_host(SimHost::numbered(host));
+    }
+    world
+}
+
+fn findings(assessment: &Assessment) -> Vec<(&str, Severity)> {
+    let of_flags =
+        assessment.findings.iter().filter(|f| f.check.contains("flags") || f.check.contains("raft"));
+    of_flags.map(|f| (f.check.as_str(), f.severity)).collect()
+}
+
+#[tokio::test]
+async fn flags_are_compared_by_value_in_both_directions() {
+    let (refused, warned) =
+        (Some(("host-flags", Severity::Refuse)), Some(("host-raft-store", Severity::Warn)));
+    for (one, other, expected) in [
+        ("--max-offset=250ms", "", refused),
+        ("--max-offset=250ms", "--max-offset=1s", refused),
+        ("--max-offset=0.5s", "", None),
+        ("--cluster-name=a", "", refused),
+        ("--cluster-name=a", "--cluster-name=b", refused),
+        ("--cluster-name=a", "--cluster-name a", None),
+        ("--cluster-name=a --disable-cluster-name-verification", "--cluster-name=b", None),
+        ("--use-raft-store", "", warned),
+    ] {
+        for (members, new) in [(one, other), (other, one)] {
+            let cluster = Cluster::simulated(&world(members, new));
+            for change in [Change::add(["n4"]), Change::replace(["n3"], ["n4"])] {
+                let request = cluster.request(change).unwrap();
+                let observation = cluster.observe_for(&request).await.unwrap();
+                let assessment = cluster.assess_for(&observation, &request).await;
+                assert_eq!(findings(&assessment), Vec::from_iter(expected), "{members:?} and {new:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn unknown_flags_refuse_and_unreported_flags_warn() {
+    let cluster = Cluster::simulated(&world("", ""));
+    let request = cluster.request(Change::add(["n4"])).unwrap();
+    let mut observation = cluster.observe_for(&request).await.unwrap();
+    for (flags, expected) in [
+        (Some(Fact::unknown("no access")), ("host-flags", Severity::Refuse)),
+        (None, ("host-flags-unreported", Severity::Warn)),
+    ] {
+        let Some(Fact::Known(host)) = observation.hosts.get_mut(&"n4".into()) else {
+            panic!("n4 is unknown")
+        };
+        host.start_flags = flags;
+        assert_eq!(findings(&cluster.assess_for(&observation, &request).await), [expected]);
+    }
+}
+
+#[tokio::test]
+async fn flags_that_change_after_the_preflight_stop_the_join() {
+    let world = world("--max-offset=250ms", "--max-offset=250ms");
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan_within(Change::add(["n4", "n5"]), PATIENCE).await.unwrap();
+    world.when(|c| c.listening(&address(4)), |c| c.set_start_flags(&address(5), SharedFlags::default()));
+
+    let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+    assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
+    assert!(stopped.to_string().contains("host n5 would start with --max-offset=500ms"), "{stopped}");
+    assert!(!world.cluster().listening(&address(5)));
+
+    set_flags(&world, 5, "--max-offset=0.25s");
+    let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
+    paused.resume().await.unwrap().wait().await.unwrap();
+    assert!((1..=5).all(|host| world.cluster().listening(&address(host))));
+}
+
+#[test]
+fn simulated_members_panic_when_a_node_with_another_offset_starts() {
+    let world = world("--max-offset=250ms", "");
+    let start = SimHost::numbered(4).node_start(StartMode::MultiReplica, vec![address(1)]);
+    world.cluster().start_node(start).unwrap();
+    world.advance(Duration::from_secs(30));
+    assert!((1..=3).all(|host| !world.cluster().listening(&address(host))));
+}
