@@ -2,7 +2,11 @@
 
 use crate::fact::Fact;
 use crate::observation::{Observation, Reply};
-use crate::rows::{Query, Rows, StartFlagsRow};
+use crate::rows::{Query, Rows, StartFlagsRow, StreamRow};
+use crate::version::Version;
+
+/// The first release that has streams.
+const STREAMS_SINCE: Version = Version::new(3, 0, 0);
 
 /// Facts about a cluster that [`Observation`] has no fields for.
 ///
@@ -13,15 +17,23 @@ use crate::rows::{Query, Rows, StartFlagsRow};
 pub struct Details {
     /// The start flags of every node that ever joined.
     pub start_flags: Option<Fact<Vec<StartFlagsRow>>>,
+    /// Every stream.
+    pub streams: Option<Fact<Vec<StreamRow>>>,
 }
 
 impl Details {
-    pub(crate) const QUERIES: [Query; 1] = [Query::StartFlags];
+    pub(crate) const QUERIES: [Query; 2] = [Query::StartFlags, Query::Streams];
 
     /// Collects the replies of the observation's gateway.
     pub(crate) fn build(observation: &Observation, replies: &[Reply]) -> Self {
         let replies: Vec<&Reply> = replies.iter().filter(|r| r.gateway == observation.gateway).collect();
+        let streams = find(&replies, &Query::Streams, |rows| match rows {
+            Rows::Streams(rows) => Some(rows.clone()),
+            _ => None,
+        });
+        let has_no_streams = || observation.version().known().is_some_and(|version| *version < STREAMS_SINCE);
         Self {
+            streams: streams.or_else(|| has_no_streams().then(|| Fact::Known(Vec::new()))),
             start_flags: find(&replies, &Query::StartFlags, |rows| match rows {
                 Rows::StartFlags(rows) => Some(rows.clone()),
                 _ => None,

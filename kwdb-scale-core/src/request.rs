@@ -24,7 +24,7 @@ impl Request {
     /// Whether it matters who issues certificates: they are asked for, or nodes leave, whose hosts may hold the only key of the
     /// cluster's authority.
     pub fn concerns_authority(&self) -> bool {
-        !self.options.certificates.is_present() || !matches!(self.operation, Goal::ScaleOut { .. })
+        !self.options.certificates.is_present() || !matches!(self.operation.base(), Goal::ScaleOut { .. })
     }
 
     /// Returns how many of `leaving` nodes leave at a time, at least one.
@@ -98,17 +98,53 @@ pub enum Goal {
         /// The hosts whose nodes shall be the members.
         members: Vec<HostName>,
     },
+    /// Another goal with options that differ from their defaults. Create it with [`with`](Self::with), and match on [`base`](Self::base).
+    ///
+    /// Releases that do not know these options cannot read this variant, so they refuse the plan instead of ignoring them.
+    WithOptions {
+        /// The goal.
+        goal: Box<Goal>,
+        /// The options.
+        options: ExtraOptions,
+    },
 }
 
 impl Goal {
+    /// Returns this goal with `options` in place of its own. Default options leave the plain goal.
+    #[must_use]
+    pub fn with(&self, options: ExtraOptions) -> Self {
+        let goal = self.base().clone();
+        if options == ExtraOptions::default() {
+            goal
+        } else {
+            Self::WithOptions { goal: Box::new(goal), options }
+        }
+    }
+
+    /// Returns the goal without its [`ExtraOptions`].
+    pub fn base(&self) -> &Self {
+        match self {
+            Self::WithOptions { goal, .. } => goal.base(),
+            goal => goal,
+        }
+    }
+
+    /// Returns the options that were given to [`with`](Self::with), or the defaults.
+    pub fn extra_options(&self) -> ExtraOptions {
+        match self {
+            Self::WithOptions { options, .. } => options.clone(),
+            _ => ExtraOptions::default(),
+        }
+    }
+
     /// Returns `true` if the caller states that the machines of the leaving nodes will not come back.
     pub fn is_gone(&self) -> bool {
-        matches!(self, Self::ScaleInGone { .. } | Self::ReplaceGone { .. })
+        matches!(self.base(), Self::ScaleInGone { .. } | Self::ReplaceGone { .. })
     }
 
     /// Returns `true` if nodes leave as soon as others have joined, and not only when all have.
     pub fn is_one_by_one(&self) -> bool {
-        matches!(self, Self::ReplaceOneByOne { .. } | Self::ReachOneByOne { .. })
+        matches!(self.base(), Self::ReplaceOneByOne { .. } | Self::ReachOneByOne { .. })
     }
 
     /// Returns the nodes that are named as leaving. Empty for [`Reach`](Self::Reach), which names none.
@@ -120,6 +156,7 @@ impl Goal {
             | Self::ReplaceGone { nodes, .. }
             | Self::ReplaceOneByOne { nodes, .. } => nodes,
             Self::ScaleOut { .. } | Self::Reach { .. } | Self::ReachOneByOne { .. } => &[],
+            Self::WithOptions { goal, .. } => goal.leaving(),
         }
     }
 
@@ -134,12 +171,13 @@ impl Goal {
             | Self::ScaleInGone { .. }
             | Self::Reach { .. }
             | Self::ReachOneByOne { .. } => &[],
+            Self::WithOptions { goal, .. } => goal.joining(),
         }
     }
 
     /// Returns the hosts whose nodes shall be the members, where the goal names these.
     pub fn members(&self) -> Option<&[HostName]> {
-        match self {
+        match self.base() {
             Self::Reach { members } | Self::ReachOneByOne { members } => Some(members),
             _ => None,
         }
@@ -280,12 +318,6 @@ pub enum OldData {
     Delete,
 }
 
-impl OldData {
-    fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 /// Where the certificates of hosts that join a secure cluster come from.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -335,10 +367,42 @@ pub enum Pace {
     Full,
 }
 
-impl Pace {
-    fn is_default(&self) -> bool {
-        *self == Self::default()
+/// What a change does while a stream is enabled.
+///
+/// A stream captures only rows that are inserted through the nodes that ran when it was switched on, and the stop of one of them ends
+/// the capture. The target then lacks rows. Source tables are not harmed.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Streams {
+    /// Refuse the change. The removal of [gone](Goal::is_gone) nodes only warns, because a repair must not wait.
+    #[default]
+    Refuse,
+    /// Continue with a warning.
+    Ignore,
+}
+
+/// Options that [`Options`] has no fields for. [`Goal::with`] makes them part of a request, and so of the plan and its id.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ExtraOptions {
+    /// What to do while a stream is enabled.
+    #[serde(skip_serializing_if = "is_default")]
+    pub streams: Streams,
+}
+
+impl ExtraOptions {
+    /// Sets [`streams`](Self#structfield.streams).
+    #[must_use]
+    pub fn streams(mut self, streams: Streams) -> Self {
+        self.streams = streams;
+        self
     }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// The choices that the KWDB page leaves to the operator.
@@ -355,13 +419,13 @@ pub struct Options {
     pub drain: bool,
     /// What to do with a removed node's data on a host that shall join. Anything but a refusal needs the nodes to be
     /// [`safe_to_wipe`](crate::safety::safe_to_wipe) and the caller's [consent](crate::plan::Plan::consent).
-    #[serde(skip_serializing_if = "OldData::is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub old_data: OldData,
     /// Where the certificates of hosts that join come from.
     #[serde(skip_serializing_if = "Certificates::is_present")]
     pub certificates: Certificates,
     /// How soon the ranges of leaving nodes are looked at.
-    #[serde(skip_serializing_if = "Pace::is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub pace: Pace,
     /// At most so many leaving nodes are marked, emptied and stopped at a time; all of them in one when `None`.
     ///

@@ -59,12 +59,14 @@ pub enum Query {
     Settings(Vec<String>),
     /// The [`SharedFlags`] of every node that ever joined, from `kwdb_internal.kv_node_status.args`.
     StartFlags,
+    /// Every stream, from `kwdb_internal.kwdb_streams`. Releases before V3.0.0 lack that table.
+    Streams,
 }
 
 impl Query {
     /// Returns `true` if a source may fail this query with `Unsupported`: it is newer than some releases of this crate or of KWDB.
     pub(crate) fn is_optional(&self) -> bool {
-        matches!(self, Self::StartFlags)
+        matches!(self, Self::StartFlags | Self::Streams)
     }
 }
 
@@ -95,6 +97,8 @@ pub enum Rows {
     Settings(Vec<SettingRow>),
     /// Answer to [`Query::StartFlags`].
     StartFlags(Vec<StartFlagsRow>),
+    /// Answer to [`Query::Streams`].
+    Streams(Vec<StreamRow>),
 }
 
 /// An answer, with the gateway that gave it and the server's `now()` of the same statement.
@@ -346,5 +350,24 @@ impl StartFlagsRow {
     /// Creates a row.
     pub fn new(node_id: NodeId, flags: Fact<SharedFlags>) -> Self {
         Self { node_id, flags }
+    }
+}
+
+/// See [`Query::Streams`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct StreamRow {
+    /// The name of the stream.
+    pub name: String,
+    /// `false` only if its status is `Disable`.
+    pub is_enabled: bool,
+    /// When it last stopped, if it ever did.
+    pub end_time: Option<Timestamp>,
+}
+
+impl StreamRow {
+    /// Creates a row.
+    pub fn new(name: impl Into<String>, is_enabled: bool, end_time: Option<Timestamp>) -> Self {
+        Self { name: name.into(), is_enabled, end_time }
     }
 }

@@ -110,6 +110,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Jobs => "jobs",
         Query::Settings(_) => "settings",
         Query::StartFlags => "start flags",
+        Query::Streams => "streams",
     }
 }
 
@@ -195,6 +196,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         }
         Query::Settings(_) => &["server_time", "present", "variable", "value"],
         Query::StartFlags => &["server_time", "present", "node_id", "args"],
+        Query::Streams => &["server_time", "present", "name", "status", "end_time"],
     }
 }
 
@@ -306,6 +308,9 @@ pub fn sql(query: &Query) -> String {
         Query::StartFlags => {
             ("SELECT true AS present, node_id, args FROM kwdb_internal.kv_node_status".to_owned(), "r.node_id")
         }
+        Query::Streams => {
+            ("SELECT true AS present, name, status, end_time FROM kwdb_internal.kwdb_streams".to_owned(), "r.name")
+        }
     };
     let columns = columns(query);
     let is_head = |column: &str| {
@@ -341,6 +346,7 @@ pub fn query_of(text: &str) -> Option<Query> {
         Query::Zones,
         Query::Jobs,
         Query::StartFlags,
+        Query::Streams,
     ];
     if text.contains("unnest(ARRAY[") {
         candidates.extend(stores().map(Query::ReplicaCounts));
@@ -399,6 +405,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Jobs => Rows::Jobs(table.each(row::job)?),
         Query::Settings(_) => Rows::Settings(table.each(row::setting)?),
         Query::StartFlags => Rows::StartFlags(table.each(row::start_flags)?),
+        Query::Streams => Rows::Streams(table.each(row::stream)?),
     };
     Ok(Answer { gateway: gateway.clone(), server_time, rows })
 }
@@ -433,6 +440,7 @@ pub fn encode(
             rows.iter().map(|r| vec![Some(r.name.clone()), Some(r.value.clone())]).collect()
         }
         (Query::StartFlags, Rows::StartFlags(rows)) => rows.iter().map(row::start_flags_cells).collect(),
+        (Query::Streams, Rows::Streams(rows)) => rows.iter().map(row::stream_cells).collect(),
         _ => Vec::new(),
     };
     let mut head = vec![Some(cell::timestamp(server_time))];

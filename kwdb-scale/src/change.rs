@@ -1,6 +1,6 @@
 //! What a caller asks for.
 
-use kwdb_scale_core::request::{Goal, NodeRef, Options};
+use kwdb_scale_core::request::{ExtraOptions, Goal, NodeRef, Options, Streams};
 use kwdb_scale_core::topology::HostName;
 use serde::Serialize;
 
@@ -54,13 +54,14 @@ impl Change {
     ///
     /// Means nothing for a change that names no node to remove.
     pub fn gone(mut self) -> Self {
-        self.goal = match self.goal {
+        let goal = match self.goal.base().clone() {
             Goal::ScaleIn { nodes } => Goal::ScaleInGone { nodes },
             Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
                 Goal::ReplaceGone { nodes, hosts }
             }
             other => other,
         };
+        self.goal = goal.with(self.goal.extra_options());
         self
     }
 
@@ -76,11 +77,23 @@ impl Change {
     /// # let _ = renew;
     /// ```
     pub fn one_by_one(mut self) -> Self {
-        self.goal = match self.goal {
+        let goal = match self.goal.base().clone() {
             Goal::Replace { nodes, hosts } => Goal::ReplaceOneByOne { nodes, hosts },
             Goal::Reach { members } => Goal::ReachOneByOne { members },
             other => other,
         };
+        self.goal = goal.with(self.goal.extra_options());
+        self
+    }
+
+    /// Sets what to do while a stream is enabled. By default the change is refused.
+    pub fn streams(self, streams: Streams) -> Self {
+        let options = self.goal.extra_options().streams(streams);
+        self.extra_options(options)
+    }
+
+    pub(crate) fn extra_options(mut self, options: ExtraOptions) -> Self {
+        self.goal = self.goal.with(options);
         self
     }
 

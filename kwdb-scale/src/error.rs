@@ -140,6 +140,16 @@ impl fmt::Display for Refusal {
 impl Cure {
     /// Returns what helps with a finding: something for each refusal, and for a warning where there is a change or a mark to take back.
     pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
+        let options = || request.operation.extra_options();
+        let with_options = |cure| match cure {
+            Self::Plan(change) => Self::Plan(change.extra_options(options())),
+            Self::PlanIfGone(change) => Self::PlanIfGone(change.extra_options(options())),
+            other => other,
+        };
+        Self::of_check(finding, observation, request).into_iter().map(with_options).collect()
+    }
+
+    fn of_check(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
         // No live node may leave while a member is down.
         let is_whole = observation.of_class(NodeClass::Dead).next().is_none();
         let drained = || observation.of_class(NodeClass::Leaving).filter(|n| n.is_drained()).map(|n| n.id);

@@ -294,10 +294,18 @@ impl Cluster {
     /// # Errors
     /// [`Error::Busy`] while another operation runs; [`Error::Ended`].
     pub async fn resume(&self, past: &Past) -> Result<Operation, Error> {
-        self.take_up(past, false).await
+        self.take_up(past, TakeUp::Resume).await
     }
 
-    async fn take_up(&self, past: &Past, undo: bool) -> Result<Operation, Error> {
+    /// Like [`resume`](Self::resume), but enabled streams no longer stop the operation. Their targets will miss rows.
+    ///
+    /// # Errors
+    /// As [`resume`](Self::resume).
+    pub async fn resume_ignoring_streams(&self, past: &Past) -> Result<Operation, Error> {
+        self.take_up(past, TakeUp::IgnoreStreams).await
+    }
+
+    async fn take_up(&self, past: &Past, how: TakeUp) -> Result<Operation, Error> {
         let ledger = past.ledger();
         self.must_be(&ledger.plan.cluster_id).await?;
         let journal = self.journal(past.id()).await?;
@@ -306,9 +314,12 @@ impl Cluster {
         let by = operator();
         let seen = Some(past.last_seen()).filter(|seen| *seen > past.last_record());
         let operation = CoreOperation::resume_by(ports, history::name(&by), seen).await;
-        let operation = operation.map_err(|e| self.of_execution(e))?;
+        let mut operation = operation.map_err(|e| self.of_execution(e))?;
+        if how == TakeUp::IgnoreStreams {
+            operation.ignore_streams();
+        }
         let (id, began, notes) = (past.id().to_owned(), past.began(), Vec::new());
-        let run = Run { id, operation, clock, means, began, by, notes, undo };
+        let run = Run { id, operation, clock, means, began, by, notes, undo: how == TakeUp::Undo };
         Ok(self.run(run))
     }
 
@@ -440,7 +451,7 @@ impl Cluster {
                 changed.join(", ")
             )));
         }
-        self.take_up(past, true).await
+        self.take_up(past, TakeUp::Undo).await
     }
 }
 
@@ -515,6 +526,14 @@ impl Unfinished {
     pub async fn undo(self) -> Result<Operation, Error> {
         self.cluster.undo(&self.past).await
     }
+}
+
+/// How a stopped operation continues.
+#[derive(Clone, Copy, PartialEq)]
+enum TakeUp {
+    Resume,
+    IgnoreStreams,
+    Undo,
 }
 
 fn damaged(journal: &Damaged) -> Error {

@@ -176,6 +176,9 @@ pub(crate) struct ResumeArgs {
     /// Take back what the operation changed, as far as that goes, instead of going on.
     #[arg(long)]
     pub(crate) undo: bool,
+    /// Continue although a stream is enabled. Its target will miss rows.
+    #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
+    pub(crate) streams: Option<String>,
     /// Do not ask.
     #[arg(long)]
     pub(crate) yes: bool,
@@ -334,7 +337,7 @@ mod tests {
         ] {
             let cli = Cli::try_parse_from(format!("kwscale plan {line}").split(' ')).unwrap();
             let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
-            assert_eq!(change_line(&change.operation(), options.options()), line);
+            assert_eq!(change_line(&options.goal(&change), options.options()), line);
         }
     }
 

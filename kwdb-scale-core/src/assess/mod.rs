@@ -18,7 +18,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use checks::{Check, catalogue};
-pub(crate) use checks::{FlagConflict, OldDataOf, flag_conflicts, is_foreign};
+pub(crate) use checks::{
+    FlagConflict, OldDataOf, SWITCH_STREAMS_OFF, enabled_streams, flag_conflicts, ignores_streams, is_foreign,
+};
 pub use choice::Choice;
 pub(crate) use context::Context;
 pub(crate) use disks::{Disks, SeriesDisk};

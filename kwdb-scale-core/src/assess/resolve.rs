@@ -33,7 +33,12 @@ pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
         r.refuse(TARGETS, format!("the members of the cluster are unknown: {why}"), None, Retry::NeedsPerson);
         return (Change::new(Vec::new(), Vec::new()), r.findings);
     }
-    let change = match &request.operation {
+    let change = change_of(&mut r, &request.operation);
+    (change, r.findings)
+}
+
+fn change_of(r: &mut Resolver<'_>, goal: &Goal) -> Change {
+    match goal {
         Goal::ScaleOut { hosts } => Change::new(r.joining(hosts, false), Vec::new()),
         Goal::ScaleIn { nodes } => Change::new(Vec::new(), r.leaving(nodes)),
         Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
@@ -52,8 +57,8 @@ pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
             change
         }
         Goal::Reach { members } | Goal::ReachOneByOne { members } => r.reach(members),
-    };
-    (change, r.findings)
+        Goal::WithOptions { goal, .. } => change_of(r, goal),
+    }
 }
 
 struct Resolver<'a> {

@@ -272,6 +272,15 @@ impl Operation {
         }
     }
 
+    /// Lets the operation continue while streams are enabled, like [`Streams::Ignore`](crate::request::Streams::Ignore) in its request.
+    ///
+    /// The journal records this, so it also holds after later interruptions.
+    pub fn ignore_streams(&mut self) {
+        let mut effects = Vec::new();
+        self.state.record(Record::StreamsIgnored, &mut effects);
+        self.effects.extend(effects);
+    }
+
     /// What is known durably.
     pub fn ledger(&self) -> &Ledger {
         &self.state.ledger

@@ -115,6 +115,7 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
     if state.scratch.stage == Stage::Step && state.step_at_hand().is_none() {
         let mut notes = state.ledger.notes.clone();
         notes.extend(state.ledger.plan.never_again());
+        notes.extend(steps::streams::ending(&state.ledger));
         return end(state, End::Done(notes), effects);
     }
     let mut look = match state.scratch.stage {
@@ -338,7 +339,7 @@ fn done(state: &mut State, at: Timestamp, note: String, effects: &mut Vec<Effect
             effects.push(Effect::Notify(Progress::StepDone { step: step + 1, note }));
         }
         Stage::Undo => {
-            let notes = steps::undo::summary(state, note);
+            let notes = [steps::undo::summary(state, note), steps::streams::ending(&state.ledger)].concat();
             let undone = match state.ledger.yielded_to.is_empty() {
                 true => End::Undone(notes),
                 false => End::Stopped(verdict::yielded(state, notes)),

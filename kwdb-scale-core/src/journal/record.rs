@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::{OldDirectory, Plan, Step};
 use crate::port_error::PortErrorKind;
-use crate::request::Certificates;
+use crate::request::{Certificates, Goal, Streams};
+use crate::rows::StreamRow;
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId, StartMode};
 
 /// Something that changes the cluster or a host. Recorded before it is done.
@@ -183,6 +184,8 @@ pub enum StopReason {
     /// Another operation marked a node in the same moment. This one has taken back what it had changed, and has ended for
     /// good.
     Yielded,
+    /// A stream is enabled, and the next join or stop would leave rows out of its target.
+    Streams,
 }
 
 impl StopReason {
@@ -193,7 +196,7 @@ impl StopReason {
 
     /// Whether trying to resume makes sense without a person's help.
     pub fn is_resumable(self) -> bool {
-        matches!(self, Self::Cancelled | Self::Deadline | Self::GateClosed | Self::Journal)
+        matches!(self, Self::Cancelled | Self::Deadline | Self::GateClosed | Self::Journal | Self::Streams)
     }
 }
 
@@ -287,6 +290,16 @@ pub enum Record {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         seen: Option<Timestamp>,
     },
+    /// The streams of the cluster, as they were last seen. Never recorded for a cluster without streams.
+    Streams {
+        /// The streams.
+        streams: Vec<StreamRow>,
+        /// When a node first died, or was started or stopped while a stream was enabled.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        interrupted: Option<Timestamp>,
+    },
+    /// From here on, enabled streams do not stop the operation.
+    StreamsIgnored,
 }
 
 impl Record {
@@ -355,6 +368,11 @@ pub struct Ledger {
     pub ended: Option<End>,
     /// What each finished step proved.
     pub notes: Vec<String>,
+    /// See [`Record::Streams`].
+    pub(crate) streams: Vec<StreamRow>,
+    pub(crate) streams_interrupted: Option<Timestamp>,
+    /// The goal of the plan, with the options that were changed when the operation was resumed.
+    pub(crate) goal: Goal,
 }
 
 /// A record that cannot follow the ones before it.
@@ -367,6 +385,7 @@ impl Ledger {
     pub fn new(plan: Plan) -> Self {
         Self {
             gateways: plan.gateways_at(0, &BTreeMap::new()),
+            goal: plan.request.operation.clone(),
             plan: Arc::new(plan),
             admitted: false,
             cursor: 0,
@@ -388,6 +407,8 @@ impl Ledger {
             cancel: None,
             ended: None,
             notes: Vec::new(),
+            streams: Vec::new(),
+            streams_interrupted: None,
         }
     }
 
@@ -484,6 +505,13 @@ impl Ledger {
             Record::Yielded { to } => {
                 self.cancel = Some(Cancel::Undo);
                 self.yielded_to.extend(to);
+            }
+            Record::Streams { streams, interrupted } => {
+                self.streams.clone_from(streams);
+                self.streams_interrupted = *interrupted;
+            }
+            Record::StreamsIgnored => {
+                self.goal = self.goal.with(self.goal.extra_options().streams(Streams::Ignore));
             }
             Record::Ended { end } => self.ended = Some(end.clone()),
         }

@@ -241,12 +241,15 @@ impl<'a> Case<'a> {
 
     /// The request states that the machines of the leaving nodes will not come back.
     fn is_gone(&self) -> bool {
-        matches!(self.plan.request.operation, Goal::ScaleInGone { .. } | Goal::ReplaceGone { .. })
+        matches!(self.plan.request.operation.base(), Goal::ScaleInGone { .. } | Goal::ReplaceGone { .. })
     }
 
     /// The request asks for nodes to leave as soon as others have joined.
     fn is_one_by_one(&self) -> bool {
-        matches!(self.plan.request.operation, Goal::ReplaceOneByOne { .. } | Goal::ReachOneByOne { .. })
+        matches!(
+            self.plan.request.operation.base(),
+            Goal::ReplaceOneByOne { .. } | Goal::ReachOneByOne { .. }
+        )
     }
 
     fn leaving_ids(&self) -> BTreeSet<NodeId> {

@@ -5,7 +5,7 @@ use super::cell::{self, Cells};
 use crate::fact::Fact;
 use crate::rows::{
     ClusterRow, JobRow, LeaseRow, LivenessRow, NodeRow, RangeKind, RangeRow, ReplicaCountRow, SettingRow,
-    StartFlagsRow, StoreRow, ZoneRow,
+    StartFlagsRow, StoreRow, StreamRow, ZoneRow,
 };
 use crate::start_command::SharedFlags;
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
@@ -248,4 +248,13 @@ pub(super) fn start_flags(c: &Cells<'_>) -> Result<StartFlagsRow, StatementError
 pub(super) fn start_flags_cells(r: &StartFlagsRow) -> Vec<Option<String>> {
     let args = r.flags.known().and_then(|flags| serde_json::to_string(&flags.command()).ok());
     vec![Some(r.node_id.0.to_string()), args]
+}
+
+pub(super) fn stream(c: &Cells<'_>) -> Result<StreamRow, StatementError> {
+    Ok(StreamRow::new(c.required("name")?, c.text("status") != Some("Disable"), c.timestamp("end_time")?))
+}
+
+pub(super) fn stream_cells(r: &StreamRow) -> Vec<Option<String>> {
+    let status = if r.is_enabled { "Enable" } else { "Disable" };
+    vec![Some(r.name.clone()), Some(status.to_owned()), r.end_time.map(cell::timestamp)]
 }

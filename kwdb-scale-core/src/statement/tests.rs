@@ -211,6 +211,7 @@ fn statements_read_as_intended() {
         Query::Jobs,
         Query::Settings(vec!["server.time_until_store_dead".into(), "it's".into()]),
         Query::StartFlags,
+        Query::Streams,
     ]
     .iter()
     .map(|q| format!("-- {}\n{};", name(q), sql(q)))

@@ -218,7 +218,7 @@ fn need(factor: u32, members: u32) -> u32 {
 }
 
 /// Checks whose findings the generated clusters cannot bring about, or that the request alone decides.
-const OTHERS: [&str; 32] = [
+const OTHERS: [&str; 33] = [
     "targets-known",
     "hosts-known",
     "cluster-readable",
@@ -237,6 +237,7 @@ const OTHERS: [&str; 32] = [
     "host-listen-address",
     "host-mode",
     "host-flags",
+    "streams",
     "host-not-running",
     "host-disk-full",
     "host-certificates",

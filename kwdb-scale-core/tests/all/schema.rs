@@ -24,8 +24,10 @@ use kwdb_scale_core::plan::{OldDirectory, OldEntry, Plan, PlanError, Step};
 use kwdb_scale_core::ports::{
     AuthorityFacts, AuthorityKeyFile, HostFacts, Means, PortErrorKind, PortState, StoreContent,
 };
-use kwdb_scale_core::request::{Certificates, Finish, Goal, NodeRef, OldData, Pace, Redistribution};
-use kwdb_scale_core::rows::{JobRow, RangeKind};
+use kwdb_scale_core::request::{
+    Certificates, ExtraOptions, Finish, Goal, NodeRef, OldData, Pace, Redistribution, Streams,
+};
+use kwdb_scale_core::rows::{JobRow, RangeKind, StreamRow};
 use kwdb_scale_core::schema::ReadError;
 use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
 use serde::de::DeserializeOwned;
@@ -129,6 +131,7 @@ fn plans() -> Vec<Plan> {
         plans[i].findings.push(Finding::new("another", severity, "bare"));
     }
     let odd = &mut plans[2];
+    odd.request.operation = odd.request.operation.with(ExtraOptions::default().streams(Streams::Ignore));
     odd.gateways[0].host = None;
     odd.leaving[0].host = None;
     odd.request.inventory.hosts.get_mut(&host(1)).unwrap().sql_address = Some(address(501));
@@ -399,6 +402,8 @@ fn records() -> Vec<Record> {
     records.extend([
         Record::Admitted,
         Record::Resumed,
+        Record::Streams { streams: vec![StreamRow::new("s", false, Some(now()))], interrupted: Some(now()) },
+        Record::StreamsIgnored,
         Record::ResumedBy { by: "ops@bastion".into(), seen: Some(Timestamp::UNIX_EPOCH) },
     ]);
     records.extend(acts().into_iter().map(|act| Record::Intent { step: 0, act }));

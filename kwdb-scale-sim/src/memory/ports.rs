@@ -400,6 +400,9 @@ fn sql_error(world: &World, gateway: &Address, error: QueryError, limit: Duratio
             let text = format!("{gateway}: server is not accepting clients (57P01)");
             PortError::new(PortErrorKind::ShuttingDown, text)
         }
+        QueryError::NoSuchTable => {
+            PortError::new(PortErrorKind::Unsupported, format!("{gateway}: {error} (42P01)"))
+        }
         QueryError::Hang => {
             world.advance(limit);
             deadline(gateway)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale_core::rows::{JobRow, StoreRow};
+use kwdb_scale_core::rows::{JobRow, StoreRow, StreamRow};
 use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, ClusterId, NodeId, StartMode, StoreId};
 
@@ -72,6 +72,7 @@ pub struct Cluster {
     pub(crate) settings: BTreeMap<String, String>,
     pub(crate) read_settings: ReadSettings,
     pub(crate) jobs: Vec<JobRow>,
+    pub(crate) streams: BTreeMap<String, StreamRow>,
     /// Flags of the next process at each RPC address, if they are not the defaults.
     pub(crate) start_flags: BTreeMap<Address, SharedFlags>,
     /// Nodes without the decommissioning bit, dead ones counted.
@@ -103,6 +104,7 @@ impl Cluster {
             settings: super::settings::defaults(&config.version),
             read_settings: ReadSettings::default(),
             jobs: Vec::new(),
+            streams: BTreeMap::new(),
             start_flags: BTreeMap::new(),
             counted_nodes: 0,
             replicas_added: 0,

@@ -50,6 +50,7 @@ mod scanner;
 mod schema;
 mod settings;
 mod state;
+mod streams;
 mod time;
 mod types;
 mod zones;

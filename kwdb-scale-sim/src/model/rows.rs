@@ -73,6 +73,7 @@ impl Cluster {
                 };
                 Rows::StartFlags(self.members.iter().filter_map(row).collect())
             }
+            Query::Streams => Rows::Streams(self.stream_rows()?),
             // A query of a newer core: the twin cannot answer it.
             _ => return Err(QueryError::Hang),
         };

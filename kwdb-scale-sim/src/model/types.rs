@@ -173,6 +173,8 @@ pub enum QueryError {
     Hang,
     /// SQLSTATE 57P01, `server is not accepting clients`: the node is drained.
     NotAccepting,
+    /// SQLSTATE 42P01: this release lacks the table.
+    NoSuchTable,
 }
 
 impl fmt::Display for QueryError {
@@ -181,6 +183,7 @@ impl fmt::Display for QueryError {
             Self::Unreachable => "connection refused",
             Self::Hang => "no answer",
             Self::NotAccepting => "server is not accepting clients",
+            Self::NoSuchTable => "relation does not exist",
         })
     }
 }

@@ -196,6 +196,17 @@ impl Front {
                 cluster.configure_zone(target, num_replicas, constraints.as_deref())?;
                 Ok(Reply::Done("CONFIGURE ZONE 1"))
             }
+            Statement::CreateStream(name) => {
+                cluster.set_stream(&name, true);
+                Ok(Reply::Done("CREATE STREAM"))
+            }
+            Statement::AlterStream { name, is_enabled } => {
+                if !cluster.streams.contains_key(&name) {
+                    return Err(SqlError::new("42704", format!("stream {name:?} does not exist")));
+                }
+                cluster.set_stream(&name, is_enabled);
+                Ok(Reply::Done("ALTER STREAM"))
+            }
             Statement::DiscardZone(target) => {
                 let discarded = cluster.discard_zone(&target);
                 Ok(Reply::Done(if discarded { "CONFIGURE ZONE 1" } else { "CONFIGURE ZONE 0" }))
@@ -252,6 +263,7 @@ fn variable(name: &str) -> Option<&'static str> {
 
 fn refused(error: QueryError) -> SqlError {
     match error {
+        QueryError::NoSuchTable => SqlError::new("42P01", error.to_string()),
         QueryError::NotAccepting => SqlError::new("57P01", "server is not accepting clients"),
         _ => SqlError::new("57P01", "server is shutting down"),
     }

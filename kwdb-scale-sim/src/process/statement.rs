@@ -43,6 +43,11 @@ pub(super) enum Statement {
         constraints: Option<String>,
     },
     DiscardZone(ZoneTarget),
+    CreateStream(String),
+    AlterStream {
+        name: String,
+        is_enabled: bool,
+    },
 }
 
 /// What a constant is, as far as it depends on where it is asked.
@@ -104,6 +109,15 @@ impl Statement {
             ["alter", "table", rest @ ..] if rest.windows(2).any(|w| w == ["split", "at"]) => {
                 let (database, table, rest) = name(rest)?;
                 Some(Self::Split { database, table, points: points(rest.strip_prefix(&["split", "at"])?)? })
+            }
+            ["create", "stream", name, "into", ..] => Some(Self::CreateStream(unquoted(name))),
+            ["alter", "stream", name, "set", rest @ ..] => {
+                let is_enabled = rest.windows(3).find_map(|words| match words {
+                    ["enable", "=", "'on'"] => Some(true),
+                    ["enable", "=", "'off'"] => Some(false),
+                    _ => None,
+                })?;
+                Some(Self::AlterStream { name: unquoted(name), is_enabled })
             }
             ["alter", rest @ ..] => zone(rest, &words),
             _ => None,

@@ -5,3 +5,4 @@
 mod cluster;
 mod flags;
 mod forecast;
+mod streams;

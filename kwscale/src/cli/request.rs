@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
 use kwdb_scale_core::kwbase::quote::quote;
-use kwdb_scale_core::request::{Certificates, Finish, Goal, NodeRef, OldData, Options, Pace, Redistribution};
+use kwdb_scale_core::request::{
+    Certificates, ExtraOptions, Finish, Goal, NodeRef, OldData, Options, Pace, Redistribution, Streams,
+};
 use kwdb_scale_core::topology::HostName;
 
 use crate::failure::Failure;
@@ -49,6 +51,9 @@ pub(crate) struct RequestOptions {
     /// at a time.
     #[arg(long, global = true, value_name = "NODES", value_parser = batch)]
     pub(crate) batch: Option<NonZeroU32>,
+    /// What to do while a stream is enabled.
+    #[arg(long, global = true, value_enum, default_value = "refuse")]
+    pub(crate) streams: StreamsArg,
 }
 
 /// A time to wait: positive, and at most a year.
@@ -83,6 +88,15 @@ pub(crate) enum CertificatesArg {
     Issue,
     /// As the KWDB page does it: the authority's key is carried to the host, and they are made there.
     Archive,
+}
+
+/// See [`Streams`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
+pub(crate) enum StreamsArg {
+    /// Do not start or stop a node.
+    Refuse,
+    /// Continue with a warning. The stream's target will miss rows.
+    Ignore,
 }
 
 /// See [`Pace`].
@@ -207,6 +221,15 @@ impl RequestOptions {
         )))
     }
 
+    /// Returns the goal of `change`, with the options that are part of a goal.
+    pub(crate) fn goal(&self, change: &ChangeCommand) -> Goal {
+        let streams = match self.streams {
+            StreamsArg::Refuse => Streams::Refuse,
+            StreamsArg::Ignore => Streams::Ignore,
+        };
+        change.operation().with(ExtraOptions::default().streams(streams))
+    }
+
     pub(crate) fn options(&self) -> Options {
         Options {
             redistribution: match self.redistribution {
@@ -243,10 +266,10 @@ impl RequestOptions {
 /// Resets the options that mean nothing for a goal.
 pub(crate) fn fitting(mut options: Options, goal: &Goal) -> Options {
     let Options { finish, drain, batch, certificates, old_data, await_balance, .. } = Options::default();
-    if goal.is_gone() || matches!(goal, Goal::ScaleOut { .. }) {
+    if goal.is_gone() || matches!(goal.base(), Goal::ScaleOut { .. }) {
         options = Options { finish, drain, batch, ..options };
     }
-    if matches!(goal, Goal::ScaleIn { .. } | Goal::ScaleInGone { .. }) {
+    if matches!(goal.base(), Goal::ScaleIn { .. } | Goal::ScaleInGone { .. }) {
         options = Options { certificates, old_data, await_balance, ..options };
     }
     options
@@ -270,6 +293,7 @@ pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
     words.extend(goal.is_gone().then(|| "--gone".to_owned()));
     words.extend(goal.is_one_by_one().then(|| "--one-by-one".to_owned()));
     words.extend(written(options));
+    words.extend((goal.extra_options().streams == Streams::Ignore).then(|| "--streams ignore".to_owned()));
     words.join(" ")
 }
 

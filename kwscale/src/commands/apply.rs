@@ -269,9 +269,14 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         if args.undo {
             words.push("--undo".into());
         }
+        words.extend(args.streams.iter().map(|how| format!("--streams={how}").into()));
         return detach(ui, global, &cluster, words, args.journal.as_deref(), None).await;
     }
-    let operation = if args.undo { cluster.undo(&past).await? } else { cluster.resume(&past).await? };
+    let operation = match (args.undo, &args.streams) {
+        (true, _) => cluster.undo(&past).await?,
+        (false, Some(_)) => cluster.resume_ignoring_streams(&past).await?,
+        (false, None) => cluster.resume(&past).await?,
+    };
     let shown = Shown {
         given: args.journal.as_deref(),
         may_undo,

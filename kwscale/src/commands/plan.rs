@@ -225,7 +225,7 @@ async fn look(
 ) -> Result<(Cluster, Request, Observation, Assessment), Failure> {
     options.must_fit(change)?;
     let cluster = open(global).await?;
-    let request = cluster.request(Change::from(change.operation()).options(options.options()))?;
+    let request = cluster.request(Change::from(options.goal(change)).options(options.options()))?;
     let patience = options.wait_healthy.and_then(|wait| wait.try_into().ok()).unwrap_or_default();
     if let Ok(Some(snapshot)) = cluster.running() {
         let watch = command(global, "watch");

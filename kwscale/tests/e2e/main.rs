@@ -43,6 +43,7 @@ mod ssh;
 // The sshd of the SSH crate's own tests.
 #[path = "../../../kwdb-scale-ssh/tests/sshd/mod.rs"]
 mod sshd;
+mod streams;
 mod support;
 mod usage;
 mod wipe;
@@ -139,6 +140,7 @@ const SLOW: &[Entry] = &[
     both("a_node_killed_in_the_middle", middle::a_node_killed_in_the_middle),
     both("a_container_out_and_in", |_| run(deploy::container::out_and_in())),
     both("every_way_of_giving_max_offset", |_| run(flags::every_way_of_giving_max_offset())),
+    twin("streams_refused_then_ignored", streams::refused_then_ignored, "its stream has no tables"),
     both("kwscale_with_deploy_sh", |_| run(deploy::kwscale::out_and_in())),
     twin(
         "netns_certificates_killed_in_every_phase",

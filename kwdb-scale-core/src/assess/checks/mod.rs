@@ -19,11 +19,13 @@ mod ranges;
 mod script;
 mod settings;
 mod stores;
+mod streams;
 mod subjects;
 mod zones;
 
 pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use stores::{OldDataOf, is_foreign};
+pub(crate) use streams::{SWITCH_STREAMS_OFF, enabled_streams, ignores_streams};
 
 use super::resolve::{ALREADY, HOSTS, TARGETS};
 use super::{Context, Finding, OperationKind, Retry, Severity};
@@ -226,6 +228,10 @@ static CATALOGUE: &[Check] = table! {
         "no lease preference names a leaving node's locality", PAGE;
     "jobs", [WARN REFUSE REFUSE NO], settings::jobs,
         "no schema change, import, export, backup or restore is running", "KWDB upgrade page (SHOW JOBS)";
+    "streams", [REFUSE REFUSE REFUSE NO], streams::refused,
+        "no stream is enabled", "a stream pins the nodes that run when it is switched on (sql/stream_job.go)";
+    "streams-ignored", [WARN WARN WARN NO], streams::ignored,
+        "the same with `--streams ignore` or `--gone`, or if streams are not reported", "a repair must not wait";
     // New hosts.
     "host-facts", [REFUSE NO REFUSE NO], hosts::facts,
         "every new host could be looked at", "unknown is never a pass";

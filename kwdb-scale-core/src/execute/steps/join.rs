@@ -207,7 +207,7 @@ fn start(
         }];
         return Verdict::stop_with(reason, message, evidence, next);
     }
-    if let Some(verdict) = conflicting_flags(ctx, facts) {
+    if let Some(verdict) = conflicting_flags(ctx, facts).or_else(|| super::streams::closed_gate(ctx)) {
         return verdict;
     }
     verdict::attempt(ctx, act, &format!("starting the node on host {host}"))

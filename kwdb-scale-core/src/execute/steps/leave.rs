@@ -320,7 +320,7 @@ fn note_events(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
 
 pub(super) fn look_drain(state: &State, at: Timestamp, node: NodeId) -> Look {
     let count = Query::ReplicaCounts(pinned(&state.ledger.plan, &[node]).into_iter().collect());
-    ask(state, at, &[Query::Liveness, Query::Nodes, count.clone()], &[Query::Liveness, count])
+    ask(state, at, &[Query::Liveness, Query::Nodes, count.clone(), Query::Streams], &[Query::Liveness, count])
 }
 
 /// A drain cannot be undone, so the node must still be ours and empty, and at its address.
@@ -355,6 +355,9 @@ pub(super) fn judge_drain(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     }
     if let Some(why) = not_there(ctx, node) {
         return verdict::gate(ctx, vec![why]);
+    }
+    if let Some(verdict) = super::streams::closed_gate(ctx) {
+        return verdict;
     }
     verdict::attempt(ctx, Act::Drain { node }, &format!("draining {name}"))
 }

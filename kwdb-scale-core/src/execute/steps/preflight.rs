@@ -16,6 +16,7 @@ use crate::host_facts::StoreContent;
 use crate::journal::StopReason;
 use crate::observation::{Observation, full_survey, view_survey};
 use crate::plan::{Drift, Fingerprint, OldDirectory, Plan, Step};
+use crate::request::Request;
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 
 /// Looks that must find the plan unfit before it is refused: at the default pause of 2 s they span the 10 s by which
@@ -57,7 +58,8 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
         return Verdict::Wait(format!("{} members that stay to answer", ctx.state.views_needed()));
     }
     let plan = ctx.plan();
-    let assessment = assess_with(ctx.obs, &ctx.details(), &plan.request, &plan.policy);
+    let request = Request { operation: ctx.state.ledger.goal.clone(), ..plan.request.clone() };
+    let assessment = assess_with(ctx.obs, &ctx.details(), &request, &plan.policy);
     let now = Fingerprint::of(ctx.obs, &assessment.findings);
     let mut drift = plan.fingerprint.drift(&now);
     drift.extend(restarted(&plan, ctx.obs));
@@ -65,6 +67,10 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     let refusals: Vec<String> =
         refusing.iter().map(ToString::to_string).chain(old_data(&plan, ctx.obs)).collect();
     if drift.is_empty() && refusals.is_empty() && assessment.change == plan.change {
+        // The death of a node has ended the capture of every stream.
+        let died =
+            plan.gone().iter().filter_map(|id| ctx.obs.nodes.get(id)?.expiration.known().copied()).min();
+        super::streams::remember(ctx, died);
         return Verdict::Done("the cluster is as it was when the plan was made".into());
     }
     // Gossip may lose sight of a node for a moment, and gauges lag ten seconds; what is really so is so in the next

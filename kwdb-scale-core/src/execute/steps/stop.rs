@@ -39,7 +39,7 @@ pub(super) fn look(state: &State, at: Timestamp) -> Look {
     let mut first = vec![Query::Liveness, Query::Nodes, count.clone()];
     if state.scratch.want_health {
         first = health_queries().to_vec();
-        first.push(count.clone());
+        first.extend([count.clone(), Query::Streams]);
     }
     let mut look = ask(state, at, &first, &[Query::Liveness, count]);
     look.processes.extend(nodes.into_iter().filter_map(|node| state.stop_target(node, at)));
@@ -260,5 +260,5 @@ fn closed_gate(ctx: &mut Ctx<'_>, node: NodeId) -> Option<Verdict> {
     }
     let mut why = unfit(ctx, &marked_so_far(ctx), ctx.obs.counted_members());
     why.extend(not_there(ctx, node));
-    (!why.is_empty()).then(|| verdict::gate(ctx, why))
+    if why.is_empty() { super::streams::closed_gate(ctx) } else { Some(verdict::gate(ctx, why)) }
 }

@@ -18,6 +18,7 @@ use crate::topology::{HostName, NodeClass, NodeId};
 pub(super) fn look(state: &State, at: Timestamp, left: &[NodeId]) -> Look {
     let mut first = vec![Query::Cluster];
     first.extend(health_queries());
+    first.push(Query::Streams);
     let mut look = ask(state, at, &first, &[Query::Cluster, Query::Liveness]);
     look.processes.extend(left.iter().filter_map(|n| state.stop_target(*n, at)));
     look.certificates = super::certify::look_end(state, at);
@@ -80,6 +81,7 @@ pub(super) fn judge(
     if let Some(verdict) = super::certify::judge_end(ctx) {
         return verdict;
     }
+    super::streams::remember(ctx, None);
     let members: Vec<NodeId> = ctx.obs.members().into_iter().collect();
     let end = if finish == Finish::Stop { "removed" } else { "empty, still marked and running" };
     let left = match left {

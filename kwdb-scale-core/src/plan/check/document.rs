@@ -171,7 +171,7 @@ fn members_of_host(case: &Case<'_>, host: &HostName) -> BTreeSet<NodeId> {
 }
 
 /// Hosts that may get a node and nodes that may leave, by the request.
-fn allowed(case: &Case<'_>) -> (Vec<HostName>, BTreeSet<NodeId>) {
+fn allowed(case: &Case<'_>, goal: &Goal) -> (Vec<HostName>, BTreeSet<NodeId>) {
     let named = |refs: &[NodeRef]| -> BTreeSet<NodeId> {
         refs.iter()
             .flat_map(|r| match r {
@@ -180,7 +180,8 @@ fn allowed(case: &Case<'_>) -> (Vec<HostName>, BTreeSet<NodeId>) {
             })
             .collect()
     };
-    match &case.plan.request.operation {
+    match goal {
+        Goal::WithOptions { goal, .. } => allowed(case, goal),
         Goal::ScaleOut { hosts } => (hosts.clone(), BTreeSet::new()),
         Goal::ScaleIn { nodes } => (Vec::new(), named(nodes)),
         Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
@@ -204,7 +205,7 @@ fn without_members(case: &Case<'_>, mut nodes: BTreeSet<NodeId>) -> BTreeSet<Nod
 }
 
 fn change_asked(case: &Case<'_>, report: &mut Report) {
-    let (hosts, nodes) = allowed(case);
+    let (hosts, nodes) = allowed(case, &case.plan.request.operation);
     for host in case.plan.change.add.iter().filter(|h| !hosts.contains(h)) {
         report.whole(format!("host {host} joins unasked"));
     }
@@ -215,7 +216,7 @@ fn change_asked(case: &Case<'_>, report: &mut Report) {
 
 fn request_covered(case: &Case<'_>, report: &mut Report) {
     let change = &case.plan.change;
-    let (hosts, nodes) = allowed(case);
+    let (hosts, nodes) = allowed(case, &case.plan.request.operation);
     for host in &hosts {
         if !change.add.contains(host) && members_of_host(case, host).is_empty() {
             report.whole(format!("host {host} was asked for, does not join and has no member"));

@@ -301,6 +301,7 @@ impl World {
                     .collect(),
             ),
             Query::StartFlags => Rows::StartFlags(Vec::new()),
+            Query::Streams => Rows::Streams(Vec::new()),
             _ => Rows::Jobs(Vec::new()),
         }
     }

@@ -205,11 +205,26 @@ async fn a_mark_by_hand_is_named() {
 /// Both remove the same node: there is nothing to withdraw from, and both get to the end.
 #[tokio::test]
 async fn the_same_node_twice() {
-    let world = slow_to_hear(5);
-    let plan = plan_of(&world, scale_in(&[5])).await;
-    let mut operators = [Operator::begin(&world, &plan).await, Operator::begin(&world, &plan).await];
-    both(&world, &mut operators, LONG).await;
-    for operator in &operators {
-        assert!(matches!(operator.end, Some(End::Done(_))), "{:?}", operator.end);
+    let mut both_marked = 0;
+    // The second one is refused if it notices the first mark in time, which depends on the moment.
+    for delay in 0..8 {
+        let world = slow_to_hear(5);
+        world.advance(Duration::from_millis(delay * 1300));
+        let plan = plan_of(&world, scale_in(&[5])).await;
+        let mut operators = [Operator::begin(&world, &plan).await, Operator::begin(&world, &plan).await];
+        both(&world, &mut operators, LONG).await;
+        let [first, second] = &operators;
+        assert!(matches!(first.end, Some(End::Done(_))), "{:?}", first.end);
+        if second.is_marking().await {
+            assert!(matches!(second.end, Some(End::Done(_))), "{:?}", second.end);
+            both_marked += 1;
+        } else {
+            assert!(
+                matches!(&second.end, Some(End::Stopped(s)) if s.reason == StopReason::Refused),
+                "{:?}",
+                second.end
+            );
+        }
     }
+    assert!(both_marked > 0, "the marks never coincided");
 }

@@ -1,0 +1,24 @@
+//! Streams. Only their names and states are simulated.
+
+use kwdb_scale_core::rows::StreamRow;
+use kwdb_scale_core::version::Version;
+
+use super::cluster::Cluster;
+use super::types::QueryError;
+
+impl Cluster {
+    /// Switches a stream on or off. Creates it if it does not exist.
+    pub fn set_stream(&mut self, name: &str, is_enabled: bool) {
+        if self.streams.get(name).is_none_or(|stream| stream.is_enabled != is_enabled) {
+            let end_time = (!is_enabled && self.streams.contains_key(name)).then(|| self.now());
+            self.streams.insert(name.to_owned(), StreamRow::new(name, is_enabled, end_time));
+        }
+    }
+
+    pub(super) fn stream_rows(&self) -> Result<Vec<StreamRow>, QueryError> {
+        match Version::parse(&self.config.version) {
+            Ok(version) if version < Version::new(3, 0, 0) => Err(QueryError::NoSuchTable),
+            _ => Ok(self.streams.values().cloned().collect()),
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Changes of a cluster that has streams.
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use kwdb_scale::core::execute::StopReason;
+use kwdb_scale::core::request::Options;
+use kwdb_scale::core::rows::{Query, Rows};
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{Config, SimHost, World};
+use kwdb_scale::{Change, Cluster, Cure, Error, Operation, Plan, Streams};
+
+const PATIENCE: Duration = Duration::from_secs(600);
+
+/// Returns four members, and the empty hosts n5 and n6.
+fn world() -> World {
+    let world = World::started(4);
+    (5..=6).for_each(|host| world.add_host(SimHost::numbered(host)));
+    world
+}
+
+fn warns(plan: &Plan) -> bool {
+    plan.findings.iter().any(|finding| finding.check.starts_with("streams"))
+}
+
+/// Returns the time from which the ending says that rows of stream `s` may be missing.
+fn missing_from(ending: &str) -> Timestamp {
+    let line = ending.lines().find(|line| line.contains("stream s ")).expect(ending);
+    line.split_once("missing from ").unwrap().1.split_once(';').unwrap().0.parse().unwrap()
+}
+
+/// Starts a change, and enables stream `s` as soon as n5 runs or a node is marked.
+async fn enable_meanwhile(world: &World, cluster: &Cluster, change: Change) -> Operation {
+    let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
+    world.when(
+        |model| {
+            let liveness = model.rows(&SimHost::numbered(1).address, &Query::Liveness).unwrap().rows;
+            matches!(liveness, Rows::Liveness(rows) if rows.len() > 4 || rows.iter().any(|row| row.decommissioning == Some(true)))
+        },
+        |model| model.set_stream("s", true),
+    );
+    cluster.start(plan).await.unwrap()
+}
+
+#[tokio::test]
+async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
+    let world = world();
+    let cluster = Cluster::simulated(&world);
+    world.cluster().set_stream("s", true);
+    world.cluster().set_stream("off", false);
+    for change in [Change::add(["n5"]), Change::remove(["n4"]), Change::replace(["n4"], ["n5"]).one_by_one()]
+    {
+        let Err(Error::Refused(refusal)) = cluster.plan_within(change.clone(), PATIENCE).await else {
+            panic!("{change:?}")
+        };
+        let [reason] = refusal.reasons().collect::<Vec<_>>()[..] else { panic!("{refusal}") };
+        assert!(reason.check == "streams" && reason.message.starts_with("stream s is enabled"), "{reason}");
+        assert!(warns(&cluster.plan_within(change.streams(Streams::Ignore), PATIENCE).await.unwrap()));
+    }
+    assert!(cluster.plan(Change::members(["n1", "n2", "n3", "n4"])).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn the_option_is_part_of_the_plan_and_of_its_cures() {
+    let cluster = Cluster::simulated(&world());
+    let change = Change::remove(["n4"]);
+    let request = cluster.request(change.clone()).unwrap();
+    let observation = cluster.observe_within(&request, PATIENCE, |_| {}).await.unwrap();
+    let ignoring = cluster.request(change.clone().streams(Streams::Ignore)).unwrap();
+    let plain = cluster.plan_for(&observation, &request).await.unwrap();
+    assert_ne!(plain.id, cluster.plan_for(&observation, &ignoring).await.unwrap().id);
+    assert_eq!(change.clone().streams(Streams::Ignore).streams(Streams::Refuse), change);
+
+    let refused = cluster.plan(Change::remove(["n3", "n4"]).streams(Streams::Ignore)).await.unwrap_err();
+    let instead = Change::replace(["n3", "n4"], ["n5", "n6"]).streams(Streams::Ignore);
+    assert!(refused.cures().contains(&Cure::Plan(instead)), "{:?}", refused.cures());
+}
+
+#[tokio::test]
+async fn a_stream_enabled_after_planning_refuses_the_start() {
+    let world = world();
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
+    world.cluster().set_stream("s", true);
+    let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+    assert_eq!(stopped.reason(), Some(StopReason::Refused));
+}
+
+#[tokio::test]
+async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
+    let drain = Options { drain: true, ..Options::default() };
+    for (change, host) in [
+        (Change::add(["n5", "n6"]), 6),
+        (Change::remove(["n4"]), 4),
+        (Change::remove(["n4"]).options(drain), 4),
+    ] {
+        let world = world();
+        let cluster = Cluster::simulated(&world);
+        let address = SimHost::numbered(host).address;
+        let runs = || world.cluster().gateway(&address).is_ok();
+        let ran = runs();
+        let stopped = enable_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
+        assert_eq!((stopped.reason(), runs()), (Some(StopReason::Streams), ran), "{stopped}");
+
+        let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
+        let again = cluster.resume(paused.past()).await.unwrap().wait().await.unwrap_err();
+        assert_eq!(again.reason(), Some(StopReason::Streams));
+
+        let before = world.now();
+        let proof = cluster.resume_ignoring_streams(paused.past()).await.unwrap().wait().await.unwrap();
+        assert_ne!(runs(), ran);
+        assert!(missing_from(&proof.to_string()) < before, "{proof}");
+    }
+}
+
+#[tokio::test]
+async fn an_undo_is_not_refused() {
+    let world = world();
+    let cluster = Cluster::simulated(&world);
+    let operation = enable_meanwhile(&world, &cluster, Change::remove(["n4"])).await;
+    operation.wait().await.unwrap_err();
+    let undone = operation.undo().await.unwrap();
+    assert!(!undone.to_string().contains("stream"), "no row was lost: {undone}");
+}
+
+#[tokio::test]
+async fn the_ending_names_disabled_streams() {
+    let world = world();
+    let cluster = Cluster::simulated(&world);
+    world.cluster().set_stream("s", true);
+    world.cluster().set_stream("s", false);
+    let off = world.now();
+    world.advance(Duration::from_secs(3600));
+    let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
+    assert!(!warns(&plan));
+    let proof = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
+    assert_eq!(off.duration_since(missing_from(&proof)).as_secs(), 60, "{proof}");
+}
+
+#[tokio::test]
+async fn a_repair_only_warns_and_counts_from_the_death() {
+    let world = world();
+    let cluster = Cluster::simulated(&world);
+    world.cluster().set_stream("s", true);
+    world.cluster().kill_node(&SimHost::numbered(4).address);
+    let died = world.now();
+    world.advance(Duration::from_secs(600));
+    let plan = cluster.plan_within(Change::replace(["n4"], ["n5"]).gone(), PATIENCE).await.unwrap();
+    assert!(warns(&plan));
+    let proof = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
+    let margin = died.duration_since(missing_from(&proof));
+    assert!((SignedDuration::from_secs(10)..SignedDuration::from_secs(70)).contains(&margin), "{proof}");
+}
+
+#[tokio::test]
+async fn releases_before_3_0_have_no_streams() {
+    let world = World::started_with(
+        Config { version: "V2.2.2".into(), ..Config::default() },
+        StartMode::MultiReplica,
+        4,
+    );
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+    assert!(!warns(&plan));
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+}

@@ -1,0 +1,27 @@
+//! A scale-in of a cluster in which a stream is enabled.
+
+use rustix::process::Signal;
+
+use crate::support::Case;
+
+pub(crate) fn refused_then_ignored(case: &Case) {
+    let lab = case.lab(4, 20, &["--ranges", "12"]);
+    lab.sql(&["CREATE STREAM s INTO ts.dst AS SELECT ts, v, dev FROM ts.src"]);
+    lab.kwscale(&["plan", "scale-in", "n4"]).exit(3).says(&["stream s is enabled", "--streams ignore"]);
+    let check = ["check", "scale-in", "n4", "--streams", "ignore", "--wait-healthy", "90s"];
+    lab.kwscale(&check).exit(0).says(&["streams-ignored"]);
+
+    lab.sql(&["ALTER STREAM s SET enable='off'"]);
+    let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);
+    let running = lab.start(&["apply", &plan, "--yes"]);
+    case.until("node 4 is marked", 60, || running.stderr().contains("[2/4]"));
+    running.signal(Signal::STOP);
+    lab.sql(&["ALTER STREAM s SET OPTIONS(enable='on', process_history='off')"]);
+    running.signal(Signal::CONT);
+    running.end(case).exit(4).says(&["stream s is enabled", "--streams ignore"]);
+    assert_eq!(lab.status().class(4), "leaving");
+
+    let resumed = lab.kwscale(&["resume", "--yes", "--streams", "ignore"]);
+    resumed.exit(0).says(&["stream s was enabled during the change: rows may be missing from 20"]);
+    assert_eq!(lab.status().class(4), "removed");
+}
