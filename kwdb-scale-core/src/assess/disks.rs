@@ -117,17 +117,39 @@ impl<'a> Disks<'a> {
         Ok((!is_counted).then_some(disk))
     }
 
+    /// Returns the disk to which a new node on `host` would write time-series data, also if that is the disk of its store.
+    ///
+    /// # Errors
+    /// Why that is unknown.
+    pub(crate) fn of_new_host(self, host: &'a HostName) -> Result<SeriesDisk<'a>, String> {
+        let (_, all) = self.file_systems(host)?;
+        let first = used_for(all, DirectoryUse::TimeSeries).chain(used_for(all, DirectoryUse::Store)).next();
+        let FileSystem { directory, space, .. } =
+            first.ok_or_else(|| format!("the disks of host {host} were not looked at"))?;
+        let space = match space {
+            Fact::Known(space) => space,
+            Fact::Unknown(why) => return Err(format!("{directory} of host {host}: {why}")),
+        };
+        let mut stores = used_for(all, DirectoryUse::Store).filter_map(|store| store.space.known());
+        Ok(SeriesDisk { host, directory, space, is_own: stores.all(|store| store.mount != space.mount) })
+    }
+
     /// Counts those of `nodes` whose time-series data lies on the same file system of the same machine as that of `node`. At least 1.
     pub(crate) fn sharing<'n>(self, node: &Node, nodes: impl IntoIterator<Item = &'n Node>) -> u64 {
-        let machine = |node: &Node| node.address.known().map(|address| with_port(address).0);
-        let space = |node: &Node| Some(self.of_series(node).ok()??.space);
-        let (Some(own), here) = (space(node), machine(node)) else { return 1 };
-        // Every tmpfs has the same source. A device may be mounted in several places.
-        let is_same = |other: &Space| {
-            other.source == own.source && (other.mount == own.mount || own.source.starts_with("/dev/"))
+        let disk = |node: &Node| self.of_series(node).ok().flatten();
+        disk(node).map_or(1, |own| self.count_same(&own, nodes.into_iter().filter_map(disk)))
+    }
+
+    /// Counts those of `disks` that are the same file system of the same machine as `own`. At least 1.
+    pub(crate) fn count_same(self, own: &SeriesDisk<'_>, disks: impl Iterator<Item = SeriesDisk<'a>>) -> u64 {
+        let machine = |disk: &SeriesDisk<'_>| {
+            self.inventory.hosts.get(disk.host).map(|host| with_port(&host.address).0)
         };
-        let shares = |other: &&Node| machine(other) == here && space(other).is_some_and(is_same);
-        (nodes.into_iter().filter(shares).count() as u64).max(1)
+        let Space { source, mount, .. } = own.space;
+        // Every tmpfs has the same source. A device may be mounted in several places.
+        let is_same =
+            |other: &Space| other.source == *source && (other.mount == *mount || source.starts_with("/dev/"));
+        (disks.filter(|other| is_same(other.space) && machine(other) == machine(own)).count() as u64).max(1)
     }
 
     /// Returns a node's part of all that is on its time-series disk.
@@ -158,6 +180,11 @@ impl<'a> Disks<'a> {
     fn host(self, node: &Node) -> Result<(&'a HostName, &'a HostFacts, &'a [FileSystem]), String> {
         let host = node.address.known().and_then(|address| self.inventory.host_at(address));
         let host = host.ok_or_else(|| format!("no host is described for {}", node.id))?;
+        let (facts, all) = self.file_systems(host)?;
+        Ok((host, facts, all))
+    }
+
+    fn file_systems(self, host: &HostName) -> Result<(&'a HostFacts, &'a [FileSystem]), String> {
         let facts = match self.obs.hosts.get(host) {
             Some(Fact::Known(facts)) => facts,
             Some(Fact::Unknown(why)) => return Err(format!("host {host}: {why}")),
@@ -165,7 +192,7 @@ impl<'a> Disks<'a> {
         };
         let machine = facts.machine.as_deref();
         let machine = machine.ok_or_else(|| format!("the disks of host {host} were not looked at"))?;
-        Ok((host, facts, &machine.file_systems))
+        Ok((facts, &machine.file_systems))
     }
 }
 

@@ -1,13 +1,16 @@
-//! Checks on the room that the disks of the remaining members have.
+//! Checks on the room that the disks of the remaining members and of new hosts have.
 
 use super::Problem;
 use super::machine::amount;
 use crate::assess::disks::Disk;
-use crate::assess::{Context, Retry};
+use crate::assess::{Context, Retry, SeriesDisk};
 use crate::fact::Fact;
+use crate::host_facts::StoreContent;
 use crate::observation::Node;
+use crate::policy::{MIN_MEMBERS, TS_REBALANCE};
+use crate::request::{OldData, Redistribution};
 use crate::rows::StoreRow;
-use crate::topology::StoreId;
+use crate::topology::{HostName, StoreId};
 
 /// At and above this fraction a store gets no replica (`maxFractionUsedThreshold`).
 const FULL: f64 = 0.95;
@@ -98,7 +101,7 @@ fn leaving_bytes(cx: &Context<'_>, node: &Node, with_relational: bool) -> u64 {
     }
 }
 
-/// The disk to which a remaining member writes time-series data.
+/// The disk to which a node writes time-series data.
 struct Target {
     disk: Disk,
     /// Its host and directory, or else its node.
@@ -109,16 +112,45 @@ struct Target {
     is_shared: bool,
 }
 
-/// Returns `None` where the node gets no time-series data, or its disk is unknown.
-fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
-    let disks = cx.disks();
-    if let Ok(Some(series)) = disks.of_series(node) {
-        return (series.is_own || cx.obs.has_series()).then(|| Target {
+impl Target {
+    fn of(series: &SeriesDisk<'_>) -> Self {
+        Self {
             disk: series.disk(),
             place: format!("host {}, {}", series.host, series.directory),
             source: format!("{} on {}", series.space.source, series.space.mount),
             is_shared: !series.is_own,
-        });
+        }
+    }
+
+    /// Returns the most bytes that may be used.
+    fn limit(&self) -> u64 {
+        self.disk.room / 1000 * PROJECTED_PERMILLE
+    }
+
+    /// Returns a problem if the disk has no room for `share` more bytes, which are a share of `what`.
+    fn lacks_room(&self, owner: &str, share: u64, what: &str) -> Option<Problem> {
+        let Self { disk, place, source, .. } = self;
+        let missing = disk.with(share).used.checked_sub(self.limit()).filter(|missing| *missing > 0)?;
+        let message = format!(
+            "the time-series disk of {owner} ({place}) has too little room for its share of {what}: {missing} bytes ({}) are missing",
+            amount(missing),
+        );
+        let evidence = format!(
+            "{source}: {} of {} used, and up to {} would come; at most {} are to be used",
+            amount(disk.used),
+            amount(disk.room),
+            amount(share),
+            percent(PROJECTED)
+        );
+        Some(Problem::new(message).evidence([evidence]))
+    }
+}
+
+/// Returns `None` where the node gets no time-series data, or its disk is unknown.
+fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
+    let disks = cx.disks();
+    if let Ok(Some(series)) = disks.of_series(node) {
+        return (series.is_own || cx.obs.has_series()).then(|| Target::of(&series));
     }
     // KWDB guards the disk of a store, so that new nodes take what it has no room for.
     if !cx.obs.has_series() || !cx.change.add.is_empty() {
@@ -136,39 +168,84 @@ fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
 
 /// A node ends itself when its time-series disk is full. Where KWDB guards that disk, the decommission hangs instead.
 pub(super) fn series_full(cx: &Context<'_>) -> Vec<Problem> {
+    let mut found = if cx.leaving.is_empty() { Vec::new() } else { full_on_members(cx) };
+    found.extend(cx.change.add.iter().filter_map(|host| full_on_new_host(cx, host)));
+    found
+}
+
+fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
     let takers = u64::try_from(cx.staying.len() + cx.change.add.len()).unwrap_or(u64::MAX).max(1);
     let [series_alone, with_relational] = [false, true].map(|with_relational| {
         let moving = cx.leaving.iter().map(|node| leaving_bytes(cx, node, with_relational));
         moving.fold(0, u64::saturating_add) / takers
     });
     let problem = |node: &&Node| {
-        let Target { disk, place, source, is_shared } = target(cx, node)?;
-        let each = if is_shared { with_relational } else { series_alone };
+        let target = target(cx, node)?;
+        let each = if target.is_shared { with_relational } else { series_alone };
         let share = each.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
-        let most = disk.room / 1000 * PROJECTED_PERMILLE;
-        let missing = disk.with(share).used.checked_sub(most).filter(|missing| *missing > 0)?;
         let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);
-        let message = format!(
-            "the time-series disk of {store} ({place}) has too little room for its share of what leaves: {missing} bytes ({}) are missing",
-            amount(missing),
-        );
-        let evidence = format!(
-            "{source}: {} of {} used, and up to {} would come; at most {} are to be used",
-            amount(disk.used),
-            amount(disk.room),
-            amount(share),
-            percent(PROJECTED)
-        );
         // Where it is too full as it is, fewer bytes that come are no help.
-        let cure = match disk.used > most || !cx.change.add.is_empty() {
+        let cure = match target.disk.used > target.limit() || !cx.change.add.is_empty() {
             true => "free or add disk space there",
             false => "free or add disk space there, scale out first, or replace instead",
         };
         let whose = cx.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
         let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
-        Some(Problem::new(message).evidence([evidence]).cure(cure).retry(retry))
+        Some(target.lacks_room(&store, share, "what leaves")?.cure(cure).retry(retry))
     };
     cx.staying.iter().filter_map(problem).collect()
+}
+
+/// A new node starts empty, so it takes far more than an even share of what leaves: it ends with as much as every other member.
+fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
+    let disks = cx.disks();
+    let series = disks.of_new_host(host).ok()?;
+    let before = (cx.staying.len() + cx.leaving.len()).max(MIN_MEMBERS) as u64;
+    let after = (cx.staying.len() + cx.change.add.len()).max(MIN_MEMBERS) as u64;
+    let mut peers: Vec<&Node> = cx.leaving.iter().copied().filter(|node| !cx.states_gone(node)).collect();
+    // KWDB guards the disk of a store. Other members take what it has no room for, unless every node needs every range.
+    if !series.is_own && (peers.is_empty() || after > MIN_MEMBERS as u64 || !cx.obs.has_series()) {
+        return None;
+    }
+    if cx.leaving.is_empty() && !balances_series(cx) {
+        return None;
+    }
+    if peers.is_empty() {
+        peers.extend(
+            cx.staying.iter().filter(|node| matches!(disks.of_series(node), Ok(Some(disk)) if disk.is_own)),
+        );
+    }
+    let bytes = peers.iter().map(|node| leaving_bytes(cx, node, !series.is_own)).fold(0, u64::saturating_add);
+    let each = bytes.checked_div(peers.len() as u64)?.saturating_mul(before) / after;
+    let new_disks = cx.change.add.iter().filter_map(|host| disks.of_new_host(host).ok());
+    let mut target = Target::of(&series);
+    if series.is_own && cx.request.options.old_data == OldData::Delete && has_old_data(cx, host) {
+        target.disk.used = 0;
+    }
+    let problem = target.lacks_room(
+        "the new node",
+        each.saturating_mul(disks.count_same(&series, new_disks)),
+        "the data",
+    )?;
+    Some(
+        problem
+            .cure("free or add disk space there")
+            .retry(Retry::WhenFactChanges(format!("disk of host {host}"))),
+    )
+}
+
+/// Returns `true` if KWDB moves time-series ranges to a new node although no node leaves.
+fn balances_series(cx: &Context<'_>) -> bool {
+    let is_off =
+        super::settings::is_off(cx, TS_REBALANCE) || cx.request.options.redistribution == Redistribution::Off;
+    cx.obs.has_series() && !cx.single_replica() && !is_off
+}
+
+fn has_old_data(cx: &Context<'_>, host: &HostName) -> bool {
+    let facts = cx.obs.hosts.get(host).and_then(Fact::known);
+    facts.is_some_and(|facts| {
+        facts.stores.iter().any(|store| matches!(store.content, Fact::Known(StoreContent::InUse(_))))
+    })
 }
 
 /// Nodes whose time-series disk or data cannot be measured, on a cluster that has such data or such disks.
@@ -177,7 +254,10 @@ pub(super) fn series_unknown(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     // Nothing is read from a machine that is gone.
     let leaving = cx.leaving.iter().filter(|node| !cx.states_gone(node));
-    let lines = disks.unknown_series(&cx.staying.iter().chain(leaving).copied().collect::<Vec<_>>());
+    let mut lines = disks.unknown_series(&cx.staying.iter().chain(leaving).copied().collect::<Vec<_>>());
+    if cx.obs.has_series() {
+        lines.extend(cx.change.add.iter().filter_map(|host| disks.of_new_host(host).err()));
+    }
     if !lines.is_empty() {
         found.push(
             Problem::new("how full some time-series disks are is unknown")

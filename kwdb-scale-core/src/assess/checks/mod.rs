@@ -332,8 +332,8 @@ static CATALOGUE: &[Check] = table! {
         "the disks that remain will be less than 92.5 % full", "rebalanceToMaxFractionUsedThreshold (allocator_scorer.go)";
     "disk-unknown", [NO WARN WARN NO], capacity::unknown,
         "how full the disks are is known", "unknown is never zero";
-    "ts-disk-full", [NO REFUSE REFUSE NO], capacity::series_full,
-        "the remaining disks for time-series data have room for what leaves", "KWDB guards no such disk outside a store (storage/mvcc.go)";
+    "ts-disk-full", [REFUSE REFUSE REFUSE NO], capacity::series_full,
+        "the time-series disks of remaining members and new hosts have room for their share", "KWDB guards no such disk outside a store (storage/mvcc.go)";
     "ts-disk-unknown", [NO WARN WARN NO], capacity::series_unknown,
         "how full the disks for time-series data are is known", "unknown is never zero";
     // Time-series settings.

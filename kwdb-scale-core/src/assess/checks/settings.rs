@@ -34,7 +34,7 @@ pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.obs.settings, "the cluster settings are", |_| Vec::new())
 }
 
-fn is_off(cx: &Context<'_>, name: &str) -> bool {
+pub(super) fn is_off(cx: &Context<'_>, name: &str) -> bool {
     matches!(cx.obs.setting(name), Fact::Known(Some(value)) if value.eq_ignore_ascii_case("false"))
 }
 

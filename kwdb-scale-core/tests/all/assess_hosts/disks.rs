@@ -79,6 +79,60 @@ fn refusals(scene: &Scene, goal: Goal) -> Vec<String> {
     scene.assess(goal).refusals().map(|f| f.message.clone()).collect()
 }
 
+/// Returns three members with `used` GiB on each time-series disk, and a new host whose disk has `used_there` GiB in use.
+fn three_and_a_new_host(used: u64, used_there: u64) -> Scene {
+    let mut scene = Scene::new();
+    scene.cluster.remove(4);
+    scene.cluster.remove(5);
+    scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    (1..=3).for_each(|node| series(&mut scene, node, "/ts", used));
+    series(&mut scene, NEW, "/ts", used_there);
+    scene
+}
+
+fn lacks_room(scene: &Scene, goal: Goal) -> Vec<String> {
+    let found = scene.assess(goal).findings.into_iter().filter(|f| f.check == "ts-disk-full");
+    found.map(|f| f.message).collect()
+}
+
+#[test]
+fn the_new_host_needs_room_for_all_that_leaves() {
+    let scene = three_and_a_new_host(600, 400);
+    scene.finds(
+        replace(&[3], &[NEW]),
+        Severity::Refuse,
+        "ts-disk-full",
+        &["the new node (host h", "80530636800 bytes (75.0 GiB)"],
+    );
+    assert_eq!(lacks_room(&three_and_a_new_host(600, 325), replace(&[3], &[NEW])), [""; 0]);
+
+    let mut scene = three_and_a_new_host(600, 0);
+    scene.machine(NEW).file_systems.last_mut().unwrap().space = Fact::unknown("df hangs");
+    assert_eq!(checks(&scene.assess(replace(&[3], &[NEW])), Severity::Warn), ["ts-disk-unknown"]);
+}
+
+#[test]
+fn the_store_of_the_new_host_needs_room_if_no_other_member_can_take_the_data() {
+    let mut scene = three_and_a_new_host(600, 0);
+    let file_systems = &mut scene.machine(NEW).file_systems;
+    file_systems.pop();
+    file_systems[0].space =
+        Fact::Known(Space { source: "/dev/sda".into(), mount: "/".into(), size: 500 << 30, free: 500 << 30 });
+    assert_eq!(lacks_room(&scene, replace(&[3], &[NEW])).len(), 1);
+    assert_eq!(lacks_room(&scene, scale_out(&[NEW])), [""; 0]);
+}
+
+#[test]
+fn a_scale_out_needs_room_for_what_is_balanced_onto_the_new_host() {
+    let mut scene = three_and_a_new_host(960, 300);
+    let [refusal] = &lacks_room(&scene, scale_out(&[NEW]))[..] else {
+        panic!("full members are no reason to refuse")
+    };
+    assert!(refusal.contains("(95.0 GiB) are missing"), "{refusal}");
+    scene.cluster.set("kv.allocator.ts_consider_rebalance.enabled", "false");
+    assert_eq!(lacks_room(&scene, scale_out(&[NEW])), [""; 0]);
+}
+
 #[test]
 fn time_series_data_in_a_store_is_judged_by_the_figures_of_that_store() {
     let mut scene = Scene::new();
