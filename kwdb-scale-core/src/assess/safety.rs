@@ -378,7 +378,8 @@ pub(crate) fn directory_objections(
     match &host.users {
         Fact::Unknown(why) => found.push((
             format!("whether a process uses {paths} of host {name} is unknown: {why}"),
-            "leave it alone until you have seen, on the machine itself, that no process has files open there",
+            "set sudo = true for the host if its login is not root; otherwise check on the machine that no process has files open there, \
+             and clear it by hand",
         )),
         Fact::Known(users) => found.extend(users.iter().map(|user| {
             let cure = if user.lives_on_it() {

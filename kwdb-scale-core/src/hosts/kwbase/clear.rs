@@ -226,6 +226,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_store_is_moved_and_an_empty_one_takes_its_place() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
@@ -251,6 +252,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn what_a_store_holds_is_deleted_and_the_store_stays() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
@@ -266,6 +268,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn nothing_is_touched_when_one_directory_must_not_be() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
@@ -330,6 +333,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn what_came_after_the_consent_is_not_cleared() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
@@ -353,6 +357,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_store_that_a_process_uses_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();

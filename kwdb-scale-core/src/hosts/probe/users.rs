@@ -51,6 +51,7 @@ pub(crate) fn read<'a>(lines: impl IntoIterator<Item = &'a str>) -> Fact<Vec<Dir
 #[cfg(test)]
 mod tests {
     use std::fs::{self, File};
+    use std::os::unix::fs::PermissionsExt;
     use std::os::unix::process::CommandExt;
     use std::path::Path;
     use std::process::{Command, Stdio};
@@ -136,6 +137,7 @@ mod tests {
 
     /// A node has no lock on its time-series data, and none on a directory within its store.
     #[test]
+    #[ignore = "needs root"]
     fn a_node_uses_what_is_its_own_beside_its_lock() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().canonicalize().unwrap();
@@ -161,6 +163,19 @@ mod tests {
         drop(node.stdin.take());
         node.wait().unwrap();
         assert_eq!(users_of(&[], &[&store, &series]).unwrap(), Fact::Known(Vec::new()));
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn files_of_root_are_unknown_to_another_user() {
+        let scratch = tempfile::tempdir().unwrap();
+        fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
+        assert_eq!(users_of(&nobody, &[scratch.path()]).unwrap(), Fact::Known(Vec::new()), "it is empty");
+        let _rows = open(&scratch.path().join("rows"));
+        let found = users_of(&nobody, &[scratch.path()]).unwrap();
+        assert!(found.why_unknown().unwrap().contains("sudo = true"), "{found:?}");
+        assert_eq!(mine(&users_of(&[], &[scratch.path()]).unwrap()), DirectoryHold::File);
     }
 
     #[test]

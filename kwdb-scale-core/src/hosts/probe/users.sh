@@ -91,10 +91,10 @@ role() {
 }
 
 # Ids of nodes that were started with one of the directories, or with one above or below. No lock tells of time-series data.
-# A machine may run many nodes: no program is run for each. The argument is that of `holders`.
+# A machine may run many nodes: no program is run for each. The argument is the output of `places` for `above`.
 # This guards a deletion within the same script, so it cannot use the parser in `start_command`. A test compares the two.
 beside() {
-  own=$(eval "$1 above" 2>/dev/null </dev/null) && [ -n "$own" ] || return 0
+  own=$1
   started=$(grep -l -e start /proc/[0-9]*/cmdline 2>/dev/null)
   [ -n "$started" ] || return 0
   {
@@ -157,6 +157,17 @@ END
   [ -z "$why" ] || echo "$why"
 }
 
+# Fails if the directories or open files of some process cannot be read. Even without `hidepid`, that needs root for other users' processes.
+sees_files() {
+  # Root with CAP_SYS_PTRACE reads all that can be read.
+  case $(id -u)$(sed -n 's/^CapEff:.*\(.\)....$/\1/p' /proc/self/status) in 0[89a-f]) return 0 ;; esac
+  for process in /proc/[0-9]*; do
+    [ -r "$process/fd" ] && [ -e "$process/root" ] && continue
+    # A process that has ended has no command line.
+    [ -z "$(head -c 1 "$process/cmdline" 2>/dev/null | tr '\000' x)" ] || return 1
+  done
+}
+
 # Prints who uses the directories, by a lock or, where no lock is held, as a node that has data there, or by an open file: `node`, `lock`,
 # `data` or `file` first. Or one line: `unknown` and the reason. The argument is that of `holders`.
 users() {
@@ -166,16 +177,22 @@ users() {
   'unseen '*) echo "unknown its locks cannot all be seen: ${said#unseen }"; return ;;
   'unknown '*) echo "$said"; return ;;
   esac
-  sees_all || { echo 'unknown /proc hides the processes of other users; let commands run as root there (sudo)'; return; }
-  nodes=$(beside "$1")
+  # Nobody uses an empty directory.
+  own=$(eval "$1 above" 2>/dev/null </dev/null) || { echo 'unknown its directories cannot be looked at'; return; }
+  [ -n "$own" ] || return 0
+  nodes=$(beside "$own")
   if [ -n "$nodes" ]; then
     named data $nodes
     return
   fi
   files=$(eval "$1 files" 2>/dev/null </dev/null) || { echo 'unknown its directories cannot be looked through'; return; }
-  [ -n "$files" ] || return 0
-  named file $({ opened; echo .; printf '%s\n' "$files"; } | awk '
+  pids=$({ opened; echo .; printf '%s\n' "$files"; } | awk '
     $0 == "." { listed = 1; next }
     !listed { split($3, part, "/"); by[$1 " " $2] = by[$1 " " $2] " " part[3]; next }
     $0 in by { print by[$0] }')
+  if [ -n "$pids" ]; then
+    named file $pids
+  elif ! sees_all || ! sees_files; then
+    echo 'unknown /proc hides the open files of other users; let commands run as root there (sudo = true)'
+  fi
 }
