@@ -1,8 +1,11 @@
 //! Facts about a cluster beyond those of an [`Observation`].
 
+use std::collections::BTreeSet;
+
 use crate::fact::Fact;
 use crate::observation::{Observation, Reply};
 use crate::rows::{Query, Rows, StartFlagsRow, StreamRow};
+use crate::topology::NodeId;
 use crate::version::Version;
 
 /// The first release that has streams.
@@ -19,6 +22,9 @@ pub struct Details {
     pub start_flags: Option<Fact<Vec<StartFlagsRow>>>,
     /// Every stream.
     pub streams: Option<Fact<Vec<StreamRow>>>,
+    /// Nodes that an operation emptied and then stopped: the [`ended_there`](crate::execute::Ledger::ended_there) of this cluster's
+    /// journals. The cluster cannot tell this, so `observe_details` leaves it empty.
+    pub stopped: BTreeSet<NodeId>,
 }
 
 impl Details {
@@ -33,6 +39,7 @@ impl Details {
         });
         let has_no_streams = || observation.version().known().is_some_and(|version| *version < STREAMS_SINCE);
         Self {
+            stopped: BTreeSet::new(),
             streams: streams.or_else(|| has_no_streams().then(|| Fact::Known(Vec::new()))),
             start_flags: find(&replies, &Query::StartFlags, |rows| match rows {
                 Rows::StartFlags(rows) => Some(rows.clone()),

@@ -18,7 +18,7 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind};
 use kwdb_scale_core::request::{Inventory, Request};
 use kwdb_scale_core::rows::{Query, Rows};
-use kwdb_scale_core::topology::ClusterId;
+use kwdb_scale_core::topology::{ClusterId, NodeClass};
 
 use crate::access::{Access, no_journal};
 use crate::change::Change;
@@ -231,7 +231,15 @@ impl Cluster {
 
     /// Reads the facts that an observation has no fields for. A query that fails gives an unknown fact.
     pub async fn details(&self, observation: &Observation) -> Details {
-        observe_details(&*self.ports().facts, observation).await
+        let mut details = observe_details(&*self.ports().facts, observation).await;
+        let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
+        // Without its journal a node counts as one that died, which is the safe side.
+        if let Some(cluster) = observation.cluster_id.known().filter(|_| has_removed)
+            && let Ok(history) = self.history_of(cluster).await
+        {
+            details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
+        }
+        details
     }
 
     /// Plans a request on what was observed for it, and on the current [`details`](Self::details).

@@ -222,7 +222,7 @@ impl Cluster {
         self.history_of(&cluster).await
     }
 
-    async fn history_of(&self, cluster: &ClusterId) -> Result<History, Error> {
+    pub(crate) async fn history_of(&self, cluster: &ClusterId) -> Result<History, Error> {
         self.read_history(Some(cluster)).await
     }
 

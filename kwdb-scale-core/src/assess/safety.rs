@@ -11,6 +11,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Finding, Retry, Severity};
+use crate::details::Details;
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::host_facts::{HostFacts, ProcessState, StoreContent, StoreFacts};
@@ -237,14 +238,19 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
     answer
 }
 
+/// Like [`safe_to_wipe_with`], where no node is known to have been stopped gracefully.
+pub fn safe_to_wipe(obs: &Observation, nodes: &[NodeId]) -> Answer {
+    safe_to_wipe_with(obs, &Details::default(), nodes)
+}
+
 /// Answers yes if nothing of the cluster lives on the disks of `nodes`: each is Removed (bit set, liveness expired) by every
 /// gateway that was asked, no range names one of its stores, and no range of the cluster is short of a quorum.
 ///
 /// Two gateways must have answered where two members are left. While `ts.raft_log.sync_period` is above zero, the answer is no for a node
-/// that died: its disk may hold the only copy of time-series rows.
-pub fn safe_to_wipe(obs: &Observation, nodes: &[NodeId]) -> Answer {
+/// that is not among [`Details::stopped`]: its disk may hold the only copy of time-series rows.
+pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Answer {
     let mut answer = safe_to_move(obs, nodes);
-    for message in last_copies(obs, &answer.nodes.clone()) {
+    for message in last_copies(obs, Some(details), &answer.nodes.clone()) {
         answer.object(message, KEEP_LAST_COPY, Retry::NeedsPerson);
     }
     answer
@@ -253,19 +259,24 @@ pub fn safe_to_wipe(obs: &Observation, nodes: &[NodeId]) -> Answer {
 pub(crate) const KEEP_LAST_COPY: &str =
     "keep its data; clear it yourself once you have found those rows in the cluster, or given them up";
 
-/// Says of each removed node that died why its disk may hold the only copy of time-series rows. A node that was stopped has drained,
-/// and a lease moves only after all its writes (cmd_lease_transfer.go).
-pub(crate) fn last_copies(obs: &Observation, nodes: &[NodeId]) -> Vec<String> {
+/// Says of each removed node that may have died why its disk may hold the only copy of time-series rows.
+///
+/// A node that was stopped has drained, and a lease moves only after all its writes (cmd_lease_transfer.go). The `draining` bit alone
+/// does not prove that, because KWDB sets it before it moves the leases (server/drain.go).
+pub(crate) fn last_copies(obs: &Observation, details: Option<&Details>, nodes: &[NodeId]) -> Vec<String> {
     let why = match obs.sync_period() {
         _ if !obs.has_series() => return Vec::new(),
         Fact::Known(None) => return Vec::new(),
         Fact::Known(Some(period)) => format!("{SYNC_PERIOD} is {period}"),
         Fact::Unknown(why) => format!("{SYNC_PERIOD} is unknown: {why}"),
     };
-    let died = |node: &&Node| nodes.contains(&node.id) && node.draining != Fact::Known(true);
+    let was_stopped = |node: &Node| {
+        node.draining == Fact::Known(true) && details.is_some_and(|d| d.stopped.contains(&node.id))
+    };
+    let died = |node: &&Node| nodes.contains(&node.id) && !was_stopped(node);
     let message = |node: &Node| {
         format!(
-            "{} ended without a drain, and may hold the only copy of its last time-series rows: {why}",
+            "no journal records a graceful stop of {}, so it may hold the only copy of its last time-series rows: {why}",
             node.id
         )
     };

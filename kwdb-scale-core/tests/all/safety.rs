@@ -2,11 +2,12 @@
 use crate::support;
 
 use jiff::SignedDuration;
+use kwdb_scale_core::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser, HostFacts, StoreContent};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::rows::RangeKind;
-use kwdb_scale_core::safety::{Answer, ok_to_stop, safe_to_wipe};
+use kwdb_scale_core::safety::{Answer, ok_to_stop, safe_to_wipe, safe_to_wipe_with};
 use kwdb_scale_core::topology::NodeId;
 use support::*;
 
@@ -103,13 +104,15 @@ fn a_view_that_disagrees_or_none_at_all_refuses() {
 
 #[test]
 fn a_node_that_died_may_hold_the_only_copy_of_time_series_rows() {
-    let with = |period: &str, kind: RangeKind, has_drained: bool| {
+    let with = |period: &str, kind: RangeKind, was_stopped: bool| {
         let mut cluster = Cluster::new(5);
         cluster.remove(5);
         cluster.set("ts.raft_log.sync_period", period);
         cluster.ranges[0].kind = kind;
-        cluster.live_row(5).draining = Some(has_drained);
-        safe_to_wipe(&cluster.observe(), &[GONE])
+        cluster.live_row(5).draining = Some(true);
+        let mut details = Details::default();
+        details.stopped.extend(was_stopped.then_some(GONE));
+        safe_to_wipe_with(&cluster.observe(), &details, &[GONE])
     };
     refused(
         &with("10s", RangeKind::TimeSeries, false),

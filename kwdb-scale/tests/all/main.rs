@@ -6,3 +6,4 @@ mod cluster;
 mod flags;
 mod forecast;
 mod streams;
+mod wipe;

@@ -12,7 +12,7 @@ use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::ports::{ProcessState, StopNode};
 use kwdb_scale_core::request::{Inventory, NodeRef};
 use kwdb_scale_core::rows::Query;
-use kwdb_scale_core::safety::{Answer, Question, ok_to_stop, safe_to_wipe};
+use kwdb_scale_core::safety::{Answer, Question, ok_to_stop, safe_to_wipe_with};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 use serde::Serialize;
 
@@ -50,7 +50,7 @@ pub(crate) async fn ask(
             if answer.is_yes() { asked_of_members(&cluster, &observation, answer).await } else { answer }
         }
         Question::SafeToWipe => {
-            let answer = safe_to_wipe(&observation, &nodes);
+            let answer = safe_to_wipe_with(&observation, &cluster.details(&observation).await, &nodes);
             if answer.is_yes() {
                 asked_of_hosts(&cluster, &observation, &inventory, answer).await
             } else {

@@ -308,7 +308,9 @@ fn in_the_way(
 ) -> Vec<(String, &'static str)> {
     let mut found = Vec::new();
     if fate == OldData::Delete {
-        found.extend(last_copies(cx.obs, &old.ids()).into_iter().map(|message| (message, KEEP_LAST_COPY)));
+        found.extend(
+            last_copies(cx.obs, cx.details, &old.ids()).into_iter().map(|message| (message, KEEP_LAST_COPY)),
+        );
     }
     for store in &old.in_use {
         let (path, Fact::Known(StoreContent::InUse(names))) = (&store.path, &store.content) else { continue };

@@ -59,7 +59,14 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     }
     let plan = ctx.plan();
     let request = Request { operation: ctx.state.ledger.goal.clone(), ..plan.request.clone() };
-    let assessment = assess_with(ctx.obs, &ctx.details(), &request, &plan.policy);
+    let mut details = ctx.details();
+    // The planner has read in the journals how these nodes ended, and that cannot change.
+    for step in &plan.steps {
+        if let Step::ClearData { nodes, .. } = step {
+            details.stopped.extend(nodes);
+        }
+    }
+    let assessment = assess_with(ctx.obs, &details, &request, &plan.policy);
     let now = Fingerprint::of(ctx.obs, &assessment.findings);
     let mut drift = plan.fingerprint.drift(&now);
     drift.extend(restarted(&plan, ctx.obs));

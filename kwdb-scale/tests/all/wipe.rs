@@ -1,0 +1,41 @@
+//! Whether the disk of a removed node may hold the only copy of time-series rows.
+
+use std::time::Duration;
+
+use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::request::{OldData, Options};
+use kwdb_scale::core::rows::RangeKind;
+use kwdb_scale::core::safety::safe_to_wipe_with;
+use kwdb_scale::core::topology::NodeId;
+use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::{Change, Cluster};
+use kwdb_scale_sim::model::TableSpec;
+
+const PATIENCE: Duration = Duration::from_secs(600);
+
+#[tokio::test]
+async fn only_a_recorded_stop_proves_that_a_node_has_drained() {
+    let world = World::started(6);
+    let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", "rows", 4) };
+    world.cluster().create_table(table).unwrap();
+    world.cluster().set_setting("ts.raft_log.sync_period", "10s").unwrap();
+    let cluster = Cluster::simulated(&world);
+    let apply = async |change: Change| {
+        let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
+        let consent = plan.consent().unwrap_or_default();
+        cluster.start(plan.approve(&consent)).await.unwrap().wait().await.unwrap();
+    };
+    apply(Change::remove(["n6"])).await;
+    world.cluster().kill_node(&SimHost::numbered(5).address);
+    world.advance(PATIENCE);
+    apply(Change::remove(["n5"]).gone()).await;
+
+    let mut observation = cluster.observe().await.unwrap();
+    // It was killed while it drained.
+    observation.nodes.get_mut(&NodeId(5)).unwrap().draining = Fact::Known(true);
+    let details = cluster.details(&observation).await;
+    let answer = safe_to_wipe_with(&observation, &details, &[NodeId(5)]);
+    assert!(!answer.is_yes() && answer.to_string().contains("only copy"), "{answer}");
+    assert!(safe_to_wipe_with(&observation, &details, &[NodeId(6)]).is_yes());
+    apply(Change::add(["n6"]).options(Options { old_data: OldData::Delete, ..Options::default() })).await;
+}
