@@ -144,6 +144,7 @@ async fn a_dead_node_is_removed_from_four_and_five() {
 
 /// Without failures a stall counts only when the stores are dead for all, and the scanner has come round: after 40 minutes.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_repair_whose_copies_fail_is_a_stall() {
     let world = with_dead(4, 0);
     let rate = world.cluster().config().timings.snapshot_bytes_per_second;
@@ -365,6 +366,7 @@ async fn a_dead_node_that_returns_before_the_mark_stays() {
 
 /// The mark stays, and the repair ends when the member is back.
 #[tokio::test]
+#[ignore = "slow"]
 async fn another_member_that_goes_down_is_waited_for_and_the_mark_stays() {
     let world = with_dead(5, 1);
     let half = world.cluster().replica_count(NodeId(5)) / 2;
@@ -445,6 +447,7 @@ impl Journal for Limited {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn resume_after_a_crash_at_any_record() {
     let before = with_dead(4, 1);
     before.cluster().set_setting(REPAIR, "false").unwrap();

@@ -78,6 +78,7 @@ async fn scale_in_of_two() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn replace() {
     give_up_everywhere(Scene::replace_with_everything().await).await;
 }

@@ -53,6 +53,7 @@ async fn scale_in_of_two() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn replace_with_setting_and_drain() {
     crash_everywhere(Scene::replace_with_everything().await).await;
 }

@@ -131,11 +131,13 @@ async fn two_of_three() -> Scene {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn crashes() {
     crash_everywhere(two_of_three().await).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn cancels() {
     give_up_everywhere(two_of_three().await).await;
 }

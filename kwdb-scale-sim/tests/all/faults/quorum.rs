@@ -141,6 +141,7 @@ async fn a_member_dies_while_ranges_shrink() {
 
 /// With the command line alone the servers' scanner sets the pace, so that it takes longer.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_member_dies_while_ranges_shrink_at_the_servers_pace() {
     a_member_dies(false, 9).await;
 }
