@@ -17,7 +17,7 @@ use kwdb_scale_core::statement;
 use kwdb_scale_core::topology::{HostName, NodeId};
 
 /// Nodes and ranges.
-const SIZES: [(u32, u64); 3] = [(10, 1_000), (100, 10_000), (100, 100_000)];
+const SIZES: [(u32, u64); 4] = [(10, 1_000), (100, 10_000), (100, 100_000), (1_000, 1_000_000)];
 
 fn parsing(c: &mut Criterion) {
     let mut group = c.benchmark_group("parse ranges");
@@ -54,6 +54,9 @@ fn planning(c: &mut Criterion) {
     let policy = Policy::default();
     for (nodes, ranges) in SIZES {
         let mut group = c.benchmark_group(format!("{nodes} nodes {ranges} ranges"));
+        if ranges > 100_000 {
+            group.sample_size(10);
+        }
         let replies = replies(nodes, ranges);
         let (request, hosts) = request(nodes);
         group.bench_function("observe", |b| {

@@ -30,6 +30,8 @@ pub(crate) struct Context<'a> {
     pub(crate) zones: Fact<ZoneSet>,
     /// Health of all ranges at the present number of members.
     pub(crate) health: Fact<RangeHealth>,
+    /// `true` if the cluster has time-series ranges. Finding that out may scan every range.
+    pub(crate) has_series: bool,
     /// The start mode of the cluster.
     pub(crate) mode: Fact<StartMode>,
     /// The nodes that leave.
@@ -59,6 +61,7 @@ impl<'a> Context<'a> {
             change,
             zones: obs.zones.as_ref().map(|rows| ZoneSet::build(rows)),
             health: range_health(obs, obs.counted_members(), &BTreeSet::new()),
+            has_series: obs.has_series(),
             mode: obs.start_mode(),
             leaving: obs.nodes.values().filter(|n| leaves(n)).collect(),
             staying: obs.of_class(NodeClass::Member).filter(|n| !leaves(n)).collect(),

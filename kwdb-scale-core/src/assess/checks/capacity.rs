@@ -96,7 +96,7 @@ fn leaving_bytes(cx: &Context<'_>, node: &Node, with_relational: bool) -> u64 {
         Ok(Some(own)) if own.is_own => {
             cx.disks().series_bytes(node, &own).saturating_add(if with_relational { stores } else { 0 })
         }
-        _ if cx.obs.has_series() => stores,
+        _ if cx.has_series => stores,
         _ => 0,
     }
 }
@@ -150,10 +150,10 @@ impl Target {
 fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
     let disks = cx.disks();
     if let Ok(Some(series)) = disks.of_series(node) {
-        return (series.is_own || cx.obs.has_series()).then(|| Target::of(&series));
+        return (series.is_own || cx.has_series).then(|| Target::of(&series));
     }
     // KWDB guards the disk of a store, so that new nodes take what it has no room for.
-    if !cx.obs.has_series() || !cx.change.add.is_empty() {
+    if !cx.has_series || !cx.change.add.is_empty() {
         return None;
     }
     let (_, disk) = disks.of_stores(node).into_iter().next()?;
@@ -204,7 +204,7 @@ fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     let after = (cx.staying.len() + cx.change.add.len()).max(MIN_MEMBERS) as u64;
     let mut peers: Vec<&Node> = cx.leaving.iter().copied().filter(|node| !cx.states_gone(node)).collect();
     // KWDB guards the disk of a store. Other members take what it has no room for, unless every node needs every range.
-    if !series.is_own && (peers.is_empty() || after > MIN_MEMBERS as u64 || !cx.obs.has_series()) {
+    if !series.is_own && (peers.is_empty() || after > MIN_MEMBERS as u64 || !cx.has_series) {
         return None;
     }
     if cx.leaving.is_empty() && !balances_series(cx) {
@@ -238,7 +238,7 @@ fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
 fn balances_series(cx: &Context<'_>) -> bool {
     let is_off =
         super::settings::is_off(cx, TS_REBALANCE) || cx.request.options.redistribution == Redistribution::Off;
-    cx.obs.has_series() && !cx.single_replica() && !is_off
+    cx.has_series && !cx.single_replica() && !is_off
 }
 
 fn has_old_data(cx: &Context<'_>, host: &HostName) -> bool {
@@ -255,7 +255,7 @@ pub(super) fn series_unknown(cx: &Context<'_>) -> Vec<Problem> {
     // Nothing is read from a machine that is gone.
     let leaving = cx.leaving.iter().filter(|node| !cx.states_gone(node));
     let mut lines = disks.unknown_series(&cx.staying.iter().chain(leaving).copied().collect::<Vec<_>>());
-    if cx.obs.has_series() {
+    if cx.has_series {
         lines.extend(cx.change.add.iter().filter_map(|host| disks.of_new_host(host).err()));
     }
     if !lines.is_empty() {
@@ -266,7 +266,7 @@ pub(super) fn series_unknown(cx: &Context<'_>) -> Vec<Problem> {
         );
     }
     let uncounted = cx.leaving.iter().filter_map(|node| disks.of_series(node).ok()?).filter(|d| !d.is_own);
-    found.extend(uncounted.filter(|_| cx.obs.has_series()).map(|series| {
+    found.extend(uncounted.filter(|_| cx.has_series).map(|series| {
         Problem::new(format!(
             "how much time-series data leaves host {} is unknown: KWDB does not count {}, which shares the disk of a store",
             series.host, series.directory
