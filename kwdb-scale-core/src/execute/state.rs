@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::event::Effect;
 use super::nudge::Nudges;
 use super::urgent::Urgent;
-use super::watch::{DrainWatch, Samples};
+use super::watch::{DrainWatch, Emptiness, Samples};
 use crate::journal::{Act, Cancel, End, Ledger, Record, StopReason, Stopped};
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
@@ -57,6 +57,7 @@ pub(super) struct Scratch {
     /// Since when fewer members answer than must agree.
     pub blind_since: Option<Timestamp>,
     pub samples: Samples,
+    pub emptiness: Emptiness,
     pub drain: DrainWatch,
     pub nudges: Nudges,
     /// What is known of ranges that give up replicas.
@@ -109,6 +110,7 @@ impl Scratch {
             blind_since: None,
             scan_took: SignedDuration::ZERO,
             samples: Samples::default(),
+            emptiness: Emptiness::default(),
             drain: DrainWatch::default(),
             nudges: Nudges::default(),
             guard: Guard::default(),

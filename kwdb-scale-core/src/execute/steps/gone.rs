@@ -11,12 +11,13 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::Look;
 use super::super::nudge::{LISTED, Moving};
-use super::super::state::{State, scan_pause};
-use super::leave::{changed_identity, count, objection, pinned, recommissioned, sampling, wake_for_sample};
+use super::super::state::State;
+use super::emptiness::{self, Count, Counts, pinned};
+use super::leave::changed_identity;
 use super::names::{name, names, verb};
 use super::stall;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, health_queries, missing, seen, successor, unfit_members};
+use super::view::{Bit, ask, bit, health_queries, missing, successor, unfit_members};
 use crate::fact::Fact;
 use crate::gone::{dead_for_all, seen_alive, unaware};
 use crate::health::{needed, range_health};
@@ -203,23 +204,12 @@ fn without_majority(ctx: &Ctx<'_>) -> Vec<String> {
 }
 
 pub(super) fn look_repair(state: &State, at: Timestamp, nodes: &[NodeId]) -> Look {
-    let counts = Query::ReplicaCounts(pinned(&state.ledger.plan, nodes).into_iter().collect());
-    let (mut first, mut further) =
-        (vec![Query::Liveness, Query::Nodes, Query::Stores], vec![Query::Liveness]);
-    let scans = state.scratch.drain.scan_due(at);
-    if scans {
-        first = health_queries().to_vec();
-        first.push(counts.clone());
-        if state.scratch.want_health {
-            further.push(counts);
-        }
-    }
+    let mut first = match state.scratch.drain.scan_due(at) {
+        true => health_queries().to_vec(),
+        false => vec![Query::Liveness, Query::Nodes, Query::Stores],
+    };
     first.push(settings());
-    let mut look = ask(state, at, &first, &further);
-    if scans && state.scratch.want_health {
-        let gateways = state.gateways(at).into_iter().cloned();
-        look.statuses = gateways.map(|via| (via, nodes.to_vec())).collect();
-    }
+    let mut look = emptiness::look(state, at, nodes, first);
     let short = &state.scratch.short;
     if let (Some(via), false) = (state.gateways(at).first(), short.is_empty()) {
         let few = usize::try_from(LISTED).unwrap_or(usize::MAX);
@@ -230,78 +220,37 @@ pub(super) fn look_repair(state: &State, at: Timestamp, nodes: &[NodeId]) -> Loo
 }
 
 pub(super) fn judge_repair(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
-    let plan = ctx.plan();
-    let needed = ctx.state.views_needed();
-    for id in nodes {
-        match bit(ctx.looked, *id, needed) {
-            Bit::Set => {}
-            Bit::Clear => return recommissioned(ctx, *id),
-            Bit::Unclear => {
-                ctx.state.scratch.samples.reset();
-                let name = name(&ctx.state.ledger, *id);
-                return verdict::patience(
-                    ctx,
-                    format!("{needed} members to say that {name} is still marked"),
-                );
-            }
-        }
+    if let Some(verdict) = emptiness::unless_marked(ctx, nodes) {
+        return verdict;
     }
     note_returned(ctx, nodes);
-    let stores = pinned(&plan, nodes);
-    let counts: Vec<(u64, Timestamp)> = seen(ctx.looked).iter().filter_map(|v| v.count(&stores)).collect();
-    let asked = ctx.looked.replies.iter().any(|r| matches!(r.query, Query::ReplicaCounts(_)));
-    if asked {
-        let pause = scan_pause(ctx.state);
-        ctx.state.scratch.drain.scanned(ctx.at, pause);
-    }
-    let hindered = hindered(ctx, nodes, asked);
-    let ranges = if asked { Ranges::of(ctx, &stores) } else { Ranges::default() };
-    send(ctx, &ranges, counts.first().map(|(left, _)| *left), asked, hindered.is_some());
-    let Some((left, server_time)) = counts.first().copied() else {
-        if asked {
-            ctx.state.scratch.samples.reset();
-            let dead = names(&ctx.state.ledger, nodes);
-            return verdict::patience(ctx, format!("a member to count the replicas on {dead}"));
-        }
-        return go_on(ctx, hindered.unwrap_or_else(|| "replicas to be replaced".into()));
+    let stores = pinned(&ctx.plan(), nodes);
+    let counts = Counts::read(ctx, &stores);
+    let hindered = hindered(ctx, nodes, counts.was_asked);
+    let ranges = if counts.was_asked { Ranges::of(ctx, &stores) } else { Ranges::default() };
+    send(ctx, &ranges, counts.left(), counts.was_asked, hindered.is_some());
+    let server_time = match counts.judge(ctx, nodes) {
+        Count::Skipped => return go_on(ctx, hindered.unwrap_or_else(|| "replicas to be replaced".into())),
+        Count::Failed(verdict) => return verdict,
+        Count::Left(left) => return moving(ctx, left, nodes, &ranges, hindered),
+        Count::Zero(server_time) => server_time,
     };
-    let objection = objection(ctx, nodes);
-    if objection.is_none() || left > 0 {
-        ctx.state.scratch.gate_since = None;
-    }
-    count(ctx, nodes, left);
-    if left > 0 || counts.iter().any(|(n, _)| *n > 0) {
-        ctx.state.scratch.samples.reset();
-        ctx.state.scratch.want_health = false;
-        return moving(ctx, left, nodes, &ranges, hindered);
-    }
+    // The removal of a live node leaves this wait to its guard, which can take the mark back.
     let idle = ctx.state.scratch.drain.idle(ctx.at) >= ctx.state.policy().stall_after;
     if !ranges.surplus.is_empty() && !idle {
-        ctx.state.scratch.samples.reset();
+        ctx.state.scratch.emptiness.samples.reset();
         let what = format!("{} ranges to drop replicas that they no longer need", ranges.surplus.len());
         return go_on(ctx, hindered.unwrap_or(what));
     }
-    if counts.len() < needed {
-        // Zero by one member: from now on ask them both.
-        ctx.state.scratch.want_health = true;
-        ctx.state.scratch.samples.reset();
-        return Verdict::Wait(format!("{needed} members to count the replicas"));
+    match counts.confirm(ctx, nodes, server_time) {
+        Ok(samples) => Verdict::Done(format!(
+            "every replica of {} has been replaced: {} members counted none {samples} times{}",
+            names(&ctx.state.ledger, nodes),
+            ctx.state.views_needed(),
+            ctx.state.scratch.nudges.summary(),
+        )),
+        Err(verdict) => verdict,
     }
-    if let Some(waiting) = objection {
-        ctx.state.scratch.samples.reset();
-        return verdict::patience(ctx, waiting);
-    }
-    let (samples, spacing) = (plan.policy.samples.max(1), plan.policy.sample_spacing);
-    let agreeing = ctx.state.scratch.samples.add(server_time, spacing);
-    if agreeing >= samples {
-        let asked = ctx.state.scratch.nudges.summary();
-        return Verdict::Done(format!(
-            "every replica of {} has been replaced: {needed} members counted none {agreeing} times{asked}",
-            names(&ctx.state.ledger, nodes)
-        ));
-    }
-    wake_for_sample(ctx, server_time);
-    Verdict::Wait(sampling(samples, agreeing))
 }
 
 /// Ranges of a look that has read them all.

@@ -328,7 +328,7 @@ fn withdrawn(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
         // Replicas have come back meanwhile: the count begins anew.
         scratch.drain = DrainWatch::default();
         scratch.nudges = Nudges::default();
-        scratch.samples.reset();
+        scratch.emptiness.samples.reset();
         scratch.want_leftovers = false;
         let act = Act::Mark { nodes: nodes.to_vec() };
         return verdict::attempt(ctx, act, &format!("marking {}", names(&ctx.state.ledger, nodes)));

@@ -1,30 +1,21 @@
 //! Marking nodes, and waiting until they are empty.
-//!
-//! Empty is zero by the meta scan through two gateways that stay, in several samples spaced by the server's clock,
-//! while the bit is set. Where the port has a status, each sample wants that too to say zero through both. The node's own
-//! gauges are never asked.
 
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::{Look, Progress};
+use super::super::event::Look;
 use super::super::nudge::{LISTED, Moving};
-use super::super::state::{State, scan_pause};
+use super::super::state::State;
+use super::emptiness::{self, Count, Counts, pinned, recommissioned};
 use super::names::{name, names, verb};
 use super::stall;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, health_queries, not_there, seen, unfit};
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, StopReason};
-use crate::plan::Plan;
 use crate::rows::{Query, RangeRow};
-use crate::time::later;
 use crate::topology::{NodeClass, NodeId, StoreId};
-
-pub(super) fn pinned(plan: &Plan, nodes: &[NodeId]) -> BTreeSet<StoreId> {
-    nodes.iter().filter_map(|n| plan.leaving(*n)).flat_map(|l| l.stores.iter().copied()).collect()
-}
 
 pub(super) fn look_mark(state: &State, at: Timestamp) -> Look {
     let first = if state.scratch.want_health {
@@ -95,58 +86,28 @@ pub(super) fn changed_identity(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String
 pub(super) fn look_empty(state: &State, at: Timestamp, nodes: &[NodeId]) -> Look {
     let stores: Vec<StoreId> = pinned(&state.ledger.plan, nodes).into_iter().collect();
     let mut first = vec![Query::Liveness, Query::Nodes];
-    let mut further = vec![Query::Liveness];
-    let leases = Query::LeasesOn { stores: stores.clone(), limit: LISTED };
-    if state.scratch.drain.scan_due(at) {
-        if state.scratch.want_leftovers {
-            first.push(Query::RangesOn { stores: stores.clone(), limit: LISTED });
-        }
-        first.push(Query::ReplicaCounts(stores.clone()));
-        if state.scratch.want_health {
-            further.push(Query::ReplicaCounts(stores));
-        }
+    if state.scratch.drain.scan_due(at) && state.scratch.want_leftovers {
+        first.push(Query::RangesOn { stores: stores.clone(), limit: LISTED });
     }
-    let mut look = ask(state, at, &first, &further);
-    if state.scratch.drain.scan_due(at) && state.scratch.want_health {
-        let gateways = state.gateways(at).into_iter().cloned();
-        look.statuses = gateways.map(|via| (via, nodes.to_vec())).collect();
-    }
+    let mut look = emptiness::look(state, at, nodes, first);
     // While ranges give up replicas, only those are sent to their queues.
     if let Some(via) = state.gateways(at).first().filter(|_| !state.scratch.guard.is_urgent()) {
-        state.scratch.nudges.ask(at, via, leases, &mut look);
+        state.scratch.nudges.ask(at, via, Query::LeasesOn { stores, limit: LISTED }, &mut look);
     }
     look
 }
 
 pub(super) fn judge_empty(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
-    let plan = ctx.plan();
-    let needed = ctx.state.views_needed();
-    for id in nodes {
-        match bit(ctx.looked, *id, needed) {
-            Bit::Set => {}
-            Bit::Clear => return recommissioned(ctx, *id),
-            Bit::Unclear => {
-                ctx.state.scratch.samples.reset();
-                let name = name(&ctx.state.ledger, *id);
-                let what = format!("{needed} members to say that {name} is still marked");
-                return verdict::patience(ctx, what);
-            }
-        }
+    if let Some(verdict) = emptiness::unless_marked(ctx, nodes) {
+        return verdict;
     }
     note_events(ctx, nodes);
-    let stores = pinned(&plan, nodes);
-    let views = seen(ctx.looked);
-    let counts: Vec<(u64, Timestamp)> = views.iter().filter_map(|v| v.count(&stores)).collect();
-    let asked = ctx.looked.replies.iter().any(|r| matches!(r.query, Query::ReplicaCounts(_)));
-    if asked {
-        let pause = scan_pause(ctx.state);
-        ctx.state.scratch.drain.scanned(ctx.at, pause);
-    }
-    let counted = counts.first().copied();
+    let plan = ctx.plan();
+    let counts = Counts::read(ctx, &pinned(&plan, nodes));
     let scratch = &mut ctx.state.scratch;
     let drain = Moving {
         pace: plan.request.options.pace,
-        left: counted.map_or(scratch.drain.left(), |(left, _)| left),
+        left: counts.left().unwrap_or(scratch.drain.left()),
         watch: &scratch.drain,
         leaving: nodes,
         pause: plan.policy.poll,
@@ -156,104 +117,24 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
     if let Some(text) = tell.flatten() {
         ctx.note(text);
     }
-    let names = names(&ctx.state.ledger, nodes);
-    let Some((left, server_time)) = counted else {
-        if asked {
-            ctx.state.scratch.samples.reset();
-            return verdict::patience(ctx, format!("a member to count the replicas on {names}"));
-        }
-        if goes_on(ctx) {
-            return Verdict::Again;
-        }
-        return Verdict::Wait("replicas to move".into());
+    let server_time = match counts.judge(ctx, nodes) {
+        Count::Skipped if goes_on(ctx) => return Verdict::Again,
+        Count::Skipped => return Verdict::Wait("replicas to move".into()),
+        Count::Failed(verdict) => return verdict,
+        Count::Left(left) => return moving(ctx, left, nodes),
+        Count::Zero(server_time) => server_time,
     };
-    let objection = objection(ctx, nodes);
-    if objection.is_none() || left > 0 {
-        ctx.state.scratch.gate_since = None;
-    }
-    count(ctx, nodes, left);
-    if left > 0 || counts.iter().any(|(n, _)| *n > 0) {
-        ctx.state.scratch.samples.reset();
-        ctx.state.scratch.want_health = false;
-        return moving(ctx, left, nodes);
-    }
     ctx.state.scratch.want_leftovers = false;
-    if counts.len() < needed {
-        // Zero by one member: from now on ask them both.
-        let first_zero = !ctx.state.scratch.want_health;
-        ctx.state.scratch.want_health = true;
-        if !first_zero {
-            ctx.state.scratch.samples.reset();
-        }
-        wake_for_count(ctx, ctx.at);
-        return Verdict::Wait(format!("{needed} members to count the replicas on {names}"));
+    match counts.confirm(ctx, nodes, server_time) {
+        Ok(samples) => Verdict::Done(format!(
+            "{} {} no data: {} members counted no replica {samples} times{}",
+            names(&ctx.state.ledger, nodes),
+            verb(nodes, "holds", "hold"),
+            ctx.state.views_needed(),
+            ctx.state.scratch.nudges.summary(),
+        )),
+        Err(verdict) => verdict,
     }
-    if let Some(waiting) = objection {
-        ctx.state.scratch.samples.reset();
-        return verdict::patience(ctx, waiting);
-    }
-    let (samples, spacing) = (plan.policy.samples.max(1), plan.policy.sample_spacing);
-    let agreeing = ctx.state.scratch.samples.add(server_time, spacing);
-    if agreeing >= samples {
-        let asked = ctx.state.scratch.nudges.summary();
-        return Verdict::Done(format!(
-            "{names} {} no data: {needed} members counted no replica {agreeing} times{asked}",
-            verb(nodes, "holds", "hold")
-        ));
-    }
-    wake_for_sample(ctx, server_time);
-    Verdict::Wait(sampling(samples, agreeing))
-}
-
-/// Takes a count of the replicas on `nodes` in, and tells it when it has changed.
-pub(super) fn count(ctx: &mut Ctx<'_>, nodes: &[NodeId], left: u64) {
-    // After a resume the first count is not the whole.
-    let held = nodes.iter().filter_map(|node| ctx.state.ledger.held.get(node));
-    let held = held.fold(0_u64, |sum, count| sum.saturating_add(*count));
-    let drain = &mut ctx.state.scratch.drain;
-    let has_changed = drain.left() != left;
-    drain.counted(ctx.at, left);
-    if has_changed {
-        let (per_minute, eta) = drain.pace();
-        ctx.notify.push(Progress::Replicas { left, of: drain.of().max(held), per_minute, eta });
-    }
-}
-
-pub(super) fn sampling(samples: u32, agreeing: u32) -> String {
-    format!("{samples} counts of zero replicas ({agreeing} so far)")
-}
-
-/// Looks again as soon as replicas may be counted, at `due` or later.
-fn wake_for_count(ctx: &mut Ctx<'_>, due: Timestamp) {
-    let next = ctx.state.scratch.drain.next_scan().unwrap_or(ctx.at);
-    ctx.wake(due.max(next));
-}
-
-/// Looks again when the next sample counts.
-pub(super) fn wake_for_sample(ctx: &mut Ctx<'_>, server_time: Timestamp) {
-    let due = ctx.state.scratch.samples.next_in(server_time, ctx.state.policy().sample_spacing);
-    wake_for_count(ctx, later(ctx.at, due));
-}
-
-/// What is waited for while the server's own status does not say that the nodes are marked and empty, through every member
-/// that was asked. `None` too where the port has no status.
-pub(super) fn objection(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
-    ctx.looked.statuses.iter().find_map(|(gateway, said)| {
-        let said = match said {
-            Ok(None) => return None,
-            Ok(Some(said)) => said,
-            Err(why) => return Some(format!("{gateway} to tell the server's own count of replicas ({why})")),
-        };
-        nodes.iter().find_map(|node| match said.iter().find(|s| s.node == *node) {
-            Some(status) if status.decommissioning && status.replicas == 0 => None,
-            Some(status) if status.decommissioning => Some(format!(
-                "the server's own count of replicas on {}, {} through {gateway}, to be zero too",
-                name(&ctx.state.ledger, *node),
-                status.replicas
-            )),
-            _ => Some(format!("{gateway} to say that {} is still marked", name(&ctx.state.ledger, *node))),
-        })
-    })
 }
 
 /// Whether there are ranges to ask for at once, and time for it: the deadline is looked at only between waits.
@@ -282,15 +163,6 @@ fn moving(ctx: &mut Ctx<'_>, left: u64, nodes: &[NodeId]) -> Verdict {
         Vec::new()
     });
     stall::stalled(ctx, left, nodes, &ranges, "moved")
-}
-
-pub(super) fn recommissioned(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
-    Verdict::stop_with(
-        StopReason::Recommissioned,
-        format!("{} was recommissioned by someone else while it was leaving", name(&ctx.state.ledger, node)),
-        vec!["the mark that this operation had set is cleared".to_owned()],
-        vec!["ask who did it; then make a new plan, or leave the node in".to_owned()],
-    )
 }
 
 /// Tells of what happens to nodes meanwhile; none of it ends the wait.

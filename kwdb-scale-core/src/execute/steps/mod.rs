@@ -5,6 +5,7 @@ pub(super) mod begun;
 pub(super) mod certify;
 pub(super) mod clear;
 pub(super) mod down;
+mod emptiness;
 pub(super) mod gone;
 pub(super) mod guard;
 pub(super) mod join;

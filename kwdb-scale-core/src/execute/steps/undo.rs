@@ -6,8 +6,8 @@ use jiff::Timestamp;
 
 use super::super::event::Look;
 use super::super::state::State;
+use super::emptiness::pinned;
 use super::join::candidate;
-use super::leave::pinned;
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen, successor};

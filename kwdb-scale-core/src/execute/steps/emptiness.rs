@@ -1,0 +1,193 @@
+//! The proof that marked nodes are empty, whether they are live or dead.
+//!
+//! Nodes are empty if two remaining members count no replica on their stores, in several samples that are spaced by the server's clock,
+//! while the nodes stay marked. If the port has a status, each sample also needs that to be zero through both members. A node's own
+//! gauges are never used.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+
+use super::super::event::{Look, Progress};
+use super::super::state::{State, scan_pause};
+use super::super::watch::Emptiness;
+use super::names::{name, names};
+use super::verdict::{self, Ctx, Verdict};
+use super::view::{self, Bit, bit, seen};
+use crate::journal::StopReason;
+use crate::plan::Plan;
+use crate::rows::Query;
+use crate::time::later;
+use crate::topology::{NodeId, StoreId};
+
+/// The replica counts of one poll.
+pub(super) struct Counts {
+    /// `false` if no count was due.
+    pub(super) was_asked: bool,
+    /// The count and the server's time of each member that answered.
+    answers: Vec<(u64, Timestamp)>,
+}
+
+/// The result of one poll.
+pub(super) enum Count {
+    /// No count was due.
+    Skipped,
+    /// No member answered.
+    Failed(Verdict),
+    /// Some member counts replicas. The number is the first member's.
+    Left(u64),
+    /// No member counts a replica, at this time of the server. Call [`Counts::confirm`].
+    Zero(Timestamp),
+}
+
+/// Returns the stores that the nodes had when the plan was made.
+pub(super) fn pinned(plan: &Plan, nodes: &[NodeId]) -> BTreeSet<StoreId> {
+    nodes.iter().filter_map(|n| plan.leaving(*n)).flat_map(|l| l.stores.iter().copied()).collect()
+}
+
+/// Returns a poll with the queries of the proof. `first` goes to the first member, and must include the liveness.
+pub(super) fn look(state: &State, at: Timestamp, nodes: &[NodeId], mut first: Vec<Query>) -> Look {
+    let count = Query::ReplicaCounts(pinned(&state.ledger.plan, nodes).into_iter().collect());
+    let is_due = state.scratch.drain.scan_due(at);
+    let asks_both = is_due && state.scratch.emptiness.is_confirming;
+    first.extend(is_due.then(|| count.clone()));
+    let further: Vec<Query> = [Query::Liveness].into_iter().chain(asks_both.then_some(count)).collect();
+    let mut look = view::ask(state, at, &first, &further);
+    if asks_both {
+        look.statuses = state.gateways(at).into_iter().map(|via| (via.clone(), nodes.to_vec())).collect();
+    }
+    look
+}
+
+/// Returns what to do unless two members report that all nodes are still marked.
+pub(super) fn unless_marked(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+    let needed = ctx.state.views_needed();
+    let (id, bit) =
+        nodes.iter().map(|id| (*id, bit(ctx.looked, *id, needed))).find(|(_, bit)| *bit != Bit::Set)?;
+    if bit == Bit::Clear {
+        return Some(recommissioned(ctx, id));
+    }
+    ctx.state.scratch.emptiness.samples.reset();
+    let name = name(&ctx.state.ledger, id);
+    Some(verdict::patience(ctx, format!("{needed} members to say that {name} is still marked")))
+}
+
+pub(super) fn recommissioned(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
+    Verdict::stop_with(
+        StopReason::Recommissioned,
+        format!("{} was recommissioned by someone else while it was leaving", name(&ctx.state.ledger, node)),
+        vec!["the mark that this operation had set is cleared".to_owned()],
+        vec!["ask who did it; then make a new plan, or leave the node in".to_owned()],
+    )
+}
+
+impl Counts {
+    /// Reads the counts of this poll, and schedules the next one.
+    pub(super) fn read(ctx: &mut Ctx<'_>, stores: &BTreeSet<StoreId>) -> Self {
+        let was_asked = ctx.looked.replies.iter().any(|r| matches!(r.query, Query::ReplicaCounts(_)));
+        if was_asked {
+            let pause = scan_pause(ctx.state);
+            ctx.state.scratch.drain.scanned(ctx.at, pause);
+        }
+        Self { was_asked, answers: seen(ctx.looked).iter().filter_map(|view| view.count(stores)).collect() }
+    }
+
+    /// Returns the count of the first member that answered.
+    pub(super) fn left(&self) -> Option<u64> {
+        self.answers.first().map(|(left, _)| *left)
+    }
+
+    /// Reports progress, and starts the proof again unless every count is zero.
+    pub(super) fn judge(&self, ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Count {
+        let Some(&(left, server_time)) = self.answers.first() else {
+            if !self.was_asked {
+                return Count::Skipped;
+            }
+            ctx.state.scratch.emptiness.samples.reset();
+            let names = names(&ctx.state.ledger, nodes);
+            return Count::Failed(verdict::patience(
+                ctx,
+                format!("a member to count the replicas on {names}"),
+            ));
+        };
+        if left > 0 || objection(ctx, nodes).is_none() {
+            ctx.state.scratch.gate_since = None;
+        }
+        report(ctx, nodes, left);
+        if self.answers.iter().any(|(left, _)| *left > 0) {
+            ctx.state.scratch.emptiness = Emptiness::default();
+            return Count::Left(left);
+        }
+        Count::Zero(server_time)
+    }
+
+    /// Takes a count of zero as a sample. Returns the number of samples if they prove the nodes empty, or else what to wait for.
+    pub(super) fn confirm(
+        &self,
+        ctx: &mut Ctx<'_>,
+        nodes: &[NodeId],
+        server_time: Timestamp,
+    ) -> Result<u32, Verdict> {
+        let needed = ctx.state.views_needed();
+        if self.answers.len() < needed {
+            ctx.state.scratch.emptiness = Emptiness { is_confirming: true, ..Emptiness::default() };
+            wake_for_count(ctx, ctx.at);
+            let names = names(&ctx.state.ledger, nodes);
+            return Err(Verdict::Wait(format!("{needed} members to count the replicas on {names}")));
+        }
+        if let Some(waiting) = objection(ctx, nodes) {
+            ctx.state.scratch.emptiness.samples.reset();
+            return Err(verdict::patience(ctx, waiting));
+        }
+        let (wanted, spacing) = (ctx.state.policy().samples.max(1), ctx.state.policy().sample_spacing);
+        let samples = &mut ctx.state.scratch.emptiness.samples;
+        let agreeing = samples.add(server_time, spacing);
+        if agreeing >= wanted {
+            return Ok(agreeing);
+        }
+        let due = later(ctx.at, samples.next_in(server_time, spacing));
+        wake_for_count(ctx, due);
+        Err(Verdict::Wait(format!("{wanted} counts of zero replicas ({agreeing} so far)")))
+    }
+}
+
+/// Records a count, and reports it if it has changed.
+fn report(ctx: &mut Ctx<'_>, nodes: &[NodeId], left: u64) {
+    // After a resume the first count is not the whole.
+    let held = nodes.iter().filter_map(|node| ctx.state.ledger.held.get(node));
+    let held = held.fold(0_u64, |sum, count| sum.saturating_add(*count));
+    let drain = &mut ctx.state.scratch.drain;
+    let has_changed = drain.left() != left;
+    drain.counted(ctx.at, left);
+    if has_changed {
+        let (per_minute, eta) = drain.pace();
+        ctx.notify.push(Progress::Replicas { left, of: drain.of().max(held), per_minute, eta });
+    }
+}
+
+/// Looks again as soon as replicas may be counted, at `due` or later.
+fn wake_for_count(ctx: &mut Ctx<'_>, due: Timestamp) {
+    let next = ctx.state.scratch.drain.next_scan().unwrap_or(ctx.at);
+    ctx.wake(due.max(next));
+}
+
+/// What is waited for while the server's own status does not say that the nodes are marked and empty, through every member
+/// that was asked. `None` too where the port has no status.
+fn objection(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
+    ctx.looked.statuses.iter().find_map(|(gateway, said)| {
+        let said = match said {
+            Ok(None) => return None,
+            Ok(Some(said)) => said,
+            Err(why) => return Some(format!("{gateway} to tell the server's own count of replicas ({why})")),
+        };
+        nodes.iter().find_map(|node| match said.iter().find(|s| s.node == *node) {
+            Some(status) if status.decommissioning && status.replicas == 0 => None,
+            Some(status) if status.decommissioning => Some(format!(
+                "the server's own count of replicas on {}, {} through {gateway}, to be zero too",
+                name(&ctx.state.ledger, *node),
+                status.replicas
+            )),
+            _ => Some(format!("{gateway} to say that {} is still marked", name(&ctx.state.ledger, *node))),
+        })
+    })
+}
