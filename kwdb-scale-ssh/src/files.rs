@@ -21,63 +21,19 @@ const TRIES: usize = 3;
 const HEADER: usize = 256;
 
 /// `sum`: puts the SHA-256 of standard input into `h`, or `-` where the host has no program for it.
-const SHA: &str = r#"sum() {
-if command -v sha256sum >/dev/null; then h=$(sha256sum)
-elif command -v shasum >/dev/null; then h=$(shasum -a 256)
-elif command -v openssl >/dev/null; then h=$(openssl dgst -sha256 -r)
-else h=-; cat >/dev/null; fi
-h=${h%% *}
-}
-"#;
+const SHA: &str = include_str!("files/sum.sh");
 
 /// `absent`: whether it is proven that there is no such file. One that cannot be looked for, because a directory above it
 /// may not be entered, may be there: `[ ! -e … ]` is true of both, the words of `ls` are not.
-const ABSENT: &str = r#"absent() {
-case $(ls -dL -- "$1" 2>&1 >/dev/null) in *": No such file or directory" | *": Not a directory") ;; *) false ;; esac
-}
-"#;
+const ABSENT: &str = include_str!("files/absent.sh");
 
 /// `$1` path, `$2` mode, `$3` owner or nothing, `$4` size, `$5` SHA-256, `$6` a name that nobody else has. The size
 /// is compared where the sum cannot be. Every program that is started here costs as much as the rest: one reads,
 /// writes and syncs the content, one sums it up, one sets the mode, one renames, one syncs the name.
-const PUT: &str = r#"set -C
-case $1 in */*) d=${1%/*}/ ;; *) d=./ ;; esac
-[ -d "$d" ] || { if absent "$d"; then echo no-directory; else echo no-entry; fi; exit 0; }
-[ -d "$1" ] && { echo directory; exit 0; }
-# Also what a link leads to. A link that leads nowhere is replaced, as one to a file is.
-[ ! -e "$1" ] || [ -f "$1" ] || { echo no-file; exit 0; }
-umask 077
-t=$d.$6.tmp
-trap 'rm -f -- "$t"' EXIT
-# Not `:`, which is a special builtin: where the file cannot be made, that would end the shell before it says so.
-# PIPE: when the connection goes, the next word to it must not end this before it has tidied up.
-trap 'exit 1' HUP INT TERM PIPE
-true >"$t" && dd bs=64k conv=fsync,notrunc status=none of="$t" || { echo not-written; exit 0; }
-sum <"$t"; w=$5
-[ "$h" != - ] || { h=$(($(wc -c <"$t"))) w=$4; }
-[ "$h" = "$w" ] || { echo differs; exit 0; }
-if [ -n "$3" ]; then chown -- "$3" "$t" || { echo not-owned; exit 0; }; fi
-chmod "$2" "$t" || { echo not-written; exit 0; }
-mv -f -- "$t" "$1" || { echo not-replaced; exit 0; }
-trap - EXIT
-sync "$d" || sync || { echo not-synced; exit 0; }
-echo written
-"#;
+const PUT: &str = include_str!("files/put.sh");
 
 /// `$1` path, `$2` limit.
-const GET: &str = r#"if [ ! -e "$1" ]; then
-if absent "$1"; then echo absent; exit 0; fi
-# Made meanwhile, or out of sight.
-[ -e "$1" ] || { echo denied; exit 0; }
-fi
-[ -f "$1" ] || { echo no-file; exit 0; }
-[ -r "$1" ] || { echo denied; exit 0; }
-z=$(($(wc -c <"$1")))
-[ "$z" -le "$2" ] || { echo long; exit 0; }
-h=$(head -c "$z" <"$1" | { sum; echo "$h"; })
-echo "content $z $h"
-head -c "$z" <"$1"
-"#;
+const GET: &str = include_str!("files/get.sh");
 
 /// Writes a file; `owner` is `user`, `user:group` or `:group`.
 pub(crate) async fn put(

@@ -6,7 +6,7 @@
 # installation: F docker-compose.yml, U its environment file, G whether docker answers and what it says of a container that runs, R the release in its image.
 dir=$1 ca=$2 top=$3
 service=$top/etc/systemd/system/kaiwudb.service certs=$top/etc/kaiwudb/certs
-has() { if [ "$2" "$3" ]; then emit "$1+"; else emit "$1-"; fi; }
+has() { if test "$2" "$3"; then emit "$1+"; else emit "$1-"; fi; }
 # What is put there is written by who looks, without sudo.
 closed() (
   mine=${1%/}/.kwdb-scale-$$

@@ -15,12 +15,7 @@ use crate::start_command::Arguments;
 
 /// Arguments: the [places](users::places) of the node's directories, and the command line that asks the owner, if any; its answer
 /// is item `O`.
-const OWNER: &str = r#"
-holders "$1" | while IFS= read -r text; do emit "H$text"; done
-shift
-[ $# = 0 ] || emit "O$(bound "$@" 2>/dev/null)"
-emit E
-"#;
+const OWNER: &str = include_str!("running.sh");
 
 /// The question's command line and its environment. It begins on the machine itself: processes of its containers are seen
 /// there, too.

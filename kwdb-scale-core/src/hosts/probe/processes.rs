@@ -12,58 +12,13 @@ const STARTS: [&str; 3] = ["start", "start-single-replica", "start-single-node"]
 
 /// Leaves their files in `nodes`, and gives one item with all command lines: words on lines of their own, below a line with the file's
 /// name. The look whether a node runs asks it, too. Wants [`SEES_ALL`](super::SEES_ALL) before it.
-pub(crate) const PROCESSES: &str = r#"
-nodes=
-if [ -r /proc/self/cmdline ]; then
-  # Scripts name it, too. Not every grep takes words by their end.
-  nodes=$(grep -l -e '-store' -e kwbase /proc/[0-9]*/cmdline 2>/dev/null)
-  if printf 'a\000start\000' | grep -qzx start 2>/dev/null; then
-    nodes=$(grep -lzx -e start -e start-single-replica -e start-single-node -- $nodes /dev/null 2>/dev/null)
-  fi
-  # A second file has the first one named.
-  [ -z "$nodes" ] || emit "Knodes $(head -c 16384 $nodes /dev/null 2>/dev/null | tr '\000' '\n')"
-  if sees_all; then emit 'Kproc-looked yes'; else emit 'Kproc-looked hidden'; fi
-fi
-"#;
+pub(crate) const PROCESSES: &str = include_str!("processes.sh");
 
 /// Tells the user and the limits of each process in `nodes`, and its container or unit, by its control group.
 ///
 /// A unit counts only for its main process, because a login may run in a service too. The container in which the script itself runs does
 /// not count.
-pub(super) const KEPT: &str = r#"
-grouped() {
-  box= service=
-  [ -r "$1" ] || return 0
-  while IFS= read -r text; do
-    if [ -z "$service" ]; then case $text in */*.service) service=${text##*/} ;; esac; fi
-    while [ -z "$box" ] && [ -n "$text" ]; do
-      part=${text%%[/.-]*} text=${text#"${text%%[/.-]*}"} text=${text#?}
-      case $part in '' | *[!0-9a-f]*) ;; *) [ ${#part} != 64 ] || box=$part ;; esac
-    done
-  done < "$1"
-}
-if [ -n "$nodes" ]; then
-  emit "Kowners $(stat -c '%n %U' $nodes 2>/dev/null)"
-  tables= groups=
-  for file in $nodes; do
-    tables="$tables ${file%/cmdline}/limits" groups="$groups ${file%/cmdline}/cgroup"
-  done
-  grouped "/proc/$$/cgroup"
-  own=$box
-  # A shell reads byte by byte, so grep picks the files that name a service or a container.
-  for file in $(grep -lE '\.service$|[0-9a-f]{64}' $groups 2>/dev/null); do
-    pid=${file%/cgroup}
-    pid=${pid##*/}
-    grouped "$file"
-    if [ -n "$box" ] && [ "$box" != "$own" ]; then emit "Kin-container $pid $box"
-    elif [ -n "$service" ] && command -v systemctl >/dev/null 2>&1; then
-      main=$(bound systemctl show -p MainPID -- "$service" 2>/dev/null </dev/null)
-      if [ "$main" = "MainPID=$pid" ]; then emit "Kof-unit $pid $service"; fi
-    fi
-  done
-  emit "Klimits $(grep -e '^Max open files' -e '^Max locked memory' $tables /dev/null 2>/dev/null)"
-fi
-"#;
+pub(super) const KEPT: &str = include_str!("kept.sh");
 
 /// The words of the nodes' command lines by their processes, as [`PROCESSES`] told them. Newlines inside words look like more words; no
 /// flag of kwbase has one.

@@ -127,7 +127,7 @@ named() {
     as=$(role "$pid")
     case $how$as in
     data* | filenode) as=data ;;
-    file*) as=file ;;
+    file*) as='file' ;;
     esac
     name= user=$(stat -c %U "/proc/$pid" 2>/dev/null)
     { read -r name < "/proc/$pid/comm"; } 2>/dev/null

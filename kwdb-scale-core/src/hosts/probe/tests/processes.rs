@@ -22,7 +22,7 @@ fn control_groups_name_the_unit_or_the_container() {
     nodes.push(scratch.path("ended/cmdline"));
     scratch.file("bin/systemctl", "#!/bin/sh\necho MainPID=1\n", 0o755);
     for shell in shells() {
-        let script = format!("PATH=$0:$PATH nodes=$*{COMMON}{KEPT}");
+        let script = format!("PATH=$0:$PATH nodes=$*\n{COMMON}{KEPT}");
         let mut command = Command::new(shell[0]);
         command.args(&shell[1..]).args(["-c", &script, &scratch.path("bin")]).args(&nodes);
         let said = String::from_utf8(command.output().unwrap().stdout).unwrap();

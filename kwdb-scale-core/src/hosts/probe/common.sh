@@ -1,0 +1,4 @@
+emit() { printf '%s\0' "$1"; }
+LC_ALL=C; export LC_ALL
+if timeout 5 true 2>/dev/null; then bound() { timeout 5 "$@"; }; else bound() { "$@"; }; fi
+line() { head -n 1 | tr -d '\000'; }

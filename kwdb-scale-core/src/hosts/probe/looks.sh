@@ -1,0 +1,35 @@
+# The first PEM text of the input in hexadecimal digits.
+digits() {
+  sed -n -e '/-----END/q' -e '/-----BEGIN/d' -e p | base64 -d 2>/dev/null | od -An -v -tx1 2>/dev/null | tr -d ' \n'
+}
+pair() {
+  [ -f "$2" ] || return 0
+  if [ ! -r "$1" ] || [ ! -r "$2" ]; then emit 'Kpair it may not be read'
+  elif ! grep -q -e '-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----' < "$2"; then emit 'Kpair none'
+  elif ! command -v openssl >/dev/null 2>&1; then emit 'Kpair the host has no openssl'
+  else
+    of_key=$(bound openssl pkey -in "$2" -pubout -passin pass: 2>/dev/null </dev/null)
+    # A certificate holds the public key as it is. To have openssl read the certificate takes ten times as long.
+    held=$(printf '%s\n' "$of_key" | digits)
+    case $held,$(digits < "$1") in
+    ,*) ;;
+    *,*"$held"*) emit 'Kpair yes'; return 0 ;;
+    esac
+    of_certificate=$(bound openssl x509 -in "$1" -noout -pubkey 2>/dev/null </dev/null)
+    if [ -z "$of_certificate" ]; then emit 'Kpair openssl does not read the certificate'
+    elif [ -z "$of_key" ]; then emit 'Kpair none'
+    elif [ "$of_certificate" = "$of_key" ]; then emit 'Kpair yes'
+    else emit 'Kpair no'; fi
+  fi
+}
+version() {
+  path=$1
+  case $path in */*) ;; *) path=$(command -v "$1" 2>/dev/null) || path= ;; esac
+  if [ -z "$path" ] || [ ! -e "$path" ]; then emit 'Kversion-state absent'
+  elif [ ! -f "$path" ] || [ ! -x "$path" ]; then emit 'Kversion-state denied'
+  else
+    said=$(bound "$path" version 2>&1 </dev/null)
+    emit "Kversion-state $?"
+    printf 'Kversion %.4096s\0' "$said"
+  fi
+}

@@ -1,0 +1,105 @@
+engines=$1 container=$2 service=$3 output=$4 places=$5
+shift 5
+file() {
+  if [ -f "$2" ] && [ -r "$2" ]; then
+    emit "K$1-state there"
+    head -c 4096 "$2" | tr -d '\000' | while IFS= read -r text || [ -n "$text" ]; do emit "K$1 $text"; done
+  elif [ -e "$2" ] || [ -L "$2" ]; then emit "K$1-state denied"
+  elif [ -d "${2%/*}" ] && [ ! -x "${2%/*}" ]; then emit "K$1-state denied"
+  elif [ -d /etc/kaiwudb ] && [ ! -x /etc/kaiwudb ]; then emit "K$1-state denied"
+  else emit "K$1-state absent"; fi
+}
+if [ -r /etc/os-release ]; then
+  while IFS='=' read -r key value; do
+    case $key in ID|VERSION_ID) value=${value#\"}; emit "Kos-$key ${value%\"}" ;; esac
+  done < /etc/os-release
+fi
+machine=$(uname -rm)
+emit "Kkernel ${machine% *}"
+emit "Karch ${machine##* }"
+emit "Kuser $(id -un)"
+emit "Ksudo $may_root"
+if [ -n "$output" ]; then
+  if [ ! -d "$output" ]; then emit 'Koutput absent'
+  elif [ ! -w "$output" ] || [ ! -x "$output" ]; then emit 'Koutput denied'; fi
+fi
+file mode /etc/kaiwudb/info/MODE
+file node /etc/kaiwudb/info/NODE
+for place in "${HOME:-/}" "${HOME:-/}"/* /home/*/* /opt/* /usr/local/*; do
+  [ -f "$place/deploy.sh" ] && grep -qi kaiwudb "$place/deploy.sh" 2>/dev/null || continue
+  emit "Kdeploy $place/deploy.sh"
+done
+emit 'Kdeploy-looked yes'
+if ! command -v systemctl >/dev/null 2>&1; then emit 'Kunit-state absent'
+elif unit=$(bound systemctl show -p LoadState -p ActiveState -p UnitFileState -p MainPID -p User -p ExecStart \
+  -p Environment -p EnvironmentFiles -p UnsetEnvironment -p NeedDaemonReload -- "$service" 2>/dev/null </dev/null) &&
+  [ -n "$unit" ]; then
+  emit 'Kunit-state there'
+  printf '%s\n' "$unit" | while IFS= read -r text; do emit "Kunit $text"; done
+  environment "$unit"
+elif [ ! -d /run/systemd/system ]; then emit 'Kunit-state absent'
+else emit 'Kunit-state denied'; fi
+# A rootless container is its user's, and whoever is in docker's group needs nobody else: root is asked for what the
+# user's own engine does not have. Where that may not be, a daemon has told of every container, and podman has not.
+inspect() {
+  state=$(bound "$@" inspect --type container -f '{{.State.Status}} {{.Config.Image}} {{json .Path}} {{json .Args}} {{json .Config.Env}}' \
+    "$container" 2>&1 </dev/null)
+}
+seen() {
+  via=
+  inspect "$1" && return 0
+  [ "$uid" != 0 ] || return 1
+  # Nor does a daemon answer root that is not there.
+  case $state in *'annot connect to'*) [ -S /var/run/docker.sock ] || return 1 ;; esac
+  if [ "$may_root" = yes ]; then via='sudo -n'; inspect $via "$1"; return; fi
+  case ${1##*/} in podman*) state="${state##*
+}; whether root has one cannot be seen without sudo" ;; esac
+  return 1
+}
+engine=
+for name in $engines; do
+  command -v "$name" >/dev/null 2>&1 || continue
+  engine=$name
+  # A podman that is asked for the first time makes its storage: where there is none, it has no container. One that was told of another
+  # storage may have made the directory above.
+  if [ "$name" = podman ] && [ "$engines" != podman ] && [ ! -e /var/lib/containers/storage ] &&
+    [ ! -e "${HOME:-/root}/.local/share/containers/storage" ] && ! grep -qs '^ *graphroot' /etc/containers/storage.conf; then
+    emit "Kcontainer-absent $name"
+    continue
+  fi
+  if seen "$name"; then
+    emit "Kcontainer $name $(printf '%s\n' "$state" | tail -n 1)"
+    again=
+    [ "$engines" != "$name" ] || returns "$container" bound $via "$name"
+    [ -z "$again" ] || emit "Kcontainer-returns $again"
+    break
+  fi
+  case $state in
+  *'cannot be seen without sudo') emit "Kcontainer-unknown $name: $state" ;;
+  *[Nn]'o such container'*|*[Nn]'o such object'*) emit "Kcontainer-absent $name" ;;
+  *'annot connect to'*|*'onnection refused'*|*'s the docker daemon running'*)
+    # A daemon that does not run runs no container; the one that a node is said to be in is another matter.
+    if [ -S /var/run/docker.sock ] || [ "$engines" = "$name" ]; then emit "Kcontainer-unknown $name: $(printf '%s' "$state" | line)"
+    else emit "Kcontainer-absent $name"; fi ;;
+  *) emit "Kcontainer-unknown $name: $(printf '%s' "$state" | line)" ;;
+  esac
+done
+[ -n "$engine" ] || emit 'Kcontainer-absent none'
+# A shell reads sign by sign, and such a file gives its first one alone then.
+[ -r /proc/sys/vm/max_map_count ] && emit "Kmaps $(cat /proc/sys/vm/max_map_count)"
+if stat -c %a / >/dev/null 2>&1; then
+  for path in /tmp/kaiwudb_certs /tmp/kaiwudb_certs.tar.gz "${HOME:-/root}"/kaiwudb_certs.tar.gz "${HOME:-/root}"/kaiwudb_certs \
+    "${HOME:-/root}"/*/kaiwudb_certs.tar.gz "${HOME:-/root}"/kaiwudb_files/certs /home/*/kaiwudb_certs.tar.gz \
+    /home/*/*/kaiwudb_certs.tar.gz /opt/*/kaiwudb_certs.tar.gz /usr/local/kaiwudb/kaiwudb_certs.tar.gz \
+    /etc/kaiwudb/certs/kaiwudb_certs.tar.gz /etc/kaiwudb/before-join; do
+    [ -e "$path" ] && emit "Kleft $(stat -c '%a %U' "$path") $path"
+  done
+  emit 'Kleft-looked yes'
+fi
+"$@" </dev/null
+code=$?
+# The kernel of the machine knows the processes of its containers, too.
+users "$places" | while IFS= read -r text; do emit "Kuse $text"; done
+emit 'Kuse-looked yes'
+emit "Kclock $(date +%s.%N)"
+emit "Z$code"

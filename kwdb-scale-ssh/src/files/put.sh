@@ -1,0 +1,22 @@
+set -C
+case $1 in */*) d=${1%/*}/ ;; *) d=./ ;; esac
+[ -d "$d" ] || { if absent "$d"; then echo no-directory; else echo no-entry; fi; exit 0; }
+[ -d "$1" ] && { echo directory; exit 0; }
+# Also what a link leads to. A link that leads nowhere is replaced, as one to a file is.
+[ ! -e "$1" ] || [ -f "$1" ] || { echo no-file; exit 0; }
+umask 077
+t=$d.$6.tmp
+trap 'rm -f -- "$t"' EXIT
+# Not `:`, which is a special builtin: where the file cannot be made, that would end the shell before it says so.
+# PIPE: when the connection goes, the next word to it must not end this before it has tidied up.
+trap 'exit 1' HUP INT TERM PIPE
+true >"$t" && dd bs=64k conv=fsync,notrunc status=none of="$t" || { echo not-written; exit 0; }
+sum <"$t"; w=$5
+[ "$h" != - ] || { h=$(($(wc -c <"$t"))) w=$4; }
+[ "$h" = "$w" ] || { echo differs; exit 0; }
+if [ -n "$3" ]; then chown -- "$3" "$t" || { echo not-owned; exit 0; }; fi
+chmod "$2" "$t" || { echo not-written; exit 0; }
+mv -f -- "$t" "$1" || { echo not-replaced; exit 0; }
+trap - EXIT
+sync "$d" || sync || { echo not-synced; exit 0; }
+echo written
