@@ -197,6 +197,13 @@ pub fn classify(host: &HostName, command: &str, output: &CommandOutput) -> PortE
     if all.is_empty() { error } else { error.with_source(Said(all)) }
 }
 
+/// Returns `true` if kwbase itself reported that the node refused its connection. A host that refuses ours does not count.
+pub(crate) fn node_refused(error: &PortError) -> bool {
+    let said = std::error::Error::source(error).and_then(|source| source.downcast_ref::<Said>());
+    error.kind() == PortErrorKind::Unreachable
+        && said.is_some_and(|said| said.0.to_lowercase().contains("connection refused"))
+}
+
 fn kind_of(output: &CommandOutput) -> (PortErrorKind, &'static str) {
     let diagnostics = output::diagnostics(&output.stderr);
     // kwbase prints its whole help above some errors: where there is an error, only that counts.
@@ -235,4 +242,18 @@ fn kind_of(output: &CommandOutput) -> (PortErrorKind, &'static str) {
     }
     let rule = RULES.iter().find(|r| r.any.iter().any(|needle| text.contains(needle)));
     rule.map_or((PortErrorKind::CommandFailed, ""), |r| (r.kind, r.says))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_output_of_kwbase_shows_that_a_node_refused() {
+        let error = || PortError::new(PortErrorKind::Unreachable, "ssh n1: connection refused");
+        assert!(!node_refused(&error()));
+        assert!(node_refused(
+            &error().with_source(Said("dial tcp 10.0.0.4:26257: connect: connection refused".into()))
+        ));
+    }
 }

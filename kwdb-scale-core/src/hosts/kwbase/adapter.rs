@@ -572,7 +572,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
             Ok(output) => owner::read_quit(&host.name, &output.stdout),
             // Refused: nothing listens there, so the node is down already, unless its host knows better. A host that does
             // not answer at all proves nothing.
-            Err(e) if e.kind() == PortErrorKind::Unreachable && e.chain().contains("connection refused") => {
+            Err(e) if error::node_refused(&e) => {
                 if self.is_down(node).await {
                     Ok(())
                 } else {
