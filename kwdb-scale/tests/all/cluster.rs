@@ -6,10 +6,11 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use kwdb_scale::core::assess::{Finding, Severity};
 use kwdb_scale::core::execute::{Act, End, Progress, StopReason};
+use kwdb_scale::core::ports::PortErrorKind;
 use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{MemJournals, SimHost, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, Event, Operation, Plan, Why};
-use kwdb_scale_sim::memory::{Call, Faulty};
+use kwdb_scale_sim::memory::{Call, Fault, Faulty, Which};
 use kwdb_scale_sim::model::TableSpec;
 
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -446,4 +447,25 @@ async fn a_member_that_is_down_is_waited_for_only_if_enough_would_remain_with_it
         let planned = cluster.plan_within(Change::remove(["n3"]), PATIENCE).await;
         assert_eq!((planned.is_ok(), world.now() >= back), (waits, waits), "{planned:?}");
     }
+}
+
+#[tokio::test]
+async fn an_undo_after_a_failed_stop_reports_the_mark_that_it_takes_back() {
+    let world = world();
+    let hosts = Faulty::new(&world, world.ports().lifecycle).with(
+        Call::Stop,
+        Which::All,
+        Fault::Fail(PortErrorKind::Denied),
+    );
+    let hosts = Arc::new(hosts);
+    let builder = ClusterBuilder::simulated(&world).ports(move |mut ports| {
+        ports.lifecycle = hosts.clone();
+        ports
+    });
+    let cluster = builder.build().await.unwrap();
+    let operation = cluster.start(plan(&cluster, Change::remove(["n5"])).await).await.unwrap();
+    assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::ActFailed));
+    let undone = operation.undo().await.unwrap().to_string();
+    assert!(undone.contains("the mark of n5 (node 5) is taken back"), "{undone}");
+    assert_eq!(cluster.observe().await.unwrap().nodes[&NodeId(5)].class, NodeClass::Member);
 }

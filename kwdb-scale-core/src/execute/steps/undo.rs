@@ -39,16 +39,15 @@ pub(in super::super) fn look(state: &State, at: Timestamp) -> Look {
 pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     let needed = ctx.state.views_needed();
     let Some(removed) = removed(ctx) else { return Verdict::Again };
-    let back = &ctx.state.ledger.recommissionable() - &removed;
-    let mut targets = back.clone();
+    let mut back = &ctx.state.ledger.recommissionable() - &removed;
     match stayed(ctx) {
-        Ok(nodes) => targets.extend(nodes),
+        Ok(nodes) => back.extend(nodes),
         Err(waiting) => return waiting,
     }
     // A mark whose end was not told may have left more behind than the bit, which taking it back removes.
     let in_doubt = ctx.state.ledger.begun.iter().any(Act::marks);
     let set: Vec<NodeId> =
-        targets.iter().copied().filter(|n| in_doubt || bit(ctx.looked, *n, needed) != Bit::Clear).collect();
+        back.iter().copied().filter(|n| in_doubt || bit(ctx.looked, *n, needed) != Bit::Clear).collect();
     if !set.is_empty() {
         let list = names(&ctx.state.ledger, &set);
         if matches!(ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_)))) {
@@ -70,7 +69,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     let is_draining = |n: &NodeId| {
         seen(ctx.looked).iter().any(|s| s.row(*n).is_some_and(|(r, _)| r.draining == Some(true)))
     };
-    let draining: Vec<NodeId> = targets.into_iter().filter(is_draining).collect();
+    let draining: Vec<NodeId> = back.iter().copied().filter(is_draining).collect();
     if !draining.is_empty() {
         let list = names(&ctx.state.ledger, &draining);
         return Verdict::stop_with(
