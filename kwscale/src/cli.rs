@@ -22,7 +22,7 @@ pub(crate) use lab::{LabAdd, LabCommand, LabNode, LabRun};
 pub(crate) use operation::{EventsArg, HistoryArgs, RunArgs, WatchArgs};
 pub(crate) use request::{ChangeCommand, PaceArg, RequestOptions, change_line, fitting};
 
-/// See what a KWDB cluster is made of, and change its membership safely.
+/// Add, remove and replace nodes of a KWDB cluster safely.
 #[derive(Debug, Parser)]
 #[command(
     name = "kwscale",
@@ -43,13 +43,13 @@ const DEFAULT_CLUSTER: &str = "cluster.toml";
 /// Options of every command.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Global {
-    /// The file that describes the cluster.
+    /// The configuration file of the cluster.
     #[arg(long, global = true, value_name = "FILE", env = "KWSCALE_CLUSTER", default_value = DEFAULT_CLUSTER, value_parser = file)]
     pub(crate) cluster: PathBuf,
-    /// The form of results.
+    /// The output format.
     #[arg(long, global = true, value_enum, default_value = "text")]
     pub(crate) format: Format,
-    /// Also print standing notes in full.
+    /// Print all details and notes.
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
 }
@@ -61,80 +61,78 @@ fn file(text: &str) -> Result<PathBuf, String> {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make and break local clusters of real processes to try things on.
-    #[command(subcommand)]
-    Lab(LabCommand),
-    /// Show the operation that runs, or how the last one ended; then nodes, range health and settings.
+    /// Write cluster.toml for a running cluster.
+    Init(InitArgs),
+    /// Show the current or last operation, the nodes, range health and settings.
     Status {
-        /// Also show what deploy.sh, kw-status and decommission_progress say on the hosts of that method. Nothing is ever
-        /// decided by it.
+        /// Also show the output of deploy.sh, kw-status and decommission_progress on hosts that use deploy.sh.
         #[arg(long)]
         deploy: bool,
-        /// Where the records of operations are kept, in place of the directory beside the cluster's file.
+        /// The directory of journals. The default is kwscale-journal beside cluster.toml.
         #[arg(long, value_name = "DIR")]
         journal: Option<PathBuf>,
     },
-    /// Write a full observation as JSON.
-    Observe {
-        /// The file to write; standard output when left out.
-        #[arg(short, long, value_name = "FILE")]
-        output: Option<PathBuf>,
-    },
-    /// Look at hosts: system, installation, what runs, room, limits, clock, certificates.
-    Hosts {
-        /// Host names of the cluster's file; all of them when left out.
-        #[arg(value_name = "HOST", value_delimiter = ',')]
-        hosts: Vec<String>,
-    },
-    /// Run every check of a change, and plan nothing.
-    Check {
-        #[command(flatten)]
-        options: RequestOptions,
-        #[command(subcommand)]
-        change: ChangeCommand,
-    },
-    /// Make a plan, and do nothing.
+    /// Plan a change.
     Plan {
         #[command(flatten)]
         options: RequestOptions,
         #[command(subcommand)]
         change: ChangeCommand,
     },
-    /// Show a plan that was written with -o.
+    /// Apply a plan.
+    Apply(ApplyArgs),
+    /// Continue or undo an unfinished operation.
+    Resume(ResumeArgs),
+    /// Cancel the decommissioning of nodes, and undo the stopped operation that began it.
+    Recommission(RecommissionArgs),
+    /// Follow the running operation from any terminal of this machine, and exit with its exit code.
+    Watch(WatchArgs),
+    /// List past operations, or show the steps of one.
+    History(HistoryArgs),
+    /// Show a plan file.
     Show {
-        /// The plan.
+        /// The file that plan -o wrote.
         plan: PathBuf,
     },
-    /// Whether every range keeps its quorum when these nodes stop now: exit code 0 for yes, 3 for no.
+    /// Run the checks for a change without planning it.
+    Check {
+        #[command(flatten)]
+        options: RequestOptions,
+        #[command(subcommand)]
+        change: ChangeCommand,
+    },
+    /// Check that nodes can stop without losing a quorum (exit code 0 for yes, 3 for no).
     OkToStop {
         /// Node ids or host names.
         #[arg(required = true, value_name = "NODE", value_delimiter = ',')]
         nodes: Vec<String>,
     },
-    /// Whether these nodes are proven removed, so that nothing of the cluster is on their disks: exit code 0 for yes, 3 for
-    /// no.
+    /// Check that the data of removed nodes can be deleted (exit code 0 for yes, 3 for no).
     SafeToWipe {
         /// Node ids or host names.
         #[arg(required = true, value_name = "NODE", value_delimiter = ',')]
         nodes: Vec<String>,
     },
-    /// Carry out a plan.
-    Apply(ApplyArgs),
-    /// Go on with the newest operation, if it has not ended, or undo it.
-    Resume(ResumeArgs),
-    /// Follow the operation that runs, from any terminal of this machine. Ends with it, with its exit code.
-    Watch(WatchArgs),
-    /// List operations: who, when, how long, result. With an ID, one of them with its steps.
-    History(HistoryArgs),
-    /// Run a script or a command on every host, or put a file there.
+    /// Inspect hosts: system, installation, processes, disks, limits, clock and certificates.
+    Hosts {
+        /// Host names from cluster.toml. The default is all hosts.
+        #[arg(value_name = "HOST", value_delimiter = ',')]
+        hosts: Vec<String>,
+    },
+    /// Write the state of the cluster as JSON.
+    Observe {
+        /// The file to write. The default is standard output.
+        #[arg(short, long, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
+    /// Run a script or a command on every host, or copy a file to them.
     Exec(ExecArgs),
-    /// Measure the documented commands beside kwscale, on a real cluster that is made for it.
+    /// Create and manage local clusters for practice and tests.
+    #[command(subcommand)]
+    Lab(LabCommand),
+    /// Compare the speed of kwscale with that of KWDB's documented commands, on a temporary real cluster.
     #[command(subcommand)]
     Bench(BenchCommand),
-    /// Take back the decommissioning mark of nodes; an operation that was stopped with this mark is undone and ended.
-    Recommission(RecommissionArgs),
-    /// Write the cluster.toml of a running cluster.
-    Init(InitArgs),
     /// Print a completion script for a shell.
     Completions(CompletionsArgs),
 }
@@ -155,15 +153,15 @@ impl Command {
 /// What `apply` takes.
 #[derive(Args, Debug)]
 pub(crate) struct ApplyArgs {
-    /// The plan, as written by plan -o.
+    /// The file that plan -o wrote.
     pub(crate) plan: PathBuf,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// The consent that the plan asks for, when it clears old data.
+    /// The token that the plan printed. Required if the plan clears old data.
     #[arg(long, value_name = "TOKEN")]
     pub(crate) consent: Option<String>,
-    /// Where the record of the operation is kept, in place of the directory beside the cluster's file.
+    /// The directory of journals. The default is kwscale-journal beside cluster.toml.
     #[arg(long, value_name = "DIR")]
     pub(crate) journal: Option<PathBuf>,
     #[command(flatten)]
@@ -173,17 +171,16 @@ pub(crate) struct ApplyArgs {
 /// What `resume` takes.
 #[derive(Args, Debug)]
 pub(crate) struct ResumeArgs {
-    /// Take back what the operation changed, as far as that goes, instead of going on.
+    /// Undo the operation as far as possible, instead of continuing it.
     #[arg(long)]
     pub(crate) undo: bool,
     /// Continue although a stream is enabled. Its target will miss rows.
     #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
     pub(crate) streams: Option<String>,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Where the record of the operation is kept, in place of the directory beside the cluster's file; or the record
-    /// itself, of an operation that is not the newest.
+    /// The directory of journals, or the journal file of an operation other than the newest.
     #[arg(long, value_name = "DIR|FILE")]
     pub(crate) journal: Option<PathBuf>,
     #[command(flatten)]
@@ -196,7 +193,7 @@ pub(crate) struct RecommissionArgs {
     /// Node ids or host names.
     #[arg(required = true, value_name = "NODE", value_delimiter = ',')]
     pub(crate) nodes: Vec<String>,
-    /// Where the record of a stopped operation is kept, in place of the directory beside the cluster's file.
+    /// The directory of journals. The default is kwscale-journal beside cluster.toml.
     #[arg(long, value_name = "DIR")]
     pub(crate) journal: Option<PathBuf>,
 }
@@ -205,43 +202,43 @@ pub(crate) struct RecommissionArgs {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("work").required(true))]
 pub(crate) struct ExecArgs {
-    /// A file of hosts, in place of the cluster's: a name or address a line, with its port where it has one, comments after #.
+    /// Read the hosts from this file instead of cluster.toml: one HOST or HOST:PORT on each line. A # starts a comment.
     #[arg(long, value_name = "FILE")]
     pub(crate) hosts_file: Option<PathBuf>,
-    /// The port of hosts that the file gives none.
+    /// The SSH port of hosts that have none in the file.
     #[arg(long, value_name = "PORT", requires = "hosts_file", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: Option<u16>,
-    /// Log in with this private key; without, with an SSH agent.
+    /// The private key to log in with. The default is the SSH agent.
     #[arg(long, value_name = "FILE", requires = "hosts_file")]
     pub(crate) key: Option<PathBuf>,
-    /// Trust the host keys in this file; without, those that ssh would trust. May be given again.
+    /// Trust the host keys in this file, instead of those that ssh trusts. Can be repeated.
     #[arg(long, value_name = "FILE", requires = "hosts_file")]
     pub(crate) known_hosts: Vec<PathBuf>,
-    /// Log in as this user; without, as oneself.
+    /// The user to log in as. The default is the current user.
     #[arg(long, value_name = "NAME", requires = "hosts_file")]
     pub(crate) user: Option<String>,
-    /// Run this local script, which sh reads from its standard input.
+    /// Run this local script with sh.
     #[arg(long, value_name = "FILE", group = "work")]
     pub(crate) script: Option<PathBuf>,
-    /// Run this command, without a shell. Takes everything that follows.
+    /// Run this command without a shell. All remaining arguments belong to it.
     #[arg(long, value_name = "ARGV", group = "work", num_args = 1.., allow_hyphen_values = true)]
     pub(crate) command: Vec<String>,
-    /// Put this local file there, whole or not at all, with its permission bits.
+    /// Copy this local file atomically, with its permission bits.
     #[arg(long, value_name = "FILE", group = "work", requires = "to")]
     pub(crate) put: Option<PathBuf>,
-    /// What the file is called there.
+    /// The destination path of --put.
     #[arg(long, value_name = "PATH", requires = "put", conflicts_with_all = ["script", "command"])]
     pub(crate) to: Option<String>,
-    /// Do it so many times, over the same connections. No host waits for the rounds of another.
+    /// Repeat N times over the same connections. Hosts do not wait for each other.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) rounds: u32,
-    /// Hosts at once. Connections are made by at most 8 at once in any case.
+    /// The number of hosts to run on concurrently. At most 8 connections are opened at a time.
     #[arg(long, value_name = "N", default_value = "64", value_parser = at_once)]
     pub(crate) at_once: usize,
-    /// After so long a command is ended; connecting counts.
+    /// End a command after this time, which includes connecting.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = wait, allow_hyphen_values = true)]
     pub(crate) deadline: SignedDuration,
-    /// One JSON object a line for each host and round; the same as --format json.
+    /// Print one line of JSON for each host and round. The same as --format json.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -249,7 +246,7 @@ pub(crate) struct ExecArgs {
 fn at_once(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(hosts @ 1..=10_000) => Ok(hosts),
-        _ => Err("write a number of 1 to 10000".to_owned()),
+        _ => Err("expected a number from 1 to 10000".to_owned()),
     }
 }
 
@@ -347,7 +344,7 @@ mod tests {
             let line = ["kwscale", "plan", "scale-in", "4", &format!("--batch={batch}")];
             let error = Cli::try_parse_from(line).unwrap_err().to_string();
             assert!(
-                error.contains("--batch") && error.contains("write a number of nodes, of 1 to"),
+                error.contains("--batch") && error.contains("expected a number of nodes from 1 to"),
                 "{error}"
             );
         }

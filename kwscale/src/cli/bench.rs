@@ -9,7 +9,7 @@ use super::PaceArg;
 /// What is measured.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
-    /// Scale a real cluster in from four nodes to three: by the documented commands, and by kwscale over the admin RPC.
+    /// Scale a real cluster in from four nodes to three, once with the documented commands and once with kwscale.
     ScaleIn(ScaleInArgs),
 }
 
@@ -19,16 +19,16 @@ pub(crate) struct ScaleInArgs {
     /// The real kwbase.
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) kwbase: PathBuf,
-    /// A directory that is absent or empty; what is made there is deleted at the end.
+    /// A new or empty directory. Its contents are deleted at the end.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Ranges of a table with small rows.
+    /// Create a table with this many ranges.
     #[arg(long, value_name = "N", default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) ranges: u32,
-    /// The pace of kwscale's way.
+    /// The --pace that kwscale uses.
     #[arg(long, value_enum, default_value = "full")]
     pub(crate) pace: PaceArg,
-    /// With certificates.
+    /// Use a secure cluster.
     #[arg(long)]
     pub(crate) secure: bool,
 }

@@ -9,8 +9,8 @@ use kwdb_scale_core::topology::Address;
 /// What `init` takes.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The file is written to --cluster, cluster.toml unless given, and never over one that is there. Hosts are called by the first part \
-of their names where all have names (db1.example.com is db1), else n1, n2 and so on by node id.
+The file is written to --cluster, and an existing file is never overwritten. If all hosts have DNS names, each is named after its \
+first label (db1.example.com becomes db1). Otherwise they are named n1, n2 and so on, by node id.
 
 A secure cluster:
   kwscale init --seed db1:26257 --certs /etc/kaiwudb/certs
@@ -19,10 +19,10 @@ pub(crate) struct InitArgs {
     /// The SQL address of any member, such as 10.0.0.1:26257.
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) seed: Address,
-    /// The cluster is secure; the directory with ca.crt, client.USER.crt and client.USER.key.
+    /// For a secure cluster, the directory with ca.crt, client.USER.crt and client.USER.key.
     #[arg(long, value_name = "DIR")]
     pub(crate) certs: Option<PathBuf>,
-    /// Log in as this SQL user, who needs the admin role; as root when left out.
+    /// The SQL user, who needs the admin role. The default is root.
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
     /// Log in with the password in the first line of this file.

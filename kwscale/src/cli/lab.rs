@@ -7,9 +7,9 @@ use clap::{Args, Subcommand, ValueEnum};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LabCommand {
-    /// Make a cluster in a new directory; comes back when nothing is under-replicated.
+    /// Create a cluster in a new directory, and wait until its ranges are replicated.
     Up(UpArgs),
-    /// Describe one more host in the lab's file; starts no node.
+    /// Add a host to the lab's cluster.toml, without starting a node.
     Add(LabAdd),
     /// Show the hosts, their addresses and which nodes run.
     Status(LabDir),
@@ -19,17 +19,17 @@ pub(crate) enum LabCommand {
     Restart(LabNode),
     /// Run a command on a host as root, without SSH (--hosts netns).
     Run(LabRun),
-    /// Pull a host's cable (--hosts netns).
+    /// Disconnect a host from the network (--hosts netns).
     Cut(LabNode),
-    /// Put a host's cable in again (--hosts netns).
+    /// Reconnect a host to the network (--hosts netns).
     Heal(LabNode),
-    /// End a host's sshd with every session (--hosts netns).
+    /// Stop a host's sshd and all its sessions (--hosts netns).
     StopSshd(LabNode),
     /// Start a host's sshd (--hosts netns).
     StartSshd(LabNode),
-    /// Give a host another host key, of which known_hosts is not told (--hosts netns).
+    /// Change a host's key without updating known_hosts (--hosts netns).
     Rekey(LabNode),
-    /// End every process of the lab and delete what it made.
+    /// Stop every process of the lab, and delete its files.
     Down(LabDir),
 }
 
@@ -39,34 +39,34 @@ pub(crate) struct UpArgs {
     /// A directory that is absent or empty.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Nodes to start.
+    /// The number of nodes.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=30))]
     pub(crate) nodes: u32,
-    /// With certificates, made in the directory.
+    /// Create a secure cluster, with its certificates in the directory.
     #[arg(long)]
     pub(crate) secure: bool,
-    /// With `start-single-replica`.
+    /// Start the nodes with `start-single-replica`.
     #[arg(long)]
     pub(crate) single_replica: bool,
-    /// A real kwbase, in place of the twin.
+    /// Run this real kwbase instead of simulated nodes.
     #[arg(long, value_name = "PATH")]
     pub(crate) kwbase: Option<PathBuf>,
-    /// Ranges of a table to make.
+    /// Create a table with this many ranges.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=2000))]
     pub(crate) ranges: u32,
-    /// Stores of each node.
+    /// The number of stores on each node.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
     pub(crate) stores_per_node: u32,
-    /// How much faster than real the twin's time goes.
+    /// How many times faster than real time the simulated nodes run.
     #[arg(long, value_name = "X", default_value_t = 1.0)]
     pub(crate) speed: f64,
-    /// What a host is.
+    /// The kind of hosts.
     #[arg(long, value_enum, default_value = "processes")]
     pub(crate) hosts: HostsArg,
-    /// As whom kwscale logs in on the hosts (--hosts netns).
+    /// The user that kwscale logs in as (--hosts netns).
     #[arg(long, value_enum, default_value = "root")]
     pub(crate) login: LoginArg,
-    /// With what nodes are started, marked and stopped (deploy.sh: --hosts netns).
+    /// How nodes are started, decommissioned and stopped. deploy.sh requires --hosts netns.
     #[arg(long, value_enum, default_value = "kwbase")]
     pub(crate) method: MethodArg,
 }
@@ -86,7 +86,7 @@ pub(crate) enum MethodArg {
 pub(crate) enum HostsArg {
     /// A directory and loopback ports of this machine.
     Processes,
-    /// A machine of its own, with an address, files, processes and an sshd; Linux, as root.
+    /// A namespace with its own address, files, processes and sshd. Requires Linux and root.
     Netns,
 }
 
@@ -95,7 +95,7 @@ pub(crate) enum HostsArg {
 pub(crate) enum LoginArg {
     /// root itself.
     Root,
-    /// The user kaiwudb, for whom `sudo -n` does everything.
+    /// The user kaiwudb, with passwordless sudo.
     Kaiwudb,
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct LabAdd {
     /// The lab's directory.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Leave the certificates out, as on a machine on which KWDB was only installed (--hosts netns).
+    /// Install no certificates, as on a new machine (--hosts netns).
     #[arg(long)]
     pub(crate) without_certs: bool,
 }

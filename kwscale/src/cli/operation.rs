@@ -14,10 +14,10 @@ pub(crate) enum EventsArg {
 /// How an operation runs and is shown.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct RunArgs {
-    /// Print each event when it happens, in place of progress and result. The last one has the exit code.
+    /// Print each event instead of progress and the result. The last event has the exit code.
     #[arg(long, value_enum, value_name = "FORM")]
     pub(crate) events: Option<EventsArg>,
-    /// Return when the operation has begun. It goes on when this terminal is closed: follow it by watch.
+    /// Run the operation in the background, where it survives this terminal. Follow it with watch.
     #[arg(long, conflicts_with = "events")]
     pub(crate) detach: bool,
     /// Given by --detach to the process that runs the operation: leave the terminal.
@@ -28,10 +28,10 @@ pub(crate) struct RunArgs {
 /// What `watch` takes.
 #[derive(Args, Debug)]
 pub(crate) struct WatchArgs {
-    /// Print each event in place of progress and result. The last one has the exit code.
+    /// Print each event instead of progress and the result. The last event has the exit code.
     #[arg(long, value_enum, value_name = "FORM")]
     pub(crate) events: Option<EventsArg>,
-    /// Where the records of operations are kept, in place of the directory beside the cluster's file.
+    /// The directory of journals. The default is kwscale-journal beside cluster.toml.
     #[arg(long, value_name = "DIR")]
     pub(crate) journal: Option<PathBuf>,
 }
@@ -39,10 +39,10 @@ pub(crate) struct WatchArgs {
 /// What `history` takes.
 #[derive(Args, Debug)]
 pub(crate) struct HistoryArgs {
-    /// Show one operation with its steps: its number in the list, or the beginning of its id or of its plan's.
+    /// The operation to show: its number in the list, or a prefix of its id or of its plan's id.
     #[arg(value_name = "ID")]
     pub(crate) id: Option<String>,
-    /// Where the records of operations are kept, in place of the directory beside the cluster's file.
+    /// The directory of journals. The default is kwscale-journal beside cluster.toml.
     #[arg(long, value_name = "DIR")]
     pub(crate) journal: Option<PathBuf>,
 }

@@ -22,33 +22,31 @@ pub(crate) struct RequestOptions {
     /// Write the plan to this file, for apply.
     #[arg(short, long, global = true, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
-    /// Wait up to so long (30s, 10m, 1h) until nothing refuses that passes by itself.
+    /// Wait up to this time (30s, 10m, 1h) for temporary refusals to clear.
     #[arg(long, global = true, value_name = "DURATION", value_parser = wait, allow_hyphen_values = true)]
     pub(crate) wait_healthy: Option<SignedDuration>,
     /// What to do with the balancing of time-series ranges.
     #[arg(long, global = true, value_enum, default_value = "leave")]
     pub(crate) redistribution: RedistributionArg,
-    /// What ends a scale-in.
+    /// What to do with a node once it is empty.
     #[arg(long, global = true, value_enum, default_value = "stop")]
     pub(crate) finish: FinishArg,
     /// Do not wait until ranges and leases are spread evenly after a scale-out.
     #[arg(long, global = true)]
     pub(crate) no_await_balance: bool,
-    /// Drain emptied nodes as a step of its own before they are stopped.
+    /// Drain empty nodes in a separate step before they are stopped.
     #[arg(long, global = true)]
     pub(crate) drain: bool,
-    /// Clear what a removed node left on a host that comes back: aside renames the directories, delete deletes what they
-    /// hold. The plan shows which; apply wants its consent.
+    /// Clear the data of a removed node from a new host. The plan lists the directories, and apply requires its consent token.
     #[arg(long, global = true, value_enum, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "aside")]
     pub(crate) wipe_old_data: Option<WipeArg>,
-    /// Where the certificates of hosts that join a secure cluster come from.
+    /// How new hosts of a secure cluster get their certificates.
     #[arg(long, global = true, value_enum, default_value = "present")]
     pub(crate) certificates: CertificatesArg,
-    /// How soon servers look at the ranges of leaving nodes.
+    /// When to ask KWDB to move the ranges of leaving nodes without waiting for its scanner.
     #[arg(long, global = true, value_enum, default_value = "tail")]
     pub(crate) pace: PaceArg,
-    /// At most so many nodes leave at a time; all of them, marked together, when it is not given. With --one-by-one so many join and leave
-    /// at a time.
+    /// The number of nodes that leave at a time. The default is all of them, or 1 with --one-by-one.
     #[arg(long, global = true, value_name = "NODES", value_parser = batch)]
     pub(crate) batch: Option<NonZeroU32>,
     /// What to do while a stream is enabled.
@@ -60,12 +58,12 @@ pub(crate) struct RequestOptions {
 pub(super) fn wait(text: &str) -> Result<SignedDuration, String> {
     match text.parse::<SignedDuration>() {
         Ok(wait) if wait.is_positive() && wait <= LONGEST => Ok(wait),
-        _ => Err("write a time above nothing and up to a year, such as 30s, 10m or 1h".to_owned()),
+        _ => Err("expected a positive duration of at most one year, such as 30s, 10m or 1h".to_owned()),
     }
 }
 
 fn batch(text: &str) -> Result<NonZeroU32, String> {
-    text.parse().map_err(|_| format!("write a number of nodes, of 1 to {}", u32::MAX))
+    text.parse().map_err(|_| format!("expected a number of nodes from 1 to {}", u32::MAX))
 }
 
 /// See [`Redistribution`].
@@ -73,20 +71,20 @@ fn batch(text: &str) -> Result<NonZeroU32, String> {
 pub(crate) enum RedistributionArg {
     /// Leave the setting as it is.
     Leave,
-    /// Switch it off and leave it so.
+    /// Disable it permanently.
     Off,
-    /// Switch it off for the time of the operation.
+    /// Disable it during the operation.
     OffDuring,
 }
 
 /// See [`Certificates`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum CertificatesArg {
-    /// They lie there already.
+    /// Use the certificates that are on the host.
     Present,
-    /// They are made where the authority's key lies, and installed.
+    /// Issue them on the machine that has the CA's key, and install them.
     Issue,
-    /// As the KWDB page does it: the authority's key is carried to the host, and they are made there.
+    /// Copy the CA's key to the host and issue them there, as KWDB's manual does.
     Archive,
 }
 
@@ -102,11 +100,11 @@ pub(crate) enum StreamsArg {
 /// See [`Pace`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum PaceArg {
-    /// When their scanner comes to them.
+    /// Never.
     Server,
-    /// When moving becomes slow they are asked to look at what is left.
+    /// When progress slows down.
     Tail,
-    /// They are asked from the start.
+    /// From the start.
     Full,
 }
 
@@ -124,46 +122,45 @@ pub(crate) enum FinishArg {
 pub(crate) enum WipeArg {
     /// Rename the directories.
     Aside,
-    /// Delete what they hold.
+    /// Delete their contents.
     Delete,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ChangeCommand {
-    /// Start nodes on hosts and have them join.
+    /// Add a node on each host.
     ScaleOut {
-        /// Host names of the cluster's file, in order of joining.
+        /// Host names from cluster.toml, in the order in which they join.
         #[arg(required = true, value_name = "HOST", value_delimiter = ',')]
         hosts: Vec<String>,
     },
-    /// Move everything off nodes, then stop them.
+    /// Decommission nodes, then stop them.
     ScaleIn {
         /// Node ids or host names.
         #[arg(required = true, value_name = "NODE", value_delimiter = ',')]
         nodes: Vec<String>,
-        /// These nodes are dead, and their machines will not come back: remove them without them. Name all dead nodes at once.
+        /// The nodes are dead, and their machines will never return. Name all dead nodes at once.
         #[arg(long)]
         gone: bool,
     },
-    /// Add nodes, then move everything off others.
+    /// Add nodes, then decommission and stop others.
     Replace {
-        /// Node ids or host names of those that leave.
+        /// Ids or host names of the nodes to remove.
         #[arg(required = true, value_name = "NODE", value_delimiter = ',')]
         nodes: Vec<String>,
-        /// Host names of those that come.
+        /// Names of the hosts to add.
         #[arg(long = "with", required = true, value_name = "HOST", num_args = 1.., value_delimiter = ',')]
         with: Vec<String>,
-        /// The nodes that leave are dead, and their machines will not come back: replace them without them. Name all dead nodes at
-        /// once.
+        /// The nodes to remove are dead, and their machines will never return. Name all dead nodes at once.
         #[arg(long)]
         gone: bool,
         /// Join one host, remove one node, and repeat: one spare machine is enough to replace all nodes.
         #[arg(long, conflicts_with = "gone")]
         one_by_one: bool,
     },
-    /// Add and remove nodes until the members are exactly those of these hosts.
+    /// Add and remove nodes until exactly these hosts are members.
     Reach {
-        /// Host names of the cluster's file: all that shall have a node.
+        /// Names of all hosts that should have a node.
         #[arg(required = true, value_name = "HOST", value_delimiter = ',')]
         hosts: Vec<String>,
         /// Join one host, remove one node, and repeat: one spare machine is enough to replace all nodes.
