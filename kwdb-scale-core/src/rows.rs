@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::fact::Fact;
+use crate::host_facts::text;
 use crate::start_command::SharedFlags;
 use crate::topology::{Address, ClusterId, Locality, NodeId, RangeId, StartMode, StoreId};
 
@@ -370,4 +371,11 @@ impl StreamRow {
     pub fn new(name: impl Into<String>, is_enabled: bool, end_time: Option<Timestamp>) -> Self {
         Self { name: name.into(), is_enabled, end_time }
     }
+}
+
+/// Returns the name of a stream as SQL takes it, without control characters.
+pub(crate) fn stream_name(name: &str) -> String {
+    let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+    if is_plain { name.to_owned() } else { format!("\"{}\"", text(name).replace('"', "\"\"")) }
 }

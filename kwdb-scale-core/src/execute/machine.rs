@@ -115,7 +115,7 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
     if state.scratch.stage == Stage::Step && state.step_at_hand().is_none() {
         let mut notes = state.ledger.notes.clone();
         notes.extend(state.ledger.plan.never_again());
-        notes.extend(steps::streams::ending(&state.ledger));
+        notes.extend(state.ledger.stream_gaps.iter().map(ToString::to_string));
         return end(state, End::Done(notes), effects);
     }
     let mut look = match state.scratch.stage {
@@ -339,7 +339,8 @@ fn done(state: &mut State, at: Timestamp, note: String, effects: &mut Vec<Effect
             effects.push(Effect::Notify(Progress::StepDone { step: step + 1, note }));
         }
         Stage::Undo => {
-            let notes = [steps::undo::summary(state, note), steps::streams::ending(&state.ledger)].concat();
+            let mut notes = steps::undo::summary(state, note);
+            notes.extend(state.ledger.stream_gaps.iter().map(ToString::to_string));
             let undone = match state.ledger.yielded_to.is_empty() {
                 true => End::Undone(notes),
                 false => End::Stopped(verdict::yielded(state, notes)),

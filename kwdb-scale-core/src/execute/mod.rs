@@ -23,7 +23,7 @@ mod watch;
 
 pub use crate::journal::{
     self, Act, ActResult, Cancel, Certification, End, JournalRecord, Ledger, OutOfOrder, Record,
-    SavedSetting, StopReason, Stopped,
+    SavedSetting, StopReason, Stopped, StreamGap,
 };
 pub use crate::ports::Ports;
 pub use awaited::Awaited;

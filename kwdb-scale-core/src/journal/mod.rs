@@ -4,6 +4,7 @@
 //! done. The first record holds the whole plan: a journal is all that `resume` needs.
 
 mod record;
+mod stream_gap;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use record::{
     Act, ActResult, Cancel, Certification, End, Ledger, OutOfOrder, Record, SavedSetting, StopReason, Stopped,
 };
+pub use stream_gap::StreamGap;
 
 use crate::canonical;
 

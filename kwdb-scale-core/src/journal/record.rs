@@ -6,10 +6,10 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::StreamGap;
 use crate::plan::{OldDirectory, Plan, Step};
 use crate::port_error::PortErrorKind;
 use crate::request::{Certificates, Goal, Streams};
-use crate::rows::StreamRow;
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId, StartMode};
 
 /// Something that changes the cluster or a host. Recorded before it is done.
@@ -290,13 +290,10 @@ pub enum Record {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         seen: Option<Timestamp>,
     },
-    /// The streams of the cluster, as they were last seen. Never recorded for a cluster without streams.
+    /// The streams of the cluster have changed. Never recorded for a cluster without streams.
     Streams {
-        /// The streams.
-        streams: Vec<StreamRow>,
-        /// When a node first died, or was started or stopped while a stream was enabled.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        interrupted: Option<Timestamp>,
+        /// One gap for each stream.
+        gaps: Vec<StreamGap>,
     },
     /// From here on, enabled streams do not stop the operation.
     StreamsIgnored,
@@ -368,9 +365,8 @@ pub struct Ledger {
     pub ended: Option<End>,
     /// What each finished step proved.
     pub notes: Vec<String>,
-    /// See [`Record::Streams`].
-    pub(crate) streams: Vec<StreamRow>,
-    pub(crate) streams_interrupted: Option<Timestamp>,
+    /// The streams whose targets may lack rows.
+    pub stream_gaps: Vec<StreamGap>,
     /// The goal of the plan, with the options that were changed when the operation was resumed.
     pub(crate) goal: Goal,
 }
@@ -407,8 +403,7 @@ impl Ledger {
             cancel: None,
             ended: None,
             notes: Vec::new(),
-            streams: Vec::new(),
-            streams_interrupted: None,
+            stream_gaps: Vec::new(),
         }
     }
 
@@ -506,10 +501,7 @@ impl Ledger {
                 self.cancel = Some(Cancel::Undo);
                 self.yielded_to.extend(to);
             }
-            Record::Streams { streams, interrupted } => {
-                self.streams.clone_from(streams);
-                self.streams_interrupted = *interrupted;
-            }
+            Record::Streams { gaps } => self.stream_gaps.clone_from(gaps),
             Record::StreamsIgnored => {
                 self.goal = self.goal.with(self.goal.extra_options().streams(Streams::Ignore));
             }

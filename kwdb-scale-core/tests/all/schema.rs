@@ -27,7 +27,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::request::{
     Certificates, ExtraOptions, Finish, Goal, NodeRef, OldData, Pace, Redistribution, Streams,
 };
-use kwdb_scale_core::rows::{JobRow, RangeKind, StreamRow};
+use kwdb_scale_core::rows::{JobRow, RangeKind};
 use kwdb_scale_core::schema::ReadError;
 use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
 use serde::de::DeserializeOwned;
@@ -402,7 +402,10 @@ fn records() -> Vec<Record> {
     records.extend([
         Record::Admitted,
         Record::Resumed,
-        Record::Streams { streams: vec![StreamRow::new("s", false, Some(now()))], interrupted: Some(now()) },
+        serde_json::from_value(
+            json!({"streams": {"gaps": [{"name": "s", "is_enabled": false, "since": now()}]}}),
+        )
+        .unwrap(),
         Record::StreamsIgnored,
         Record::ResumedBy { by: "ops@bastion".into(), seen: Some(Timestamp::UNIX_EPOCH) },
     ]);

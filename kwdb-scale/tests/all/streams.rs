@@ -97,6 +97,9 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
         let world = world();
         let cluster = Cluster::simulated(&world);
         let address = SimHost::numbered(host).address;
+        world.cluster().set_stream("s", true);
+        world.cluster().set_stream("s", false);
+        let off = world.now();
         let runs = || world.cluster().gateway(&address).is_ok();
         let ran = runs();
         let stopped = enable_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
@@ -106,10 +109,9 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
         let again = cluster.resume(paused.past()).await.unwrap().wait().await.unwrap_err();
         assert_eq!(again.reason(), Some(StopReason::Streams));
 
-        let before = world.now();
         let proof = cluster.resume_ignoring_streams(paused.past()).await.unwrap().wait().await.unwrap();
         assert_ne!(runs(), ran);
-        assert!(missing_from(&proof.to_string()) < before, "{proof}");
+        assert_eq!(off.duration_since(missing_from(&proof.to_string())).as_secs(), 60, "{proof}");
     }
 }
 
@@ -120,7 +122,20 @@ async fn an_undo_is_not_refused() {
     let operation = enable_meanwhile(&world, &cluster, Change::remove(["n4"])).await;
     operation.wait().await.unwrap_err();
     let undone = operation.undo().await.unwrap();
-    assert!(!undone.to_string().contains("stream"), "no row was lost: {undone}");
+    assert!(undone.to_string().contains("stream s was enabled during the change"), "{undone}");
+}
+
+#[tokio::test]
+async fn a_stream_enabled_after_the_last_join_keeps_its_gap() {
+    let world = world();
+    let cluster = Cluster::simulated(&world);
+    world.cluster().set_stream("s", true);
+    world.cluster().set_stream("s", false);
+    let off = world.now();
+    let proof =
+        enable_meanwhile(&world, &cluster, Change::add(["n5"])).await.wait().await.unwrap().to_string();
+    assert!(proof.contains("stream s was enabled during the change"), "{proof}");
+    assert_eq!(off.duration_since(missing_from(&proof)).as_secs(), 60, "{proof}");
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{Cluster, History, Past, PastStep, Resumption, Snapshot, in_words};
-use kwdb_scale_core::execute::{End, StopReason};
+use kwdb_scale_core::execute::{End, StopReason, StreamGap};
 use kwdb_scale_core::topology::{ClusterId, HostName};
 use kwdb_scale_local::FileJournals;
 use serde::Serialize;
@@ -335,12 +335,19 @@ struct Details<'a> {
     entry: Entry,
     /// The steps that were begun.
     begun: &'a [PastStep],
+    /// The streams whose targets may lack rows.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    stream_gaps: &'a [StreamGap],
 }
 
 fn details(ui: &Ui, record: &Record<'_>, past: &Past) -> Result<Exit, Failure> {
     if ui.json() {
-        let details =
-            Details { schema: "kwscale.operation/v1", entry: record.entry(past), begun: past.steps() };
+        let details = Details {
+            schema: "kwscale.operation/v1",
+            entry: record.entry(past),
+            begun: past.steps(),
+            stream_gaps: &past.ledger().stream_gaps,
+        };
         ui.print_json(&details)?;
     } else {
         ui.show(details_text(record, past));
@@ -377,6 +384,7 @@ fn details_text(record: &Record<'_>, past: &Past) -> String {
         text.push_str(&table(&["", "began", "took", "step"], &rows));
         text.push('\n');
     }
+    text.extend(past.ledger().stream_gaps.iter().map(|gap| format!("{gap}\n")));
     text.push_str(&format!("journal: {}", record.survey.path(past).display()));
     text
 }

@@ -81,7 +81,10 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
         (Some(past), Some(last)) if let Some(end) = end => {
             outcome::tell(ui, past.ledger(), end, &record.next(past), last);
         }
-        (Some(past), _) => ui.show(record.text(past)),
+        (Some(past), _) => {
+            ui.show(record.text(past));
+            past.ledger().stream_gaps.iter().for_each(|gap| ui.show(gap));
+        }
         // Its journal is elsewhere.
         (None, Some(last)) if ui.json() => ui.print_json(last)?,
         (None, Some(last)) => ui.show(last),

@@ -24,4 +24,7 @@ pub(crate) fn refused_then_ignored(case: &Case) {
     let resumed = lab.kwscale(&["resume", "--yes", "--streams", "ignore"]);
     resumed.exit(0).says(&["stream s was enabled during the change: rows may be missing from 20"]);
     assert_eq!(lab.status().class(4), "removed");
+    lab.kwscale(&["watch"]).exit(0).says(&["rows may be missing from 20"]);
+    lab.kwscale(&["history", "1"]).exit(0).says(&["rows may be missing from 20"]);
+    assert_eq!(lab.kwscale(&["history", "1", "--format", "json"]).json()["stream_gaps"][0]["name"], "s");
 }

@@ -3,9 +3,8 @@
 use super::Problem;
 use crate::assess::Context;
 use crate::fact::Fact;
-use crate::host_facts::text;
 use crate::request::{Goal, Streams};
-use crate::rows::StreamRow;
+use crate::rows::{StreamRow, stream_name};
 
 /// How to change a cluster without losing rows of a stream.
 pub(crate) const SWITCH_STREAMS_OFF: &str = "switch each stream off with ALTER STREAM … SET enable='off', and fill its target \
@@ -18,7 +17,7 @@ pub(crate) fn ignores_streams(goal: &Goal) -> bool {
 
 /// Returns a sentence that names the enabled streams, or `None` if there is none.
 pub(crate) fn enabled_streams(streams: &[StreamRow]) -> Option<String> {
-    let names: Vec<String> = streams.iter().filter(|s| s.is_enabled).map(|s| text(&s.name)).collect();
+    let names: Vec<String> = streams.iter().filter(|s| s.is_enabled).map(|s| stream_name(&s.name)).collect();
     match names.as_slice() {
         [] => None,
         [name] => Some(format!("stream {name} is enabled, and its target would miss rows")),

@@ -17,7 +17,7 @@ mod rivals;
 pub(super) mod setting;
 mod stall;
 pub(super) mod stop;
-pub(super) mod streams;
+mod streams;
 pub(super) mod undo;
 pub(super) mod verdict;
 pub(super) mod verify;

@@ -74,10 +74,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     let refusals: Vec<String> =
         refusing.iter().map(ToString::to_string).chain(old_data(&plan, ctx.obs)).collect();
     if drift.is_empty() && refusals.is_empty() && assessment.change == plan.change {
-        // The death of a node has ended the capture of every stream.
-        let died =
-            plan.gone().iter().filter_map(|id| ctx.obs.nodes.get(id)?.expiration.known().copied()).min();
-        super::streams::remember(ctx, died);
+        super::streams::remember(ctx);
         return Verdict::Done("the cluster is as it was when the plan was made".into());
     }
     // Gossip may lose sight of a node for a moment, and gauges lag ten seconds; what is really so is so in the next

@@ -1,12 +1,11 @@
-//! Checks the streams before each join and each stop, and reports which targets may lack rows.
+//! Checks the streams before each join and each stop, and records which targets may lack rows.
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::verdict::{self, Ctx, Verdict};
 use crate::assess::{SWITCH_STREAMS_OFF, enabled_streams, ignores_streams};
 use crate::fact::Fact;
-use crate::host_facts::text;
-use crate::journal::{Ledger, Record, StopReason};
+use crate::journal::{Record, StopReason, StreamGap};
 use crate::rows::StreamRow;
 
 /// A stream also loses the rows of its last checkpoint interval, which is 10 s by default.
@@ -22,7 +21,7 @@ pub(super) fn closed_gate(ctx: &mut Ctx<'_>) -> Option<Verdict> {
             return Some(verdict::gate(ctx, vec![format!("whether a stream is enabled is unknown: {why}")]));
         }
     };
-    remember(ctx, (is_ignored && enabled.is_some()).then_some(ctx.at));
+    remember(ctx);
     let message = enabled?;
     if is_ignored {
         ctx.note(format!("warning: {message}"));
@@ -31,35 +30,35 @@ pub(super) fn closed_gate(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let cures =
         [SWITCH_STREAMS_OFF.to_owned(), "or accept missing rows: add --streams ignore to resume".to_owned()];
     let next = cures.into_iter().chain(verdict::next_moves(ctx.state)).collect();
-    Some(Verdict::stop_with(StopReason::Streams, message, verdict::standing(ctx.state), next))
+    Some(Verdict::stop_with(StopReason::Streams, message, Vec::new(), next))
 }
 
-/// Records the streams that this poll has read, if they changed. `interrupted` is when their capture ended, if it did.
-pub(super) fn remember(ctx: &mut Ctx<'_>, interrupted: Option<Timestamp>) {
+/// Records the streams that this poll has read, if they changed. A stream keeps the gap that it had when it was first seen.
+pub(super) fn remember(ctx: &mut Ctx<'_>) {
     let Some(Fact::Known(streams)) = ctx.details().streams else { return };
-    let ledger = &ctx.state.ledger;
-    let interrupted = ledger.streams_interrupted.or(interrupted.filter(|_| !streams.is_empty()));
-    if streams != ledger.streams || interrupted != ledger.streams_interrupted {
-        ctx.records.push(Record::Streams { streams, interrupted });
+    let known = &ctx.state.ledger.stream_gaps;
+    let gap = |stream: StreamRow| {
+        let since = known
+            .iter()
+            .find(|gap| gap.name == stream.name)
+            .map_or_else(|| gap_start(ctx, &stream), |gap| gap.since);
+        StreamGap { name: stream.name, is_enabled: stream.is_enabled, since }
+    };
+    let gaps: Vec<StreamGap> = streams.into_iter().map(gap).collect();
+    if gaps != *known {
+        ctx.records.push(Record::Streams { gaps });
     }
 }
 
-/// Returns a line for each stream whose target may lack rows.
-pub(in super::super) fn ending(ledger: &Ledger) -> Vec<String> {
-    let line = |stream: &StreamRow| {
-        let (state, cure, stopped) = match stream.is_enabled {
-            true => {
-                ("was enabled during the change", "switch it off and on", Some(ledger.streams_interrupted?))
-            }
-            false => ("is disabled", "switch it on", stream.end_time),
-        };
-        let since = stopped.into_iter().chain(ledger.streams_interrupted).min();
-        let since = since.and_then(|time| time.checked_sub(MARGIN).ok()).map_or_else(
-            || "the time it was disabled".to_owned(),
-            |time| time.strftime("%Y-%m-%d %H:%M:%S+00:00").to_string(),
-        );
-        let name = text(&stream.name);
-        Some(format!("stream {name} {state}: rows may be missing from {since}; {cure}, and fill its target"))
-    };
-    ledger.streams.iter().filter_map(line).collect()
+/// Returns the earliest time at which a new stream may have missed rows, or `None` for its creation.
+fn gap_start(ctx: &Ctx<'_>, stream: &StreamRow) -> Option<Timestamp> {
+    let ledger = &ctx.state.ledger;
+    if ledger.admitted {
+        return None;
+    }
+    let stopped = if stream.is_enabled { *ctx.obs.server_time.known()? } else { stream.end_time? };
+    // The death of a node has ended the capture before KWDB noticed it.
+    let gone = ledger.plan.gone();
+    let deaths = gone.iter().filter_map(|id| ctx.obs.nodes.get(id)?.expiration.known().copied());
+    deaths.fold(stopped, Timestamp::min).checked_sub(MARGIN).ok()
 }

@@ -81,7 +81,7 @@ pub(super) fn judge(
     if let Some(verdict) = super::certify::judge_end(ctx) {
         return verdict;
     }
-    super::streams::remember(ctx, None);
+    super::streams::remember(ctx);
     let members: Vec<NodeId> = ctx.obs.members().into_iter().collect();
     let end = if finish == Finish::Stop { "removed" } else { "empty, still marked and running" };
     let left = match left {
