@@ -12,9 +12,9 @@ use super::event::{Effect, Event, Looked, Order, Progress};
 use super::state::{Stage, State, scan_pause};
 use super::steps::verdict::{self, Ctx, Verdict};
 use super::steps::{self, limits};
+use super::work::{Removal, Work};
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
-use crate::plan::Step;
 use crate::ports::Gateway;
 use crate::time::later;
 use crate::topology::Address;
@@ -37,7 +37,7 @@ pub(super) fn step_on(next: &mut State, at: Timestamp, event: Event) -> Vec<Effe
     }
     match event {
         Event::Start => {
-            let stage = next.scratch.stage;
+            let stage = next.stage;
             next.enter(stage, at);
             announce(next, &mut effects);
             look(next, at, &mut effects);
@@ -46,12 +46,11 @@ pub(super) fn step_on(next: &mut State, at: Timestamp, event: Event) -> Vec<Effe
         Event::Looked(looked) => judge(next, at, &looked, &mut effects),
         Event::Acted(result) => {
             let step = next.ledger.cursor;
-            next.scratch.acted_at = Some(at);
-            // Looked at for the act; what came of it is asked of the cluster.
-            next.scratch.want_host = false;
+            next.pacing.acted_at = Some(at);
+            next.work.acted();
             if matches!(result, ActResult::Failed { .. }) {
-                next.scratch.tries += 1;
-                next.scratch.failing_since.get_or_insert(at);
+                next.pacing.tries += 1;
+                next.pacing.failing_since.get_or_insert(at);
             }
             rest_after(next, at, &result);
             next.record(Record::Outcome { step, result }, &mut effects);
@@ -66,14 +65,14 @@ pub(super) fn step_on(next: &mut State, at: Timestamp, event: Event) -> Vec<Effe
 fn rest_after(state: &mut State, at: Timestamp, result: &ActResult) {
     if let ActResult::Failed { kind, .. } = result
         && kind.is_transient()
-        && let Some(address) = state.scratch.acted_via.clone()
+        && let Some(address) = state.pacing.acted_via.clone()
     {
         state.rest(address, at);
     }
 }
 
 fn announce(state: &State, effects: &mut Vec<Effect>) {
-    if state.scratch.stage == Stage::Step && state.step_at_hand().is_some() {
+    if state.stage == Stage::Step && state.step_at_hand().is_some() {
         effects.push(Effect::Notify(Progress::StepStarted {
             step: state.ledger.cursor + 1,
             of: state.ledger.plan.steps.len(),
@@ -83,11 +82,11 @@ fn announce(state: &State, effects: &mut Vec<Effect>) {
 }
 
 fn cancel(state: &mut State, at: Timestamp, how: Cancel, effects: &mut Vec<Effect>) {
-    if state.scratch.stage == Stage::Undo && how == Cancel::Undo {
+    if state.stage == Stage::Undo && how == Cancel::Undo {
         return look(state, at, effects);
     }
-    if how == Cancel::Leave && !state.scratch.leaves_soon && steps::guard::is_needed(state) {
-        state.scratch.leaves_soon = true;
+    if how == Cancel::Leave && !state.run.leaves_soon && steps::guard::is_needed(state) {
+        state.run.leaves_soon = true;
         return look(state, at, effects);
     }
     state.record(Record::CancelAsked { how }, effects);
@@ -112,25 +111,21 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
     if state.ledger.ended.is_some() {
         return;
     }
-    if state.scratch.stage == Stage::Step && state.step_at_hand().is_none() {
+    if state.stage == Stage::Step && state.step_at_hand().is_none() {
         let mut notes = state.ledger.notes.clone();
         notes.extend(state.ledger.plan.never_again());
         notes.extend(state.ledger.stream_gaps.iter().map(ToString::to_string));
         return end(state, End::Done(notes), effects);
     }
-    let mut look = match state.scratch.stage {
-        Stage::Preflight => steps::preflight::look(state, at),
-        Stage::Undo => steps::undo::look(state, at),
-        Stage::Step => steps::look(state, at),
-    };
+    let mut look = steps::look(state, at);
     look.begun = steps::begun::look(state, at);
     effects.push(Effect::Look(look));
 }
 
 fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Effect>) {
     note_gateways(state, at, looked);
-    state.scratch.scan_took = looked.scan_took;
-    state.scratch.wake = None;
+    state.pacing.scan_took = looked.scan_took;
+    state.pacing.wake = None;
     match sight(state, at, looked) {
         Sight::Enough => {}
         Sight::AskOthers => return look(state, at, effects),
@@ -144,22 +139,18 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
     obs.means.clone_from(&looked.means);
     obs.owned.clone_from(&looked.owned);
     let (mut notify, mut records) = (Vec::new(), Vec::new());
-    let stage = state.scratch.stage;
+    let mut work = std::mem::take(&mut state.work);
     let verdict = {
         let mut ctx =
             Ctx { at, state: &mut *state, looked, obs: &obs, notify: &mut notify, records: &mut records };
-        match (steps::begun::judge(&mut ctx), stage) {
-            (Some(verdict), _) => verdict,
-            (None, Stage::Preflight) => steps::preflight::judge(&mut ctx),
-            (None, Stage::Undo) => steps::undo::judge(&mut ctx),
-            (None, Stage::Step) => steps::judge(&mut ctx),
-        }
+        steps::begun::judge(&mut ctx).unwrap_or_else(|| steps::judge(&mut ctx, &mut work))
     };
+    state.work = work;
     effects.extend(notify.into_iter().map(Effect::Notify));
     for record in records {
         state.record(record, effects);
     }
-    if state.scratch.leaves_soon && may_leave(state, &verdict) {
+    if state.run.leaves_soon && may_leave(state, &verdict) {
         return cancel(state, at, Cancel::Leave, effects);
     }
     match verdict {
@@ -203,14 +194,14 @@ fn sight(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
         |g: &&Gateway| looked.replies.iter().any(|r| r.gateway == g.sql_address && r.result.is_ok());
     let answered = state.ledger.gateways.iter().filter(answers).count();
     if answered >= needed {
-        state.scratch.blind_since = None;
+        state.run.blind_since = None;
         return Sight::Enough;
     }
     let rested = state.ledger.gateways.iter().filter(|g| state.is_rested(g, at)).count();
     if rested >= needed {
         return Sight::AskOthers;
     }
-    let since = *state.scratch.blind_since.get_or_insert(at);
+    let since = *state.run.blind_since.get_or_insert(at);
     let limit = state.policy().stall_after;
     if at.duration_since(since) < limit {
         return Sight::Enough;
@@ -232,7 +223,7 @@ fn note_gateways(state: &mut State, at: Timestamp, looked: &Looked) {
         if silent && state.ledger.gateways.iter().any(|g| g.sql_address == *gateway) {
             state.rest(gateway.clone(), at);
         } else {
-            state.scratch.resting.remove(gateway);
+            state.run.resting.remove(gateway);
         }
     }
 }
@@ -247,8 +238,8 @@ const NEAR_THE_END: SignedDuration = SignedDuration::from_millis(500);
 const LEAST_PAUSE: SignedDuration = SignedDuration::from_millis(20);
 
 fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec<Effect>) {
-    let entered = *state.scratch.entered.get_or_insert(at);
-    let limit = match state.scratch.stage {
+    let entered = *state.pacing.entered.get_or_insert(at);
+    let limit = match state.stage {
         Stage::Step => limits::deadline(state),
         Stage::Preflight | Stage::Undo => state.policy().join_deadline,
     };
@@ -261,16 +252,16 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
     // Scans of the meta ranges take at most a tenth of the time. A drain spaces its scans by itself, so that its
     // cheap questions are asked more often; and when it ends soon that is noticed soon.
     let poll = state.policy().poll;
-    let pause = match state.step_at_hand() {
-        Some(Step::AwaitEmpty { .. }) if !state.ledger.withdrawn.is_empty() => poll.max(scan_pause(state)),
-        Some(Step::AwaitEmpty { .. }) if steps::guard::is_needed(state) => poll.min(NEAR_THE_END),
-        Some(Step::AwaitEmpty { .. } | Step::AwaitRepair { .. }) if state.scratch.drain.ends_soon(poll) => {
-            poll.min(NEAR_THE_END)
-        }
-        Some(Step::AwaitEmpty { .. } | Step::AwaitRepair { .. }) => poll,
+    let counting =
+        |removal: &Removal| if removal.moves.watch.ends_soon(poll) { poll.min(NEAR_THE_END) } else { poll };
+    let pause = match &state.work {
+        Work::Empty(_) if !state.ledger.withdrawn.is_empty() => poll.max(scan_pause(state)),
+        Work::Empty(work) if !work.guard.is_over => poll.min(NEAR_THE_END),
+        Work::Empty(work) => counting(&work.removal),
+        Work::Repair(removal) => counting(removal),
         _ => poll.max(scan_pause(state)),
     };
-    let pause = match state.scratch.wake {
+    let pause = match state.pacing.wake {
         Some(wake) => pause.min(wake.duration_since(at)).max(LEAST_PAUSE),
         None => pause,
     };
@@ -282,7 +273,7 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
 
 /// Back before the first act: a node that fell silent just now is drift as soon as its liveness has expired.
 fn unfit(state: &mut State, at: Timestamp, why: Vec<String>, effects: &mut Vec<Effect>) {
-    let since = *state.scratch.unfit_since.get_or_insert(at);
+    let since = *state.run.unfit_since.get_or_insert(at);
     let limit = state.policy().stall_after;
     let first = why.first().cloned().unwrap_or_default();
     if at.duration_since(since) >= limit {
@@ -314,21 +305,20 @@ fn order(state: &mut State, at: Timestamp, act: Act, effects: &mut Vec<Effect>) 
         }
         _ => {}
     }
-    state.scratch.over.retain(|(a, _)| *a != act);
-    state.scratch.quiet.retain(|(a, _)| *a != act);
+    state.run.over.retain(|(a, _)| *a != act);
+    state.pacing.quiet.retain(|(a, _)| *a != act);
     let step = state.ledger.cursor;
     state.record(Record::Intent { step, act: act.clone() }, effects);
     if state.ledger.ended.is_some() {
         return;
     }
-    state.scratch.acted_via = Some(via.sql_address.clone());
-    state.scratch.as_before.clear();
+    state.pacing.acted_via = Some(via.sql_address.clone());
     effects.push(Effect::Notify(Progress::Acting { act: act.clone() }));
     effects.push(Effect::Act(Box::new(Order { act, via, also, target, certify, deadline })));
 }
 
 fn done(state: &mut State, at: Timestamp, note: String, effects: &mut Vec<Effect>) {
-    match state.scratch.stage {
+    match state.stage {
         Stage::Preflight => {
             state.record(Record::Admitted, effects);
             effects.push(Effect::Notify(Progress::Note { text: note }));

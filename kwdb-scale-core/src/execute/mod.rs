@@ -20,6 +20,7 @@ mod steps;
 mod text;
 mod urgent;
 mod watch;
+mod work;
 
 pub use crate::journal::{
     self, Act, ActResult, Cancel, Certification, End, JournalRecord, Ledger, OutOfOrder, Record,

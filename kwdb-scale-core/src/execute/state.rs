@@ -5,19 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::event::Effect;
-use super::nudge::Nudges;
-use super::urgent::Urgent;
-use super::watch::{DrainWatch, Emptiness, Samples};
+use super::work::{Undoing, Work};
 use crate::journal::{Act, Cancel, End, Ledger, Record, StopReason, Stopped};
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::ports::{Gateway, StopNode};
-use crate::shrinking::Shrinking;
 use crate::time::later;
-use crate::topology::{Address, HostName, NodeId, RangeId};
-
-/// How long ranges that drop replicas wait for another operation to take its mark back.
-const FRESH: SignedDuration = SignedDuration::from_secs(20);
+use crate::topology::{Address, NodeId};
 
 /// A gateway that did not answer is not asked for so long. Each further time doubles it, up to [`LONGEST_REST`].
 const GATEWAY_REST: SignedDuration = SignedDuration::from_secs(15);
@@ -35,7 +29,10 @@ pub(super) struct Rest {
 pub struct State {
     /// The durable part. A replay of the journal gives it back.
     pub ledger: Ledger,
-    pub(super) scratch: Scratch,
+    pub(super) stage: Stage,
+    pub(super) run: Run,
+    pub(super) pacing: Pacing,
+    pub(super) work: Work,
 }
 
 /// The part of an operation that is under way.
@@ -46,102 +43,58 @@ pub(super) enum Stage {
     Undo,
 }
 
-/// Facts that are not recorded: a resume begins without them.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Scratch {
-    pub stage: Stage,
-    pub entered: Option<Timestamp>,
-    pub resting: BTreeMap<Address, Rest>,
-    /// How long the scans of the last look took.
-    pub scan_took: SignedDuration,
-    /// Since when fewer members answer than must agree.
-    pub blind_since: Option<Timestamp>,
-    pub samples: Samples,
-    pub emptiness: Emptiness,
-    pub drain: DrainWatch,
-    pub nudges: Nudges,
-    /// What is known of ranges that give up replicas.
-    pub guard: Guard,
-    /// The caller wants to leave as soon as no such range is left.
-    pub leaves_soon: bool,
-    /// Ranges that want one more replica, by the last look.
-    pub short: Vec<RangeId>,
-    pub tries: u32,
-    /// Since when acts of the step at hand fail, whatever else was done between them.
-    pub failing_since: Option<Timestamp>,
-    /// The next look also reads what range health needs.
-    pub want_health: bool,
-    /// The next look also looks at the host.
-    pub want_host: bool,
-    /// The next look also lists ranges: those that are left on leaving nodes, or all of them once an even spread is reached.
-    pub want_leftovers: bool,
-    /// Since when a condition for the next act is not met.
-    pub gate_since: Option<Timestamp>,
-    /// Since when the cluster is not fit for the first act, over all the looks before it.
-    pub unfit_since: Option<Timestamp>,
-    pub acted_at: Option<Timestamp>,
-    /// The gateway of the last act.
-    pub acted_via: Option<Address>,
-    pub said: BTreeSet<String>,
-    /// The least unevenness of the spread so far, and since when.
-    pub settled: Option<(f64, Timestamp)>,
-    /// Nodes that were told to stop, or are down. Kept from step to step.
-    pub down: BTreeMap<NodeId, Down>,
-    /// Nodes that go and whose owner could not be told in an undo, with the reason.
-    pub untold: BTreeMap<NodeId, String>,
-    /// Marked nodes that an undo found down and empty. `None` until it has counted.
-    pub removed: Option<BTreeSet<NodeId>>,
-    /// A wait ends at this time already.
-    pub wake: Option<Timestamp>,
-    /// Hosts that were seen to have the certificates that they had before, since the last act.
-    pub as_before: BTreeSet<HostName>,
-    /// Acts that were begun and are held for over, each with the reason why that could not be looked up, if so.
-    pub over: Vec<(Act, Option<String>)>,
-    /// Acts that were begun and of which nothing is seen, with the time since when.
-    pub quiet: Vec<(Act, Timestamp)>,
-}
-
-impl Scratch {
-    fn new(stage: Stage) -> Self {
-        Self {
-            stage,
-            entered: None,
-            resting: BTreeMap::new(),
-            blind_since: None,
-            scan_took: SignedDuration::ZERO,
-            samples: Samples::default(),
-            emptiness: Emptiness::default(),
-            drain: DrainWatch::default(),
-            nudges: Nudges::default(),
-            guard: Guard::default(),
-            leaves_soon: false,
-            short: Vec::new(),
-            tries: 0,
-            failing_since: None,
-            want_health: false,
-            want_host: false,
-            want_leftovers: false,
-            gate_since: None,
-            unfit_since: None,
-            acted_at: None,
-            acted_via: None,
-            said: BTreeSet::new(),
-            settled: None,
-            down: BTreeMap::new(),
-            untold: BTreeMap::new(),
-            removed: None,
-            wake: None,
-            as_before: BTreeSet::new(),
-            over: Vec::new(),
-            quiet: Vec::new(),
+impl Stage {
+    fn work(self, ledger: &Ledger) -> Work {
+        match self {
+            Self::Preflight => Work::Preflight { polls: 0 },
+            Self::Step => Work::of(ledger.plan.steps.get(ledger.cursor)),
+            Self::Undo => Work::Undo(Undoing::default()),
         }
     }
+}
+
+/// Facts that last from step to step, until the process ends.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Run {
+    pub resting: BTreeMap<Address, Rest>,
+    /// Since when fewer members answer than must agree.
+    pub blind_since: Option<Timestamp>,
+    /// Since when the cluster is not fit for the first action.
+    pub unfit_since: Option<Timestamp>,
+    /// The caller wants to stop as soon as no range drops replicas.
+    pub leaves_soon: bool,
+    /// Nodes that were told to stop, or are down.
+    pub down: BTreeMap<NodeId, Down>,
+    /// Interrupted actions that are presumed finished, each with the error if that could not be checked.
+    pub over: Vec<(Act, Option<String>)>,
+}
+
+/// The timers and retries that the machine keeps for any step.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Pacing {
+    pub entered: Option<Timestamp>,
+    /// Duration of the scans of the last poll.
+    pub scan_took: SignedDuration,
+    /// Number of failed actions, and the time of the first.
+    pub tries: u32,
+    pub failing_since: Option<Timestamp>,
+    /// Since when a condition for the next action is not met.
+    pub gate_since: Option<Timestamp>,
+    /// The time and the gateway of the last action.
+    pub acted_at: Option<Timestamp>,
+    pub acted_via: Option<Address>,
+    /// Notes that were already reported.
+    pub said: BTreeSet<String>,
+    /// The next poll is due at this time, or sooner.
+    pub wake: Option<Timestamp>,
+    /// Interrupted actions that show no activity, and since when.
+    pub quiet: Vec<(Act, Timestamp)>,
 }
 
 impl State {
     /// An operation that begins.
     pub fn new(plan: Plan) -> Self {
-        Self { ledger: Ledger::new(plan), scratch: Scratch::new(Stage::Preflight) }
+        Self::resume(Ledger::new(plan))
     }
 
     /// An operation that goes on after a replay.
@@ -151,7 +104,8 @@ impl State {
             (_, true) => Stage::Step,
             (_, false) => Stage::Preflight,
         };
-        Self { ledger, scratch: Scratch::new(stage) }
+        let work = stage.work(&ledger);
+        Self { ledger, stage, run: Run::default(), pacing: Pacing::default(), work }
     }
 
     pub(super) fn policy(&self) -> &Policy {
@@ -175,13 +129,13 @@ impl State {
     }
 
     pub(super) fn is_rested(&self, gateway: &Gateway, at: Timestamp) -> bool {
-        self.scratch.resting.get(&gateway.sql_address).is_none_or(|rest| rest.until <= at)
+        self.run.resting.get(&gateway.sql_address).is_none_or(|rest| rest.until <= at)
     }
 
     pub(super) fn rest(&mut self, address: Address, at: Timestamp) {
         let length =
-            self.scratch.resting.get(&address).map_or(GATEWAY_REST, |r| (r.length * 2).min(LONGEST_REST));
-        self.scratch.resting.insert(address, Rest { until: later(at, length), length });
+            self.run.resting.get(&address).map_or(GATEWAY_REST, |r| (r.length * 2).min(LONGEST_REST));
+        self.run.resting.insert(address, Rest { until: later(at, length), length });
     }
 
     /// How many views must agree: two, or as many members as stay.
@@ -205,20 +159,9 @@ impl State {
     }
 
     pub(super) fn enter(&mut self, stage: Stage, at: Timestamp) {
-        let resting = std::mem::take(&mut self.scratch.resting);
-        let over = std::mem::take(&mut self.scratch.over);
-        let down = std::mem::take(&mut self.scratch.down);
-        let Scratch { blind_since, unfit_since, leaves_soon, .. } = self.scratch;
-        self.scratch = Scratch {
-            resting,
-            over,
-            down,
-            blind_since,
-            unfit_since,
-            leaves_soon,
-            entered: Some(at),
-            ..Scratch::new(stage)
-        };
+        self.stage = stage;
+        self.pacing = Pacing { entered: Some(at), ..Pacing::default() };
+        self.work = stage.work(&self.ledger);
     }
 
     pub(super) fn record(&mut self, record: Record, effects: &mut Vec<Effect>) {
@@ -240,31 +183,8 @@ impl State {
 /// Returns the pause after a scan of the meta ranges, so that scans take a tenth of the time. It has a limit: one scan that hung must
 /// not put the operation to sleep for hours.
 pub(super) fn scan_pause(state: &State) -> SignedDuration {
-    let nine_times = state.scratch.scan_took.checked_mul(9).unwrap_or(SignedDuration::MAX);
+    let nine_times = state.pacing.scan_took.checked_mul(9).unwrap_or(SignedDuration::MAX);
     nine_times.min(state.policy().stall_after / 2)
-}
-
-/// Ranges that drop replicas because nodes are marked, as seen since the step began. See `steps::guard`.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Guard {
-    /// `None` before the first count.
-    pub left: Option<Shrinking>,
-    pub next_count: Option<Timestamp>,
-    /// Members that have not renewed their liveness record since none was left, with its expiration at that time.
-    pub unproven: Option<BTreeMap<NodeId, Timestamp>>,
-    /// None is left, and every remaining member was up all the time.
-    pub is_over: bool,
-    /// The marks that were taken back are seen cleared.
-    pub is_withdrawn: bool,
-    pub urgent: Urgent,
-    pub rivals: Rivals,
-}
-
-impl Guard {
-    /// Returns `true` while ranges drop replicas.
-    pub(super) fn is_urgent(&self) -> bool {
-        !self.is_over && self.left.as_ref().is_some_and(|left| !left.ranges.is_empty())
-    }
 }
 
 /// A node that was told to stop, or is down. See `steps::down`.
@@ -280,22 +200,4 @@ pub(super) struct Down {
     pub expired_since: Option<Timestamp>,
     /// It ran after that.
     pub is_back: bool,
-}
-
-/// Marks that others set. See `steps::rivals`.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Rivals {
-    /// When they were first seen.
-    pub since: Option<Timestamp>,
-    /// When they were last seen.
-    pub last: Option<Timestamp>,
-    /// They appeared so late that no operation set them that looked before.
-    pub are_late: bool,
-}
-
-impl Rivals {
-    /// Returns `true` if others marked nodes only moments ago.
-    pub(super) fn is_fresh(&self, at: Timestamp) -> bool {
-        self.since.is_some_and(|since| at.duration_since(since) < FRESH)
-    }
 }

@@ -36,14 +36,6 @@ impl Samples {
     }
 }
 
-/// The progress of the proof that nodes are empty.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Emptiness {
-    pub samples: Samples,
-    /// One member has counted zero, so both are asked from now on.
-    pub is_confirming: bool,
-}
-
 /// How far back the rate of a drain is taken.
 const RATE_WINDOW: SignedDuration = SignedDuration::from_mins(1);
 

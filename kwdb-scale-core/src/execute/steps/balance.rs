@@ -9,6 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::{EVEN_SPREAD, Look, Progress};
 use super::super::state::State;
+use super::super::work::Balancing;
 use super::names::name;
 use super::verdict::{Ctx, Verdict};
 use super::view::ask;
@@ -30,10 +31,10 @@ const LEASE_THRESHOLD: f64 = 0.05;
 const RANGES_LEFT: f64 = 2.0;
 const LEASES_LEFT: f64 = 5.0;
 
-pub(super) fn look(state: &State, at: Timestamp) -> Look {
+pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
     let setting = Query::Settings(vec![REBALANCE_THRESHOLD.to_owned()]);
     let mut queries = vec![Query::Liveness, Query::Nodes, Query::Stores, setting];
-    if state.scratch.want_leftovers {
+    if work.lists_ranges {
         queries.push(Query::Ranges);
     }
     ask(state, at, &queries, &[])
@@ -47,15 +48,15 @@ struct Count {
     leases: u64,
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
-    let has_ranges = std::mem::take(&mut ctx.state.scratch.want_leftovers);
+pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
+    let has_ranges = std::mem::take(&mut work.lists_ranges);
     if let (true, Fact::Known(ranges)) = (has_ranges, &ctx.obs.ranges) {
-        ctx.state.scratch.drain.copying(ctx.at, ranges);
+        work.watch.copying(ctx.at, ranges);
     }
-    match spread(ctx) {
+    match spread(ctx, work) {
         // The counts are those of all ranges, and relational ones alone can make them even.
         Verdict::Done(_) if !has_ranges && !ctx.state.ledger.joined.is_empty() => {
-            ctx.state.scratch.want_leftovers = true;
+            work.lists_ranges = true;
             Verdict::Again
         }
         Verdict::Done(note) => Verdict::Done(with_series(ctx, note)),
@@ -97,11 +98,11 @@ fn with_series(ctx: &Ctx<'_>, note: String) -> String {
     }
 }
 
-fn spread(ctx: &mut Ctx<'_>) -> Verdict {
+fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let counts = match counts(ctx) {
         Ok(counts) => counts,
         Err(why) => {
-            ctx.state.scratch.samples.reset();
+            work.samples.reset();
             return Verdict::Wait(format!("every store to tell how many ranges and leases it has: {why}"));
         }
     };
@@ -122,29 +123,29 @@ fn spread(ctx: &mut Ctx<'_>) -> Verdict {
     if even {
         if let Fact::Known(now) = ctx.obs.server_time {
             let spacing = policy.sample_spacing.max(STATUS_INTERVAL);
-            let agreeing = ctx.state.scratch.samples.add(now, spacing);
+            let agreeing = work.samples.add(now, spacing);
             if agreeing >= policy.samples.max(1) {
                 return Verdict::Done(format!("balanced in {agreeing} samples: {figures}"));
             }
-            let due = ctx.state.scratch.samples.next_in(now, spacing);
+            let due = work.samples.next_in(now, spacing);
             ctx.wake(later(ctx.at, due));
         }
     } else {
-        ctx.state.scratch.samples.reset();
+        work.samples.reset();
     }
     // Ranges are split and merged for ever on a cluster that is used: told is whether the spread becomes more even.
     let uneven = unevenness(counts.iter().map(|c| c.ranges));
-    let since = match &ctx.state.scratch.settled {
+    let since = match &work.best {
         Some((least, since)) if uneven + RANGES_LEFT >= *least => *since,
         _ => {
-            ctx.state.scratch.settled = Some((uneven, ctx.at));
+            work.best = Some((uneven, ctx.at));
             ctx.at
         }
     };
     if !even && ctx.at.duration_since(since) >= policy.settled_after {
-        if let Some((range, store)) = ctx.state.scratch.drain.copies().under_way() {
+        if let Some((range, store)) = work.watch.copies().under_way() {
             // The counts change when it has arrived.
-            ctx.state.scratch.settled = Some((uneven, ctx.at));
+            work.best = Some((uneven, ctx.at));
             return Verdict::Wait(format!("{range} to be copied to {store}, for an even spread: {figures}"));
         }
         return Verdict::Done(format!(

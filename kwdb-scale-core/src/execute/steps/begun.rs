@@ -24,7 +24,7 @@ use crate::topology::NodeId;
 /// says nothing.
 fn open(state: &State) -> Vec<Act> {
     let mut acts = state.ledger.begun.clone();
-    if state.scratch.stage == Stage::Undo {
+    if state.stage == Stage::Undo {
         for step in &state.ledger.plan.steps {
             let Step::Join { host, address, mode, join } = step else { continue };
             let (host, address, mode, join) = (host.clone(), address.clone(), mode.clone(), join.clone());
@@ -35,7 +35,7 @@ fn open(state: &State) -> Vec<Act> {
             }
         }
     }
-    acts.retain(|act| !state.scratch.over.iter().any(|(over, _)| over == act));
+    acts.retain(|act| !state.run.over.iter().any(|(over, _)| over == act));
     acts
 }
 
@@ -94,7 +94,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     for act in open {
         match still(ctx, &act) {
             Ok(why_unseen) => {
-                ctx.state.scratch.over.push((act, why_unseen));
+                ctx.state.run.over.push((act, why_unseen));
                 // What was looked at may be older than its end.
                 verdict = Some(Verdict::Again);
             }
@@ -113,22 +113,22 @@ fn still(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
             .find(|row| row.is_live == Some(true))
             .map(|row| row.node_id);
         if let Some(node) = row {
-            if ctx.state.scratch.stage == Stage::Undo {
+            if ctx.state.stage == Stage::Undo {
                 ctx.records.push(Record::Joined { host: host.clone(), node });
             }
             return Ok(None);
         }
     }
     let limit = limits::act_deadline(ctx.state, act).saturating_add(ACT_MARGIN);
-    let since = ctx.state.scratch.acted_at.map_or(ctx.entered(), |acted| acted.max(ctx.entered()));
+    let since = ctx.state.pacing.acted_at.map_or(ctx.entered(), |acted| acted.max(ctx.entered()));
     let is_late = ctx.at.duration_since(since) >= limit;
     let told = ctx.looked.begun.iter().find(|(a, _)| a == act).map(|(_, fact)| fact.clone());
     if matches!(told, Some(Fact::Known(Some(_)))) {
-        ctx.state.scratch.quiet.retain(|(a, _)| a != act);
+        ctx.state.pacing.quiet.retain(|(a, _)| a != act);
     }
     match told.unwrap_or_else(|| Fact::unknown("it was not looked at")) {
         Fact::Known(None) => {
-            let quiet = &mut ctx.state.scratch.quiet;
+            let quiet = &mut ctx.state.pacing.quiet;
             let since = quiet.iter().find(|(a, _)| a == act).map(|(_, since)| *since);
             if since.is_some_and(|since| since < ctx.at) {
                 return Ok(None);
@@ -168,7 +168,7 @@ fn still(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
 }
 
 fn is_forward_start(ctx: &Ctx<'_>, act: &Act) -> bool {
-    matches!(act, Act::Start { .. }) && ctx.state.scratch.stage == Stage::Step
+    matches!(act, Act::Start { .. }) && ctx.state.stage == Stage::Step
 }
 
 fn words(ctx: &Ctx<'_>, act: &Act) -> String {

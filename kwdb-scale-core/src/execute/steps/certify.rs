@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::Look;
 use super::super::state::State;
+use super::super::work::Certifying;
 use super::verdict::{self, Ctx, Verdict};
 use crate::certificate::ARCHIVE;
 use crate::fact::Fact;
@@ -71,6 +72,7 @@ fn certification(
 
 pub(super) fn look(
     state: &State,
+    work: &Certifying,
     at: Timestamp,
     host: &HostName,
     method: Certificates,
@@ -78,13 +80,19 @@ pub(super) fn look(
 ) -> Look {
     let certification = certification(state, at, host, method, authority);
     let mut look = Look { certificates: vec![job(state, at, &certification)], ..Look::default() };
-    if state.scratch.want_host {
+    if work.inspects_host {
         look.hosts.push(host.clone());
     }
     look
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName, method: Certificates, authority: &str) -> Verdict {
+pub(super) fn judge(
+    ctx: &mut Ctx<'_>,
+    work: &mut Certifying,
+    host: &HostName,
+    method: Certificates,
+    authority: &str,
+) -> Verdict {
     let facts = match ctx.looked.certificates.get(host) {
         Some(Fact::Known(facts)) => facts.clone(),
         Some(Fact::Unknown(why)) => {
@@ -96,9 +104,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName, method: Certificates, au
     // What an act does whose answer was lost may only come.
     let in_doubt = matches!(&ctx.state.ledger.last, Some((_, ActResult::Failed { kind, .. })) if kind.may_have_been_done());
     let ours = certification.fresh && !facts.present.is_empty();
-    if facts.state == CertificateState::Untouched && !ours && !in_doubt {
-        ctx.state.scratch.as_before.insert(host.clone());
-    }
+    work.is_unchanged |= facts.state == CertificateState::Untouched && !ours && !in_doubt;
     if facts.faults.is_empty() && facts.state != CertificateState::Half {
         if !facts.leftovers.is_empty() {
             let act = Act::CleanCertificates { job: certification };
@@ -127,8 +133,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName, method: Certificates, au
         );
     }
     // Certificates must not change under a node that runs.
-    if !ctx.state.scratch.want_host {
-        ctx.state.scratch.want_host = true;
+    if !work.inspects_host {
+        work.inspects_host = true;
         return Verdict::Again;
     }
     match ctx.looked.hosts.get(host) {
@@ -236,7 +242,7 @@ pub(super) fn start_failed(state: &State, host: &HostName) -> bool {
     let ended = |(act, unseen): &(Act, Option<String>)| {
         matches!(act, Act::Start { host: started, .. } if started == host) && unseen.is_none()
     };
-    !state.ledger.joined.contains_key(host) && state.scratch.over.iter().any(ended)
+    !state.ledger.joined.contains_key(host) && state.run.over.iter().any(ended)
 }
 
 /// Puts the old certificates back where no node runs with the new ones. `None` when there is nothing left to do.

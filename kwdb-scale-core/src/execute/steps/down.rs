@@ -43,7 +43,7 @@ pub(super) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
     let expired = expired(ctx, node);
     let is_replaced = successor(ctx, node).is_some();
     let at = ctx.at;
-    let down = ctx.state.scratch.down.entry(node).or_default();
+    let down = ctx.state.run.down.entry(node).or_default();
     down.is_told |= told;
     if is_replaced || answers < needed {
         return;
@@ -61,17 +61,17 @@ pub(super) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
 /// The stop of a node is about to be done.
 pub(super) fn begins(ctx: &mut Ctx<'_>, node: NodeId) {
     let started_at = ctx.obs.nodes.get(&node).and_then(|n| n.started_at.known().copied());
-    ctx.state.scratch.down.insert(node, Down { started_at, ..Down::default() });
+    ctx.state.run.down.insert(node, Down { started_at, ..Down::default() });
 }
 
 /// `true` if its stop was done in this run.
 pub(super) fn is_told(ctx: &Ctx<'_>, node: NodeId) -> bool {
-    ctx.state.scratch.down.get(&node).is_some_and(|down| down.is_told)
+    ctx.state.run.down.get(&node).is_some_and(|down| down.is_told)
 }
 
 /// `true` if it was down and is up again, or has started again since its stop: its service manager does that.
 pub(super) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired: usize) -> bool {
-    let Some(down) = ctx.state.scratch.down.get(&node) else { return false };
+    let Some(down) = ctx.state.run.down.get(&node) else { return false };
     let started_again = match (down.started_at, ctx.obs.nodes.get(&node).map(|n| &n.started_at)) {
         (Some(was), Some(Fact::Known(now))) => *now > was,
         _ => false,
@@ -83,7 +83,7 @@ pub(super) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired: usize) -> bool {
 /// the process has ended, the shortest time in which that can happen is enough.
 pub(super) fn stays_until(ctx: &Ctx<'_>, node: NodeId) -> Timestamp {
     let stays_down = ctx.state.policy().stays_down;
-    let down = ctx.state.scratch.down.get(&node);
+    let down = ctx.state.run.down.get(&node);
     let since_expiry = later(down.and_then(|d| d.expired_since).unwrap_or(ctx.at), stays_down);
     let since_end =
         down.and_then(|d| d.ended_since).map(|since| later(since, LEAST_EXPIRY.saturating_add(stays_down)));

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 
 use super::super::event::{Look, Progress};
 use super::super::state::{State, scan_pause};
-use super::super::watch::Emptiness;
+use super::super::work::Removal;
 use super::names::{name, names};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{self, Bit, bit, seen};
@@ -46,10 +46,16 @@ pub(super) fn pinned(plan: &Plan, nodes: &[NodeId]) -> BTreeSet<StoreId> {
 }
 
 /// Returns a poll with the queries of the proof. `first` goes to the first member, and must include the liveness.
-pub(super) fn look(state: &State, at: Timestamp, nodes: &[NodeId], mut first: Vec<Query>) -> Look {
+pub(super) fn look(
+    state: &State,
+    work: &Removal,
+    at: Timestamp,
+    nodes: &[NodeId],
+    mut first: Vec<Query>,
+) -> Look {
     let count = Query::ReplicaCounts(pinned(&state.ledger.plan, nodes).into_iter().collect());
-    let is_due = state.scratch.drain.scan_due(at);
-    let asks_both = is_due && state.scratch.emptiness.is_confirming;
+    let is_due = work.moves.watch.scan_due(at);
+    let asks_both = is_due && work.is_confirming;
     first.extend(is_due.then(|| count.clone()));
     let further: Vec<Query> = [Query::Liveness].into_iter().chain(asks_both.then_some(count)).collect();
     let mut look = view::ask(state, at, &first, &further);
@@ -60,14 +66,14 @@ pub(super) fn look(state: &State, at: Timestamp, nodes: &[NodeId], mut first: Ve
 }
 
 /// Returns what to do unless two members report that all nodes are still marked.
-pub(super) fn unless_marked(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+pub(super) fn unless_marked(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
     let (id, bit) =
         nodes.iter().map(|id| (*id, bit(ctx.looked, *id, needed))).find(|(_, bit)| *bit != Bit::Set)?;
     if bit == Bit::Clear {
         return Some(recommissioned(ctx, id));
     }
-    ctx.state.scratch.emptiness.samples.reset();
+    work.samples.reset();
     let name = name(&ctx.state.ledger, id);
     Some(verdict::patience(ctx, format!("{needed} members to say that {name} is still marked")))
 }
@@ -83,11 +89,11 @@ pub(super) fn recommissioned(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
 
 impl Counts {
     /// Reads the counts of this poll, and schedules the next one.
-    pub(super) fn read(ctx: &mut Ctx<'_>, stores: &BTreeSet<StoreId>) -> Self {
+    pub(super) fn read(ctx: &mut Ctx<'_>, work: &mut Removal, stores: &BTreeSet<StoreId>) -> Self {
         let was_asked = ctx.looked.replies.iter().any(|r| matches!(r.query, Query::ReplicaCounts(_)));
         if was_asked {
             let pause = scan_pause(ctx.state);
-            ctx.state.scratch.drain.scanned(ctx.at, pause);
+            work.moves.watch.scanned(ctx.at, pause);
         }
         Self { was_asked, answers: seen(ctx.looked).iter().filter_map(|view| view.count(stores)).collect() }
     }
@@ -98,12 +104,12 @@ impl Counts {
     }
 
     /// Reports progress, and starts the proof again unless every count is zero.
-    pub(super) fn judge(&self, ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Count {
+    pub(super) fn judge(&self, ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Count {
         let Some(&(left, server_time)) = self.answers.first() else {
             if !self.was_asked {
                 return Count::Skipped;
             }
-            ctx.state.scratch.emptiness.samples.reset();
+            work.samples.reset();
             let names = names(&ctx.state.ledger, nodes);
             return Count::Failed(verdict::patience(
                 ctx,
@@ -111,11 +117,12 @@ impl Counts {
             ));
         };
         if left > 0 || objection(ctx, nodes).is_none() {
-            ctx.state.scratch.gate_since = None;
+            ctx.state.pacing.gate_since = None;
         }
-        report(ctx, nodes, left);
+        report(ctx, work, nodes, left);
         if self.answers.iter().any(|(left, _)| *left > 0) {
-            ctx.state.scratch.emptiness = Emptiness::default();
+            work.samples.reset();
+            work.is_confirming = false;
             return Count::Left(left);
         }
         Count::Zero(server_time)
@@ -125,38 +132,39 @@ impl Counts {
     pub(super) fn confirm(
         &self,
         ctx: &mut Ctx<'_>,
+        work: &mut Removal,
         nodes: &[NodeId],
         server_time: Timestamp,
     ) -> Result<u32, Verdict> {
         let needed = ctx.state.views_needed();
         if self.answers.len() < needed {
-            ctx.state.scratch.emptiness = Emptiness { is_confirming: true, ..Emptiness::default() };
-            wake_for_count(ctx, ctx.at);
+            work.samples.reset();
+            work.is_confirming = true;
+            wake_for_count(ctx, work, ctx.at);
             let names = names(&ctx.state.ledger, nodes);
             return Err(Verdict::Wait(format!("{needed} members to count the replicas on {names}")));
         }
         if let Some(waiting) = objection(ctx, nodes) {
-            ctx.state.scratch.emptiness.samples.reset();
+            work.samples.reset();
             return Err(verdict::patience(ctx, waiting));
         }
         let (wanted, spacing) = (ctx.state.policy().samples.max(1), ctx.state.policy().sample_spacing);
-        let samples = &mut ctx.state.scratch.emptiness.samples;
-        let agreeing = samples.add(server_time, spacing);
+        let agreeing = work.samples.add(server_time, spacing);
         if agreeing >= wanted {
             return Ok(agreeing);
         }
-        let due = later(ctx.at, samples.next_in(server_time, spacing));
-        wake_for_count(ctx, due);
+        let due = later(ctx.at, work.samples.next_in(server_time, spacing));
+        wake_for_count(ctx, work, due);
         Err(Verdict::Wait(format!("{wanted} counts of zero replicas ({agreeing} so far)")))
     }
 }
 
 /// Records a count, and reports it if it has changed.
-fn report(ctx: &mut Ctx<'_>, nodes: &[NodeId], left: u64) {
+fn report(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left: u64) {
     // After a resume the first count is not the whole.
     let held = nodes.iter().filter_map(|node| ctx.state.ledger.held.get(node));
     let held = held.fold(0_u64, |sum, count| sum.saturating_add(*count));
-    let drain = &mut ctx.state.scratch.drain;
+    let drain = &mut work.moves.watch;
     let has_changed = drain.left() != left;
     drain.counted(ctx.at, left);
     if has_changed {
@@ -166,8 +174,8 @@ fn report(ctx: &mut Ctx<'_>, nodes: &[NodeId], left: u64) {
 }
 
 /// Looks again as soon as replicas may be counted, at `due` or later.
-fn wake_for_count(ctx: &mut Ctx<'_>, due: Timestamp) {
-    let next = ctx.state.scratch.drain.next_scan().unwrap_or(ctx.at);
+fn wake_for_count(ctx: &mut Ctx<'_>, work: &Removal, due: Timestamp) {
+    let next = work.moves.watch.next_scan().unwrap_or(ctx.at);
     ctx.wake(due.max(next));
 }
 

@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::Look;
-use super::super::nudge::{LISTED, Moving};
+use super::super::nudge::Moving;
 use super::super::state::State;
+use super::super::work::{Gate, Moves, Removal};
 use super::emptiness::{self, Count, Counts, pinned};
 use super::leave::changed_identity;
 use super::names::{name, names, verb};
@@ -39,14 +40,14 @@ fn settings() -> Query {
     Query::Settings(vec![TIME_UNTIL_DEAD.to_owned()])
 }
 
-pub(super) fn look_mark(state: &State, at: Timestamp, nodes: &[NodeId]) -> Look {
+pub(super) fn look_mark(state: &State, gate: &Gate, at: Timestamp, nodes: &[NodeId]) -> Look {
     let mut first = vec![Query::Liveness, Query::Nodes, Query::Stores];
-    if state.scratch.want_health {
+    if gate.reads_health {
         first = health_queries().to_vec();
     }
     first.push(settings());
     let mut look = ask(state, at, &first, &[Query::Liveness]);
-    if state.scratch.want_health {
+    if gate.reads_health {
         ask_every_member(state, &mut look);
         look.processes.extend(nodes.iter().filter_map(|n| state.stop_target(*n, at)));
     }
@@ -62,7 +63,7 @@ pub(super) fn ask_every_member(state: &State, look: &mut Look) {
     }
 }
 
-pub(super) fn judge_mark(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
+pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Verdict {
     let needed = ctx.state.views_needed();
     let bits: Vec<Bit> = nodes.iter().map(|n| bit(ctx.looked, *n, needed)).collect();
     let list = names(&ctx.state.ledger, nodes);
@@ -76,7 +77,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
     if bits.contains(&Bit::Unclear) {
         return Verdict::Wait(format!("{needed} members to agree on which nodes are marked"));
     }
-    let lately = ctx.state.scratch.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < SHOWS);
+    let lately = ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < SHOWS);
     match &ctx.state.ledger.last {
         Some((Act::MarkGone { .. }, ActResult::Done(_) | ActResult::Counted(_))) => {
             return Verdict::Wait(format!("{needed} members to see the mark of {list}"));
@@ -98,8 +99,8 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
     if let Some(verdict) = not_known_yet(ctx, nodes) {
         return verdict;
     }
-    if !ctx.state.scratch.want_health {
-        ctx.state.scratch.want_health = true;
+    if !gate.reads_health {
+        gate.reads_health = true;
         return Verdict::Again;
     }
     let leaving: BTreeSet<NodeId> = nodes.iter().copied().collect();
@@ -203,51 +204,48 @@ fn without_majority(ctx: &Ctx<'_>) -> Vec<String> {
     }
 }
 
-pub(super) fn look_repair(state: &State, at: Timestamp, nodes: &[NodeId]) -> Look {
-    let mut first = match state.scratch.drain.scan_due(at) {
+pub(super) fn look_repair(state: &State, work: &Removal, at: Timestamp, nodes: &[NodeId]) -> Look {
+    let mut first = match work.moves.watch.scan_due(at) {
         true => health_queries().to_vec(),
         false => vec![Query::Liveness, Query::Nodes, Query::Stores],
     };
     first.push(settings());
-    let mut look = emptiness::look(state, at, nodes, first);
-    let short = &state.scratch.short;
-    if let (Some(via), false) = (state.gateways(at).first(), short.is_empty()) {
-        let few = usize::try_from(LISTED).unwrap_or(usize::MAX);
-        let leases = Query::LeasesOf(short.iter().take(few).copied().collect());
-        state.scratch.nudges.ask(at, via, leases, &mut look);
-    }
+    let mut look = emptiness::look(state, work, at, nodes, first);
+    work.moves.ask_for_short(at, &state.gateways(at), &mut look);
     look
 }
 
-pub(super) fn judge_repair(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
-    if let Some(verdict) = emptiness::unless_marked(ctx, nodes) {
+pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Verdict {
+    if let Some(verdict) = emptiness::unless_marked(ctx, work, nodes) {
         return verdict;
     }
     note_returned(ctx, nodes);
     let stores = pinned(&ctx.plan(), nodes);
-    let counts = Counts::read(ctx, &stores);
+    let counts = Counts::read(ctx, work, &stores);
     let hindered = hindered(ctx, nodes, counts.was_asked);
     let ranges = if counts.was_asked { Ranges::of(ctx, &stores) } else { Ranges::default() };
-    send(ctx, &ranges, counts.left(), counts.was_asked, hindered.is_some());
-    let server_time = match counts.judge(ctx, nodes) {
-        Count::Skipped => return go_on(ctx, hindered.unwrap_or_else(|| "replicas to be replaced".into())),
+    send(ctx, &mut work.moves, &ranges, counts.left(), counts.was_asked, hindered.is_some());
+    let server_time = match counts.judge(ctx, work, nodes) {
+        Count::Skipped => {
+            return go_on(ctx, &work.moves, hindered.unwrap_or_else(|| "replicas to be replaced".into()));
+        }
         Count::Failed(verdict) => return verdict,
-        Count::Left(left) => return moving(ctx, left, nodes, &ranges, hindered),
+        Count::Left(left) => return moving(ctx, &mut work.moves, left, nodes, &ranges, hindered),
         Count::Zero(server_time) => server_time,
     };
     // The removal of a live node leaves this wait to its guard, which can take the mark back.
-    let idle = ctx.state.scratch.drain.idle(ctx.at) >= ctx.state.policy().stall_after;
+    let idle = work.moves.watch.idle(ctx.at) >= ctx.state.policy().stall_after;
     if !ranges.surplus.is_empty() && !idle {
-        ctx.state.scratch.emptiness.samples.reset();
+        work.samples.reset();
         let what = format!("{} ranges to drop replicas that they no longer need", ranges.surplus.len());
-        return go_on(ctx, hindered.unwrap_or(what));
+        return go_on(ctx, &work.moves, hindered.unwrap_or(what));
     }
-    match counts.confirm(ctx, nodes, server_time) {
+    match counts.confirm(ctx, work, nodes, server_time) {
         Ok(samples) => Verdict::Done(format!(
             "every replica of {} has been replaced: {} members counted none {samples} times{}",
             names(&ctx.state.ledger, nodes),
             ctx.state.views_needed(),
-            ctx.state.scratch.nudges.summary(),
+            work.moves.nudges.summary(),
         )),
         Err(verdict) => verdict,
     }
@@ -293,30 +291,35 @@ impl Ranges {
 }
 
 /// Has servers look at ranges sooner than their scanners would, unless something hinders that.
-fn send(ctx: &mut Ctx<'_>, ranges: &Ranges, left: Option<u64>, asked: bool, hindered: bool) {
+fn send(
+    ctx: &mut Ctx<'_>,
+    moves: &mut Moves,
+    ranges: &Ranges,
+    left: Option<u64>,
+    asked: bool,
+    hindered: bool,
+) {
     let (pace, pause) = (ctx.state.ledger.plan.request.options.pace, ctx.state.policy().poll);
     let rows = ctx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
-    let scratch = &mut ctx.state.scratch;
     if hindered {
-        scratch.short.clear();
+        moves.short.clear();
     } else if asked {
-        scratch.short = ranges.to_send(rows);
+        moves.short = ranges.to_send(rows);
     }
     // A range that has lost a replica for good is not left to the scanner, unless the caller wants that.
     let pace = if pace == Pace::Server { Pace::Server } else { Pace::Full };
-    let left = left.unwrap_or(scratch.drain.left());
-    let moving = Moving { pace, left, watch: &scratch.drain, leaving: &[], pause };
-    let tell = scratch.nudges.judge(ctx.at, &moving, ctx.looked, ctx.obs);
+    let left = left.unwrap_or(moves.watch.left());
+    let moving = Moving { pace, left, watch: &moves.watch, leaving: &[], pause };
+    let tell = moves.nudges.judge(ctx.at, &moving, ctx.looked, ctx.obs);
     if let Some(text) = tell {
         ctx.note(text);
     }
 }
 
 /// Looks again at once while there are ranges to send and time for it, else after a pause.
-fn go_on(ctx: &Ctx<'_>, waiting_for: String) -> Verdict {
+fn go_on(ctx: &Ctx<'_>, moves: &Moves, waiting_for: String) -> Verdict {
     let until = later(ctx.entered(), ctx.state.policy().empty_deadline);
-    let scratch = &ctx.state.scratch;
-    if !scratch.short.is_empty() && scratch.nudges.has_work(ctx.at) && ctx.at < until {
+    if !moves.short.is_empty() && moves.nudges.has_work(ctx.at) && ctx.at < until {
         return Verdict::Again;
     }
     Verdict::Wait(waiting_for)
@@ -375,29 +378,30 @@ fn note_returned(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
 /// Replicas are left: fine while they are replaced; a stall is explained and stops the operation.
 fn moving(
     ctx: &mut Ctx<'_>,
+    moves: &mut Moves,
     left: u64,
     nodes: &[NodeId],
     ranges: &Ranges,
     hindered: Option<String>,
 ) -> Verdict {
     let limit = ctx.state.policy().stall_after;
-    ctx.state.scratch.drain.copying(ctx.at, &ranges.on_dead);
-    let waiting = stall::waiting(ctx, left, "replace");
+    moves.watch.copying(ctx.at, &ranges.on_dead);
+    let waiting = stall::waiting(ctx, moves, left, "replace");
     let waiting = match hindered.clone().or_else(|| last_to_know(ctx, nodes)) {
         Some(why) => format!("{why}; {waiting}"),
         None => waiting,
     };
-    let idle = ctx.state.scratch.drain.idle(ctx.at);
+    let idle = moves.watch.idle(ctx.at);
     // A member that does not know the dead stores begins when it holds them for dead.
     let begins = match (dead_for_all(ctx.obs, nodes), &ctx.obs.server_time) {
         (Fact::Known(dead), Fact::Known(now)) => later(dead, SCANNER) > *now,
         _ => idle < limit.saturating_mul(2),
     };
-    let has_begun = ctx.state.scratch.drain.copies().keep_failing();
+    let has_begun = moves.watch.copies().keep_failing();
     if idle < limit || begins && !has_begun && hindered.is_none() {
-        return go_on(ctx, waiting);
+        return go_on(ctx, moves, waiting);
     }
-    let verdict = stall::stalled(ctx, left, nodes, &ranges.on_dead, "been replaced");
+    let verdict = stall::stalled(ctx, moves, left, nodes, &ranges.on_dead, "been replaced");
     let Verdict::Stop(mut stopped) = verdict else { return verdict };
     if let Some(why) = hindered {
         stopped.reason = StopReason::GateClosed;

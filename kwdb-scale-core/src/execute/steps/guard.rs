@@ -18,10 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::Look;
-use super::super::nudge::{NUDGE_DEADLINE, Nudges};
-use super::super::state::{Guard, State, scan_pause};
+use super::super::nudge::NUDGE_DEADLINE;
+use super::super::state::{State, scan_pause};
 use super::super::urgent::Wanted;
-use super::super::watch::DrainWatch;
+use super::super::work::{Emptying, Guard, Work};
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, brief, health_queries, unfit};
@@ -44,27 +44,28 @@ const YOUNG: SignedDuration = SignedDuration::from_mins(1);
 
 /// `true` while the operation must not be left alone: a mark is set, and ranges may still give up replicas.
 pub(in super::super) fn is_needed(state: &State) -> bool {
-    let guard = &state.scratch.guard;
-    match state.step_at_hand() {
-        Some(Step::Mark { .. }) => {
+    match (state.step_at_hand(), &state.work) {
+        (Some(Step::Mark { .. }), _) => {
             let marked = matches!(
                 &state.ledger.last,
                 Some((Act::Mark { .. }, ActResult::Done(_) | ActResult::Counted(_)))
             );
             marked || state.ledger.begun.iter().any(Act::marks)
         }
-        Some(Step::AwaitEmpty { .. }) if !state.ledger.withdrawn.is_empty() => !guard.is_withdrawn,
-        Some(Step::AwaitEmpty { .. }) => !guard.is_over,
+        (_, Work::Empty(work)) if !state.ledger.withdrawn.is_empty() => !work.guard.is_withdrawn,
+        (_, Work::Empty(work)) => !work.guard.is_over,
+        // An undo has yet to recommission the nodes.
+        (Some(Step::AwaitEmpty { .. }), _) => true,
         _ => false,
     }
 }
 
-pub(super) fn look(state: &State, at: Timestamp, nodes: &[NodeId]) -> Look {
-    let guard = &state.scratch.guard;
+pub(super) fn look(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
+    let guard = &work.guard;
     let withdrawn = !state.ledger.withdrawn.is_empty();
     let mut look = match withdrawn {
         true => ask(state, at, &health_queries(), &[Query::Liveness]),
-        false => leave::look_empty(state, at, nodes),
+        false => leave::look_empty(state, work, at, nodes),
     };
     if guard.is_over && !withdrawn {
         return look;
@@ -89,23 +90,23 @@ pub(super) fn look(state: &State, at: Timestamp, nodes: &[NodeId]) -> Look {
     look
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
+pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     if matches!(&ctx.state.ledger.last, Some((_, result)) if !matches!(result, ActResult::Failed { .. })) {
         // The next act of this step has its own tries.
-        ctx.state.scratch.tries = 0;
-        ctx.state.scratch.failing_since = None;
+        ctx.state.pacing.tries = 0;
+        ctx.state.pacing.failing_since = None;
     }
     if !ctx.state.ledger.withdrawn.is_empty() {
-        return withdrawn(ctx, nodes);
+        return withdrawn(ctx, work, nodes);
     }
-    if let Some(verdict) = mark_to_be_seen(ctx, nodes).or_else(|| watch(ctx, nodes)) {
+    if let Some(verdict) = mark_to_be_seen(ctx, nodes).or_else(|| watch(ctx, &mut work.guard, nodes)) {
         return verdict;
     }
-    if let Some(verdict) = rivals::judge(ctx, nodes) {
+    if let Some(verdict) = rivals::judge(ctx, &mut work.guard, nodes) {
         return verdict;
     }
-    let verdict = leave::judge_empty(ctx, nodes);
-    let guard = &ctx.state.scratch.guard;
+    let verdict = leave::judge_empty(ctx, work, nodes);
+    let guard = &work.guard;
     if guard.is_over {
         return verdict;
     }
@@ -144,12 +145,12 @@ fn mark_to_be_seen(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
 
 fn is_recent(ctx: &Ctx<'_>) -> bool {
     let limit = ctx.state.policy().act_deadline;
-    ctx.state.scratch.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < limit)
+    ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < limit)
 }
 
 /// Counts the ranges that give up replicas, and steps in when a remaining member is down or draining.
-fn watch(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
-    if ctx.state.scratch.guard.is_over {
+fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdict> {
+    if guard.is_over {
         return None;
     }
     let marked = nodes.iter().copied().chain(rivals::marked_by_others(ctx)).collect::<BTreeSet<_>>();
@@ -157,46 +158,45 @@ fn watch(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     if let Fact::Known(found) = shrinking_from(ctx.obs, before) {
         // At first half of the time may be spent on counting, as it is over soon.
         let is_young = ctx.at.duration_since(ctx.entered()) < YOUNG;
-        let pause = if is_young { ctx.state.scratch.scan_took } else { scan_pause(ctx.state) };
+        let pause = if is_young { ctx.state.pacing.scan_took } else { scan_pause(ctx.state) };
         let next = later(ctx.at, pause);
-        let guard = &mut ctx.state.scratch.guard;
         (guard.left, guard.next_count) = (Some(found), Some(next));
     }
-    let left = ctx.state.scratch.guard.left.clone()?;
+    let left = guard.left.clone()?;
     let troubles: Vec<(NodeId, String)> =
         remaining(ctx).filter_map(|n| trouble(ctx, n).map(|why| (n.id, why))).collect();
     if !left.ranges.is_empty() {
-        ctx.state.scratch.guard.unproven = None;
-        if ctx.state.scratch.leaves_soon {
+        guard.unproven = None;
+        if ctx.state.run.leaves_soon {
             ctx.note(
                 "stopping within seconds, when no range drops replicas any more: until then a member that goes down would cost live \
                  replicas (ask again to stop at once)",
             );
         }
         if let Some((_, why)) = troubles.first() {
-            ctx.state.scratch.guard.urgent.pause();
-            return take_back(ctx, nodes, why);
+            guard.urgent.pause();
+            return take_back(ctx, guard, nodes, why);
         }
-        send(ctx, nodes, &left);
+        send(ctx, guard, nodes, &left);
         return None;
     }
-    ctx.state.scratch.guard.urgent.pause();
+    guard.urgent.pause();
     if !left.concerns_a_zone {
-        ctx.state.scratch.guard.is_over = true;
+        guard.is_over = true;
         return None;
     }
     let expirations: BTreeMap<NodeId, Timestamp> =
         remaining(ctx).filter_map(|n| Some((n.id, *n.expiration.known()?))).collect();
-    let mut unproven = ctx.state.scratch.guard.unproven.take().unwrap_or_else(|| expirations.clone());
+    let mut unproven = guard.unproven.take().unwrap_or_else(|| expirations.clone());
     unproven.retain(|node, expired| expirations.get(node).is_none_or(|now| now <= expired));
     // A drain that begins now is no concern any more: the node is up.
     let lost = troubles.iter().find(|(node, _)| unproven.contains_key(node) && !is_up(ctx, *node));
     let is_proven = unproven.is_empty();
-    ctx.state.scratch.guard.unproven = Some(unproven);
+    guard.unproven = Some(unproven);
     match (lost, is_proven) {
-        (Some((_, why)), _) => take_back(ctx, nodes, why),
+        (Some((_, why)), _) => take_back(ctx, guard, nodes, why),
         (None, true) => {
-            ctx.state.scratch.guard.is_over = true;
+            guard.is_over = true;
             None
         }
         (None, false) => None,
@@ -224,30 +224,29 @@ fn is_up(ctx: &Ctx<'_>, node: NodeId) -> bool {
 }
 
 /// Sends the ranges that give up replicas to their queues, once all members show the mark.
-fn send(ctx: &mut Ctx<'_>, nodes: &[NodeId], left: &Shrinking) {
+fn send(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], left: &Shrinking) {
     let needed = ctx.state.views_needed();
     let shown = nodes.iter().all(|n| bit(ctx.looked, *n, needed) == Bit::Set);
     // One of two operations is about to take its mark back, and these ranges may want all their replicas then.
-    if !shown || ctx.state.scratch.guard.rivals.is_fresh(ctx.at) {
-        return ctx.state.scratch.guard.urgent.pause();
+    if !shown || guard.rivals.is_fresh(ctx.at) {
+        return guard.urgent.pause();
     }
     let wanted: Vec<Wanted> = left
         .ranges
         .iter()
         .map(|r| Wanted { range: r.range, kind: r.kind, voters: r.voters.clone() })
         .collect();
-    send_to_queues(ctx, &wanted);
+    send_to_queues(ctx, guard, &wanted);
 }
 
-fn send_to_queues(ctx: &mut Ctx<'_>, wanted: &[Wanted]) {
-    let urgent = &mut ctx.state.scratch.guard.urgent;
-    if let Some(text) = urgent.judge(ctx.at, wanted, ctx.looked, ctx.obs) {
+fn send_to_queues(ctx: &mut Ctx<'_>, guard: &mut Guard, wanted: &[Wanted]) {
+    if let Some(text) = guard.urgent.judge(ctx.at, wanted, ctx.looked, ctx.obs) {
         ctx.note(text);
     }
 }
 
 /// Takes the mark of the live leaving nodes back. That of a dead one stays: without it nothing would repair its ranges.
-fn take_back(ctx: &mut Ctx<'_>, nodes: &[NodeId], why: &str) -> Option<Verdict> {
+fn take_back(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], why: &str) -> Option<Verdict> {
     let can_come_back = ctx.state.ledger.recommissionable();
     let live: Vec<NodeId> =
         nodes.iter().copied().filter(|n| can_come_back.contains(n) && is_up(ctx, *n)).collect();
@@ -266,8 +265,8 @@ fn take_back(ctx: &mut Ctx<'_>, nodes: &[NodeId], why: &str) -> Option<Verdict> 
     ctx.note(format!(
         "{why} while ranges drop replicas, and KWDB would drop live ones: the mark of {list} is taken back until all members are up"
     ));
-    ctx.state.scratch.guard = Guard::default();
-    ctx.state.scratch.gate_since = None;
+    *guard = Guard::default();
+    ctx.state.pacing.gate_since = None;
     Some(verdict::attempt(ctx, Act::Recommission { nodes: live }, &format!("recommissioning {list}")))
 }
 
@@ -288,13 +287,13 @@ fn grown_back(ctx: &Ctx<'_>, members: usize) -> Vec<Wanted> {
 }
 
 /// The mark was taken back: waits for the members, and sets it anew.
-fn withdrawn(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
+fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     let needed = ctx.state.views_needed();
     let taken_back: Vec<NodeId> = ctx.state.ledger.withdrawn.iter().copied().collect();
     let list = names(&ctx.state.ledger, &taken_back);
     let bits: Vec<Bit> = taken_back.iter().map(|n| bit(ctx.looked, *n, needed)).collect();
     let is_clear = bits.iter().all(|b| *b == Bit::Clear);
-    ctx.state.scratch.guard.is_withdrawn = is_clear;
+    work.guard.is_withdrawn = is_clear;
     let trouble = remaining(ctx).find_map(|node| trouble(ctx, node));
     if !is_clear && trouble.is_some() {
         let done = matches!(&ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_))));
@@ -318,24 +317,19 @@ fn withdrawn(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
     let marked: BTreeSet<NodeId> = nodes.iter().copied().filter(is_set).collect();
     let counted = ctx.obs.counted_members();
     let wanted = grown_back(ctx, counted);
-    send_to_queues(ctx, &wanted);
+    send_to_queues(ctx, &mut work.guard, &wanted);
     // Where it was never taken back, or is set anew already, the act says so once more.
     let why = if marked.len() < nodes.len() { unfit(ctx, &marked, counted) } else { Vec::new() };
     let Some(first) = why.first().cloned() else {
-        let scratch = &mut ctx.state.scratch;
-        scratch.gate_since = None;
-        scratch.guard = Guard::default();
-        // Replicas have come back meanwhile: the count begins anew.
-        scratch.drain = DrainWatch::default();
-        scratch.nudges = Nudges::default();
-        scratch.emptiness.samples.reset();
-        scratch.want_leftovers = false;
+        ctx.state.pacing.gate_since = None;
+        // Replicas have come back meanwhile, so the count starts again.
+        *work = Emptying::default();
         let act = Act::Mark { nodes: nodes.to_vec() };
         return verdict::attempt(ctx, act, &format!("marking {}", names(&ctx.state.ledger, nodes)));
     };
     let limit = ctx.state.policy().stall_after;
     if ctx.gate_open_for() < limit {
-        return match ctx.state.scratch.guard.urgent.has_work() {
+        return match work.guard.urgent.has_work() {
             true => Verdict::Again,
             false => Verdict::Wait(format!(
                 "the cluster to be well, to mark {} again ({})",

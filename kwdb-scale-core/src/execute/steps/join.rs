@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::super::event::Look;
-use super::super::nudge::{LISTED, Moving};
+use super::super::nudge::Moving;
 use super::super::state::State;
+use super::super::work::{Joining, Moves};
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{ask, brief, counted, health_queries, replicated, seen, trouble_and_short};
@@ -25,62 +26,48 @@ use crate::topology::{Address, HostName, NodeClass, NodeId, RangeId, StartMode};
 
 const CLEAR_NEW: &str = "clear the new store if the start has made its files and no process uses them";
 
-pub(super) fn look(state: &State, at: Timestamp, host: &HostName) -> Look {
+pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName) -> Look {
     let mut first = vec![Query::Cluster, Query::Liveness, Query::Nodes];
-    if state.scratch.want_health {
+    if work.reads_health {
         first.extend(health_queries().into_iter().filter(|q| !matches!(q, Query::Liveness | Query::Nodes)));
     }
-    if state.scratch.want_host {
+    if work.inspects_host {
         first.extend(Details::QUERIES);
     }
     let mut look = ask(state, at, &first, &[Query::Liveness, Query::Nodes]);
-    if state.scratch.want_health
+    if work.reads_health
         && let Some(entry) = state.ledger.plan.request.inventory.hosts.get(host)
     {
         let own = entry.sql_address.clone().unwrap_or_else(|| entry.address.clone());
         look.asks.push((own, Query::Cluster));
         look.ready.push(entry.address.clone());
     }
-    if state.scratch.want_host {
+    if work.inspects_host {
         look.hosts.push(host.clone());
     }
-    ask_servers(state, at, &mut look);
+    work.moves.ask_for_short(at, &state.gateways(at), &mut look);
     look
 }
 
-/// Servers are asked to look at the ranges that want a replica on the new node.
-fn ask_servers(state: &State, at: Timestamp, look: &mut Look) {
-    let short = &state.scratch.short;
-    if !state.scratch.want_health || short.is_empty() {
-        return;
-    }
-    if let Some(via) = state.gateways(at).first() {
-        let few = usize::try_from(LISTED).unwrap_or(usize::MAX);
-        let leases = Query::LeasesOf(short.iter().take(few).copied().collect());
-        state.scratch.nudges.ask(at, via, leases, look);
-    }
-}
-
 /// Counts what is still to be copied, takes in what servers said, and what is still to be asked for.
-fn hasten(ctx: &mut Ctx<'_>, short: Vec<RangeId>) {
+fn hasten(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
     // Something else is the trouble, or the health is unknown: that is no count of zero, below which none would ever fall.
     if short.is_empty() {
-        ctx.state.scratch.short = short;
+        moves.short = short;
         return;
     }
     let (pace, pause) = (ctx.state.ledger.plan.request.options.pace, ctx.state.policy().poll);
     let left = u64::try_from(short.len()).unwrap_or(u64::MAX);
     let ids: BTreeSet<RangeId> = short.iter().copied().collect();
     let ranges = ctx.obs.ranges.known().into_iter().flatten().filter(|range| ids.contains(&range.range_id));
-    let scratch = &mut ctx.state.scratch;
-    scratch.drain.counted(ctx.at, left);
-    scratch.drain.copying(ctx.at, ranges);
+    moves.watch.counted(ctx.at, left);
+    moves.watch.copying(ctx.at, ranges);
     if !ctx.looked.can_nudge {
         return;
     }
-    scratch.short = short;
-    let moving = Moving { pace, left, watch: &scratch.drain, leaving: &[], pause };
-    let tell = scratch.nudges.judge(ctx.at, &moving, ctx.looked, ctx.obs);
+    moves.short = short;
+    let moving = Moving { pace, left, watch: &moves.watch, leaving: &[], pause };
+    let tell = moves.nudges.judge(ctx.at, &moving, ctx.looked, ctx.obs);
     if let Some(text) = tell {
         ctx.note(text);
     }
@@ -104,6 +91,7 @@ pub(super) fn candidate<'a>(
 
 pub(super) fn judge(
     ctx: &mut Ctx<'_>,
+    work: &mut Joining,
     host: &HostName,
     address: &Address,
     mode: &StartMode,
@@ -113,14 +101,15 @@ pub(super) fn judge(
         .iter()
         .find_map(|s| s.nodes().and_then(|rows| candidate(ctx.state, rows, host, address)).cloned());
     match found {
-        Some(row) => prove(ctx, host, address, mode, &row),
-        None => start(ctx, host, address, mode, join),
+        Some(row) => prove(ctx, work, host, address, mode, &row),
+        None => start(ctx, work, host, address, mode, join),
     }
 }
 
 /// No new node at the address yet: start it, unless that was done already.
 fn start(
     ctx: &mut Ctx<'_>,
+    work: &mut Joining,
     host: &HostName,
     address: &Address,
     mode: &StartMode,
@@ -146,8 +135,8 @@ fn start(
         }
         _ => {}
     }
-    if !ctx.state.scratch.want_host {
-        ctx.state.scratch.want_host = true;
+    if !work.inspects_host {
+        work.inspects_host = true;
         return Verdict::Again;
     }
     let facts = match ctx.looked.hosts.get(host) {
@@ -179,8 +168,8 @@ fn start(
     }
     // A start whose end is not known may be under way: its process leaves files before it listens, and a second one
     // would fight with it.
-    let since = ctx.state.scratch.acted_at.unwrap_or_else(|| ctx.entered());
-    let is_over = ctx.state.scratch.over.iter().any(|(a, why_unseen)| *a == act && why_unseen.is_none());
+    let since = ctx.state.pacing.acted_at.unwrap_or_else(|| ctx.entered());
+    let is_over = ctx.state.run.over.iter().any(|(a, why_unseen)| *a == act && why_unseen.is_none());
     if tried && !is_over && ctx.at.duration_since(since) < ctx.state.policy().start_deadline {
         return Verdict::Wait(format!("a start on host {host}, which may be under way, to show"));
     }
@@ -232,11 +221,18 @@ fn conflicting_flags(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
 }
 
 /// A new node is at the address: is it a member in every respect?
-fn prove(ctx: &mut Ctx<'_>, host: &HostName, address: &Address, mode: &StartMode, row: &NodeRow) -> Verdict {
+fn prove(
+    ctx: &mut Ctx<'_>,
+    work: &mut Joining,
+    host: &HostName,
+    address: &Address,
+    mode: &StartMode,
+    row: &NodeRow,
+) -> Verdict {
     let id = row.node_id;
     let name = format!("{host} ({id})");
     // The waits that follow may take hours, and need nothing from the host.
-    ctx.state.scratch.want_host = false;
+    work.inspects_host = false;
     let not_yet = |what: String| Verdict::Wait(format!("{name} {what}"));
     if let Some(other) = row.start_mode.as_ref().filter(|m| *m != mode) {
         let message = format!("{name} joined with '{other}', the cluster runs with '{mode}'");
@@ -269,8 +265,8 @@ fn prove(ctx: &mut Ctx<'_>, host: &HostName, address: &Address, mode: &StartMode
     if agreeing < needed {
         return not_yet(format!("to be live by {needed} members ({agreeing} so far)"));
     }
-    if !ctx.state.scratch.want_health {
-        ctx.state.scratch.want_health = true;
+    if !work.reads_health {
+        work.reads_health = true;
         return Verdict::Again;
     }
     let own = ctx
@@ -311,7 +307,7 @@ fn prove(ctx: &mut Ctx<'_>, host: &HostName, address: &Address, mode: &StartMode
     let members = counted(ctx);
     let (trouble, short) = trouble_and_short(ctx, members);
     if let Some(first) = trouble.first() {
-        hasten(ctx, short);
+        hasten(ctx, &mut work.moves, short);
         let plan = ctx.plan();
         let fell: Vec<NodeId> = ctx
             .obs
@@ -326,18 +322,18 @@ fn prove(ctx: &mut Ctx<'_>, host: &HostName, address: &Address, mode: &StartMode
                 format!("; {} went down meanwhile: start {them} again", names(&ctx.state.ledger, &fell))
             }
         };
-        let failing = ctx.state.scratch.drain.copies().failing().next();
+        let failing = work.moves.watch.copies().failing().next();
         let failing = failing.map_or_else(String::new, |(range, times, store)| {
             format!("; the copy of {range} to {store} failed (failures seen: {times})")
         });
         return Verdict::Wait(format!("every range to have its replicas: {}{failing}{down}", brief(first)));
     }
-    let startable = match startable(ctx, host, address, mode, id) {
+    let startable = match startable(ctx, work, host, address, mode, id) {
         Ok(text) => text,
         Err(verdict) => return verdict,
     };
     ctx.records.push(Record::Joined { host: host.clone(), node: id });
-    let asked = ctx.state.scratch.nudges.summary();
+    let asked = work.moves.nudges.summary();
     Verdict::Done(format!(
         "{id} joined on host {host} at {address}: live by {agreeing} members, cluster {}{ready}; {}{asked}{startable}",
         ctx.state.ledger.plan.cluster_id,
@@ -352,6 +348,7 @@ fn prove(ctx: &mut Ctx<'_>, host: &HostName, address: &Address, mode: &StartMode
 /// the file ends at its next start: "cluster start mode file does not exist".
 fn startable(
     ctx: &mut Ctx<'_>,
+    work: &mut Joining,
     host: &HostName,
     address: &Address,
     mode: &StartMode,
@@ -366,7 +363,7 @@ fn startable(
         )
     };
     let act = Act::WriteStartMode { host: host.clone(), mode: mode.clone() };
-    let tries = ctx.state.scratch.tries;
+    let tries = ctx.state.pacing.tries;
     match ctx.state.ledger.last.as_ref().filter(|(last, _)| *last == act) {
         Some((_, ActResult::Failed { kind, message })) if !kind.is_transient() || tries >= verdict::TRIES => {
             return Ok(by_hand(message));
@@ -375,7 +372,7 @@ fn startable(
         Some(_) => return Ok(format!("; {START_MODE}, which KWDB had left out, is written")),
     }
     let Some(facts) = ctx.looked.hosts.get(host) else {
-        ctx.state.scratch.want_host = true;
+        work.inspects_host = true;
         return Err(Verdict::Again);
     };
     let store = facts.as_ref().map(|facts| facts.stores.first());

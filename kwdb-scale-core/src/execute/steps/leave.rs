@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use super::super::event::Look;
 use super::super::nudge::{LISTED, Moving};
 use super::super::state::State;
+use super::super::work::{Emptying, Gate, Moves};
 use super::emptiness::{self, Count, Counts, pinned, recommissioned};
 use super::names::{name, names, verb};
 use super::stall;
@@ -17,8 +18,8 @@ use crate::journal::{Act, ActResult, StopReason};
 use crate::rows::{Query, RangeRow};
 use crate::topology::{NodeClass, NodeId, StoreId};
 
-pub(super) fn look_mark(state: &State, at: Timestamp) -> Look {
-    let first = if state.scratch.want_health {
+pub(super) fn look_mark(state: &State, gate: &Gate, at: Timestamp) -> Look {
+    let first = if gate.reads_health {
         health_queries().to_vec()
     } else {
         vec![Query::Liveness, Query::Nodes, Query::Stores]
@@ -26,7 +27,7 @@ pub(super) fn look_mark(state: &State, at: Timestamp) -> Look {
     ask(state, at, &first, &[Query::Liveness])
 }
 
-pub(super) fn judge_mark(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
+pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Verdict {
     let needed = ctx.state.views_needed();
     let bits: Vec<Bit> = nodes.iter().map(|n| bit(ctx.looked, *n, needed)).collect();
     let names = names(&ctx.state.ledger, nodes);
@@ -42,14 +43,14 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
     }
     if matches!(ctx.state.ledger.last, Some((Act::Mark { .. }, ActResult::Done(_) | ActResult::Counted(_)))) {
         // That takes a moment, in which nothing else need be read.
-        ctx.state.scratch.want_health = false;
+        gate.reads_health = false;
         return Verdict::Wait(format!("{needed} members to see the mark of {names}"));
     }
     if let Some(why) = changed_identity(ctx, nodes) {
         return Verdict::stop(StopReason::GateClosed, why);
     }
-    if !ctx.state.scratch.want_health {
-        ctx.state.scratch.want_health = true;
+    if !gate.reads_health {
+        gate.reads_health = true;
         return Verdict::Again;
     }
     // A partly done mark is finished, not refused: the nodes that are marked already are ours.
@@ -83,86 +84,87 @@ pub(super) fn changed_identity(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String
     None
 }
 
-pub(super) fn look_empty(state: &State, at: Timestamp, nodes: &[NodeId]) -> Look {
+pub(super) fn look_empty(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
     let stores: Vec<StoreId> = pinned(&state.ledger.plan, nodes).into_iter().collect();
     let mut first = vec![Query::Liveness, Query::Nodes];
-    if state.scratch.drain.scan_due(at) && state.scratch.want_leftovers {
+    if work.removal.moves.watch.scan_due(at) && work.lists_ranges {
         first.push(Query::RangesOn { stores: stores.clone(), limit: LISTED });
     }
-    let mut look = emptiness::look(state, at, nodes, first);
+    let mut look = emptiness::look(state, &work.removal, at, nodes, first);
     // While ranges give up replicas, only those are sent to their queues.
-    if let Some(via) = state.gateways(at).first().filter(|_| !state.scratch.guard.is_urgent()) {
-        state.scratch.nudges.ask(at, via, Query::LeasesOn { stores, limit: LISTED }, &mut look);
+    if let Some(via) = state.gateways(at).first().filter(|_| !work.guard.is_urgent()) {
+        work.removal.moves.nudges.ask(at, via, Query::LeasesOn { stores, limit: LISTED }, &mut look);
     }
     look
 }
 
-pub(super) fn judge_empty(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Verdict {
-    if let Some(verdict) = emptiness::unless_marked(ctx, nodes) {
+pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
+    if let Some(verdict) = emptiness::unless_marked(ctx, &mut work.removal, nodes) {
         return verdict;
     }
     note_events(ctx, nodes);
     let plan = ctx.plan();
-    let counts = Counts::read(ctx, &pinned(&plan, nodes));
-    let scratch = &mut ctx.state.scratch;
+    let counts = Counts::read(ctx, &mut work.removal, &pinned(&plan, nodes));
+    let moves = &mut work.removal.moves;
     let drain = Moving {
         pace: plan.request.options.pace,
-        left: counts.left().unwrap_or(scratch.drain.left()),
-        watch: &scratch.drain,
+        left: counts.left().unwrap_or(moves.watch.left()),
+        watch: &moves.watch,
         leaving: nodes,
         pause: plan.policy.poll,
     };
-    let is_urgent = scratch.guard.is_urgent();
-    let tell = (!is_urgent).then(|| scratch.nudges.judge(ctx.at, &drain, ctx.looked, ctx.obs));
+    let is_urgent = work.guard.is_urgent();
+    let tell = (!is_urgent).then(|| moves.nudges.judge(ctx.at, &drain, ctx.looked, ctx.obs));
     if let Some(text) = tell.flatten() {
         ctx.note(text);
     }
-    let server_time = match counts.judge(ctx, nodes) {
-        Count::Skipped if goes_on(ctx) => return Verdict::Again,
+    let server_time = match counts.judge(ctx, &mut work.removal, nodes) {
+        Count::Skipped if goes_on(ctx, &work.removal.moves) => return Verdict::Again,
         Count::Skipped => return Verdict::Wait("replicas to move".into()),
         Count::Failed(verdict) => return verdict,
-        Count::Left(left) => return moving(ctx, left, nodes),
+        Count::Left(left) => return moving(ctx, work, left, nodes),
         Count::Zero(server_time) => server_time,
     };
-    ctx.state.scratch.want_leftovers = false;
-    match counts.confirm(ctx, nodes, server_time) {
+    work.lists_ranges = false;
+    match counts.confirm(ctx, &mut work.removal, nodes, server_time) {
         Ok(samples) => Verdict::Done(format!(
             "{} {} no data: {} members counted no replica {samples} times{}",
             names(&ctx.state.ledger, nodes),
             verb(nodes, "holds", "hold"),
             ctx.state.views_needed(),
-            ctx.state.scratch.nudges.summary(),
+            work.removal.moves.nudges.summary(),
         )),
         Err(verdict) => verdict,
     }
 }
 
 /// Whether there are ranges to ask for at once, and time for it: the deadline is looked at only between waits.
-fn goes_on(ctx: &Ctx<'_>) -> bool {
+fn goes_on(ctx: &Ctx<'_>, moves: &Moves) -> bool {
     let until = ctx.entered().checked_add(ctx.state.policy().empty_deadline);
-    ctx.state.scratch.nudges.has_work(ctx.at) && until.is_ok_and(|until| ctx.at < until)
+    moves.nudges.has_work(ctx.at) && until.is_ok_and(|until| ctx.at < until)
 }
 
 /// Replicas are left: fine while they move; a stall is explained and stops the operation.
-fn moving(ctx: &mut Ctx<'_>, left: u64, nodes: &[NodeId]) -> Verdict {
+fn moving(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes: &[NodeId]) -> Verdict {
+    let moves = &mut work.removal.moves;
     let listed = seen(ctx.looked).iter().find_map(|v| v.leftovers().map(<[RangeRow]>::to_vec));
     if let Some(ranges) = &listed {
-        ctx.state.scratch.drain.copying(ctx.at, ranges);
+        moves.watch.copying(ctx.at, ranges);
     }
-    let wants_list = stall::wants_list(ctx.state, ctx.at);
-    let was_wanted = std::mem::replace(&mut ctx.state.scratch.want_leftovers, wants_list);
-    let is_stalled = ctx.state.scratch.drain.idle(ctx.at) >= ctx.state.policy().stall_after;
+    let wants_list = stall::wants_list(ctx, moves);
+    let was_wanted = std::mem::replace(&mut work.lists_ranges, wants_list);
+    let is_stalled = moves.watch.idle(ctx.at) >= ctx.state.policy().stall_after;
     if !is_stalled || listed.is_none() && !was_wanted {
-        if goes_on(ctx) {
+        if goes_on(ctx, moves) {
             return Verdict::Again;
         }
-        return Verdict::Wait(stall::waiting(ctx, left, "move"));
+        return Verdict::Wait(stall::waiting(ctx, moves, left, "move"));
     }
     let ranges = listed.unwrap_or_else(|| {
         ctx.note("the ranges that are left could not be listed");
         Vec::new()
     });
-    stall::stalled(ctx, left, nodes, &ranges, "moved")
+    stall::stalled(ctx, moves, left, nodes, &ranges, "moved")
 }
 
 /// Tells of what happens to nodes meanwhile; none of it ends the wait.

@@ -3,6 +3,7 @@
 use jiff::SignedDuration;
 
 use super::super::state::State;
+use super::super::work::Work;
 use super::certify;
 use crate::journal::Act;
 use crate::plan::Step;
@@ -14,7 +15,8 @@ pub(in super::super) fn deadline(state: &State) -> SignedDuration {
         Some(Step::Join { .. }) => {
             let limit = policy.start_deadline.saturating_add(policy.join_deadline);
             // Where a factor grows, every range gets a copy more: that is waited for as long as it goes on.
-            let copying = state.scratch.entered.zip(state.scratch.drain.moved_at());
+            let Work::Join(work) = &state.work else { return limit };
+            let copying = state.pacing.entered.zip(work.moves.watch.moved_at());
             let longer = copying.map(|(entered, moved)| moved.duration_since(entered) + policy.stall_after);
             limit.max(longer.unwrap_or(limit).min(policy.balance_deadline))
         }

@@ -37,7 +37,7 @@ pub(super) fn hosts(plan: &Plan) -> Vec<HostName> {
     hosts.into_iter().collect()
 }
 
-pub(in super::super) fn look(state: &State, at: Timestamp) -> Look {
+pub(super) fn look(state: &State, at: Timestamp) -> Look {
     let first = [full_survey(), Details::QUERIES.into()].concat();
     let mut look = super::view::ask(state, at, &first, &view_survey());
     let plan = &state.ledger.plan;
@@ -51,10 +51,10 @@ pub(in super::super) fn look(state: &State, at: Timestamp) -> Look {
     look
 }
 
-pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
+pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     let answered = seen(ctx.looked).iter().filter(|s| s.liveness().is_some()).count();
-    if answered < ctx.state.views_needed() && ctx.state.scratch.tries < verdict::TRIES {
-        ctx.state.scratch.tries += 1;
+    if answered < ctx.state.views_needed() && *polls < verdict::TRIES {
+        *polls += 1;
         return Verdict::Wait(format!("{} members that stay to answer", ctx.state.views_needed()));
     }
     let plan = ctx.plan();
@@ -82,8 +82,8 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     let spent = ctx.at.duration_since(ctx.entered());
     let in_time = spent.checked_mul(2).is_some_and(|twice| twice < plan.policy.join_deadline);
     let looks = if in_time { LOOKS } else { LEAST_LOOKS };
-    if ctx.state.scratch.tries < looks && !is_marked_since(&plan, ctx.obs) {
-        ctx.state.scratch.tries += 1;
+    if *polls < looks && !is_marked_since(&plan, ctx.obs) {
+        *polls += 1;
         return Verdict::Wait("the cluster to be as it was when the plan was made".into());
     }
     // What refuses says more than that its check does.

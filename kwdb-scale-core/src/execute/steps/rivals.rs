@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
 
+use super::super::work::Guard;
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, bit, seen};
@@ -39,22 +40,22 @@ pub(super) fn marked_by_others(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
 }
 
 /// What to do about marks that others set since ours. `None` when there are none.
-pub(super) fn judge(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
+pub(super) fn judge(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdict> {
     let theirs = marked_by_others(ctx);
     let at = ctx.at;
     let Some(lowest) = theirs.first().copied() else {
-        let rivals = &mut ctx.state.scratch.guard.rivals;
+        let rivals = &mut guard.rivals;
         (rivals.since, rivals.are_late) = (None, false);
         // The other operation took back the mark of a node that both removed.
         let needed = ctx.state.views_needed();
         let cleared = nodes.iter().any(|n| bit(ctx.looked, *n, needed) == Bit::Clear);
-        let lately = ctx.state.scratch.guard.rivals.last.is_some_and(|last| at.duration_since(last) < ROUND);
+        let lately = guard.rivals.last.is_some_and(|last| at.duration_since(last) < ROUND);
         let act = Act::Mark { nodes: nodes.to_vec() };
         let what = format!("marking {}", names(&ctx.state.ledger, nodes));
         return (cleared && lately).then(|| verdict::attempt(ctx, act, &what));
     };
     let is_old = at.duration_since(ctx.entered()) > SAME_MOMENT;
-    let rivals = &mut ctx.state.scratch.guard.rivals;
+    let rivals = &mut guard.rivals;
     rivals.are_late |= rivals.since.is_none() && is_old;
     let is_late = rivals.are_late;
     let since = *rivals.since.get_or_insert(at);
@@ -74,7 +75,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
         Some(_) if !is_late => Some(Verdict::Yield(theirs)),
         _ => {
             // Ranges that give up replicas are watched to their end first.
-            if ctx.state.scratch.guard.is_urgent() {
+            if guard.is_urgent() {
                 return None;
             }
             let mut stopped = verdict::stopped(

@@ -1,8 +1,8 @@
 //! Explains a wait for replicas: what it waits for, and why it has stalled.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 
-use super::super::state::State;
+use super::super::work::Moves;
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use crate::fact::Fact;
@@ -15,14 +15,14 @@ use crate::topology::{NodeClass, NodeId};
 const LISTED_AFTER: SignedDuration = SignedDuration::from_secs(20);
 
 /// `true` if the next count of replicas should also list their ranges.
-pub(super) fn wants_list(state: &State, at: Timestamp) -> bool {
-    let patience = state.policy().stall_after / 5;
-    state.scratch.drain.unchanged(at) >= patience.min(LISTED_AFTER)
+pub(super) fn wants_list(ctx: &Ctx<'_>, moves: &Moves) -> bool {
+    let patience = ctx.state.policy().stall_after / 5;
+    moves.watch.unchanged(ctx.at) >= patience.min(LISTED_AFTER)
 }
 
 /// What a wait for `left` replicas waits for. `to` is what happens to them: `move` or `replace`.
-pub(super) fn waiting(ctx: &Ctx<'_>, left: u64, to: &str) -> String {
-    let copies = ctx.state.scratch.drain.copies();
+pub(super) fn waiting(ctx: &Ctx<'_>, moves: &Moves, left: u64, to: &str) -> String {
+    let copies = moves.watch.copies();
     let replicas = if left == 1 { "replica" } else { "replicas" };
     if let Some((range, _, store)) = copies.failing().next() {
         return format!("{left} {replicas} to {to}; copies fail, such as that of {range} to {store}");
@@ -32,7 +32,7 @@ pub(super) fn waiting(ctx: &Ctx<'_>, left: u64, to: &str) -> String {
             "{left} {replicas} of time-series ranges to {to}: KWDB gets to them by itself, mostly within 10 minutes"
         );
     }
-    let long = ctx.state.scratch.drain.unchanged(ctx.at) >= ctx.state.policy().stall_after / 5;
+    let long = moves.watch.unchanged(ctx.at) >= ctx.state.policy().stall_after / 5;
     match copies.under_way().filter(|_| long) {
         Some((range, store)) => format!("{left} {replicas} to {to}; {range} is being copied to {store}"),
         None => format!("{left} {replicas} to {to}"),
@@ -42,6 +42,7 @@ pub(super) fn waiting(ctx: &Ctx<'_>, left: u64, to: &str) -> String {
 /// Nothing has moved for the policy's stall time: the ranges that are left, why, and what to do.
 pub(super) fn stalled(
     ctx: &Ctx<'_>,
+    moves: &Moves,
     left: u64,
     nodes: &[NodeId],
     ranges: &[RangeRow],
@@ -52,8 +53,8 @@ pub(super) fn stalled(
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     // The reasons first: a screen may have no room for all ranges.
     let down: Vec<NodeId> = ctx.obs.of_class(NodeClass::Dead).map(|n| n.id).collect();
-    let mut evidence: Vec<String> = ctx.state.scratch.nudges.reasons().take(most).collect();
-    let failing: Vec<_> = ctx.state.scratch.drain.copies().failing().collect();
+    let mut evidence: Vec<String> = moves.nudges.reasons().take(most).collect();
+    let failing: Vec<_> = moves.watch.copies().failing().collect();
     let mut next = verdict::next_moves(ctx.state);
     if !down.is_empty() {
         next.insert(0, format!("start {} again on its own store, then go on", names(ledger, &down)));

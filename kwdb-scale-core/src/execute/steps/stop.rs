@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp, Unit};
 
 use super::super::event::Look;
 use super::super::state::State;
+use super::super::work::Gate;
 use super::down::{self, expired};
 use super::emptiness::{pinned, recommissioned};
 use super::leave::refilled;
@@ -33,12 +34,12 @@ fn together(state: &State) -> Vec<NodeId> {
     stops.collect()
 }
 
-pub(super) fn look(state: &State, at: Timestamp) -> Look {
+pub(super) fn look(state: &State, gate: &Gate, at: Timestamp) -> Look {
     let nodes = together(state);
     let stores: Vec<StoreId> = pinned(&state.ledger.plan, &nodes).into_iter().collect();
     let count = Query::ReplicaCounts(stores);
     let mut first = vec![Query::Liveness, Query::Nodes, count.clone()];
-    if state.scratch.want_health {
+    if gate.reads_health {
         first = health_queries().to_vec();
         first.extend([count.clone(), Query::Streams]);
     }
@@ -47,32 +48,30 @@ pub(super) fn look(state: &State, at: Timestamp) -> Look {
     look
 }
 
-pub(super) fn judge(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
+pub(super) fn judge(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let nodes = together(ctx.state);
     for node in &nodes {
         down::observe(ctx, *node);
     }
-    let verdict = judge_one(ctx, node);
+    let verdict = judge_one(ctx, gate, node);
     if !matches!(verdict, Verdict::Wait(_)) || !down::is_told(ctx, node) {
         return verdict;
     }
-    let (gate_since, wake) = (ctx.state.scratch.gate_since, ctx.state.scratch.wake);
-    let (told, said) = (ctx.notify.len(), ctx.state.scratch.said.clone());
+    let (told, pacing) = (ctx.notify.len(), ctx.state.pacing.clone());
     let next = nodes.into_iter().find(|n| *n != node && !ctx.state.ledger.stopped.contains(n));
     if let Some(next) = next.filter(|next| ctx.state.gateways(ctx.at).iter().all(|g| g.node != *next))
-        && let ahead @ (Verdict::Act(_) | Verdict::Again) = judge_one(ctx, next)
+        && let ahead @ (Verdict::Act(_) | Verdict::Again) = judge_one(ctx, gate, next)
     {
         return ahead;
     }
     // What hinders the next one is for its own step to wait for, and to tell.
     ctx.notify.truncate(told);
-    let scratch = &mut ctx.state.scratch;
-    (scratch.gate_since, scratch.wake, scratch.said) = (gate_since, wake, said);
-    ctx.state.scratch.want_health = false;
+    ctx.state.pacing = pacing;
+    gate.reads_health = false;
     verdict
 }
 
-fn judge_one(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
+fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let needed = ctx.state.views_needed();
     let name = name(&ctx.state.ledger, node);
     match bit(ctx.looked, node, needed) {
@@ -130,11 +129,11 @@ fn judge_one(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
         ctx.wake(later(ctx.at, down::expires_in(ctx, node)));
         return Verdict::Wait(format!("the other members to see that {name} is gone"));
     }
-    act(ctx, node, &name)
+    act(ctx, gate, node, &name)
 }
 
 /// The next act for a node that is up: the server's own count, then the stop.
-fn act(ctx: &mut Ctx<'_>, node: NodeId, name: &str) -> Verdict {
+fn act(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict {
     let last = ctx.state.ledger.last.clone().filter(|(act, _)| match act {
         Act::Stop { node: of } => *of == node,
         Act::Confirm { nodes } => nodes.contains(&node),
@@ -148,7 +147,7 @@ fn act(ctx: &mut Ctx<'_>, node: NodeId, name: &str) -> Verdict {
         }
         Some((Act::Confirm { .. }, ActResult::Counted(counted))) if confirmation_is_recent(ctx) => {
             match counted.get(&node) {
-                Some(0) => fit_to_stop(ctx, node),
+                Some(0) => fit_to_stop(ctx, gate, node),
                 Some(left) => Verdict::stop_with(
                     StopReason::GateClosed,
                     format!("the server counts {left} replicas on {name}; it was not stopped"),
@@ -166,7 +165,7 @@ fn act(ctx: &mut Ctx<'_>, node: NodeId, name: &str) -> Verdict {
                     other => return other,
                 }
             }
-            confirm(ctx, node, name)
+            confirm(ctx, gate, node, name)
         }
     }
 }
@@ -227,16 +226,16 @@ fn brought_back(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
 
 fn stop_is_recent(ctx: &Ctx<'_>) -> bool {
     let limit = ctx.state.policy().removed_deadline;
-    ctx.state.scratch.acted_at.is_some_and(|t| ctx.at.duration_since(t) < limit)
+    ctx.state.pacing.acted_at.is_some_and(|t| ctx.at.duration_since(t) < limit)
 }
 
 fn confirmation_is_recent(ctx: &Ctx<'_>) -> bool {
-    ctx.state.scratch.acted_at.is_some_and(|t| ctx.at.duration_since(t) < CONFIRMATION_LASTS)
+    ctx.state.pacing.acted_at.is_some_and(|t| ctx.at.duration_since(t) < CONFIRMATION_LASTS)
 }
 
 /// The gate once more, on facts that are newer than the confirmation.
-fn fit_to_stop(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
-    if let Some(verdict) = closed_gate(ctx, node) {
+fn fit_to_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
+    if let Some(verdict) = closed_gate(ctx, gate, node) {
         return verdict;
     }
     down::begins(ctx, node);
@@ -244,19 +243,19 @@ fn fit_to_stop(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
 }
 
 /// The gate, then the server's own count.
-fn confirm(ctx: &mut Ctx<'_>, node: NodeId, name: &str) -> Verdict {
-    if let Some(verdict) = closed_gate(ctx, node) {
+fn confirm(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict {
+    if let Some(verdict) = closed_gate(ctx, gate, node) {
         return verdict;
     }
-    ctx.state.scratch.gate_since = None;
+    ctx.state.pacing.gate_since = None;
     let act = Act::Confirm { nodes: vec![node] };
     verdict::attempt(ctx, act, &format!("counting the replicas on {name}"))
 }
 
 /// What to do instead of the act: look at everything first, or wait. `None` when the gate is open.
-fn closed_gate(ctx: &mut Ctx<'_>, node: NodeId) -> Option<Verdict> {
-    if !ctx.state.scratch.want_health {
-        ctx.state.scratch.want_health = true;
+fn closed_gate(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdict> {
+    if !gate.reads_health {
+        gate.reads_health = true;
         return Some(Verdict::Again);
     }
     let mut why = unfit(ctx, &marked_so_far(ctx), ctx.obs.counted_members());

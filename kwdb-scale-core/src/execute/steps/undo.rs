@@ -6,6 +6,7 @@ use jiff::Timestamp;
 
 use super::super::event::Look;
 use super::super::state::State;
+use super::super::work::{Undoing, Work};
 use super::emptiness::pinned;
 use super::join::candidate;
 use super::names::{name, names, verb};
@@ -17,7 +18,7 @@ use crate::plan::Step;
 use crate::rows::Query;
 use crate::topology::{HostName, NodeId};
 
-pub(in super::super) fn look(state: &State, at: Timestamp) -> Look {
+pub(super) fn look(state: &State, work: &Undoing, at: Timestamp) -> Look {
     let names: Vec<String> = state.ledger.wanted_back().into_keys().collect();
     let mut first = vec![Query::Liveness];
     if !state.ledger.started.is_empty() || !state.ledger.stopped.is_empty() {
@@ -27,7 +28,7 @@ pub(in super::super) fn look(state: &State, at: Timestamp) -> Look {
         first.push(Query::Settings(names));
     }
     let mut further = vec![Query::Liveness];
-    if state.scratch.want_health {
+    if work.counts_replicas {
         let stores = pinned(&state.ledger.plan, &Vec::from_iter(state.ledger.recommissionable()));
         let count = Query::ReplicaCounts(stores.into_iter().collect());
         first.push(count.clone());
@@ -36,9 +37,9 @@ pub(in super::super) fn look(state: &State, at: Timestamp) -> Look {
     Look { certificates: certify::look_undo(state, at), ..ask(state, at, &first, &further) }
 }
 
-pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
+pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     let needed = ctx.state.views_needed();
-    let Some(removed) = removed(ctx) else { return Verdict::Again };
+    let Some(removed) = removed(ctx, work) else { return Verdict::Again };
     let mut back = &ctx.state.ledger.recommissionable() - &removed;
     match stayed(ctx) {
         Ok(nodes) => back.extend(nodes),
@@ -94,7 +95,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
         .filter(|n| bit(ctx.looked, *n, needed) != Bit::Clear)
         .collect();
     if !gone.is_empty() {
-        if let Some(verdict) = tell_owners(ctx, &gone) {
+        if let Some(verdict) = tell_owners(ctx, work, &gone) {
             return verdict;
         }
         let list = names(&ctx.state.ledger, &gone);
@@ -104,7 +105,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
         };
         return Verdict::Done(format!(
             "{back}{list} was told to stop already, stays marked and goes{}",
-            untold(ctx)
+            failed_stops(ctx, work)
         ));
     }
     Verdict::Done(match back.is_empty() {
@@ -117,8 +118,8 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
 /// Returns the nodes that got empty and went down after our mark. Without its mark such a node would count as a dead member.
 ///
 /// Returns `None` to have replicas counted, which is tried once: a count that fails does not hold up the undo.
-fn removed(ctx: &mut Ctx<'_>) -> Option<BTreeSet<NodeId>> {
-    if let Some(removed) = &ctx.state.scratch.removed {
+fn removed(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<NodeId>> {
+    if let Some(removed) = &work.removed {
         return Some(removed.clone());
     }
     let (views, needed) = (seen(ctx.looked), ctx.state.views_needed());
@@ -128,16 +129,16 @@ fn removed(ctx: &mut Ctx<'_>) -> Option<BTreeSet<NodeId>> {
         bit(ctx.looked, *node, needed) == Bit::Set
             && rows.all(|(row, now)| row.expiration.is_some_and(|e| e <= now))
     });
-    if !nodes.is_empty() && !ctx.state.scratch.want_health {
-        ctx.state.scratch.want_health = true;
+    if !nodes.is_empty() && !work.counts_replicas {
+        work.counts_replicas = true;
         return None;
     }
     nodes.retain(|node| {
         let stores = pinned(&ctx.state.ledger.plan, &[*node]);
         views.iter().filter(|view| matches!(view.count(&stores), Some((0, _)))).count() >= needed
     });
-    ctx.state.scratch.want_health = false;
-    Some(ctx.state.scratch.removed.insert(nodes).clone())
+    work.counts_replicas = false;
+    Some(work.removed.insert(nodes).clone())
 }
 
 /// Records a new node that joined and runs no more. It is a member all the same, and needs its store and its certificates.
@@ -165,10 +166,9 @@ fn joined_and_died(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 
 /// The stop of a node that goes, once more where something owns its process and the command is not known to have come to
 /// its end: it would be started again. The command itself asks a member that stays once more.
-fn tell_owners(ctx: &mut Ctx<'_>, gone: &[NodeId]) -> Option<Verdict> {
+fn tell_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]) -> Option<Verdict> {
     for node in gone.iter().copied() {
-        let is_told =
-            ctx.state.ledger.ended_there.contains(&node) || ctx.state.scratch.untold.contains_key(&node);
+        let is_told = ctx.state.ledger.ended_there.contains(&node) || work.stop_failed.contains_key(&node);
         if is_told || stop::owner_host(ctx, node).is_none() {
             continue;
         }
@@ -180,7 +180,7 @@ fn tell_owners(ctx: &mut Ctx<'_>, gone: &[NodeId]) -> Option<Verdict> {
         }
         let what = format!("stopping {}", name(&ctx.state.ledger, node));
         match verdict::attempt(ctx, Act::Stop { node }, &what) {
-            Verdict::Stop(stopped) => drop(ctx.state.scratch.untold.insert(node, stopped.message)),
+            Verdict::Stop(stopped) => drop(work.stop_failed.insert(node, stopped.message)),
             verdict => return Some(verdict),
         }
     }
@@ -188,12 +188,12 @@ fn tell_owners(ctx: &mut Ctx<'_>, gone: &[NodeId]) -> Option<Verdict> {
 }
 
 /// What is to be said of nodes whose owner may start them again.
-fn untold(ctx: &Ctx<'_>) -> String {
+fn failed_stops(ctx: &Ctx<'_>, work: &Undoing) -> String {
     let line = |(node, why): (&NodeId, &String)| {
         let host = stop::owner_host(ctx, *node).map_or_else(String::new, ToString::to_string);
         format!("; something may start {node} again on host {host}: disable what owns it there ({why})")
     };
-    ctx.state.scratch.untold.iter().map(line).collect()
+    work.stop_failed.iter().map(line).collect()
 }
 
 /// Nodes that were told to stop, and did not: the command was lost, or never sent. Whether one that is up is about to go
@@ -229,14 +229,17 @@ fn stayed(ctx: &mut Ctx<'_>) -> Result<Vec<NodeId>, Verdict> {
 /// What the undo came to, one a line.
 pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
     let mut lines = vec![note];
-    for node in state.scratch.removed.iter().flatten() {
-        lines.push(format!("{} is down and holds no data: it stays removed", name(&state.ledger, *node)));
+    if let Work::Undo(Undoing { removed: Some(nodes), .. }) = &state.work {
+        let line = |node: &NodeId| {
+            format!("{} is down and holds no data: it stays removed", name(&state.ledger, *node))
+        };
+        lines.extend(nodes.iter().map(line));
     }
     if let Some(Step::Join { host, .. }) = state.step_at_hand()
         && state.ledger.started.contains(host)
         && !state.ledger.joined.contains_key(host)
     {
-        let unseen = state.scratch.over.iter().find_map(|(act, why)| match act {
+        let unseen = state.run.over.iter().find_map(|(act, why)| match act {
             Act::Start { host: started, .. } if started == host => why.as_ref(),
             _ => None,
         });

@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::{Looked, Progress};
 use super::super::state::State;
+use super::super::work::Work;
 use super::names::{name, names, short, verb};
 use crate::details::Details;
 use crate::journal::{Act, ActResult, Cancel, Certification, Record, StopReason, Stopped};
@@ -77,26 +78,26 @@ impl Ctx<'_> {
 
     /// When the step at hand was entered, in this run.
     pub(in super::super) fn entered(&self) -> Timestamp {
-        self.state.scratch.entered.unwrap_or(self.at)
+        self.state.pacing.entered.unwrap_or(self.at)
     }
 
     /// Tells the caller something once.
     pub(in super::super) fn note(&mut self, text: impl Into<String>) {
         let text = text.into();
-        if self.state.scratch.said.insert(text.clone()) {
+        if self.state.pacing.said.insert(text.clone()) {
             self.notify.push(Progress::Note { text });
         }
     }
 
     /// Has a wait end at `at` already, when something is due.
     pub(in super::super) fn wake(&mut self, at: Timestamp) {
-        let wake = &mut self.state.scratch.wake;
+        let wake = &mut self.state.pacing.wake;
         *wake = Some(wake.map_or(at, |wake| wake.min(at)));
     }
 
     /// How long a condition for the next act has not been met.
     pub(in super::super) fn gate_open_for(&mut self) -> SignedDuration {
-        let since = *self.state.scratch.gate_since.get_or_insert(self.at);
+        let since = *self.state.pacing.gate_since.get_or_insert(self.at);
         self.at.duration_since(since)
     }
 }
@@ -156,7 +157,9 @@ pub(super) fn standing(state: &State) -> Vec<String> {
     let archives: BTreeSet<&HostName> = ledger.left_archives().map(|c| &c.host).collect();
     for Certification { host, .. } in ledger.restorable_certificates().filter(|c| !archives.contains(&c.host))
     {
-        lines.push(match state.scratch.as_before.contains(host) && !ledger.started.contains(host) {
+        let is_unchanged = matches!(&state.work, Work::Certify(work) if work.is_unchanged)
+            && matches!(state.step_at_hand(), Some(Step::Certify { host: current, .. }) if current == host);
+        lines.push(match is_unchanged {
             true => format!("the certificates of host {host} are those that it had before"),
             false => {
                 format!(
@@ -223,7 +226,7 @@ pub(in super::super) fn no_gateway() -> Stopped {
 /// [`TRIES`] times; then after pauses that grow, for as long as four acts may take. An sshd that is started again, or a network
 /// that is away for a moment, ends no operation. Else it stops.
 pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
-    let scratch = &ctx.state.scratch;
+    let pacing = &ctx.state.pacing;
     let Some((_, ActResult::Failed { kind, message })) =
         ctx.state.ledger.last.as_ref().filter(|(last, _)| *last == act)
     else {
@@ -233,10 +236,10 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
         return stopped(ctx, StopReason::ActFailed, format!("{what} failed: {message}"));
     }
     // What is taken up again after a replay begins anew.
-    let (Some(since), Some(last)) = (scratch.failing_since, scratch.acted_at) else {
+    let (Some(since), Some(last)) = (pacing.failing_since, pacing.acted_at) else {
         return Verdict::Act(act);
     };
-    if scratch.tries < TRIES {
+    if pacing.tries < TRIES {
         return Verdict::Act(act);
     }
     let patience = ctx.state.policy().act_deadline.saturating_mul(4);
@@ -245,10 +248,10 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
         return stopped(
             ctx,
             StopReason::GateClosed,
-            format!("{what} failed, {} times in {patience:#}: {message}", scratch.tries),
+            format!("{what} failed, {} times in {patience:#}: {message}", pacing.tries),
         );
     }
-    let doublings = (scratch.tries - TRIES).min(DOUBLINGS);
+    let doublings = (pacing.tries - TRIES).min(DOUBLINGS);
     let pause = FIRST_PAUSE.saturating_mul(1 << doublings);
     if ctx.at.duration_since(last) >= pause {
         return Verdict::Act(act);

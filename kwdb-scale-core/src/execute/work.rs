@@ -1,0 +1,176 @@
+//! The state that each step keeps between its polls. It is not journalled, so a resumed step starts without it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::event::Look;
+use super::nudge::{LISTED, Nudges};
+use super::urgent::Urgent;
+use super::watch::{DrainWatch, Samples};
+use crate::plan::Step;
+use crate::ports::Gateway;
+use crate::rows::Query;
+use crate::shrinking::Shrinking;
+use crate::topology::{NodeId, RangeId};
+
+/// How long ranges that drop replicas wait for another operation to recommission its nodes.
+const FRESH: SignedDuration = SignedDuration::from_secs(20);
+
+/// The state of the current step.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) enum Work {
+    #[default]
+    Stateless,
+    Preflight {
+        polls: u32,
+    },
+    Certify(Certifying),
+    Join(Joining),
+    Balance(Balancing),
+    /// A mark or a stop, which needs a healthy cluster.
+    Gated(Gate),
+    Empty(Box<Emptying>),
+    Repair(Removal),
+    Undo(Undoing),
+}
+
+impl Work {
+    pub(super) fn of(step: Option<&Step>) -> Self {
+        match step {
+            Some(Step::Certify { .. }) => Self::Certify(Certifying::default()),
+            Some(Step::Join { .. }) => Self::Join(Joining::default()),
+            Some(Step::AwaitBalance) => Self::Balance(Balancing::default()),
+            Some(Step::Mark { .. } | Step::MarkGone { .. } | Step::Stop { .. }) => {
+                Self::Gated(Gate::default())
+            }
+            Some(Step::AwaitEmpty { .. }) => Self::Empty(Box::default()),
+            Some(Step::AwaitRepair { .. }) => Self::Repair(Removal::default()),
+            _ => Self::Stateless,
+        }
+    }
+
+    /// Forgets what was read for an action that has ended.
+    pub(super) fn acted(&mut self) {
+        match self {
+            Self::Certify(work) => *work = Certifying::default(),
+            Self::Join(work) => work.inspects_host = false,
+            _ => {}
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Certifying {
+    pub inspects_host: bool,
+    /// The host was seen with its original certificates since the last action.
+    pub is_unchanged: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Joining {
+    pub inspects_host: bool,
+    pub reads_health: bool,
+    pub moves: Moves,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Balancing {
+    pub lists_ranges: bool,
+    pub samples: Samples,
+    /// The least unevenness so far, and when it was reached.
+    pub best: Option<(f64, Timestamp)>,
+    pub watch: DrainWatch,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Gate {
+    /// Health needs a scan of all ranges, so it is read only just before the action.
+    pub reads_health: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Emptying {
+    pub removal: Removal,
+    pub guard: Guard,
+    /// The next count also lists the ranges that are left.
+    pub lists_ranges: bool,
+}
+
+/// The progress of the proof that nodes are empty.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Removal {
+    pub moves: Moves,
+    pub samples: Samples,
+    /// One member has counted zero, so both are asked from now on.
+    pub is_confirming: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Undoing {
+    pub counts_replicas: bool,
+    /// Marked nodes that are down and empty. `None` until replicas were counted.
+    pub removed: Option<BTreeSet<NodeId>>,
+    /// Nodes whose unit or container could not be stopped, with the error.
+    pub stop_failed: BTreeMap<NodeId, String>,
+}
+
+/// Replicas that KWDB is moving, and our requests to move them sooner.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Moves {
+    pub watch: DrainWatch,
+    pub nudges: Nudges,
+    /// Ranges that lacked a replica at the last poll.
+    pub short: Vec<RangeId>,
+}
+
+impl Moves {
+    /// Adds the requests for the ranges that lack a replica.
+    pub(super) fn ask_for_short(&self, at: Timestamp, gateways: &[&Gateway], look: &mut Look) {
+        if let Some(via) = gateways.first().filter(|_| !self.short.is_empty()) {
+            let few = usize::try_from(LISTED).unwrap_or(usize::MAX);
+            self.nudges.ask(at, via, Query::LeasesOf(self.short.iter().take(few).copied().collect()), look);
+        }
+    }
+}
+
+/// Ranges that drop replicas because nodes are marked, as seen since the step began. See `steps::guard`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Guard {
+    /// `None` before the first count.
+    pub left: Option<Shrinking>,
+    pub next_count: Option<Timestamp>,
+    /// Members that have not renewed their liveness record since none was left, with its expiration at that time.
+    pub unproven: Option<BTreeMap<NodeId, Timestamp>>,
+    /// None is left, and every remaining member was up all the time.
+    pub is_over: bool,
+    /// The marks that were taken back are seen cleared.
+    pub is_withdrawn: bool,
+    pub urgent: Urgent,
+    pub rivals: Rivals,
+}
+
+impl Guard {
+    /// Returns `true` while ranges drop replicas.
+    pub(super) fn is_urgent(&self) -> bool {
+        !self.is_over && self.left.as_ref().is_some_and(|left| !left.ranges.is_empty())
+    }
+}
+
+/// Marks that others set. See `steps::rivals`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Rivals {
+    /// When they were first seen.
+    pub since: Option<Timestamp>,
+    /// When they were last seen.
+    pub last: Option<Timestamp>,
+    /// They appeared so late that no operation set them that looked before.
+    pub are_late: bool,
+}
+
+impl Rivals {
+    /// Returns `true` if others marked nodes only moments ago.
+    pub(super) fn is_fresh(&self, at: Timestamp) -> bool {
+        self.since.is_some_and(|since| at.duration_since(since) < FRESH)
+    }
+}
