@@ -3,6 +3,7 @@
 //! [`Observation::build`] is the only way from rows to facts, so that SQL, the simulated cluster and recorded
 //! output share it.
 
+mod host_map;
 mod means;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
+pub use host_map::HostMap;
 pub use means::Means;
 
 use crate::fact::Fact;

@@ -8,12 +8,12 @@ use std::time::Duration;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::range_health;
-use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::plan::{Refusal as CoreRefusal, Violation};
 use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::request::{NodeRef, Request};
-use kwdb_scale_core::topology::{Address, ClusterId, HostName, NodeClass, NodeId, StartMode};
+use kwdb_scale_core::topology::{ClusterId, HostName, NodeClass, NodeId, StartMode};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -248,29 +248,24 @@ const LIVE_MEMBERS: &str = "number of live members";
 
 /// So many hosts that are described and have no node. Those that never had one come first: the others have old data.
 fn free_hosts(observation: &Observation, request: &Request, count: usize) -> Option<Vec<HostName>> {
-    let inventory = request.inventory.hosts.iter();
-    let mut free: Vec<_> =
-        inventory.filter(|(_, host)| observation.at_address(&host.address).is_empty()).collect();
-    let had_one = |address: &Address| {
-        observation.of_class(NodeClass::Removed).any(|node| node.address.known() == Some(address))
-    };
-    free.sort_by_key(|(_, host)| had_one(&host.address));
-    let hosts: Vec<HostName> = free.into_iter().map(|(name, _)| name.clone()).take(count).collect();
+    let map = HostMap::new(observation, &request.inventory);
+    let mut hosts: Vec<HostName> = map.free_hosts().cloned().collect();
+    hosts.sort_by_key(|host| !map.removed_from(host).is_empty());
+    hosts.truncate(count);
     (hosts.len() == count && count > 0).then_some(hosts)
 }
 
 /// The dead nodes, each by its host where the description has one that is no other node's.
 fn dead(observation: &Observation, request: &Request) -> Vec<NodeRef> {
-    let inventory = &request.inventory;
-    let host = |node: &Node| inventory.host_at(node.address.known()?);
+    let map = HostMap::new(observation, &request.inventory);
     let is_gone = |node: &&Node| {
         let is_marked = request.operation.is_gone() && node.class == NodeClass::Leaving;
         node.class == NodeClass::Dead || is_marked && node.is_live == Fact::Known(false)
     };
     let name = |node: &Node| {
-        let own = host(node).filter(|own| {
+        let own = map.host_of(node).filter(|own| {
             !request.operation.joining().contains(own)
-                && observation.nodes.values().filter(|other| host(other) == Some(own)).count() == 1
+                && map.nodes_on(own).len() + map.removed_from(own).len() == 1
         });
         own.map_or(NodeRef::Id(node.id), |own| NodeRef::Host(own.clone()))
     };

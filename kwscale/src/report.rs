@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::SignedDuration;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
-use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, RangeId, StoreId};
@@ -107,7 +107,8 @@ impl Status {
     pub(crate) fn of(label: &str, inventory: &Inventory, obs: &Observation, max_age: SignedDuration) -> Self {
         let mut unknown = Unknowns(Vec::new());
         unknown.take("membership", obs.membership.clone());
-        let nodes = obs.nodes.values().map(|n| node_status(n, inventory, &mut unknown)).collect();
+        let hosts = HostMap::new(obs, inventory);
+        let nodes = obs.nodes.values().map(|n| node_status(n, &hosts, &mut unknown)).collect();
         let health = range_health(obs, obs.counted_members(), &Default::default());
         Self {
             schema: "kwscale.status/v1",
@@ -120,12 +121,7 @@ impl Status {
             members: obs.members().len(),
             removed_running: obs.nodes.values().filter(|n| n.is_drained()).map(|n| n.id).collect(),
             nodes,
-            hosts_without_node: inventory
-                .hosts
-                .iter()
-                .filter(|(_, host)| obs.at_address(&host.address).is_empty())
-                .map(|(name, _)| name.clone())
-                .collect(),
+            hosts_without_node: hosts.free_hosts().cloned().collect(),
             ranges: unknown.take("range health", health).map(|h| ranges(&h)),
             page_query: unknown.take("the page's health query", page_health(obs, max_age)),
             settings: unknown.take("settings", obs.settings.clone()),
@@ -343,7 +339,7 @@ impl Status {
     }
 }
 
-fn node_status(node: &Node, inventory: &Inventory, unknown: &mut Unknowns) -> NodeStatus {
+fn node_status(node: &Node, hosts: &HostMap<'_>, unknown: &mut Unknowns) -> NodeStatus {
     // What nobody knows any more of a removed node is no news.
     let removed = node.class == NodeClass::Removed;
     let mut silent = Unknowns(Vec::new());
@@ -362,11 +358,7 @@ fn node_status(node: &Node, inventory: &Inventory, unknown: &mut Unknowns) -> No
     NodeStatus {
         id: node.id,
         // A removed node's address may be another's by now.
-        host: address
-            .as_ref()
-            .filter(|_| !removed)
-            .and_then(|a| inventory.host_at(a))
-            .map(ToString::to_string),
+        host: hosts.host_of(node).filter(|_| !removed).map(ToString::to_string),
         address: address.map(|a| a.to_string()),
         class: node.class,
         live: unknown.take(&name("live"), node.is_live.clone()),

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use crate::details::Details;
 use crate::fact::Fact;
 use crate::health::{RangeHealth, range_health};
-use crate::observation::{Node, Observation};
+use crate::observation::{HostMap, Node, Observation};
 use crate::policy::Policy;
 use crate::request::Request;
-use crate::topology::{HostName, Locality, NodeClass, StartMode, StoreId};
+use crate::topology::{Locality, NodeClass, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
 use super::{Change, Disks, leaving_first};
@@ -18,6 +18,8 @@ use super::{Change, Disks, leaving_first};
 pub(crate) struct Context<'a> {
     /// The cluster.
     pub(crate) obs: &'a Observation,
+    /// The host of each node.
+    pub(crate) hosts: HostMap<'a>,
     /// Further facts. Without them, the checks that need them do not run.
     pub(crate) details: Option<&'a Details>,
     /// What was asked.
@@ -55,6 +57,7 @@ impl<'a> Context<'a> {
         let first = leaving_first(request, &change.remove.iter().copied().collect());
         Self {
             obs,
+            hosts: HostMap::new(obs, &request.inventory),
             details,
             request,
             policy,
@@ -108,12 +111,7 @@ impl<'a> Context<'a> {
     }
 
     /// The disks of the nodes.
-    pub(crate) fn disks(&self) -> Disks<'a> {
-        Disks { obs: self.obs, inventory: &self.request.inventory }
-    }
-
-    /// The inventory's host of a node.
-    pub(crate) fn host_of(&self, node: &Node) -> Option<&'a HostName> {
-        self.request.inventory.host_at(node.address.known()?)
+    pub(crate) fn disks(&self) -> Disks<'_> {
+        Disks::new(&self.hosts)
     }
 }

@@ -7,8 +7,7 @@ use std::path::Path;
 
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryUse, FileSystem, HostFacts, Space, StoreContent, StoreFacts};
-use crate::observation::{Node, Observation};
-use crate::request::Inventory;
+use crate::observation::{HostMap, Node, Observation};
 use crate::rows::StoreRow;
 use crate::topology::{HostName, NodeClass, StoreId, with_port};
 
@@ -65,11 +64,15 @@ impl SeriesDisk<'_> {
 /// Finds the disks of nodes in an observation.
 #[derive(Clone, Copy)]
 pub(crate) struct Disks<'a> {
-    pub(crate) obs: &'a Observation,
-    pub(crate) inventory: &'a Inventory,
+    obs: &'a Observation,
+    hosts: &'a HostMap<'a>,
 }
 
 impl<'a> Disks<'a> {
+    pub(crate) fn new(hosts: &'a HostMap<'a>) -> Self {
+        Self { obs: hosts.observation, hosts }
+    }
+
     /// Returns each store of a node with its disk, or with `None` where a figure is unknown.
     pub(crate) fn of_stores(self, node: &Node) -> Vec<(StoreId, Option<Disk>)> {
         let is_apart = matches!(self.of_series(node), Ok(Some(disk)) if disk.is_own);
@@ -143,7 +146,7 @@ impl<'a> Disks<'a> {
     /// Counts those of `disks` that are the same file system of the same machine as `own`. At least 1.
     pub(crate) fn count_same(self, own: &SeriesDisk<'_>, disks: impl Iterator<Item = SeriesDisk<'a>>) -> u64 {
         let machine = |disk: &SeriesDisk<'_>| {
-            self.inventory.hosts.get(disk.host).map(|host| with_port(&host.address).0)
+            self.hosts.inventory.hosts.get(disk.host).map(|host| with_port(&host.address).0)
         };
         let Space { source, mount, .. } = own.space;
         // Every tmpfs has the same source. A device may be mounted in several places.
@@ -178,8 +181,7 @@ impl<'a> Disks<'a> {
     }
 
     fn host(self, node: &Node) -> Result<(&'a HostName, &'a HostFacts, &'a [FileSystem]), String> {
-        let host = node.address.known().and_then(|address| self.inventory.host_at(address));
-        let host = host.ok_or_else(|| format!("no host is described for {}", node.id))?;
+        let host = self.hosts.host_of(node).ok_or_else(|| format!("no host is described for {}", node.id))?;
         let (facts, all) = self.file_systems(host)?;
         Ok((host, facts, all))
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Change, Choice, Finding, Retry, Severity};
 use crate::fact::Fact;
 use crate::gone::is_down;
-use crate::observation::{Node, Observation};
+use crate::observation::{HostMap, Node, Observation};
 use crate::request::{Finish, Goal, Inventory, NodeRef, Request};
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 
@@ -23,6 +23,7 @@ pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
     let mut r = Resolver {
         obs,
         inventory: &request.inventory,
+        hosts: HostMap::new(obs, &request.inventory),
         finish: request.options.finish,
         is_gone: request.operation.is_gone(),
         is_one_by_one: request.operation.is_one_by_one(),
@@ -64,6 +65,7 @@ fn change_of(r: &mut Resolver<'_>, goal: &Goal) -> Change {
 struct Resolver<'a> {
     obs: &'a Observation,
     inventory: &'a Inventory,
+    hosts: HostMap<'a>,
     finish: Finish,
     /// The machines of the leaving nodes will not come back.
     is_gone: bool,
@@ -151,8 +153,7 @@ impl<'a> Resolver<'a> {
 
     /// Who advertises the address of a host that is to have a live member.
     fn occupant(&mut self, host: &HostName, address: &Address, dead_too: bool) -> Occupant<'a> {
-        let obs = self.obs;
-        let mut there = obs.at_address(address);
+        let mut there = self.hosts.nodes_on(host);
         there.retain(|n| !self.gone.contains(&n.id));
         let Some((first, rest)) = there.split_first() else {
             return Occupant::Free;
@@ -240,7 +241,7 @@ impl<'a> Resolver<'a> {
             }
             NodeRef::Host(host) => {
                 let address = self.address(host)?;
-                let mut there = obs.at_address(address);
+                let mut there = self.hosts.nodes_on(host);
                 if self.is_gone && there.iter().any(|n| is_down(obs, n)) {
                     // Another machine may have taken the address since.
                     there.retain(|n| is_down(obs, n));
@@ -266,10 +267,7 @@ impl<'a> Resolver<'a> {
             .filter(|n| n.class != NodeClass::Removed && n.address.known().is_none())
             .map(|n| n.id.to_string())
             .collect();
-        let removed = obs
-            .of_class(NodeClass::Removed)
-            .filter(|n| n.address.known() == Some(address))
-            .max_by_key(|n| n.id);
+        let removed = self.hosts.removed_from(host).pop();
         if unnamed.is_empty() && removed.is_some() {
             return removed;
         }
@@ -310,9 +308,8 @@ impl<'a> Resolver<'a> {
     /// A node cannot be replaced by itself.
     fn both_ways(&mut self, hosts: &[HostName], remove: &[NodeId]) {
         for host in hosts {
-            let Some(address) = self.inventory.hosts.get(host).map(|h| &h.address) else { continue };
-            for id in remove {
-                if self.obs.nodes.get(id).is_some_and(|n| n.address.known() == Some(address)) {
+            for id in self.hosts.nodes_on(host).into_iter().map(|node| node.id) {
+                if remove.contains(&id) {
                     let message = format!("{id} is to leave and host {host}, where it runs, is to join");
                     let cure = match self.is_one_by_one {
                         // Its node writes until it stops, so that nobody could consent to clearing what it leaves.

@@ -10,7 +10,7 @@ use super::perform::{look_at_authority, reply};
 use super::reach::reach;
 use crate::details::Details;
 use crate::fact::Fact;
-use crate::observation::{Observation, Reply, full_survey, view_survey};
+use crate::observation::{HostMap, Observation, Reply, full_survey, view_survey};
 use crate::ports::{
     CertificateControl, FactSource, HostFacts, NodeLifecycle, PortError, PortErrorKind, Ports,
 };
@@ -216,10 +216,11 @@ pub async fn observe(
     };
     let authority = async {
         let request = request.filter(|request| request.concerns_authority())?;
+        let map = HostMap::new(&first, &request.inventory);
         let members: Vec<HostName> = first
             .of_class(NodeClass::Member)
             .filter(|n| !avoid_ids.contains(&n.id))
-            .filter_map(|n| request.inventory.host_at(n.address.known()?).cloned())
+            .filter_map(|n| map.host_of(n).cloned())
             .take(MEMBER_HOSTS)
             .collect();
         look_at_authority(options.certificates.as_deref(), &members).await
@@ -321,16 +322,13 @@ struct HostsOfInterest {
 fn hosts_of_interest(observation: &Observation, request: &Request) -> HostsOfInterest {
     let mut found = HostsOfInterest { joining: BTreeSet::new(), others: BTreeSet::new() };
     let inventory = &request.inventory;
+    let map = HostMap::new(observation, inventory);
     found.joining.extend(request.operation.joining().iter().cloned());
     if let Some(members) = request.operation.members() {
-        let new = members.iter().filter(|host| {
-            let entry = inventory.hosts.get(host);
-            entry.is_some_and(|e| observation.at_address(&e.address).is_empty())
-        });
-        found.joining.extend(new.cloned());
+        found.joining.extend(map.free_hosts().filter(|host| members.contains(host)).cloned());
     }
     let nodes = observation.nodes.values().filter(|n| n.class != NodeClass::Removed);
-    let hosts = nodes.filter_map(|n| inventory.host_at(n.address.known()?));
+    let hosts = nodes.filter_map(|n| map.host_of(n));
     found.others.extend(hosts.chain(&inventory.control).cloned());
     found
 }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::awaited::Awaited;
 use crate::fact::Fact;
-use crate::observation::{Node, Observation, Reach, Service};
+use crate::observation::{HostMap, Node, Observation, Reach, Service};
 use crate::ports::{NodeLifecycle, PortErrorKind};
 use crate::request::{Inventory, InventoryHost};
 use crate::topology::{Address, HostName, NodeClass};
@@ -29,15 +29,15 @@ pub(super) async fn reach(
     // Before V3.0.0 nodes have no brpc address.
     let brpc = Capabilities::of(observation.version().known().copied()).brpc_addr;
     let members: Vec<&Node> = observation.of_class(NodeClass::Member).collect();
+    let map = HostMap::new(observation, inventory);
     let to_members: Vec<(Service, Address)> =
-        members.iter().flat_map(|node| addresses_of(node, inventory, brpc)).collect();
+        members.iter().flat_map(|node| addresses_of(node, &map, brpc)).collect();
     let new: Vec<(Service, Address)> = joining
         .iter()
         .filter_map(|host| inventory.hosts.get(host))
         .flat_map(|entry| described(entry, brpc))
         .collect();
-    let hosts: BTreeSet<&HostName> =
-        members.iter().filter_map(|n| inventory.host_at(n.address.known()?)).collect();
+    let hosts: BTreeSet<&HostName> = members.iter().filter_map(|n| map.host_of(n)).collect();
     let ways =
         joining.iter().map(|host| (host, &to_members)).chain(hosts.into_iter().map(|host| (host, &new)));
     let tries = ways
@@ -65,10 +65,10 @@ async fn attempt(lifecycle: &dyn NodeLifecycle, host: &HostName, to: &[(Service,
 }
 
 /// What the cluster says of a member's addresses, and the inventory of its brpc.
-fn addresses_of(node: &Node, inventory: &Inventory, brpc: bool) -> Vec<(Service, Address)> {
+fn addresses_of(node: &Node, map: &HostMap<'_>, brpc: bool) -> Vec<(Service, Address)> {
     let Some(address) = node.address.known() else { return Vec::new() };
     let sql = node.sql_address.known().filter(|sql| *sql != address);
-    let entry = inventory.host_at(address).and_then(|host| inventory.hosts.get(host));
+    let entry = map.host_of(node).and_then(|host| map.inventory.hosts.get(host));
     let brpc = entry.and_then(|e| e.brpc_address.as_ref()).filter(|_| brpc);
     listed(address, sql, brpc)
 }

@@ -5,10 +5,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::assess::{Disks, SeriesDisk};
+use crate::assess::Disks;
 use crate::fact::Fact;
 use crate::health::needed;
-use crate::observation::{Node, Observation};
+use crate::observation::{HostMap, Node, Observation};
 use crate::plan::{Plan, Step};
 use crate::rows::RangeKind;
 use crate::topology::{HostName, NodeClass, NodeId, StartMode, StoreId};
@@ -249,11 +249,7 @@ fn total(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> {
 
 /// How a person knows the node.
 fn name(plan: &Plan, node: &Node) -> String {
-    host(plan, node).map_or_else(|| node.id.to_string(), ToString::to_string)
-}
-
-fn host<'a>(plan: &'a Plan, node: &Node) -> Option<&'a HostName> {
-    node.address.known().and_then(|address| plan.request.inventory.host_at(address))
+    plan.host_of(node.id).map_or_else(|| node.id.to_string(), ToString::to_string)
 }
 
 /// Bytes in the stores of a node. KWDB tells 0 in the first minute of a process.
@@ -281,9 +277,11 @@ fn series(obs: &Observation, plan: &Plan, node: &Node) -> Fact<u64> {
     if !has_some {
         return Fact::Known(0);
     }
-    match series_disk(obs, plan, node) {
-        Ok(Some(series)) => Fact::Known(disks(obs, plan).series_bytes(node, &series)),
-        Ok(None) => Fact::unknown(format!("{} tells one figure for both", name(plan, node))),
+    let hosts = HostMap::new(obs, &plan.request.inventory);
+    let disks = Disks::new(&hosts);
+    match disks.of_series(node) {
+        Ok(Some(series)) if series.is_own => Fact::Known(disks.series_bytes(node, &series)),
+        Ok(_) => Fact::unknown(format!("{} tells one figure for both", name(plan, node))),
         Err(why) => Fact::Unknown(why),
     }
 }
@@ -293,25 +291,14 @@ fn apart(obs: &Observation, plan: &Plan, node: &Node) -> u64 {
     series(obs, plan, node).known().copied().unwrap_or_default()
 }
 
-fn disks<'a>(obs: &'a Observation, plan: &'a Plan) -> Disks<'a> {
-    Disks { obs, inventory: &plan.request.inventory }
-}
-
-/// The disk that has a node's time-series data and none of its stores.
-fn series_disk<'a>(
-    obs: &'a Observation,
-    plan: &'a Plan,
-    node: &Node,
-) -> Result<Option<SeriesDisk<'a>>, String> {
-    Ok(disks(obs, plan).of_series(node)?.filter(|series| series.is_own))
-}
-
 /// Finds the fullest disk of the members that stay, each with its share of what leaves.
 pub(super) fn fullest(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fact<Fullest> {
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
     let staying: Vec<&Node> =
         obs.of_class(NodeClass::Member).filter(|n| plan.leaving(n.id).is_none()).collect();
-    if let Some(why) = disks(obs, plan).unknown_series(&staying).into_iter().next() {
+    let hosts = HostMap::new(obs, &plan.request.inventory);
+    let disks = Disks::new(&hosts);
+    if let Some(why) = disks.unknown_series(&staying).into_iter().next() {
         return Fact::Unknown(format!("a time-series disk was not read: {why}"));
     }
     let new = plan.change.add.len();
@@ -337,19 +324,21 @@ pub(super) fn fullest(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fa
             let directory = directory.map(str::to_owned);
             found = Some((
                 fraction,
-                Fullest { node: node.id, host: host(plan, node).cloned(), directory, percent },
+                Fullest { node: node.id, host: plan.host_of(node.id).cloned(), directory, percent },
             ));
         }
     };
     for node in &staying {
-        for (_, disk) in disks(obs, plan).of_stores(node) {
+        for (_, disk) in disks.of_stores(node) {
             let Some(disk) = disk else {
                 return Fact::unknown(format!("{} does not tell how full its disk is", name(plan, node)));
             };
             add(node, None, (disk.used as f64 * eased + coming / takers.max(1) as f64) / disk.room as f64);
         }
-        if let Ok(Some(own)) = series_disk(obs, plan, node) {
-            let sharing = disks(obs, plan).sharing(node, staying.iter().copied()) as f64;
+        if let Ok(Some(own)) = disks.of_series(node)
+            && own.is_own
+        {
+            let sharing = disks.sharing(node, staying.iter().copied()) as f64;
             let (disk, share) = (own.disk(), sharing * series / (staying.len() + new).max(1) as f64);
             add(node, Some(own.directory), (disk.used as f64 * eased + share) / disk.room.max(1) as f64);
         }

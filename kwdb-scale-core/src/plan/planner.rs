@@ -11,7 +11,7 @@ use crate::details::Details;
 use crate::fact::Fact;
 use crate::gone::started_at;
 use crate::host_facts::{HostFacts, StoreContent, StoreFacts};
-use crate::observation::{Node, Observation};
+use crate::observation::{HostMap, Node, Observation};
 use crate::plan::{Fingerprint, Leaving, OldDirectory, OldEntry, Plan, SCHEMA, Step, gone};
 use crate::policy::{Policy, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::{Finish, OldData, Redistribution, Request};
@@ -136,10 +136,11 @@ fn build(
     let start_mode = need(&observation.start_mode(), "start mode")?;
     let removed: BTreeSet<NodeId> = change.remove.iter().copied().collect();
     let gateways = gateways(observation, request, &removed);
+    let hosts = HostMap::new(observation, &request.inventory);
     let mut leaving = Vec::new();
     for id in &change.remove {
         let node = observation.nodes.get(id).ok_or_else(|| format!("node {}", id.0))?;
-        leaving.push(leaving_node(node, request, &change)?);
+        leaving.push(leaving_node(node, &hosts, request, &change)?);
     }
     leaving.sort_by_key(|l| l.node);
     let members_before = observation.counted_members();
@@ -173,7 +174,9 @@ fn build(
 
 /// The step that clears what a removed node left on `host`, where the request says so and there is something.
 fn clear_data(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
-    let Some(found) = OldDataOf::on(obs, request, host) else { return Ok(None) };
+    let Some(found) = OldDataOf::on(&HostMap::new(obs, &request.inventory), request, host) else {
+        return Ok(None);
+    };
     if found.nodes.is_empty() {
         return Err(format!("whose data host {host} holds"));
     }
@@ -224,10 +227,15 @@ pub fn gateways(observation: &Observation, request: &Request, removed: &BTreeSet
     found.into_iter().map(|(_, gateway)| named(gateway)).collect()
 }
 
-fn leaving_node(node: &Node, request: &Request, change: &Change) -> Result<Leaving, String> {
+fn leaving_node(
+    node: &Node,
+    hosts: &HostMap<'_>,
+    request: &Request,
+    change: &Change,
+) -> Result<Leaving, String> {
     let address = need(&node.address, "address")?;
     // A new machine may take the place of one that is gone.
-    let host = request.inventory.host_at(&address).filter(|host| !change.add.contains(host));
+    let host = hosts.host_of(node).filter(|host| !change.add.contains(host));
     if node.stores.is_empty() {
         return Err(format!("stores of node {}", node.id.0));
     }

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use kwdb_scale::{Change, Cluster, Past};
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::observation::{Node, Observation};
-use kwdb_scale_core::request::{Inventory, NodeRef};
+use kwdb_scale_core::observation::{HostMap, Node, Observation};
+use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
-use super::{apply, unfinished};
+use super::{apply, safety, unfinished};
 use crate::advice::{command_in, plan};
 use crate::cli::{Global, RecommissionArgs};
 use crate::failure::{Exit, Failure};
@@ -26,7 +26,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     let mut named: BTreeSet<NodeId> = BTreeSet::new();
     for name in &args.nodes {
         let node = find(&observation, &inventory, name)?;
-        can_come_back(global, &cluster, node).await?;
+        can_come_back(global, &cluster, &observation, node).await?;
         named.insert(node.id);
     }
     let is_marked =
@@ -109,7 +109,12 @@ fn texts(undone: &[String], recommissioned: &[NodeId]) -> [Option<String>; 2] {
 }
 
 /// A node that is gone is no member again because its mark is cleared: it would count as a dead one.
-async fn can_come_back(global: &Global, cluster: &Cluster, node: &Node) -> Result<(), Failure> {
+async fn can_come_back(
+    global: &Global,
+    cluster: &Cluster,
+    observation: &Observation,
+    node: &Node,
+) -> Result<(), Failure> {
     let refuse = |why: String| Err(Failure::new(Exit::Refused, why));
     match (node.class, &node.decommissioning) {
         (NodeClass::Removed, _) => {
@@ -118,7 +123,7 @@ async fn can_come_back(global: &Global, cluster: &Cluster, node: &Node) -> Resul
                  dead member; cure: let its host join as a new node",
                 node.id
             );
-            if let Some(host) = node.address.known().and_then(|at| cluster.inventory().host_at(at).cloned())
+            if let Some(host) = HostMap::new(observation, &cluster.inventory()).host_of(node).cloned()
                 && let Some(plan) = plan(global, cluster, Change::add([host]), None).await
             {
                 why.push_str(&format!(", by {plan}"));
@@ -148,37 +153,20 @@ async fn marked_by(ui: &Ui, cluster: &Cluster) -> Option<Past> {
 
 fn find<'a>(observation: &'a Observation, inventory: &Inventory, name: &str) -> Result<&'a Node, Failure> {
     let refuse = |why: String| Failure::new(Exit::Refused, why);
-    match NodeRef::parse(name) {
-        NodeRef::Id(id) => observation.nodes.get(&id).ok_or_else(|| {
-            let known: Vec<String> = observation.nodes.keys().map(|n| n.0.to_string()).collect();
-            refuse(format!(
-                "no node {} is in the cluster's liveness table; it has {}",
-                id.0,
-                known.join(", ")
-            ))
-        }),
-        NodeRef::Host(host) => {
-            let entry = inventory.hosts.get(&host).ok_or_else(|| {
-                refuse(format!("host '{host}' is not in the cluster's file; add it or give the node id"))
-            })?;
-            match observation.at_address(&entry.address).as_slice() {
-                [node] => Ok(node),
-                [] => {
-                    let was_there = |node: &&Node| node.address.known() == Some(&entry.address);
-                    observation.nodes.values().rfind(was_there).ok_or_else(|| {
-                        refuse(format!(
-                            "no node of the cluster is at {} of host {host}; give the node id",
-                            entry.address
-                        ))
-                    })
-                }
-                _ => Err(refuse(format!(
-                    "several nodes are at {} of host {host}; give the node id",
-                    entry.address
-                ))),
-            }
+    let (current, removed) = safety::named(observation, inventory, name, Exit::Refused)?;
+    let id = match (current.as_slice(), removed.last()) {
+        ([id], _) | ([], Some(id)) => id,
+        ([], None) => return Err(safety::runs_no_node(name)),
+        _ => {
+            return Err(refuse(format!(
+                "several nodes advertise the address of host {name}; give the node id"
+            )));
         }
-    }
+    };
+    observation.nodes.get(id).ok_or_else(|| {
+        let known = crate::report::ids(&Vec::from_iter(observation.nodes.keys().copied()));
+        refuse(format!("no {id} is in the cluster's liveness table; it has {known}"))
+    })
 }
 
 #[cfg(test)]

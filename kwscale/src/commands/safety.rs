@@ -8,7 +8,7 @@ use jiff::SignedDuration;
 use kwdb_scale::Cluster;
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::host_facts::DirectoryUser;
-use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::ports::{ProcessState, StopNode};
 use kwdb_scale_core::request::{Inventory, NodeRef};
 use kwdb_scale_core::rows::Query;
@@ -42,7 +42,13 @@ pub(crate) async fn ask(
     let inventory = cluster.inventory();
     let mut nodes = Vec::new();
     for name in names {
-        nodes.extend(named(&observation, &inventory, question, name)?);
+        let (current, removed) = named(&observation, &inventory, name, Exit::Usage)?;
+        // A host's disks also hold what its removed nodes left.
+        let meant = if question == Question::SafeToWipe { [removed, current].concat() } else { current };
+        if meant.is_empty() {
+            return Err(runs_no_node(name));
+        }
+        nodes.extend(meant);
     }
     let answer = match question {
         Question::OkToStop => {
@@ -103,10 +109,10 @@ async fn asked_of_hosts(
         observation.of_class(NodeClass::Member).find_map(|node| observation.gateway_of(node, inventory));
     let Some(via) = via else { return answer };
     let hosts = cluster.ports().lifecycle;
+    let map = HostMap::new(observation, inventory);
     let mut looked_at = BTreeSet::new();
     for id in answer.nodes.clone() {
-        let address = observation.nodes.get(&id).and_then(|node| node.address.known());
-        let host = address.and_then(|address| Some((address, inventory.host_at(address)?)));
+        let host = observation.nodes.get(&id).and_then(|node| node.address.known().zip(map.host_of(node)));
         let Some((address, host)) = host else {
             answer
                 .evidence
@@ -125,7 +131,7 @@ async fn asked_of_hosts(
         }
         // A node that runs there is told with its directories: it may be another one, which nobody should end.
         let has_node = facts.users.known().is_some_and(|users| users.iter().any(DirectoryUser::is_node));
-        if has_node || !observation.at_address(address).is_empty() {
+        if has_node || !map.nodes_on(host).is_empty() {
             continue;
         }
         let node = StopNode {
@@ -145,30 +151,34 @@ async fn asked_of_hosts(
     answer
 }
 
-/// The nodes that a name means. On a host's disks lies what all its former nodes left; to be stopped is the one that is
-/// there now.
-fn named(
+/// Returns the nodes that a node id or a host name stands for: the current ones, and a host's removed ones.
+///
+/// # Errors
+/// With `exit` if the host is not configured.
+pub(super) fn named(
     observation: &Observation,
     inventory: &Inventory,
-    question: Question,
     name: &str,
-) -> Result<Vec<NodeId>, Failure> {
+    exit: Exit,
+) -> Result<(Vec<NodeId>, Vec<NodeId>), Failure> {
     let host = match NodeRef::parse(name) {
-        NodeRef::Id(id) => return Ok(vec![id]),
-        NodeRef::Host(host) => host,
+        NodeRef::Id(id) => return Ok((vec![id], Vec::new())),
+        NodeRef::Host(host) if inventory.hosts.contains_key(&host) => host,
+        NodeRef::Host(host) => {
+            return Err(Failure::new(
+                exit,
+                format!("host '{host}' is not in the configuration; add it or give the node id"),
+            ));
+        }
     };
-    let refuse = |why: String| Failure::new(Exit::Refused, why);
-    let entry = inventory.hosts.get(&host).ok_or_else(|| {
-        Failure::usage(format!("host '{host}' is not in the cluster's file; add it or give the node id"))
-    })?;
-    let there = observation.nodes.values().filter(|n| n.address.known() == Some(&entry.address));
-    let meant = there.filter(|n| question == Question::SafeToWipe || n.class != NodeClass::Removed);
-    let ids: Vec<NodeId> = meant.map(|n| n.id).collect();
-    if ids.is_empty() {
-        return Err(refuse(format!(
-            "no node of the cluster is at {} of host {host}; give the node id",
-            entry.address
-        )));
-    }
-    Ok(ids)
+    let map = HostMap::new(observation, inventory);
+    let ids = |nodes: Vec<&Node>| nodes.iter().map(|node| node.id).collect();
+    Ok((ids(map.nodes_on(&host)), ids(map.removed_from(&host))))
+}
+
+pub(super) fn runs_no_node(host: &str) -> Failure {
+    Failure::new(
+        Exit::Refused,
+        format!("no node of the cluster advertises the address of host {host}; give the node id"),
+    )
 }

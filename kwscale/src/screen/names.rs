@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
@@ -20,8 +20,8 @@ impl Names {
     /// Removed nodes have none: another node may be at their address by now.
     pub(crate) fn of(observation: &Observation, inventory: &Inventory) -> Self {
         let nodes = observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
-        let host = |address| inventory.host_at(address).map(ToString::to_string);
-        Self(nodes.filter_map(|node| Some((node.id, host(node.address.known()?)?))).collect())
+        let map = HostMap::new(observation, inventory);
+        Self(nodes.filter_map(|node| Some((node.id, map.host_of(node)?.to_string()))).collect())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -2,10 +2,10 @@
 
 use super::Problem;
 use super::machine::amount;
+use super::stores::OldDataOf;
 use crate::assess::disks::Disk;
 use crate::assess::{Context, Retry, SeriesDisk};
 use crate::fact::Fact;
-use crate::host_facts::StoreContent;
 use crate::observation::Node;
 use crate::policy::{MIN_MEMBERS, TS_REBALANCE};
 use crate::request::{OldData, Redistribution};
@@ -189,7 +189,7 @@ fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
             true => "free or add disk space there",
             false => "free or add disk space there, scale out first, or replace instead",
         };
-        let whose = cx.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
+        let whose = cx.hosts.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
         let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
         Some(target.lacks_room(&store, share, "what leaves")?.cure(cure).retry(retry))
     };
@@ -219,7 +219,10 @@ fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     let each = bytes.checked_div(peers.len() as u64)?.saturating_mul(before) / after;
     let new_disks = cx.change.add.iter().filter_map(|host| disks.of_new_host(host).ok());
     let mut target = Target::of(&series);
-    if series.is_own && cx.request.options.old_data == OldData::Delete && has_old_data(cx, host) {
+    if series.is_own
+        && cx.request.options.old_data == OldData::Delete
+        && OldDataOf::on(&cx.hosts, cx.request, host).is_some()
+    {
         target.disk.used = 0;
     }
     let problem = target.lacks_room(
@@ -239,13 +242,6 @@ fn balances_series(cx: &Context<'_>) -> bool {
     let is_off =
         super::settings::is_off(cx, TS_REBALANCE) || cx.request.options.redistribution == Redistribution::Off;
     cx.has_series && !cx.single_replica() && !is_off
-}
-
-fn has_old_data(cx: &Context<'_>, host: &HostName) -> bool {
-    let facts = cx.obs.hosts.get(host).and_then(Fact::known);
-    facts.is_some_and(|facts| {
-        facts.stores.iter().any(|store| matches!(store.content, Fact::Known(StoreContent::InUse(_))))
-    })
 }
 
 /// Nodes whose time-series disk or data cannot be measured, on a cluster that has such data or such disks.

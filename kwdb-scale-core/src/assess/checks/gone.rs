@@ -72,7 +72,7 @@ pub(super) fn down(cx: &Context<'_>) -> Vec<Problem> {
 
 /// What the node's host shows of its process. A host that cannot be looked at shows nothing: the caller's word counts then.
 fn process(cx: &Context<'_>, node: &Node) -> Vec<String> {
-    let Some(host) = cx.host_of(node) else { return Vec::new() };
+    let Some(host) = cx.hosts.host_of(node) else { return Vec::new() };
     let taken = cx.obs.nodes.values().any(|other| {
         other.id != node.id
             && other.class == NodeClass::Member

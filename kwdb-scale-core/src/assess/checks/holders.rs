@@ -72,7 +72,7 @@ fn has_peers(machine: &Machine) -> bool {
 
 /// The hosts of leaving nodes, without a new machine that takes the place of one that is gone.
 fn leaving<'a>(cx: &Context<'a>) -> Vec<&'a HostName> {
-    let hosts = cx.leaving.iter().filter_map(|n| cx.host_of(n));
+    let hosts = cx.leaving.iter().filter_map(|n| cx.hosts.host_of(n));
     hosts.filter(|host| !cx.change.add.contains(host)).collect()
 }
 
@@ -142,7 +142,7 @@ fn unseen<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
     let Err(lines) = is_kept(cx) else { return Vec::new() };
     let is_down = |n: &Node| cx.is_gone() || n.is_live == Fact::Known(false);
     let nodes = cx.leaving.iter().filter(|n| is_down(n) == down);
-    let hosts = nodes.filter_map(|n| cx.host_of(n));
+    let hosts = nodes.filter_map(|n| cx.hosts.host_of(n));
     let problem = |host: &'a HostName| {
         let why = cx.obs.hosts.get(host)?.why_unknown()?;
         let message = format!(

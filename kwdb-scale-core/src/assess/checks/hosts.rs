@@ -31,7 +31,7 @@ pub(super) fn facts(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Hosts of nodes and the control host that could not be looked at.
 pub(super) fn others(cx: &Context<'_>) -> Vec<Problem> {
-    let gone = |host: &HostName| cx.is_gone() && cx.leaving.iter().any(|n| cx.host_of(n) == Some(host));
+    let gone = |host: &HostName| cx.is_gone() && cx.leaving.iter().any(|n| cx.hosts.host_of(n) == Some(host));
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host) && !gone(host));
     others
         .filter_map(|(host, facts)| Some((host, facts.why_unknown()?)))
@@ -113,7 +113,7 @@ pub(super) fn ports(cx: &Context<'_>) -> Vec<Problem> {
 pub(super) fn secure(cx: &Context<'_>) -> Vec<Problem> {
     let mut modes: BTreeMap<bool, Vec<String>> = BTreeMap::new();
     for (host, facts) in &cx.obs.hosts {
-        let member = cx.staying.iter().chain(&cx.leaving).any(|n| cx.host_of(n) == Some(host));
+        let member = cx.staying.iter().chain(&cx.leaving).any(|n| cx.hosts.host_of(n) == Some(host));
         if let (Fact::Known(facts), true) = (facts, member || cx.change.add.contains(host)) {
             modes.entry(facts.secure).or_default().push(host.to_string());
         }
@@ -244,12 +244,7 @@ pub(super) fn reused(cx: &Context<'_>) -> Vec<Problem> {
         .iter()
         .filter_map(|host| {
             let address = &cx.request.inventory.hosts.get(host)?.address;
-            let former: Vec<String> = cx
-                .obs
-                .of_class(NodeClass::Removed)
-                .filter(|n| n.address.known() == Some(address))
-                .map(|n| n.id.to_string())
-                .collect();
+            let former: Vec<String> = cx.hosts.removed_from(host).iter().map(|n| n.id.to_string()).collect();
             let message = format!(
                 "host {host} takes {address}, formerly of removed {}: the new node gets an id of its own",
                 former.join(", ")

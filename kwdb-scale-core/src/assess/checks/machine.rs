@@ -40,7 +40,7 @@ impl Joining<'_> {
 
 /// The machines of members' hosts that were looked at.
 pub(super) fn members<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Machine)> {
-    let members = cx.obs.of_class(NodeClass::Member).filter_map(|n| cx.host_of(n));
+    let members = cx.obs.of_class(NodeClass::Member).filter_map(|n| cx.hosts.host_of(n));
     let mut found: Vec<(&HostName, &Machine)> = Vec::new();
     for host in members {
         let machine = cx.obs.hosts.get(host).and_then(Fact::known).and_then(|f| f.machine.as_deref());

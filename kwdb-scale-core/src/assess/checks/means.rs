@@ -12,7 +12,7 @@ use crate::topology::{HostName, NodeId};
 /// Leaving nodes that are stopped on their own hosts, by what owns their processes.
 pub(super) fn owned<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, &'a HostName)> {
     cx.leaving.iter().filter_map(|node| {
-        let host = cx.host_of(node)?;
+        let host = cx.hosts.host_of(node)?;
         let told = cx.obs.hosts.get(host).and_then(Fact::known).is_some_and(|facts| facts.by_service);
         (told || cx.obs.owned.contains(host)).then_some((*node, host))
     })
@@ -39,7 +39,7 @@ pub(super) fn said(cx: &Context<'_>) -> Vec<Problem> {
         let mut lines: Vec<String> =
             joins.map(|host| format!("a node is added on host {host} by deploy.sh join")).collect();
         if means.marks_on_hosts() && !cx.is_gone() {
-            let marked = cx.leaving.iter().filter_map(|node| Some((node.id, cx.host_of(node)?)));
+            let marked = cx.leaving.iter().filter_map(|node| Some((node.id, cx.hosts.host_of(node)?)));
             let marked = marked.filter(|(_, host)| scripted(host));
             lines.extend(marked.map(|(id, host)| {
                 format!("node {} is marked by deploy.sh decommission on host {host}", id.0)
@@ -114,7 +114,7 @@ pub(super) fn stopping(cx: &Context<'_>) -> Vec<Problem> {
 
 /// One by one no member may stay to the end. Then the hosts of those that leave later mark the first, and the new hosts the last.
 fn cannot_mark_in_turn(cx: &Context<'_>) -> Vec<String> {
-    let later = cx.at_first.iter().filter_map(|node| cx.host_of(node));
+    let later = cx.at_first.iter().filter_map(|node| cx.hosts.host_of(node));
     let all = later.chain(&cx.change.add);
     let why = |host: &HostName| match cx.obs.hosts.get(host) {
         None => Some("it was not looked at".to_owned()),
@@ -135,7 +135,7 @@ pub(super) fn marking(cx: &Context<'_>) -> Vec<Problem> {
     let mut lines = Vec::new();
     let mut hosts: Vec<&HostName> = Vec::new();
     for node in &cx.staying {
-        match cx.host_of(node) {
+        match cx.hosts.host_of(node) {
             Some(host) => hosts.push(host),
             None => lines.push(format!("{}: its host is not described", node.id)),
         }

@@ -86,14 +86,14 @@ pub(super) fn untold(cx: &Context<'_>, host: &HostName) -> Vec<String> {
         return lines;
     }
     // The cluster does not tell these addresses; the inventory may.
-    let undescribed = |address| {
-        let entry = inventory.host_at(address).and_then(|h| inventory.hosts.get(h));
+    let undescribed = |node: &Node| {
+        let entry = cx.hosts.host_of(node).and_then(|h| inventory.hosts.get(h));
         entry.is_none_or(|e| e.brpc_address.is_none())
     };
     let members: Vec<String> = cx
         .staying
         .iter()
-        .filter(|n| n.address.known().is_some_and(undescribed))
+        .filter(|n| n.address.known().is_some() && undescribed(n))
         .map(|n| n.id.to_string())
         .collect();
     if !members.is_empty() {

@@ -155,7 +155,7 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
         return found;
     }
     for node in &cx.leaving {
-        let Some(host) = cx.host_of(node) else { continue };
+        let Some(host) = cx.hosts.host_of(node) else { continue };
         let facts = match cx.obs.hosts.get(host) {
             Some(Fact::Known(facts)) => facts,
             // Where an owner is described, what it says is a check of its own.

@@ -126,7 +126,7 @@ pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
     }
     let mut found = Vec::new();
     for node in cx.leaving.iter().filter(|node| node.decommissioning != Fact::Known(true)) {
-        let Some(host) = cx.host_of(node) else { continue };
+        let Some(host) = cx.hosts.host_of(node) else { continue };
         let Some(script) = known(cx, host, &mut found) else { continue };
         if !script.unusable.is_empty() {
             let message =

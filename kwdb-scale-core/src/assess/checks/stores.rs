@@ -10,7 +10,7 @@ use crate::host_facts::{
     DirectoryUse, FileSystem, HostFacts, Owner, START_MODE, StoreContent, StoreFacts, first_names,
     is_of_a_store, same_path,
 };
-use crate::observation::{Node, Observation};
+use crate::observation::{HostMap, Node, Observation};
 use crate::request::{OldData, Request};
 use crate::topology::{HostName, NodeClass, NodeId};
 
@@ -20,7 +20,7 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
         if facts.stores.is_empty() {
             found.push(Problem::new(format!("no store directory of host {host} is known")));
         }
-        let old = OldDataOf::on(cx.obs, cx.request, host);
+        let old = OldDataOf::on(&cx.hosts, cx.request, host);
         if let Some(old) = &old {
             found.extend(refusals(cx, host, old, cx.request.options.old_data));
         }
@@ -45,7 +45,7 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
 /// Members that run, and would not start again: their stores lack the start mode.
 pub(super) fn startable(cx: &Context<'_>) -> Vec<Problem> {
     let lacks = |node: &Node| {
-        let host = cx.host_of(node)?;
+        let host = cx.hosts.host_of(node)?;
         let store = cx.obs.hosts.get(host)?.known()?.stores.first()?;
         let is_its = store.advertised.known()?.as_ref()? == node.address.known()?;
         (is_its && store.content.known()?.lacks_start_mode()).then_some((host, &store.path))
@@ -99,10 +99,8 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
         what.push(format!("mounted below it: {}", first_names(&below)));
     }
     // What is offered must not be refused when it is asked for.
-    let clears = |fate| {
-        OldDataOf::there(cx.obs, cx.request, host)
-            .is_some_and(|old| refusals(cx, host, &old, fate).is_empty())
-    };
+    let clears =
+        |fate| OldDataOf::there(&cx.hosts, host).is_some_and(|old| refusals(cx, host, &old, fate).is_empty());
     let how = if clears(OldData::MoveAside) {
         format!("when its data is needed no more, {}", Choice::MoveOldData)
     } else if clears(OldData::Delete) {
@@ -162,21 +160,19 @@ pub(crate) struct OldDataOf<'a> {
 
 impl<'a> OldDataOf<'a> {
     /// `None` when there is nothing to clear, or the request clears nothing.
-    pub(crate) fn on(obs: &'a Observation, request: &Request, host: &HostName) -> Option<Self> {
-        if request.options.old_data == OldData::Refuse { None } else { Self::there(obs, request, host) }
+    pub(crate) fn on(hosts: &HostMap<'a>, request: &Request, host: &HostName) -> Option<Self> {
+        if request.options.old_data == OldData::Refuse { None } else { Self::there(hosts, host) }
     }
 
     /// Whether or not the request clears it.
-    fn there(obs: &'a Observation, request: &Request, host: &HostName) -> Option<Self> {
-        let facts = obs.hosts.get(host)?.known()?;
+    fn there(hosts: &HostMap<'a>, host: &HostName) -> Option<Self> {
+        let facts = hosts.observation.hosts.get(host)?.known()?;
         let in_use: Vec<&StoreFacts> = facts
             .stores
             .iter()
             .filter(|s| matches!(s.content, Fact::Known(StoreContent::InUse(_))))
             .collect();
-        let address = &request.inventory.hosts.get(host)?.address;
-        let nodes = obs.of_class(NodeClass::Removed).filter(|n| n.address.known() == Some(address)).collect();
-        (!in_use.is_empty()).then_some(Self { nodes, in_use })
+        (!in_use.is_empty()).then(|| Self { nodes: hosts.removed_from(host), in_use })
     }
 
     fn ids(&self) -> Vec<NodeId> {
@@ -420,7 +416,7 @@ fn may_be_cleared(path: &str) -> bool {
 pub(super) fn old_data(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in joining(cx) {
-        let Some(old) = OldDataOf::on(cx.obs, cx.request, host) else { continue };
+        let Some(old) = OldDataOf::on(&cx.hosts, cx.request, host) else { continue };
         // What is refused does not come to it.
         if !refusals(cx, host, &old, cx.request.options.old_data).is_empty() {
             continue;

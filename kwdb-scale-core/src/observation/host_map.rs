@@ -1,0 +1,59 @@
+//! Matches configured hosts with the nodes of a cluster.
+
+use std::collections::BTreeMap;
+
+use super::{Node, Observation};
+use crate::request::Inventory;
+use crate::topology::{Address, HostName, NodeClass};
+
+/// A map between hosts and nodes.
+///
+/// A host and a node match if the node advertises the host's address. Names are never resolved for this, because the match chooses what is
+/// stopped or wiped.
+#[derive(Debug)]
+pub struct HostMap<'a> {
+    pub(crate) observation: &'a Observation,
+    pub(crate) inventory: &'a Inventory,
+    hosts: BTreeMap<&'a Address, &'a HostName>,
+    nodes: BTreeMap<&'a Address, Vec<&'a Node>>,
+}
+
+impl<'a> HostMap<'a> {
+    /// Matches the hosts of `inventory` with the observed nodes.
+    pub fn new(observation: &'a Observation, inventory: &'a Inventory) -> Self {
+        // If two hosts have one address, the first one counts.
+        let hosts = inventory.hosts.iter().rev().map(|(name, host)| (&host.address, name)).collect();
+        let mut nodes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for node in observation.nodes.values() {
+            if let Some(address) = node.address.known() {
+                nodes.entry(address).or_default().push(node);
+            }
+        }
+        Self { observation, inventory, hosts, nodes }
+    }
+
+    /// Returns the host of a node. The host of a removed node may run another node by now.
+    pub fn host_of(&self, node: &Node) -> Option<&'a HostName> {
+        self.hosts.get(node.address.known()?).copied()
+    }
+
+    /// Returns the nodes of a host that are not removed, by id. More than one is a conflict.
+    pub fn nodes_on(&self, host: &HostName) -> Vec<&'a Node> {
+        self.all_on(host).filter(|node| node.class != NodeClass::Removed).collect()
+    }
+
+    /// Returns the removed nodes of a host, by id.
+    pub fn removed_from(&self, host: &HostName) -> Vec<&'a Node> {
+        self.all_on(host).filter(|node| node.class == NodeClass::Removed).collect()
+    }
+
+    /// Returns the hosts that have no node, or only removed ones.
+    pub fn free_hosts(&self) -> impl Iterator<Item = &'a HostName> {
+        self.inventory.hosts.keys().filter(|host| self.nodes_on(host).is_empty())
+    }
+
+    fn all_on(&self, host: &HostName) -> impl Iterator<Item = &'a Node> {
+        let nodes = self.inventory.hosts.get(host).and_then(|host| self.nodes.get(&host.address));
+        nodes.into_iter().flatten().copied()
+    }
+}
