@@ -1,12 +1,11 @@
-//! What is true of a KWDB cluster, what is safe to change about its membership, and how to change it.
+//! Observes a KWDB cluster, checks that a membership change is safe, and carries it out.
 //!
-//! KWDB is a distributed multi-model database. Its manual tells how to add and remove nodes as a page of shell steps
-//! that hang for ever, report success on failure, and can destroy data when one is misread. This crate models the
-//! cluster, checks a change before it is made, plans it, and carries the plan out through [`ports`] that others
-//! implement (see `kwdb-scale-local`, `kwdb-scale-sql`, `kwdb-scale-rpc`, and `kwdb-scale-sim` for tests). It does no I/O of its own and
-//! names no async runtime.
+//! KWDB is a distributed multi-model database. Its manual describes adding and removing nodes as a series of shell steps, which can hang
+//! indefinitely, report success after a failure, and destroy data if misread. This crate models the cluster, checks and plans a change, and
+//! executes the plan through [`ports`] that other crates implement (see `kwdb-scale-local`, `kwdb-scale-sql`, `kwdb-scale-rpc`, and
+//! `kwdb-scale-sim` for tests). It performs no I/O itself and does not depend on an async runtime.
 //!
-//! # One way through
+//! # Overview
 //!
 //! ```text
 //! observe ──► assess ──► plan ──► apply ──► verify
@@ -40,32 +39,32 @@
 //! }
 //! ```
 //!
-//! # Map
+//! # Modules
 //!
-//! | module | what is in it |
+//! | module | contents |
 //! |---|---|
 //! | [`topology`] | identities, addresses, localities, start modes, the class of a node |
-//! | [`rows`], [`statement`] | the closed set of questions, their SQL, and the typed rows of the answers |
-//! | [`fact`], [`observation`], [`details`], [`health`] | facts made of rows, each known or visibly unknown |
-//! | [`host_facts`] | what one look at a host tells |
-//! | [`request`], [`policy`] | what the caller wants; thresholds and waits |
-//! | [`mod@shrinking`] | ranges that give up replicas because nodes leave, which somebody has to watch |
-//! | [`safety`] | two questions with evidence: may it be stopped, may its disks be wiped? |
-//! | [`assess`] | the checks: findings with severity, evidence and cure |
-//! | [`mod@plan`] | the planner, plans, their fingerprint, and a checker that trusts no planner |
-//! | [`journal`] | the records of an operation, and what they amount to |
-//! | [`execute`] | the pure machine and its driver |
+//! | [`rows`], [`statement`] | the fixed set of queries, their SQL, and the typed rows they return |
+//! | [`fact`], [`observation`], [`details`], [`health`] | facts derived from rows, each either known or explicitly unknown |
+//! | [`host_facts`] | the result of inspecting a host |
+//! | [`request`], [`policy`] | the requested change; thresholds and timeouts |
+//! | [`mod@shrinking`] | ranges that drop replicas because nodes leave, and that must be monitored |
+//! | [`safety`] | checks, with evidence, that a node is safe to stop or its disks are safe to wipe |
+//! | [`assess`] | the checks, which produce findings with a severity, evidence and a remedy |
+//! | [`mod@plan`] | the planner, plans, their fingerprint, and an independent plan checker |
+//! | [`journal`] | the records of an operation, and the state derived from them |
+//! | [`execute`] | the pure state machine and its driver |
 //! | [`kwbase`] | the `kwbase` command line as an implementation of the ports |
-//! | [`owner`] | what starts and stops a node's process: nobody, a unit, a container |
+//! | [`owner`] | the manager of a node's process: none, a systemd unit or a container |
 //! | [`deploy`] | KWDB's `deploy.sh` as an implementation of the ports |
-//! | [`version`] | what each KWDB release can do |
-//! | [`certificate`] | what an X.509 certificate says: issuer, names, expiry, fingerprint |
-//! | [`certs`] | certificates for a host that joins: issued or carried over, and installed |
-//! | [`canonical`], [`schema`] | the JSON forms: same value, same bytes; who may read what |
-//! | [`ports`] | the traits that the outside implements |
+//! | [`version`] | the capabilities of each KWDB release |
+//! | [`certificate`] | the fields of an X.509 certificate: issuer, names, expiry, fingerprint |
+//! | [`certs`] | issuing or copying certificates for a joining host, and installing them |
+//! | [`canonical`], [`schema`] | canonical JSON (equal values give equal bytes), and format compatibility |
+//! | [`ports`] | the I/O traits that other crates implement |
 //!
-//! Modules import only modules that are lower: `execute` → [`mod@plan`] → [`assess`] → [`observation`] → [`topology`]. What runs on hosts
-//! ([`kwbase`], [`deploy`], [`certs`], [`owner`]) rests on [`ports`], and no other module imports it.
+//! Modules import only from lower layers: `execute` → [`mod@plan`] → [`assess`] → [`observation`] → [`topology`]. The modules that run
+//! commands on hosts ([`kwbase`], [`deploy`], [`certs`], [`owner`]) build on [`ports`], and no other module imports them.
 //!
 //! # Features
 //!
@@ -73,8 +72,8 @@
 //! |---|---|
 //! | `mock` | `mockall` mocks of every port, and of [`CertificateIssuer`](certs::CertificateIssuer) |
 //!
-//! A mock panics for what it was not told to expect, also for methods that the trait has a body for: one of
-//! [`HostTransport`](ports::HostTransport) is asked to [`connect`](ports::HostTransport::connect) before it runs anything.
+//! A mock panics on any call without an expectation, even if the trait has a default for that method. For example, a mock of
+//! [`HostTransport`](ports::HostTransport) must expect [`connect`](ports::HostTransport::connect) before it runs a command.
 
 pub mod assess;
 pub mod canonical;
@@ -111,5 +110,5 @@ mod zone;
 pub use assess::safety;
 pub use hosts::{certs, deploy, kwbase, owner};
 
-/// The crate of the times in this API ([`ports::Clock`], [`rows`]): implement ports with this very version.
+/// The date and time crate used by this API ([`ports::Clock`], [`rows`]). Implement ports with this version.
 pub use jiff;

@@ -1,32 +1,32 @@
-//! Thresholds and waits, with defaults that are safe for production.
+//! Thresholds and timeouts, with defaults that are safe for production.
 
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
-/// Fewest members that may remain (KWDB page: "a minimum of 3 nodes"; the server does not enforce it).
+/// Minimum number of remaining nodes. KWDB's manual requires "a minimum of 3 nodes", but the server does not enforce it.
 pub const MIN_MEMBERS: usize = 3;
 
 /// [`Policy::min_disk_percent`] unless given.
 const MIN_DISK_PERCENT: u32 = 50;
 
-/// Name of the setting that stops the balancing of time-series ranges.
+/// Name of the setting that turns the rebalancing of time-series ranges on or off.
 pub const TS_REBALANCE: &str = "kv.allocator.ts_consider_rebalance.enabled";
-/// Name of the setting that lets time-series ranges on dead stores be repaired (from V3.0.0).
+/// Name of the setting that enables the repair of time-series ranges on dead stores (since V3.0.0).
 pub const TS_DEAD_REBALANCE: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
-/// Name of the setting after which a silent node counts as dead.
+/// Name of the setting for the time after which an unresponsive node is considered dead.
 pub const TIME_UNTIL_DEAD: &str = "server.time_until_store_dead";
-/// Name of the setting after which time-series rows reach the disks of the other replicas (from V3.0.0).
+/// Name of the setting for the period after which time-series rows reach the disks of the other replicas (since V3.0.0).
 pub const SYNC_PERIOD: &str = "ts.raft_log.sync_period";
-/// Name of the setting under which the cluster refuses every write, and every change of another setting.
+/// Name of the setting that makes the cluster reject all writes and all changes to other settings.
 pub const READ_ONLY: &str = "default_transaction_read_only.enabled";
-/// Name of the setting that says what "even" means to the allocator.
+/// Name of the setting for the threshold within which the allocator considers stores balanced.
 pub const REBALANCE_THRESHOLD: &str = "kv.allocator.range_rebalance_threshold";
-/// Rate limit of snapshots that replace replicas.
+/// Name of the setting that limits the rate of snapshots that replace replicas.
 pub const RECOVERY_RATE: &str = "kv.snapshot_recovery.max_rate";
-/// Rate limit of snapshots that balance replicas.
+/// Name of the setting that limits the rate of snapshots that rebalance replicas.
 pub const REBALANCE_RATE: &str = "kv.snapshot_rebalance.max_rate";
 
-/// The settings that an observation reads, beside [`SYNC_PERIOD`] and [`READ_ONLY`].
+/// The settings that an observation reads in addition to [`SYNC_PERIOD`] and [`READ_ONLY`].
 pub const SETTINGS: [&str; 6] =
     [TS_REBALANCE, TS_DEAD_REBALANCE, TIME_UNTIL_DEAD, REBALANCE_THRESHOLD, RECOVERY_RATE, REBALANCE_RATE];
 
@@ -38,52 +38,51 @@ fn is_stays_down(wait: &SignedDuration) -> bool {
     *wait == STAYS_DOWN
 }
 
-/// Thresholds and waits. Durations are written as ISO 8601 (`PT30S`) or as `30s`, `10m`.
+/// Thresholds and timeouts. Durations are written in ISO 8601 (`PT30S`) or as `30s`, `10m`.
 ///
-/// Waits between polls and deadlines are on the caller's clock; ages and the spacing of samples are on the
-/// server's.
+/// Poll intervals and deadlines use the caller's clock. Ages and the spacing of samples use the server's clock.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub struct Policy {
-    /// How long a start command may take to come back (it is never ended; the node goes on starting).
+    /// Time to wait for a start command to return. The command is never terminated, so the node continues to start.
     pub start_deadline: SignedDuration,
-    /// How long a started node may take to be a live member with every range at its needed replicas. While ranges are still
-    /// being copied it is waited on, up to `balance_deadline`, unless nothing moved for `stall_after`.
+    /// Time limit for a started node to become a live member and for every range to have its required replicas. While ranges are still
+    /// being copied, the wait is extended up to `balance_deadline`, unless nothing moves for `stall_after`.
     pub join_deadline: SignedDuration,
-    /// How long marking, recommissioning and setting a value may take.
+    /// Time limit for marking nodes as decommissioning, recommissioning them, or changing a setting.
     pub act_deadline: SignedDuration,
-    /// How long a drain or a quit may take (the server's own wait for clients is 10 s, its drain loop 10 min).
+    /// Time limit for a drain or a quit. The server itself waits 10 s for clients, and its drain loop runs for up to 10 min.
     pub stop_deadline: SignedDuration,
-    /// How long moving everything off the leaving nodes may take in all.
+    /// Total time limit for moving all replicas off the leaving nodes.
     pub empty_deadline: SignedDuration,
-    /// How long nothing may move before the operation stops as stalled. The server's scanner goes through a store's ranges in 10 minutes,
-    /// each time in another order, so that an idle range may wait for 20. A large copy that goes on counts as moving; one that KWDB has
-    /// begun anew three times does not.
+    /// Time without progress after which the operation stops as stalled. The server's scanner visits a store's ranges every 10 minutes, in
+    /// a different order each time, so an idle range may wait 20 minutes. A large copy that is still running counts as progress, unless
+    /// KWDB has restarted it three times.
     pub stall_after: SignedDuration,
-    /// How long the members may take to see that a stopped node is gone (its liveness expires within 9 or 15 s).
+    /// Time limit for the members to detect that a stopped node is down. Its liveness expires within 9 or 15 s.
     pub removed_deadline: SignedDuration,
-    /// How long a node must stay down after its liveness has expired before it counts as removed: a service manager may start it again.
-    /// Where its host shows that the process has ended, 7.5 s more than this after its end are enough: liveness never expires sooner.
+    /// Time that a node must stay down after its liveness expires before it counts as removed, since a service manager may restart it. If
+    /// its host shows that the process has exited, this time plus 7.5 s after the exit is enough, because liveness never expires sooner.
     #[serde(skip_serializing_if = "is_stays_down")]
     pub stays_down: SignedDuration,
-    /// How long spreading ranges and leases may take in all. A spread that is uneven then is told, and no failure.
+    /// Total time limit for rebalancing ranges and leases. Any imbalance that remains is reported, but is not a failure.
     pub balance_deadline: SignedDuration,
-    /// How long the spread may become no more even before it counts as settled. One that KWDB itself leaves as it is counts as even.
+    /// Time without improvement after which the distribution counts as settled. One that KWDB would not rebalance counts as balanced.
     pub settled_after: SignedDuration,
-    /// Pause between two polls of cheap facts, shorter when something is due sooner. Scans of the meta ranges are spaced further so that
-    /// they take at most a tenth of the time.
+    /// Interval between polls of cheap facts, shortened if something is due sooner. Scans of the meta ranges are spaced further apart, so
+    /// that they take at most a tenth of the time.
     pub poll: SignedDuration,
-    /// Samples that must agree that a node is empty, or that the cluster is balanced or healthy.
+    /// Number of samples that must agree that a node is empty, or that the cluster is balanced or healthy.
     pub samples: u32,
-    /// Least distance of two such samples, by the server's clock.
+    /// Minimum interval between two such samples, on the server's clock.
     pub sample_spacing: SignedDuration,
-    /// Status rows older than this by the server's clock are stale (nodes write one every 10 s).
+    /// Age on the server's clock after which a status row is stale. Nodes write one every 10 s.
     pub max_status_age: SignedDuration,
-    /// Two clocks that differ by more are a warning (KWDB nodes end themselves at 80 % of 500 ms).
+    /// Clock skew above which a warning is reported. KWDB nodes shut down at 80% of 500 ms.
     pub max_clock_skew: SignedDuration,
-    /// Ranges listed in a finding or a stall report.
+    /// Maximum number of ranges listed in a finding or a stall report.
     pub list_ranges: u32,
-    /// A new host's store on a disk of less than so many percent of the members' median store is a warning.
+    /// Minimum disk size for a new host's store, as a percentage of the members' median store. A smaller disk causes a warning.
     #[serde(skip_serializing_if = "is_default_disk_percent")]
     pub min_disk_percent: u32,
 }

@@ -1,4 +1,4 @@
-//! The one error of the ports.
+//! The error type shared by all ports.
 
 use std::error::Error;
 use std::fmt;
@@ -6,24 +6,24 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// What kind of [`PortError`] it is: what a caller decides by.
+/// The category of a [`PortError`], which callers use to decide how to handle it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum PortErrorKind {
-    /// Nobody answers there (refused, no route, name not found). Nothing was done.
+    /// The peer is unreachable (connection refused, no route, unknown name). Nothing was done.
     Unreachable,
-    /// The answer did not come in time. The act may or may not have been done.
+    /// The deadline expired before a response arrived. The action may have taken effect.
     Deadline,
-    /// The connection was lost in the middle. The act may or may not have been done.
+    /// The connection was lost during the call. The action may have taken effect.
     ConnectionLost,
-    /// TLS failed: wrong CA, wrong name, a plaintext server where TLS is demanded, or the reverse.
+    /// TLS failed: wrong CA, wrong name, a plaintext server where TLS is required, or the reverse.
     Tls,
-    /// The credentials were not accepted.
+    /// The credentials were rejected.
     Authentication,
-    /// The user lacks a right (such as the admin role).
+    /// The user lacks a privilege, such as the admin role.
     Denied,
-    /// The cluster was not initialised yet.
+    /// The cluster has not been initialised yet.
     NotInitialised,
     /// The node is draining or shutting down.
     ShuttingDown,
@@ -33,36 +33,35 @@ pub enum PortErrorKind {
     SingleReplica,
     /// A node of the cluster is being upgraded.
     Upgrading,
-    /// The release does not support this without a licence (before 2.2.1).
+    /// The KWDB release requires a licence for this action (before 2.2.1).
     Licence,
-    /// A command ended with a failure that is none of the above.
+    /// A command failed for a reason not listed above.
     CommandFailed,
-    /// The program or file is not there or not usable.
+    /// A program or file is missing or unusable.
     NotFound,
-    /// The answer could not be understood.
+    /// The response could not be parsed.
     Malformed,
-    /// This implementation cannot do that.
+    /// The implementation does not support the action.
     Unsupported,
-    /// The configuration given does not make sense.
+    /// The configuration is invalid.
     Config,
-    /// Anything else.
+    /// Any other error.
     Other,
 }
 
 impl PortErrorKind {
-    /// Whether the act may have been done although an error came back.
+    /// Returns `true` if the action may have taken effect despite the error.
     pub fn may_have_been_done(self) -> bool {
         matches!(self, Self::Deadline | Self::ConnectionLost | Self::UnknownNode | Self::Other)
     }
 
-    /// Whether trying the same again, elsewhere or later, can help.
+    /// Returns `true` if a retry, later or elsewhere, may succeed.
     pub fn is_transient(self) -> bool {
         matches!(self, Self::Unreachable | Self::Deadline | Self::ConnectionLost | Self::ShuttingDown)
     }
 }
 
-/// An error of a port: a kind to decide by and one line to read; the cause is in [`Error::source`]. A clone has the same
-/// cause.
+/// An error returned by a port, with a kind and a one-line message. [`Error::source`] returns the cause, which clones share.
 #[derive(Clone)]
 pub struct PortError {
     kind: PortErrorKind,
@@ -71,24 +70,24 @@ pub struct PortError {
 }
 
 impl PortError {
-    /// An error of `kind`; `message` is one line that names the input, the reason and, where known, the cure.
+    /// Creates an error. `message` is one line that gives the input, the reason and, if known, the remedy.
     pub fn new(kind: PortErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), source: None }
     }
 
-    /// The same with its cause.
+    /// Sets the cause.
     #[must_use]
     pub fn with_source(mut self, source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         self.source = Some(Arc::from(source.into()));
         self
     }
 
-    /// What to decide by.
+    /// Returns the kind of this error.
     pub fn kind(&self) -> PortErrorKind {
         self.kind
     }
 
-    /// This error and all its causes on one line, joined by `: `.
+    /// Returns this error and all its causes on one line, joined by `: `.
     pub fn chain(&self) -> String {
         let mut text = self.to_string();
         let mut next = self.source();
@@ -110,7 +109,7 @@ impl fmt::Display for PortError {
     }
 }
 
-/// The readable text, because `main` prints it.
+/// Prints the readable message, because an error returned from `main` is printed with `Debug`.
 impl fmt::Debug for PortError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({:?})", self.chain(), self.kind)

@@ -1,4 +1,4 @@
-//! What the caller wants: the goal, the inventory of hosts, and the choices the KWDB page leaves open.
+//! Requests for a membership change: the goal, the inventory of hosts, and the options.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,21 +8,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::topology::{Address, HostName, NodeId};
 
-/// A membership change that is asked for.
+/// A request for a membership change.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Request {
-    /// What to do.
+    /// The change to make.
     pub operation: Goal,
-    /// The hosts that the caller knows.
+    /// The hosts known to the caller.
     pub inventory: Inventory,
-    /// The choices.
+    /// Options for the change.
     #[serde(default)]
     pub options: Options,
 }
 
 impl Request {
-    /// Whether it matters who issues certificates: they are asked for, or nodes leave, whose hosts may hold the only key of the
-    /// cluster's authority.
+    /// Returns `true` if the certificate authority (CA) matters to this request: either certificates are to be created, or nodes may leave
+    /// whose hosts could hold the only copy of the CA's key.
     pub fn concerns_authority(&self) -> bool {
         !self.options.certificates.is_present() || !matches!(self.operation.base(), Goal::ScaleOut { .. })
     }
@@ -43,59 +43,59 @@ impl Request {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Goal {
-    /// Start a node on each host; they join one after another.
+    /// Start a node on each host. The nodes join one after another.
     ScaleOut {
-        /// The hosts, in order of joining.
+        /// The hosts, in the order in which they join.
         hosts: Vec<HostName>,
     },
-    /// Move everything off these nodes, all marked in one command unless a [batch](Options::batch) is asked for, then stop them.
+    /// Decommission these nodes, then stop them. All are marked in one command unless a [batch](Options::batch) size is set.
     ScaleIn {
         /// The nodes that leave.
         nodes: Vec<NodeRef>,
     },
-    /// Add nodes on `hosts` first, then move everything off `nodes`.
+    /// Add nodes on `hosts` first, then decommission `nodes`.
     Replace {
         /// The nodes that leave.
         nodes: Vec<NodeRef>,
         /// The hosts that take their place.
         hosts: Vec<HostName>,
     },
-    /// Make the members be exactly the nodes of these hosts. Empty when that is true already.
+    /// Add and remove nodes until the members are exactly the nodes on these hosts. The plan is empty if they already are.
     Reach {
-        /// The hosts whose nodes shall be the members.
+        /// The hosts of the desired members.
         members: Vec<HostName>,
     },
-    /// Remove dead nodes whose machines will not come back. The request is the caller's statement that they will not.
+    /// Remove dead nodes. With this request the caller confirms that their machines will not return.
     ///
-    /// All dead nodes of the cluster are named together, and all are marked in one call. Nothing is drained or stopped, so
-    /// [`finish`](Options::finish), [`drain`](Options::drain) and [`batch`](Options::batch) mean nothing here.
+    /// The request must name all dead nodes of the cluster, and they are marked in one call. Nothing is drained or stopped, so
+    /// [`finish`](Options::finish), [`drain`](Options::drain) and [`batch`](Options::batch) have no effect.
     ScaleInGone {
         /// The dead nodes.
         nodes: Vec<NodeRef>,
     },
-    /// Add nodes on `hosts` first, then remove dead nodes as [`ScaleInGone`](Self::ScaleInGone) does. The only way where fewer than 3
-    /// live members would remain.
+    /// Add nodes on `hosts` first, then remove dead nodes as [`ScaleInGone`](Self::ScaleInGone) does. This is the only way to remove them
+    /// if fewer than 3 live members would remain.
     ///
-    /// A host may have the address of one of the dead nodes: the new machine then takes its place there too.
+    /// A new host may reuse the address of one of the dead nodes.
     ReplaceGone {
         /// The dead nodes.
         nodes: Vec<NodeRef>,
         /// The hosts that take their place.
         hosts: Vec<HostName>,
     },
-    /// Replace nodes one by one: a host joins, a node leaves, and so on. The cluster never has more than one node above its size, so
-    /// that one spare machine is enough to replace all nodes.
+    /// Replace nodes one by one: a host joins, a node leaves, and so on. The cluster never grows by more than one node, so one spare
+    /// machine is enough to replace all nodes.
     ///
-    /// With a [batch](Options::batch) so many hosts join and so many nodes leave at a time.
+    /// If a [batch](Options::batch) size is set, that many hosts join and that many nodes leave at a time.
     ReplaceOneByOne {
         /// The nodes that leave.
         nodes: Vec<NodeRef>,
         /// The hosts that take their place.
         hosts: Vec<HostName>,
     },
-    /// [`Reach`](Self::Reach) with nodes that come and go as in [`ReplaceOneByOne`](Self::ReplaceOneByOne).
+    /// Like [`Reach`](Self::Reach), but nodes join and leave as in [`ReplaceOneByOne`](Self::ReplaceOneByOne).
     ReachOneByOne {
-        /// The hosts whose nodes shall be the members.
+        /// The hosts of the desired members.
         members: Vec<HostName>,
     },
     /// Another goal with options that differ from their defaults. Create it with [`with`](Self::with), and match on [`base`](Self::base).
@@ -110,7 +110,7 @@ pub enum Goal {
 }
 
 impl Goal {
-    /// Returns this goal with `options` in place of its own. Default options leave the plain goal.
+    /// Returns this goal with its options replaced by `options`. With default options, returns the plain goal.
     #[must_use]
     pub fn with(&self, options: ExtraOptions) -> Self {
         let goal = self.base().clone();
@@ -137,12 +137,12 @@ impl Goal {
         }
     }
 
-    /// Returns `true` if the caller states that the machines of the leaving nodes will not come back.
+    /// Returns `true` if the caller confirms that the machines of the leaving nodes will not return.
     pub fn is_gone(&self) -> bool {
         matches!(self.base(), Self::ScaleInGone { .. } | Self::ReplaceGone { .. })
     }
 
-    /// Returns `true` if nodes leave as soon as others have joined, and not only when all have.
+    /// Returns `true` if joins and removals alternate, instead of all nodes joining first.
     pub fn is_one_by_one(&self) -> bool {
         matches!(self.base(), Self::ReplaceOneByOne { .. } | Self::ReachOneByOne { .. })
     }
@@ -175,7 +175,7 @@ impl Goal {
         }
     }
 
-    /// Returns the hosts whose nodes shall be the members, where the goal names these.
+    /// Returns the hosts of the desired members, if the goal names them.
     pub fn members(&self) -> Option<&[HostName]> {
         match self.base() {
             Self::Reach { members } | Self::ReachOneByOne { members } => Some(members),
@@ -184,18 +184,18 @@ impl Goal {
     }
 }
 
-/// Names a node by its id or by the host it runs on.
+/// A reference to a node, by its id or by its host.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRef {
-    /// By id.
+    /// The node's id.
     Id(NodeId),
-    /// By the inventory's name of its host.
+    /// The name of the node's host in the inventory.
     Host(HostName),
 }
 
 impl NodeRef {
-    /// Digits are an id, anything else is a host name.
+    /// Parses a number as a node id, and any other text as a host name.
     pub fn parse(text: &str) -> Self {
         match text.parse::<u32>() {
             Ok(id) => Self::Id(NodeId(id)),
@@ -204,14 +204,14 @@ impl NodeRef {
     }
 }
 
-/// As [`NodeRef::parse`].
+/// Converts with [`NodeRef::parse`].
 impl From<&str> for NodeRef {
     fn from(text: &str) -> Self {
         Self::parse(text)
     }
 }
 
-/// As [`NodeRef::parse`].
+/// Converts with [`NodeRef::parse`].
 impl From<String> for NodeRef {
     fn from(text: String) -> Self {
         Self::parse(&text)
@@ -239,101 +239,100 @@ impl fmt::Display for NodeRef {
     }
 }
 
-/// The hosts that the caller knows.
+/// The hosts known to the caller.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Inventory {
-    /// By name.
+    /// The hosts, by name.
     pub hosts: BTreeMap<HostName, InventoryHost>,
-    /// Where commands on the cluster run when no host of a member can run them.
+    /// Host that runs cluster commands when no member's host can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control: Option<HostName>,
-    /// Where the private key of the cluster's authority lies, when the caller has configured it.
+    /// Host that has the private key of the cluster's CA, if the caller has configured one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<HostName>,
-    /// Whether the caller knows that this key lies on none of the hosts, or that there is none because the cluster is insecure. Believed
-    /// only where no [authority is looked at](crate::observation::Observation::authority). A leaving host that cannot be looked at is
-    /// refused as long as it may hold the only one.
+    /// `true` if the caller knows that none of the hosts has the CA's key, or that the cluster is insecure and has no CA. Used only if no
+    /// [CA is inspected](crate::observation::Observation::authority). The removal of a host that cannot be inspected is refused as long as
+    /// that host may hold the only copy of the key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub authority_elsewhere: bool,
 }
 
-/// What planning needs to know of a host.
+/// The addresses of a host, as the planner needs them.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct InventoryHost {
     /// The RPC address that its node advertises.
     pub address: Address,
-    /// The SQL address that its node advertises; `None` when it is the same.
+    /// The SQL address that its node advertises, or `None` if it equals the RPC address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sql_address: Option<Address>,
-    /// The brpc address that its node advertises, when the caller knows it: the cluster does not tell.
+    /// The brpc address that its node advertises, if the caller knows it. The cluster does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub brpc_address: Option<Address>,
 }
 
 impl Inventory {
-    /// The host whose node advertises `address`.
+    /// Returns the host whose node advertises `address`.
     pub fn host_at(&self, address: &Address) -> Option<&HostName> {
         self.hosts.iter().find(|(_, h)| h.address == *address).map(|(name, _)| name)
     }
 }
 
-/// What to do with `kv.allocator.ts_consider_rebalance.enabled` (KWDB page, "Data Redistribution").
+/// Handling of `kv.allocator.ts_consider_rebalance.enabled` (see "Data Redistribution" in KWDB's manual).
 ///
-/// The setting stops only the balancing of time-series ranges; decommissioning, repair and relational ranges go on.
+/// The setting affects only the rebalancing of time-series ranges, not decommissioning, repair or relational ranges.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Redistribution {
-    /// Leave the setting as it is.
+    /// Leave the setting unchanged.
     #[default]
     Leave,
-    /// Set it to false and leave it so.
+    /// Set it to false and do not restore it.
     Off,
-    /// Set it to false for the time of the operation and restore the former value after it.
+    /// Set it to false during the operation, then restore the previous value.
     OffDuring,
 }
 
-/// What ends a scale-in (the KWDB page calls the quit optional).
+/// The last step of a scale-in. KWDB's manual makes stopping the node optional.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Finish {
-    /// Stop the emptied node's process: the end state is Removed.
+    /// Stop the process of the decommissioned node. Its final state is Removed.
     #[default]
     Stop,
-    /// Leave the emptied node running: the end state is Drained (it still serves SQL).
+    /// Leave the decommissioned node running. Its final state is Drained, and it still serves SQL.
     LeaveDrained,
 }
 
-/// What to do with the data that a removed node left on a host that shall join (the KWDB page: "you must first clear
-/// its data directory and rejoin it as a new node").
+/// Handling of data that a removed node left on a joining host. KWDB's manual says: "you must first clear its data directory and rejoin it
+/// as a new node".
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OldData {
     /// Refuse the host.
     #[default]
     Refuse,
-    /// Rename each directory to `<directory>.node-<id of the removed node>`, in the same place, with a number
-    /// behind it where that is there already. Nothing is lost.
+    /// Rename each directory in place to `<directory>.node-<id of the removed node>`, appending a number if that name exists. No data is
+    /// lost.
     MoveAside,
-    /// Delete what the directories hold.
+    /// Delete the contents of the directories.
     Delete,
 }
 
-/// Where the certificates of hosts that join a secure cluster come from.
+/// Source of the certificates for hosts that join a secure cluster.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Certificates {
-    /// They lie there already.
+    /// The certificates are already installed.
     #[default]
     Present,
-    /// They are made where the authority's private key lies, which stays there, and are installed.
+    /// Create them on the machine that has the CA's private key, then install them. The key stays on that machine.
     Issue,
-    /// The KWDB page's way: `kaiwudb_certs.tar.gz` with the authority's private key goes to the host, and they are made
-    /// there.
+    /// Follow KWDB's manual: copy `kaiwudb_certs.tar.gz`, which contains the CA's private key, to the host and create them there.
     Archive,
 }
 
 impl Certificates {
-    /// Whether they lie there already.
+    /// Returns `true` if the certificates are already installed.
     pub fn is_present(&self) -> bool {
         *self == Self::Present
     }
@@ -349,28 +348,28 @@ impl fmt::Display for Certificates {
     }
 }
 
-/// Whether servers are asked to look at ranges sooner than their scanner would: at those of leaving nodes, and at those
-/// that want one more replica because a node joined.
+/// Controls when servers are asked to process ranges ahead of their scanner. This applies to the ranges of leaving nodes, and to ranges
+/// that need another replica because a node joined.
 ///
-/// A store's scanner walks its ranges slowly, and with small data a scale-in spends nearly all its time on that wait.
-/// Only the moment of looking changes: the allocator still decides what moves, where to, and at what rate. It needs a
-/// [`ReplicateQueue`](crate::ports::ReplicateQueue); without one every pace is `Server`.
+/// A store's scanner visits its ranges slowly, so with little data a scale-in spends nearly all its time waiting for it. The pace changes
+/// only the timing: the allocator still decides which replicas move, where, and at what rate. Without a
+/// [`ReplicateQueue`](crate::ports::ReplicateQueue), every pace behaves like `Server`.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Pace {
-    /// Never: the documented pace.
+    /// Never ask. This is the pace that KWDB documents.
     Server,
-    /// For the last ranges, and when moving falls to less than half of what it was.
+    /// Ask for the last ranges, and when replicas move at less than half the earlier rate.
     #[default]
     Tail,
-    /// From the start.
+    /// Ask from the start.
     Full,
 }
 
-/// What a change does while a stream is enabled.
+/// Handling of a change while a stream is enabled.
 ///
-/// A stream captures only rows that are inserted through the nodes that ran when it was switched on, and the stop of one of them ends
-/// the capture. The target then lacks rows. Source tables are not harmed.
+/// A stream captures only rows inserted through the nodes that were running when it was enabled, and stopping one of those nodes ends the
+/// capture. The target table then misses rows. Source tables are not affected.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -382,12 +381,12 @@ pub enum Streams {
     Ignore,
 }
 
-/// Options that [`Options`] has no fields for. [`Goal::with`] makes them part of a request, and so of the plan and its id.
+/// Options in addition to [`Options`]. [`Goal::with`] adds them to a request, which makes them part of the plan and its id.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ExtraOptions {
-    /// What to do while a stream is enabled.
+    /// Handling of enabled streams.
     #[serde(skip_serializing_if = "is_default")]
     pub streams: Streams,
 }
@@ -405,38 +404,38 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The choices that the KWDB page leaves to the operator.
+/// The choices that KWDB's manual leaves to the operator.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub struct Options {
     /// Time-series redistribution.
     pub redistribution: Redistribution,
-    /// How a scale-in ends.
+    /// The last step of a scale-in.
     pub finish: Finish,
-    /// Whether to wait, once at the end, until ranges and leases are spread evenly after a scale-out.
+    /// If `true`, a scale-out waits once, at the end, until ranges and leases are balanced.
     pub await_balance: bool,
-    /// Whether to drain an emptied node (`node drain`) as a step of its own before it is stopped.
+    /// If `true`, a decommissioned node is drained (`node drain`) in a separate step before it is stopped.
     pub drain: bool,
-    /// What to do with a removed node's data on a host that shall join. Anything but a refusal needs the nodes to be
-    /// [`safe_to_wipe`](crate::safety::safe_to_wipe) and the caller's [consent](crate::plan::Plan::consent).
+    /// Handling of a removed node's data on a joining host. Any value but `Refuse` requires the nodes to be
+    /// [`safe_to_wipe`](crate::safety::safe_to_wipe), and requires the caller's [consent](crate::plan::Plan::consent).
     #[serde(skip_serializing_if = "is_default")]
     pub old_data: OldData,
-    /// Where the certificates of hosts that join come from.
+    /// Source of the certificates for joining hosts.
     #[serde(skip_serializing_if = "Certificates::is_present")]
     pub certificates: Certificates,
-    /// How soon the ranges of leaving nodes are looked at.
+    /// Pace at which servers process the ranges of leaving nodes.
     #[serde(skip_serializing_if = "is_default")]
     pub pace: Pace,
-    /// At most so many leaving nodes are marked, emptied and stopped at a time; all of them in one when `None`.
+    /// Maximum number of nodes to decommission and stop at a time. `None` handles all of them together.
     ///
-    /// Marked together they take fewer moves and less time, because nothing moves to a node that leaves later.
-    /// Smaller batches spread the load of moving, which for time-series ranges nothing else slows down.
+    /// Decommissioning nodes together takes fewer moves and less time, because no replica moves to a node that leaves later. Smaller
+    /// batches spread the load over time, and are the only way to throttle the movement of time-series ranges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub batch: Option<NonZeroU32>,
 }
 
 impl Options {
-    /// How many of `leaving` nodes leave at a time, at least one.
+    /// Returns how many of `leaving` nodes leave at a time, at least one.
     pub fn at_a_time(&self, leaving: usize) -> usize {
         let asked = self.batch.and_then(|n| usize::try_from(n.get()).ok());
         asked.unwrap_or(leaving).min(leaving).max(1)

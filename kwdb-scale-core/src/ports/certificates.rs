@@ -13,96 +13,96 @@ use crate::host_facts::AuthorityFacts;
 use crate::request::Certificates;
 use crate::topology::HostName;
 
-/// A host for which certificates are wanted.
+/// A request to install certificates on a host.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CertifyHost {
     /// The host.
     pub host: HostName,
-    /// How they are made; never [`Present`](Certificates::Present).
+    /// Method of creating the certificates. Never [`Present`](Certificates::Present).
     pub method: Certificates,
-    /// Fingerprint of the cluster's authority.
+    /// Fingerprint of the cluster's certificate authority (CA).
     pub authority: String,
-    /// Names and IP addresses that the node's certificate must at least be valid for.
+    /// Names and IP addresses that the node certificate must cover. It may cover more.
     pub names: Vec<String>,
-    /// Names everything temporary, and the directory in which the old certificates are kept.
+    /// Tag in the names of all temporary files and of the backup directory for the old certificates.
     pub tag: String,
-    /// Whether no certificate of the host's was there before: putting back then means to remove them.
+    /// `true` if the host had no certificates before. Restoring then removes the new ones.
     pub fresh: bool,
-    /// The topmost directory on the way to the certificates that was not there before ([`CertificateFacts::missing`]):
-    /// putting back then means to remove it, too, and those below it, as far as nothing lies in them.
+    /// Topmost directory of the certificate path that did not exist before ([`CertificateFacts::missing`]). Restoring also removes this
+    /// directory and its subdirectories, if they are empty.
     pub made: Option<String>,
-    /// The present by the caller's clock.
+    /// Current time on the caller's clock.
     pub now: Timestamp,
-    /// How long the act may take in all.
+    /// Time limit for the whole action.
     pub deadline: Duration,
 }
 
-/// How far the installation of certificates got.
+/// Progress of a certificate installation.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificateState {
     /// Nothing was replaced.
     #[default]
     Untouched,
-    /// It was interrupted; whatever is done next finishes it first.
+    /// The installation was interrupted. The next action completes it first.
     Half,
-    /// Older certificates were replaced and are kept aside.
+    /// The old certificates were replaced and backed up.
     Installed,
 }
 
-/// What lies on a host for which certificates are wanted.
+/// State of the certificate files on a host.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct CertificateFacts {
-    /// How far the installation got.
+    /// Progress of the installation.
     pub state: CertificateState,
-    /// Files of a node's certificates that are there, such as `node.crt`, or the archive of which they are to be made.
+    /// Node certificate files that exist, such as `node.crt`, or the archive to create them from.
     pub present: Vec<String>,
-    /// Why a node of the cluster could not run with them, one a line; empty when it could.
+    /// Reasons why a node of the cluster cannot use these files, one line each. Empty if it can.
     pub faults: Vec<String>,
-    /// Temporary files of this installation that are left, each with its place; of directories that were not there before
-    /// ([`CertifyHost::made`]), one that is empty.
+    /// Paths of the temporary files that this installation left behind. Includes a directory that it created ([`CertifyHost::made`]) if
+    /// that directory is empty.
     pub leftovers: Vec<String>,
-    /// What a join by the host's own script left that was cut off, each with its place: what it kept aside, and the
-    /// authority's private key. Left as long as that join goes on.
+    /// Paths left behind by an interrupted `deploy.sh join`: the script's backups and the CA's private key. They are not removed while the
+    /// join is still running.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remains: Vec<String>,
-    /// The join by the host's own script that still goes on there, in words, or why that cannot be told; `None` when none
-    /// does. It tidies up by itself, and nothing is taken back under it.
+    /// Description of the `deploy.sh join` that is running on the host, or the reason why this is unknown. `None` if no join is running. A
+    /// running join cleans up after itself, and nothing is restored until it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<Fact<String>>,
-    /// Where the old certificates are kept, or would be.
+    /// Path of the backup of the old certificates, even if there is no backup yet.
     pub kept: String,
-    /// The directory of the certificates where it is not there, or the topmost of those above it that are not.
+    /// Topmost directory of the certificate path that does not exist, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
 }
 
-/// Certificates of hosts that join a secure cluster: looked at, installed, put back.
+/// Inspects, installs and restores the certificates of hosts that join a secure cluster.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait CertificateControl: Debug + Send + Sync {
-    /// Whether anything is configured that issues certificates; without it [`authority`](Self::authority) fails.
+    /// Returns `true` if a certificate issuer is configured. Without one, [`authority`](Self::authority) fails. The default returns `true`.
     fn issues(&self) -> bool {
         true
     }
 
-    /// Looks at the authority, and at what members trust on these of their hosts. Only reads. A member that cannot be
-    /// asked is an unknown in the result.
+    /// Inspects the CA and the certificates that the members on these hosts trust. Read-only. A member that cannot be queried is reported
+    /// as unknown in the result.
     async fn authority(&self, members: &[HostName]) -> Result<AuthorityFacts, PortError>;
 
-    /// Looks at what lies on the host. Only reads.
+    /// Inspects the certificate files on the host. Read-only.
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError>;
 
-    /// Makes certificates and installs them, all or none: older ones are kept aside. Durable when `Ok`. May be repeated,
-    /// also after an interruption, which it finishes first. After an error the old set is in place, unless the error's
-    /// kind [may have been done](super::PortErrorKind::may_have_been_done). Dropping the future may leave it half done.
+    /// Creates certificates and installs all of them or none, keeping a backup of the old ones. Durable on `Ok`. May be repeated, and first
+    /// completes an interrupted installation. After an error the old certificates are in place, unless the error kind indicates that the
+    /// action [may have been done](super::PortErrorKind::may_have_been_done). Dropping the future may leave the installation incomplete.
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError>;
 
-    /// Puts the old set back, or removes the new one where there was none, and removes everything temporary. May be
-    /// repeated. Not called for a host on which a node was started, unless [`look`](Self::look) tells of an archive or of
-    /// [remains](CertificateFacts::remains) there, which alone are then removed or put back.
+    /// Restores the old certificates, or removes the new ones if there were none, and removes all temporary files. May be repeated. Once a
+    /// node has been started on the host, this is called only if [`look`](Self::look) reports an archive or
+    /// [remains](CertificateFacts::remains), and it removes or restores only those.
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError>;
 
-    /// Removes everything temporary that interrupted installations left, everywhere. May be repeated.
+    /// Removes the temporary files of interrupted installations from every location. May be repeated.
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError>;
 }

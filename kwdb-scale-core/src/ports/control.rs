@@ -1,4 +1,4 @@
-//! Acts on the whole cluster: the decommissioning bit, cluster settings, and a word to the replicate queues.
+//! Cluster-wide actions: decommissioning, cluster settings and the replicate queues.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 use super::{Gateway, Means, PortError};
 use crate::topology::{Address, HostName, NodeId, RangeId};
 
-/// What the server says of a node when it is marked, recommissioned or asked about.
+/// Status of a node, as the server reports it for a decommission, recommission or status request.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DecommissionStatus {
     /// The node.
     pub node: NodeId,
-    /// Whether the server holds it for live.
+    /// `true` if the server considers the node live.
     pub is_live: bool,
-    /// Replicas by a scan of the meta ranges, learners counted: authoritative.
+    /// Authoritative number of replicas, including learners, from a scan of the meta ranges.
     pub replicas: u64,
     /// The decommissioning bit.
     pub decommissioning: bool,
@@ -24,14 +24,14 @@ pub struct DecommissionStatus {
     pub draining: bool,
 }
 
-/// A mark or recommission whose outcome is unknown.
+/// A decommission or recommission request whose outcome is unknown.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BegunMark {
     /// The nodes.
     pub nodes: Vec<NodeId>,
-    /// Their hosts by the caller's inventory, as far as known.
+    /// Hosts of these nodes, as far as the caller's inventory lists them.
     pub hosts: Vec<HostName>,
-    /// The nodes that stay: it was begun through one of these.
+    /// The remaining nodes. The request was sent through one of them.
     pub via: Vec<Gateway>,
 }
 
@@ -39,17 +39,17 @@ pub struct BegunMark {
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait DecommissionControl: Debug + Send + Sync {
-    /// How it marks nodes, for the checks and for people. `None`, as here, where it does not say: then a host with kwbase is
-    /// demanded.
+    /// Returns the method used to decommission nodes, for checks and for display. The default returns `None` (unspecified), in which case
+    /// the checks require a host with `kwbase`.
     fn means(&self) -> Option<Means> {
         None
     }
 
-    /// Sets the bit of all `nodes` in one call and returns at once, without waiting for replicas to move.
+    /// Marks all `nodes` as decommissioning in one call, without waiting for replicas to move.
     ///
-    /// Durable in the cluster when it returns `Ok`. May be repeated. Not atomic on the server: when it fails some
-    /// nodes may be marked, so the caller proves every id first and looks again after an error. `nodes` is never
-    /// empty (an empty list means the gateway itself to the server): implementations refuse it.
+    /// Durable in the cluster on `Ok`. May be repeated. The call is not atomic on the server, and a failure may leave some nodes marked.
+    /// The caller therefore verifies every id first, and reads the state again after an error. Implementations must reject an empty
+    /// `nodes`, because the server would decommission the gateway itself.
     async fn mark(
         &self,
         via: &Gateway,
@@ -57,10 +57,10 @@ pub trait DecommissionControl: Debug + Send + Sync {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError>;
 
-    /// Sets the bit of dead nodes whose machines will not come back, in one call through a member that knows them all. Nothing is
-    /// asked of their hosts. May be repeated; after an error the caller looks first, because the bit may be set all the same.
+    /// Marks dead nodes whose machines will not return, in one call through a member that knows all of them. Does not contact their hosts.
+    /// May be repeated. After an error the caller reads the state first, because the bit may have been set anyway.
     ///
-    /// Calls [`mark`](Self::mark) by default. An implementation of its own is needed where that runs something on the nodes' hosts.
+    /// The default calls [`mark`](Self::mark). Override it if `mark` runs commands on the nodes' hosts.
     async fn mark_gone(
         &self,
         via: &Gateway,
@@ -70,7 +70,7 @@ pub trait DecommissionControl: Debug + Send + Sync {
         self.mark(via, nodes, deadline).await
     }
 
-    /// Clears the bit of `nodes`; works on nodes that are down too. Durable when `Ok`; may be repeated.
+    /// Recommissions `nodes` by clearing the bit, even if they are down. Durable on `Ok`. May be repeated.
     async fn recommission(
         &self,
         via: &Gateway,
@@ -78,8 +78,8 @@ pub trait DecommissionControl: Debug + Send + Sync {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError>;
 
-    /// Reads the authoritative status without changing anything, where the implementation can: `Ok(None)` says
-    /// that it cannot (the command line has no such command; asking it again would mark again).
+    /// Returns the authoritative status of `nodes`. Read-only. The default returns `Ok(None)`, which means that the implementation cannot
+    /// read it. The command line, for example, has no such command, and repeating its decommission command would mark the nodes again.
     async fn status(
         &self,
         _via: &Gateway,
@@ -89,40 +89,39 @@ pub trait DecommissionControl: Debug + Send + Sync {
         Ok(None)
     }
 
-    /// Whether a [`mark`](Self::mark) or [`recommission`](Self::recommission) that was begun still goes on, whoever
-    /// waits for it: `Some` says what, in a few words for people. Only reads.
+    /// Returns a short description of an earlier [`mark`](Self::mark) or [`recommission`](Self::recommission) if it is still running,
+    /// regardless of which process waits for it. Read-only.
     ///
-    /// An error says that it cannot be told, as this one does.
+    /// Fails if this cannot be determined. The default always fails with `Unsupported`.
     async fn mark_under_way(&self, _begun: &BegunMark) -> Result<Option<String>, PortError> {
         let message = "whether a mark still goes on cannot be told by this implementation";
         Err(PortError::new(super::PortErrorKind::Unsupported, message))
     }
 }
 
-/// What a server's replicate queue said of one range.
+/// Result of sending a range to a server's replicate queue.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Enqueued {
-    /// It looked at the range, and did what was to be done, if anything was.
+    /// The queue processed the range and made any change that was needed.
     Processed,
-    /// The range or its lease is no longer on that node: look up who has it. The server's words.
+    /// The range or its lease has left that node, so the caller must find it again. Contains the server's message.
     Stale(String),
-    /// Another change of the range came in between: harmless. The server's words.
+    /// A concurrent change to the range interfered, which is harmless. Contains the server's message.
     Raced(String),
-    /// It could not do what was to be done: why, in the server's words.
+    /// The queue could not make the needed change. Contains the server's message.
     Failed(String),
 }
 
-/// Asks servers to look at a range sooner than their scanner would.
+/// Asks servers to process a range before their scanner reaches it.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait ReplicateQueue: Debug + Send + Sync {
-    /// Sends `range` to the replicate queue of `node`, which should hold its lease, and returns when the queue is done
-    /// with it.
+    /// Sends `range` to the replicate queue of `node`, which should hold its lease, and waits until the queue has processed it.
     ///
-    /// Changes nothing that the allocator would not do by itself a little later, so it may be repeated and given up at
-    /// any time; it is not journalled.
+    /// The allocator would soon make the same changes by itself, so the call may be repeated or cancelled at any time. It is not recorded
+    /// in the journal.
     async fn enqueue(
         &self,
         via: &Gateway,
@@ -136,9 +135,9 @@ pub trait ReplicateQueue: Debug + Send + Sync {
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait SettingsControl: Debug + Send + Sync {
-    /// The value in force, `None` when the server does not know the setting. Only reads.
+    /// Returns the current value, or `None` if the server does not know the setting. Read-only.
     async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError>;
 
-    /// `SET CLUSTER SETTING name = value`. Durable in the cluster when `Ok`; may be repeated.
+    /// Runs `SET CLUSTER SETTING name = value`. Durable in the cluster on `Ok`. May be repeated.
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError>;
 }

@@ -1,4 +1,4 @@
-//! Where facts of the cluster come from.
+//! The source of facts about the cluster.
 
 use std::fmt::Debug;
 
@@ -8,17 +8,17 @@ use super::PortError;
 use crate::rows::{Answer, Query};
 use crate::topology::Address;
 
-/// Delivers typed rows of the closed set of [`Query`]s.
+/// Runs a fixed set of [queries](Query) and returns typed rows.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait FactSource: Debug + Send + Sync {
-    /// The SQL addresses configured as seeds, in order of preference. Any other SQL address of the cluster may
-    /// also be given to [`fetch`](Self::fetch).
+    /// Returns the SQL addresses configured as seeds, in order of preference. [`fetch`](Self::fetch) also accepts any other SQL address of
+    /// the cluster.
     fn seeds(&self) -> Vec<Address>;
 
-    /// Asks one question through the node at the SQL address `gateway`, and only through that one.
+    /// Runs one query on the node at the SQL address `gateway`, without falling back to another node.
     ///
-    /// Only reads; may be repeated and dropped at any time. Ends by the implementation's own deadline with
-    /// [`Deadline`](super::PortErrorKind::Deadline).
+    /// Read-only. May be repeated or dropped at any time. Fails with [`Deadline`](super::PortErrorKind::Deadline) when the implementation's
+    /// own deadline expires.
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError>;
 }

@@ -1,4 +1,4 @@
-//! Running commands and moving files on a named host.
+//! Command execution and file transfer on a named host.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
@@ -8,25 +8,24 @@ use super::{PortError, PortState};
 use crate::topology::{Address, HostName};
 use async_trait::async_trait;
 
-/// A command line: argv, never a shell text.
+/// A command to run, given as an argument vector and never as a shell string.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Command {
     /// Program and arguments.
     pub argv: Vec<String>,
-    /// Added to the environment, from which every `KWBASE_*` variable is cleared first and in which `LC_ALL` is
-    /// `C`.
+    /// Variables to add to the environment. All `KWBASE_*` variables are cleared first, and `LC_ALL` is set to `C`.
     pub env: BTreeMap<String, String>,
     /// Bytes for standard input; `None` is an empty input (`/dev/null`).
     pub stdin: Option<Vec<u8>>,
-    /// After so long the command (and its process group) is ended and the call fails with
+    /// Time limit. When it expires, the command and its process group are terminated and the call fails with
     /// [`Deadline`](super::PortErrorKind::Deadline).
     pub deadline: Duration,
-    /// Bytes kept of each of stdout and stderr; the rest is read, dropped and flagged as truncated.
+    /// Maximum bytes to keep of each of stdout and stderr. The rest is read and discarded, and the output is flagged as truncated.
     pub output_cap: usize,
 }
 
 impl Command {
-    /// A command with an empty input, a deadline of 30 s and 4 MiB of output.
+    /// Creates a command with empty input, a deadline of 30 s and an output cap of 4 MiB.
     pub fn new<S: Into<String>>(argv: impl IntoIterator<Item = S>) -> Self {
         Self {
             argv: argv.into_iter().map(Into::into).collect(),
@@ -37,7 +36,7 @@ impl Command {
         }
     }
 
-    /// The same with another deadline.
+    /// Sets the deadline.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
@@ -45,17 +44,17 @@ impl Command {
     }
 }
 
-/// How a command ended.
+/// Exit status of a command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CommandEnd {
-    /// With an exit code.
+    /// The command exited with this code.
     Exit(i32),
-    /// By a signal.
+    /// The command was terminated by this signal.
     Signal(i32),
 }
 
 impl CommandEnd {
-    /// Exit code zero.
+    /// Returns `true` if the exit code is zero.
     pub fn success(self) -> bool {
         self == Self::Exit(0)
     }
@@ -70,54 +69,54 @@ impl fmt::Display for CommandEnd {
     }
 }
 
-/// How a command ended, and what it printed.
+/// Exit status and output of a command.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CommandOutput {
-    /// How it ended.
+    /// Exit status.
     pub end: CommandEnd,
-    /// Standard output, invalid UTF-8 replaced.
+    /// Standard output, with invalid UTF-8 replaced.
     pub stdout: String,
-    /// Standard error, invalid UTF-8 replaced.
+    /// Standard error, with invalid UTF-8 replaced.
     pub stderr: String,
-    /// Whether either was cut at the cap.
+    /// `true` if either stream exceeded the output cap.
     pub truncated: bool,
 }
 
-/// A command that outlives the caller: its own session, standard input empty, output appended to a file.
+/// A command that outlives the caller. It runs in its own session with empty input, and its output is appended to a file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Detached {
-    /// Program, arguments and environment; `stdin`, `deadline` and `output_cap` of it are not used.
+    /// Program, arguments and environment. The fields `stdin`, `deadline` and `output_cap` are ignored.
     pub command: Command,
-    /// Absolute path of the file that takes stdout and stderr; made with mode 0600 when absent.
+    /// Absolute path of the file that receives stdout and stderr. Created with mode 0600 if it does not exist.
     pub output_file: String,
-    /// How long to wait for it to end by itself.
+    /// Time to wait for the command to exit.
     pub wait: Duration,
 }
 
-/// What became of a detached command within its wait.
+/// State of a detached command at the end of the wait.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Spawned {
-    /// It ended.
+    /// The command has exited.
     Ended(CommandEnd),
-    /// It still runs, with this process id. It was not touched.
+    /// The command is still running with this process id, and was left alone.
     Running(u32),
 }
 
-/// Runs commands on named hosts. A lost connection is its own error kind, told apart from a failed command.
+/// Runs commands on named hosts. A lost connection has its own error kind, distinct from a failed command.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait HostTransport: Debug + Send + Sync {
-    /// Makes ready what a command needs, such as a connection, so that the next one takes no longer than itself. May be
-    /// repeated. Where nothing is to be made ready this does nothing; wrappers pass it on.
+    /// Prepares for commands, for example by connecting, so that the next command has no setup delay. May be repeated. The default does
+    /// nothing. Wrappers must forward the call.
     ///
-    /// Fails as [`run`](Self::run) does before anything runs.
+    /// Fails with the errors that [`run`](Self::run) returns before it starts a command.
     async fn connect(&self, _host: &HostName) -> Result<(), PortError> {
         Ok(())
     }
 
-    /// Runs a command to its end. A non-zero exit is `Ok`. Dropping the future ends the command.
+    /// Runs a command to completion. A non-zero exit code is `Ok`. Dropping the future terminates the command.
     ///
-    /// Fails with `NotFound` when the program does not exist, `Config` when the host is not known.
+    /// Fails with `NotFound` if the program does not exist, and with `Config` if the host is unknown.
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError>;
 
     /// Starts a command that outlives the caller and waits a while for it to end.
@@ -125,14 +124,13 @@ pub trait HostTransport: Debug + Send + Sync {
     /// The command keeps running after the wait ends, if the future is dropped, and if the calling process is interrupted or exits.
     async fn spawn(&self, host: &HostName, detached: &Detached) -> Result<Spawned, PortError>;
 
-    /// Writes a file atomically (temporary name, sync, rename) with the mode bits given. Durable when `Ok`; may be
-    /// repeated.
+    /// Writes a file with the given mode atomically (temporary file, sync, rename). Durable on `Ok`. May be repeated.
     ///
-    /// Replaces a regular file, or a link to one. Anything else that is there (a directory, a device, a named pipe, a
-    /// socket, a link to one of them) stays, and is `Malformed`.
+    /// Replaces a regular file or a link to one. If the path is a directory, device, named pipe or socket, or a link to one of these, the
+    /// call leaves it unchanged and fails with `Malformed`.
     async fn put(&self, host: &HostName, path: &str, content: &[u8], mode: u32) -> Result<(), PortError>;
 
-    /// Reads at most `max` bytes of a file; a longer one is an error (`Malformed`), an absent one `NotFound`.
+    /// Reads a file. Fails with `Malformed` if it is longer than `max` bytes, and with `NotFound` if it does not exist.
     async fn get(&self, host: &HostName, path: &str, max: usize) -> Result<Vec<u8>, PortError>;
 
     /// Tries to connect from `host` to `address`.
@@ -143,10 +141,10 @@ pub trait HostTransport: Debug + Send + Sync {
         deadline: Duration,
     ) -> Result<PortState, PortError>;
 
-    /// Waits until every command of [`run`](Self::run) has ended. Call it before the program exits: the command of a dropped call is
-    /// ended in the background, which takes time. May be repeated. The default returns at once; wrappers pass the call on.
+    /// Waits until every command started by [`run`](Self::run) has exited. Call this before the program exits, because the command of a
+    /// dropped call is terminated in the background. May be repeated. The default returns immediately. Wrappers must forward the call.
     ///
-    /// Fails, and names the hosts, if the command of a dropped call may still run. Each such command is reported once.
+    /// Fails if the command of a dropped call may still be running. The error names the hosts, and reports each such command once.
     async fn wait_idle(&self) -> Result<(), PortError> {
         Ok(())
     }

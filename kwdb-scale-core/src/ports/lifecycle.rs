@@ -1,4 +1,4 @@
-//! Starting, stopping and looking at the process of a node.
+//! Starting, stopping and inspecting the process of a node.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug};
@@ -13,59 +13,59 @@ use crate::host_facts::HostFacts;
 use crate::plan::OldDirectory;
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
-/// Starts a node that joins. There is always at least one address to join.
+/// A request to start a node that joins the cluster. It always has at least one join address.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct StartNode {
-    /// Where.
+    /// Host to start the node on.
     pub host: HostName,
-    /// With which sub-command.
+    /// Start mode, which selects the subcommand.
     pub mode: StartMode,
-    /// Members that stay.
+    /// Addresses of remaining nodes to join.
     pub join: Vec<Address>,
-    /// How long to wait for the start command to come back.
+    /// Time to wait for the start command to return.
     pub deadline: Duration,
 }
 
-/// What became of a start command. None of these proves that the node joined.
+/// Outcome of a start command. No outcome proves that the node has joined.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StartOutcome {
-    /// The command came back with success: the process is up, and may or may not have joined yet.
+    /// The command succeeded. The process is running, but may not have joined yet.
     Started,
-    /// The command had not come back by the deadline. The process goes on: this is its id.
+    /// The command did not return before the deadline. The process is still running with this id.
     StillStarting(u32),
-    /// The process ended with a failure; the last lines of its output.
+    /// The process failed. Contains the last lines of its output.
     Failed(String),
 }
 
-/// Clears directories that removed nodes left on a host. The caller has proven them removed, and a person consented.
+/// A request to clear directories that removed nodes left on a host. The caller has verified the removal, and a person has consented.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClearData {
-    /// Where.
+    /// Host that has the directories.
     pub host: HostName,
-    /// The directories, and what becomes of each.
+    /// The directories, each with the action to take.
     pub directories: Vec<OldDirectory>,
-    /// How long it may take.
+    /// Time limit.
     pub deadline: Duration,
 }
 
-/// Names a node to drain or stop.
+/// A request to drain or stop a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct StopNode {
-    /// The node's id; the caller has proven that the address is this node's.
+    /// The node's id. The caller has verified that `address` belongs to this node.
     pub node: NodeId,
-    /// Its RPC address (`--host`).
+    /// The node's RPC address (`--host`).
     pub address: Address,
-    /// The host it runs on by the caller's inventory, when known.
+    /// The node's host, if the caller's inventory lists it.
     pub host: Option<HostName>,
-    /// A node that stays, for implementations that need one.
+    /// A remaining node, for implementations that need one.
     pub via: Gateway,
-    /// How long it may take.
+    /// Time limit.
     pub deadline: Duration,
 }
 
 impl StopNode {
-    /// Connections to it are refused, and its host does not say that its process has ended.
+    /// Returns the error for a node that refuses connections but may still be running.
     pub fn not_ended(&self, refused: &PortError) -> PortError {
         let host = self.host.as_ref().map_or_else(|| "its host".to_owned(), |host| format!("host {host}"));
         let message = format!(
@@ -82,32 +82,32 @@ impl StopNode {
 /// Work on a host whose outcome is unknown, such as a start.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum BegunWork {
-    /// A start. One whose node runs goes on, whether the node joined or not.
+    /// A start. It counts as in progress while the node is running, even if the node has not joined.
     Start(HostName),
-    /// A clearing of old data.
+    /// The clearing of old data.
     ClearData(ClearData),
     /// A drain or a stop.
     Stop {
         /// The node.
         node: StopNode,
-        /// The nodes that stay: it was begun through one of these.
+        /// The remaining nodes. The request was sent through one of them.
         via: Vec<Gateway>,
     },
 }
 
-/// Whether a node takes clients, as it says itself.
+/// A node's readiness to accept clients, as the node itself reports it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Readiness {
-    /// It is a live member that takes clients.
+    /// The node is a live member and accepts clients.
     Ready,
-    /// It belongs to no cluster yet: waits for `init`, or has not joined.
+    /// The node is not part of a cluster yet: it is waiting for `init` or has not joined.
     WaitingForInit,
-    /// It is draining or shutting down.
+    /// The node is draining or shutting down.
     ShuttingDown,
-    /// It says that it is not ready, for this reason (such as a liveness record that expired).
+    /// The node reports that it is not ready. Contains the reason, such as an expired liveness record.
     NotReady(String),
-    /// Nothing answers there, for this reason.
+    /// The address does not respond. Contains the reason.
     Unreachable(String),
 }
 
@@ -123,24 +123,24 @@ impl fmt::Display for Readiness {
     }
 }
 
-/// The life of a node's process. What a Kubernetes operator would implement without any shell.
+/// Manages the process of a node. A Kubernetes operator could implement this trait without a shell.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait NodeLifecycle: Debug + Send + Sync {
-    /// Looks at a host. Only reads. A part that cannot be had is an unknown in the result; `Err` is for a host
-    /// that cannot be looked at at all.
+    /// Inspects a host. Read-only. A fact that cannot be read is reported as unknown in the result. Fails only if the host cannot be
+    /// inspected at all.
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError>;
 
-    /// Hosts where something owns the process of a node, a unit or a container: it is stopped there, by a command on the
-    /// host itself. Known without asking anybody; none, as here, where the implementation has no such hosts.
+    /// Returns the hosts where a systemd unit or a container owns the node's process. Such a node is stopped by a command on its own host.
+    /// Performs no I/O. The default returns an empty set.
     fn owned(&self) -> BTreeSet<HostName> {
         BTreeSet::new()
     }
 
-    /// Tries to connect from `host` to each of `to`, all at once, and gives what came of each in their order. Only
-    /// reads; ends by `deadline` for each attempt.
+    /// Tries to connect from `host` to all addresses in `to` concurrently, and returns the results in the same order. Read-only. `deadline`
+    /// limits each attempt.
     ///
-    /// An implementation that cannot fails with [`Unsupported`](super::PortErrorKind::Unsupported), as this one does.
+    /// The default fails with [`Unsupported`](super::PortErrorKind::Unsupported).
     async fn reach(
         &self,
         host: &HostName,
@@ -151,15 +151,15 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Err(PortError::new(super::PortErrorKind::Unsupported, message))
     }
 
-    /// Starts a node. Not to be repeated blindly: the caller looks first whether the node came up. Dropping the
-    /// future never ends the node.
+    /// Starts a node. Before repeating the call, the caller must check whether the node has started. Dropping the future never stops the
+    /// node.
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError>;
 
-    /// Moves directories aside, or deletes what they hold, and says in one line what was done. Only directories of the
-    /// host's own description, and none on which a process runs. May be repeated: what is cleared already stays so.
-    /// When one directory cannot be cleared those before it are, and the error says which.
+    /// Moves directories aside or deletes their contents, and returns a one-line summary. Clears only directories in the host's
+    /// configuration that no running process uses. May be repeated: cleared directories stay cleared. If a directory cannot be cleared, the
+    /// error names it, and those before it have been cleared.
     ///
-    /// Implementations that clear nothing fail with `Unsupported`, as this one does.
+    /// The default fails with `Unsupported`.
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         let message = format!(
             "old data on host {} cannot be cleared by this implementation; clear it by hand",
@@ -168,10 +168,10 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 
-    /// Writes `mode` into the file `kwbase.start_mode` of a node's first store, unless it is there. Without the file KWDB does not start
-    /// the node again. Called only after the node has joined. May be repeated.
+    /// Writes `mode` to the file `kwbase.start_mode` in the node's first store, unless the file exists. KWDB cannot restart the node
+    /// without this file. Called only after the node has joined. May be repeated.
     ///
-    /// Implementations that cannot write there fail with `Unsupported`, as this one does.
+    /// The default fails with `Unsupported`.
     async fn write_start_mode(
         &self,
         host: &HostName,
@@ -182,38 +182,35 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 
-    /// Makes the node refuse new clients and hand over its leases (cannot be undone without a restart). May be
-    /// repeated.
+    /// Drains the node, so that it refuses new clients and transfers its leases. Only a restart undoes this. May be repeated.
     async fn drain(&self, node: &StopNode) -> Result<(), PortError>;
 
-    /// Drains and ends the node's process. May be repeated: a node that is down already is `Ok`. Only the cluster
-    /// and [`process`](Self::process) prove that it is gone.
+    /// Drains the node and stops its process. May be repeated: returns `Ok` if the node is already down. Only the cluster and
+    /// [`process`](Self::process) can confirm that the node has stopped.
     async fn stop(&self, node: &StopNode) -> Result<(), PortError>;
 
-    /// Whether something that was begun still goes on, whoever waits for it: `Some` says what, in a few words for
-    /// people. Only reads.
+    /// Returns a short description of earlier work if it is still running, regardless of which process waits for it. Read-only.
     ///
-    /// An error says that it cannot be told, as this one does.
+    /// Fails if this cannot be determined. The default always fails with `Unsupported`.
     async fn work_under_way(&self, _begun: &BegunWork) -> Result<Option<String>, PortError> {
         let message = "whether something that was begun still goes on cannot be told by this implementation";
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 
-    /// What the node at the RPC address `node` says itself of whether it takes clients. Only reads.
+    /// Asks the node at the RPC address `node` whether it accepts clients. Read-only.
     ///
-    /// `Ok(None)`, as here, where this implementation cannot ask. A node that cannot be told is an error.
+    /// Fails if the node's readiness cannot be determined. The default returns `Ok(None)`, which means that the implementation cannot ask.
     async fn readiness(&self, _node: &Address, _deadline: Duration) -> Result<Option<Readiness>, PortError> {
         Ok(None)
     }
 
-    /// Whether [`process`](Self::process) asks this host itself what runs there, so that a connection that is refused at an
-    /// address proves nothing: another machine may have the address, and a packet filter refuses, too. Known without asking
-    /// anybody; never, as here, where the implementation has no such hosts.
+    /// Returns `true` if [`process`](Self::process) checks for the process on this host itself. A refused connection then proves nothing,
+    /// because another machine may have the address or a packet filter may reject it. Performs no I/O. The default returns `false`.
     fn looks_on(&self, _host: &HostName) -> bool {
         false
     }
 
-    /// Whether the node's process is there. Only reads. Unknown where the host that [should be asked](Self::looks_on)
-    /// cannot be reached.
+    /// Returns the state of the node's process. Read-only. The state is unknown if the host [should be queried](Self::looks_on) but is
+    /// unreachable.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError>;
 }

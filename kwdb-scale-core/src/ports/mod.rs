@@ -1,8 +1,8 @@
-//! The traits that the outside implements. Core does no I/O of its own; it asks these.
+//! Traits through which this crate performs all I/O. Other crates implement them.
 //!
-//! Each method says what is durable when it returns, whether it may be repeated, and what dropping its future
-//! does. All are object-safe ([`macro@async_trait`]), so that wrappers (dry run, audit, fault injection) can stand
-//! between. Every method that talks to the outside ends by its own deadline.
+//! Each method documents what is durable when it returns, whether it may be repeated, and the effect of dropping its future. All traits are
+//! object-safe ([`macro@async_trait`]), so they can be wrapped for dry runs, auditing or fault injection. Every method that performs I/O is
+//! bounded by its own deadline.
 
 mod certificates;
 mod clock;
@@ -42,25 +42,25 @@ pub use {
     lifecycle::MockNodeLifecycle,
 };
 
-/// Everything that an operation needs of the outside.
+/// The implementations of all ports that an operation needs.
 #[derive(Clone, Debug)]
 pub struct Ports {
-    /// Facts of the cluster.
+    /// Source of facts about the cluster.
     pub facts: Arc<dyn FactSource>,
     /// Cluster settings.
     pub settings: Arc<dyn SettingsControl>,
-    /// The decommissioning bit.
+    /// Decommissioning and recommissioning.
     pub control: Arc<dyn DecommissionControl>,
-    /// Where servers are asked to look at ranges sooner; `None` where they cannot be.
+    /// The servers' replicate queues, or `None` if they are not accessible.
     pub queue: Option<Arc<dyn ReplicateQueue>>,
-    /// Processes of nodes.
+    /// Node processes.
     pub lifecycle: Arc<dyn NodeLifecycle>,
-    /// Certificates of hosts that join; `None` where they always lie there already.
+    /// Certificates for joining hosts, or `None` if they are always installed beforehand.
     pub certificates: Option<Arc<dyn CertificateControl>>,
-    /// The record of this operation.
+    /// The journal of this operation.
     pub journal: Arc<dyn Journal>,
-    /// The lock of the cluster.
+    /// The cluster's operation lock.
     pub lock: Arc<dyn OperationLock>,
-    /// Time.
+    /// The caller's clock.
     pub clock: Arc<dyn Clock>,
 }
