@@ -1,4 +1,4 @@
-//! Building a cluster from a description and parts of the caller's.
+//! Building a cluster from a configuration and custom components.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use crate::operation::Last;
 use crate::spec::{self, ClusterSpec, Resolved, Source, SpecError};
 use crate::transport::Hosts;
 
-/// Builds a [`Cluster`] from a description, with ports, journals and checks of your own.
+/// Builds a [`Cluster`] from a configuration, with custom ports, journals and checks.
 #[must_use]
 pub struct ClusterBuilder {
     spec: ClusterSpec,
@@ -41,21 +41,21 @@ impl fmt::Debug for ClusterBuilder {
 }
 
 impl Cluster {
-    /// Opens the cluster that a `cluster.toml` describes. Connects to nothing.
+    /// Opens the cluster configured in a `cluster.toml`. Does not connect to it.
     ///
     /// # Errors
-    /// [`Error::Spec`] names the line, the reason and the cure.
+    /// Returns [`Error::Spec`] with the line, the reason and the remedy if the file is unreadable or invalid.
     pub async fn open(file: impl AsRef<Path>) -> Result<Self, Error> {
         ClusterBuilder::read(file)?.build().await
     }
 
-    /// Starts building a cluster from a description made in code, or read from your own database.
+    /// Returns a builder for a configuration that was created in code or read from your own database.
     pub fn builder(spec: ClusterSpec) -> ClusterBuilder {
         ClusterBuilder::new(spec)
     }
 
-    /// A simulated cluster in memory, for tests of your own service. Its time is virtual: a whole scale-in takes milliseconds. Called again
-    /// with the same world, it finds the same journals, as a service does that was started again.
+    /// Creates a simulated in-memory cluster for testing your service. Its time is virtual, so a whole scale-in takes milliseconds. Another
+    /// call with the same world finds the same journals, as a restarted service would.
     ///
     /// ```
     /// use kwdb_scale::sim::World;
@@ -94,7 +94,7 @@ impl ClusterBuilder {
         }
     }
 
-    /// Starts building a simulated cluster, to test parts of your own on it: journals, ports, checks.
+    /// Returns a builder for a simulated cluster, for testing custom journals, ports and checks.
     #[cfg(feature = "sim")]
     pub fn simulated(world: &kwdb_scale_sim::memory::World) -> Self {
         Self { world: Some(world.clone()), ..Self::new(ClusterSpec::default()) }
@@ -114,47 +114,47 @@ impl ClusterBuilder {
         Self { spec, ..self }
     }
 
-    /// Reads a `cluster.toml`, for a cluster with parts of your own. Relative paths in it start at its directory.
+    /// Reads a `cluster.toml` into a builder. Relative paths in the file are resolved against its directory.
     ///
     /// # Errors
-    /// [`Error::Spec`] names the line, the reason and the cure.
+    /// Returns [`Error::Spec`] with the line, the reason and the remedy if the file cannot be read or parsed.
     pub fn read(file: impl AsRef<Path>) -> Result<Self, Error> {
         let (spec, source) = spec::read(file.as_ref())?;
         let directory = Some(spec::directory_of(&source.file));
         Ok(Self { source: Some(source), directory, ..Self::new(spec) })
     }
 
-    /// The description.
+    /// Returns the configuration.
     pub fn spec(&self) -> &ClusterSpec {
         &self.spec
     }
 
-    /// Relative paths of the description start here. Journals are kept below it, unless `journal` is an absolute path or
-    /// [`journals`](Self::journals) are given, so let it stay the same when your service is started again.
+    /// Sets the base directory for relative paths in the configuration. Journals are stored under it unless `journal` is an absolute path
+    /// or [`journals`](Self::journals) is set, so keep it the same across restarts of your service.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
         self.directory = Some(directory.into());
         self
     }
 
-    /// Logs in with credentials from memory, so that the description need not name any files.
+    /// Sets in-memory credentials, so that the configuration does not need to name credential files.
     pub fn credentials(mut self, given: Secure) -> Self {
         self.credentials = Some(given);
         self
     }
 
-    /// Runs the commands of hosts with [`Transport::Custom`](crate::Transport::Custom).
+    /// Sets the transport for hosts with [`Transport::Custom`](crate::Transport::Custom).
     pub fn transport(mut self, hosts: Arc<dyn HostTransport>) -> Self {
         self.transport = Some(hosts);
         self
     }
 
-    /// Replaces or wraps any port, the lock too. May be called again: the last one sees what the others made.
+    /// Replaces or wraps any port, including the lock. If called repeatedly, each function receives the result of the previous one.
     pub fn ports(mut self, wrap: impl Fn(Ports) -> Ports + Send + Sync + 'static) -> Self {
         self.extras.wrap.push(Arc::new(wrap));
         self
     }
 
-    /// Keeps the journals of operations, in your own database for example. Without this they are files.
+    /// Sets the store for operation journals, such as your own database. By default, journals are files.
     pub fn journals(mut self, store: Arc<dyn Journals>) -> Self {
         self.journals = Some(store);
         self
@@ -162,7 +162,7 @@ impl ClusterBuilder {
 
     /// Adds a check. It runs when a change is planned, and again when the plan is started.
     ///
-    /// A request may name nodes by id or by host, or say which members are to stay. `resolve` tells what it comes to:
+    /// A request may name nodes by id or by host, or list the desired members. Use `resolve` to get the resulting change:
     ///
     /// ```
     /// use kwdb_scale::core::assess::{Finding, Severity, resolve};
@@ -184,17 +184,17 @@ impl ClusterBuilder {
         self
     }
 
-    /// Has the warnings of these checks refuse a change: checks of your own by the names of their findings, the others by those of
-    /// [`catalogue`].
+    /// Makes the warnings of these checks refuse a change. Identify custom checks by the names of their findings, and built-in checks by
+    /// their names in [`catalogue`].
     pub fn refuse(mut self, warnings: &[&str]) -> Self {
         self.extras.refuse.extend(warnings.iter().map(|&name| name.to_owned()));
         self
     }
 
-    /// Checks the description, and reads the files that it names. Connects to nothing.
+    /// Validates the configuration, reads the files that it names, and returns the cluster. Does not connect to it.
     ///
     /// # Errors
-    /// [`Error::Spec`].
+    /// Returns [`Error::Spec`] if the configuration is invalid.
     pub async fn build(self) -> Result<Cluster, Error> {
         self.extras.refuse.iter().try_for_each(|name| is_check(name))?;
         #[cfg(feature = "sim")]
@@ -215,10 +215,10 @@ impl ClusterBuilder {
         Ok(Cluster(Arc::new(Inner { access, journals, extras: self.extras, last: Last::default() })))
     }
 
-    /// Builds the way to the hosts alone, for programs that run commands there. Needs no credentials of the cluster.
+    /// Builds only the host transport, for programs that run commands on the hosts. Does not need cluster credentials.
     ///
     /// # Errors
-    /// [`Error::Spec`]; [`Error::Port`] if `ssh` is missing or does not like its configuration.
+    /// Returns [`Error::Spec`] if the configuration is invalid, and [`Error::Port`] if `ssh` is missing or rejects its own configuration.
     pub async fn build_transport(self) -> Result<Arc<dyn HostTransport>, Error> {
         let resolved = self.resolve()?;
         match Hosts::of(&resolved, self.transport).await {

@@ -1,10 +1,10 @@
-//! What a caller asks for.
+//! Requested membership changes.
 
 use kwdb_scale_core::request::{ExtraOptions, Goal, NodeRef, Options, Streams};
 use kwdb_scale_core::topology::HostName;
 use serde::Serialize;
 
-/// A membership change that is asked for. Nodes are named by their host or by their id.
+/// A requested membership change. Nodes are identified by host name or by id.
 ///
 /// ```
 /// use kwdb_scale::Change;
@@ -32,12 +32,12 @@ impl Change {
         Goal::ScaleOut { hosts: all(hosts) }.into()
     }
 
-    /// Moves everything off these nodes, then stops them.
+    /// Decommissions these nodes, then stops them.
     pub fn remove<N: Into<NodeRef>>(nodes: impl IntoIterator<Item = N>) -> Self {
         Goal::ScaleIn { nodes: all(nodes) }.into()
     }
 
-    /// Starts nodes on these hosts first, then removes these nodes.
+    /// Starts nodes on `hosts` first, then removes `nodes`.
     pub fn replace<N: Into<NodeRef>, H: Into<HostName>>(
         nodes: impl IntoIterator<Item = N>,
         hosts: impl IntoIterator<Item = H>,
@@ -45,14 +45,14 @@ impl Change {
         Goal::Replace { nodes: all(nodes), hosts: all(hosts) }.into()
     }
 
-    /// Makes the members be exactly the nodes of these hosts. The plan is empty when they are that already.
+    /// Adds and removes nodes until the members are exactly the nodes on these hosts. The plan is empty if they already are.
     pub fn members<H: Into<HostName>>(hosts: impl IntoIterator<Item = H>) -> Self {
         Goal::Reach { members: all(hosts) }.into()
     }
 
-    /// States that the machines of the removed nodes will never come back, so that dead nodes can be removed.
+    /// Confirms that the machines of the removed nodes will never return, which allows dead nodes to be removed.
     ///
-    /// Means nothing for a change that names no node to remove.
+    /// Has no effect on a change that names no node to remove.
     pub fn gone(mut self) -> Self {
         let goal = match self.goal.base().clone() {
             Goal::ScaleIn { nodes } => Goal::ScaleInGone { nodes },
@@ -65,10 +65,10 @@ impl Change {
         self
     }
 
-    /// Has a node leave as soon as another one has joined, and so on, so that one spare machine is enough to replace all nodes.
+    /// Alternates between adding a node and removing one, so that one spare machine is enough to replace all nodes.
     ///
-    /// The cluster never has more than one node above its size; with [`Options::batch`] that many. Means nothing for a change that only
-    /// adds or only removes nodes, nor for one of [`gone`](Self::gone) machines.
+    /// The cluster never grows by more than one node, or by more than [`Options::batch`] if that is set. Has no effect on a change that
+    /// only adds or only removes nodes, or that removes [`gone`](Self::gone) machines.
     ///
     /// ```
     /// use kwdb_scale::Change;
@@ -97,12 +97,12 @@ impl Change {
         self
     }
 
-    /// What is asked for, as core has it.
+    /// Returns the change as a [`Goal`] of `kwdb-scale-core`.
     pub fn goal(&self) -> &Goal {
         &self.goal
     }
 
-    /// Makes the choices that KWDB's manual leaves to the operator.
+    /// Sets the options that KWDB's manual leaves to the operator.
     pub fn options(mut self, options: Options) -> Self {
         self.options = options;
         self

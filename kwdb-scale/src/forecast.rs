@@ -1,4 +1,4 @@
-//! What a plan costs, judged by this cluster's former operations.
+//! Cost estimates for a plan, based on the cluster's earlier operations.
 
 use jiff::SignedDuration;
 use kwdb_scale_core::fact::Fact;
@@ -18,10 +18,10 @@ const APART: SignedDuration = SignedDuration::from_secs(10);
 const BETWEEN: SignedDuration = SignedDuration::from_millis(300);
 
 impl Cluster {
-    /// Tells what a plan costs: how many bytes move, about how long that takes, and how full the fullest disk is afterwards.
+    /// Estimates the cost of a plan: the bytes to move, the duration, and the usage of the fullest disk afterwards.
     ///
-    /// `observation` is the one that the plan was made on, or a newer one. The duration is judged by the last removals of nodes, as far as
-    /// their journals can be read, else by the servers' settings: [`Forecast::basis`] tells which.
+    /// `observation` must be the one that the plan was based on, or a newer one. The duration is estimated from recent node removals if
+    /// their journals are readable, and otherwise from the servers' settings. [`Forecast::basis`] reports which was used.
     ///
     /// ```no_run
     /// # use kwdb_scale::{Change, Cluster};

@@ -1,5 +1,4 @@
-//! Adds, removes and replaces nodes of [KWDB](https://github.com/KWDB/KWDB) clusters from a Rust service, without losing a byte or a
-//! quorum.
+//! Adds, removes and replaces nodes of [KWDB](https://github.com/KWDB/KWDB) clusters from a Rust service, without losing data or quorum.
 //!
 //! ```no_run
 //! use kwdb_scale::{Change, Cluster};
@@ -21,36 +20,36 @@
 //! tokio = { version = "1", features = ["full"] }
 //! ```
 //!
-//! # How it goes
+//! # Overview
 //!
-//! 1. [`Cluster::open`] reads a `cluster.toml`; [`Cluster::builder`] takes the same [`ClusterSpec`] from code. Nothing is connected.
-//! 2. [`Cluster::plan`] observes the cluster and its hosts, and checks the [`Change`]. It returns a [`Plan`] to look at, or an
-//!    [`Error`] with every reason and what helps ([`Error::cures`]).
-//! 3. [`Cluster::start`] carries the plan out as a task. The [`Operation`] is its handle: where it stands, its events, `stop`, `undo`,
-//!    and `wait` for the [`Proof`].
-//! 4. Every act is recorded before it is done. When your service starts, [`Cluster::unfinished`] lists what was cut off.
+//! 1. [`Cluster::open`] reads a `cluster.toml`, and [`Cluster::builder`] takes the same [`ClusterSpec`] from code. Neither connects.
+//! 2. [`Cluster::plan`] observes the cluster and its hosts, and checks the [`Change`]. It returns a [`Plan`] to review, or an [`Error`]
+//!    with all reasons for the refusal and their remedies ([`Error::cures`]).
+//! 3. [`Cluster::start`] runs the plan as a task and returns an [`Operation`]. Use this handle to read the progress and events, to `stop`
+//!    or `undo` the operation, and to `wait` for the [`Proof`].
+//! 4. Every action is recorded before it runs. When your service starts, [`Cluster::unfinished`] lists the interrupted operations.
 //!
-//! At most one operation runs on a cluster. Every process of the machine can ask for it with [`Cluster::running`] and follow it with
-//! [`Cluster::follow`]. [`Cluster::history`] tells who ran what, when, for how long, and how it ended.
+//! At most one operation runs on a cluster at a time. Any process on the machine can find it with [`Cluster::running`] and follow it with
+//! [`Cluster::follow`]. [`Cluster::history`] lists past operations with their initiator, start time, duration and outcome.
 //!
-//! A [`Change`] has [options](Change::options): what to do with the data that a removed node left on a host that comes back, who makes
-//! certificates, how fast replicas move. A plan that clears data begins only when a person [approves](Plan::approve) it.
+//! The [options](Change::options) of a [`Change`] control the handling of a removed node's data on a host that rejoins, the source of
+//! certificates, and the pace at which replicas move. A plan that clears data starts only after a person [approves](Plan::approve) it.
 //!
-//! # Your own parts
+//! # Customization
 //!
-//! | you have | give it to |
+//! | to supply | use |
 //! |---|---|
 //! | credentials in memory | [`ClusterBuilder::credentials`] |
 //! | an agent on the hosts, or Kubernetes | [`ClusterBuilder::transport`] |
 //! | a database for journals | [`ClusterBuilder::journals`] |
-//! | a lock for several machines, an audit log before any port | [`ClusterBuilder::ports`] |
-//! | a rule of your own | [`ClusterBuilder::check`], [`ClusterBuilder::refuse`] |
+//! | a lock shared by several machines, or an audit log around any port | [`ClusterBuilder::ports`] |
+//! | a custom rule | [`ClusterBuilder::check`], [`ClusterBuilder::refuse`] |
 //!
-//! The ports are traits of [`core::ports`].
+//! The ports are the traits in [`core::ports`].
 //!
-//! # Tests of your service
+//! # Testing your service
 //!
-//! With the feature `sim`, `Cluster::simulated` is a cluster in memory on a virtual clock: a whole scale-in takes milliseconds and
+//! With the `sim` feature, `Cluster::simulated` creates an in-memory cluster on a virtual clock. A whole scale-in takes milliseconds and
 //! needs no server.
 //!
 //! ```toml
@@ -60,11 +59,11 @@
 //!
 //! # Features
 //!
-//! | feature | default | what |
+//! | feature | default | enables |
 //! |---|---|---|
-//! | `ssh` | yes | hosts that are reached over SSH |
-//! | `rpc` | yes | nodes are marked, counted, drained and stopped over KWDB's admin RPC, which is faster than `kwbase` on hosts |
-//! | `sim` | no | `Cluster::simulated`, and all of the simulated KWDB in `sim` |
+//! | `ssh` | yes | access to hosts over SSH |
+//! | `rpc` | yes | decommissioning, replica counts, draining and stopping over KWDB's admin RPC, which is faster than `kwbase` on hosts |
+//! | `sim` | no | `Cluster::simulated`, and the simulated KWDB in the `sim` module |
 
 mod access;
 mod aliases;

@@ -1,35 +1,35 @@
-//! Plans, and the caller's word to carry one out.
+//! Plans and their approval.
 
 use std::fmt;
 use std::ops::Deref;
 
 use kwdb_scale_core::plan::{Plan as CorePlan, PlanError};
 
-/// A membership change with every choice made. Nothing is done yet.
+/// A fully planned membership change that has not been started.
 ///
-/// Print it to show what [`Cluster::start`](crate::Cluster::start) would do. It can be kept as JSON and carried out later, by
-/// another process too: whether it still fits the cluster is checked again before anything is touched.
+/// Print it to show what [`Cluster::start`](crate::Cluster::start) would do. It can be saved as JSON and started later, even by another
+/// process. It is checked against the cluster again before anything is changed.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use = "a plan does nothing until it is started"]
 pub struct Plan(pub(crate) CorePlan);
 
 impl Plan {
-    /// Reads what [`to_json`](CorePlan::to_json) wrote.
+    /// Parses the output of [`to_json`](CorePlan::to_json).
     ///
     /// # Errors
-    /// [`PlanError`]: it is no plan, or was changed.
+    /// Returns [`PlanError`] if the text is not a plan or has been modified.
     pub fn from_json(text: &str) -> Result<Self, PlanError> {
         CorePlan::from_json(text).map(Self)
     }
 
-    /// Consents to what the plan clears. `consent` is [`Plan::consent`](CorePlan::consent) of this very plan, said by a person who
-    /// has seen it. Only plans that clear old data need it.
+    /// Approves the clearing of old data. `consent` must be the [`Plan::consent`](CorePlan::consent) token of this plan, supplied by a
+    /// person who has reviewed it. Plans that clear no data do not need approval.
     pub fn approve(self, consent: impl Into<String>) -> Start {
         Start { plan: self.0, consent: Some(consent.into()), by: None }
     }
 
-    /// Names who starts it, for [`Snapshot::by`](crate::Snapshot::by) and [`Past::by`](crate::Past::by): the user of your service,
-    /// for example. Without it they say which user of which machine runs the process.
+    /// Sets the initiator, such as a user of your service, for [`Snapshot::by`](crate::Snapshot::by) and [`Past::by`](crate::Past::by). The
+    /// default is the user and machine that run this process.
     pub fn by(self, who: impl Into<String>) -> Start {
         Start::from(self).by(who)
     }
@@ -55,7 +55,7 @@ impl From<CorePlan> for Plan {
     }
 }
 
-/// A plan that may be carried out: a [`Plan`], or one that was [approved](Plan::approve).
+/// A [`Plan`] that is ready to start, with its [approval](Plan::approve) if it has one.
 #[derive(Clone, Debug)]
 pub struct Start {
     pub(crate) plan: CorePlan,
@@ -64,7 +64,7 @@ pub struct Start {
 }
 
 impl Start {
-    /// As [`Plan::by`].
+    /// Sets the initiator. See [`Plan::by`].
     pub fn by(self, who: impl Into<String>) -> Self {
         Self { by: Some(who.into()), ..self }
     }

@@ -1,4 +1,4 @@
-//! The description of a running cluster, made from what its nodes tell.
+//! Generating the configuration of a running cluster from what its nodes report.
 
 mod host;
 mod text;
@@ -25,10 +25,10 @@ use host::Found;
 /// For the look at one host.
 const LOOK: Duration = Duration::from_secs(20);
 
-/// The description of a running cluster, made from what its nodes tell.
+/// A configuration generated from what the nodes of a running cluster report.
 ///
-/// [`spec`](Self::spec) can be used as it is. As text it is a `cluster.toml`, whose comments say what could not be found out: paths that are
-/// relative or inside a container, how hosts are reached, what owns a node's process.
+/// [`spec`](Self::spec) is ready to use. `Display` prints a `cluster.toml` with comments on what could not be determined: paths that are
+/// relative or inside a container, how to reach the hosts, and what manages a node's process.
 ///
 /// ```no_run
 /// # async fn draft() -> Result<(), kwdb_scale::Error> {
@@ -53,11 +53,11 @@ pub struct Draft {
 }
 
 impl ClusterBuilder {
-    /// Asks a running cluster for its description, and its hosts for what keeps the nodes running. Of the one that is given, the hosts and their defaults are replaced and the rest is kept, so
-    /// that seeds and a way to log in are enough.
+    /// Generates a configuration by querying a running cluster, and by inspecting its hosts for what manages each node's process. Replaces
+    /// the hosts and defaults of the builder's configuration and keeps the rest, so seeds and credentials are enough.
     ///
     /// # Errors
-    /// As [`build`](Self::build) and [`Cluster::observe`](crate::Cluster::observe).
+    /// Returns the errors of [`build`](Self::build) and [`Cluster::observe`](crate::Cluster::observe).
     pub async fn draft(self) -> Result<Draft, Error> {
         let spec = self.spec().clone();
         let hosts = self.with_hosts_alone();
@@ -107,10 +107,10 @@ fn is_of_this_machine(ip: IpAddr) -> bool {
 }
 
 impl Draft {
-    /// Describes the hosts of all nodes that are not removed. What the observation has of [hosts](Observation::hosts) tells what keeps their
-    /// nodes running. `commands` are their start commands, as
-    /// [`SqlSource::start_commands`](kwdb_scale_sql::SqlSource::start_commands) reads them. `is_here` says of an address whether it is this machine's;
-    /// other hosts are to be reached over SSH. Of `spec` the hosts and their defaults are replaced.
+    /// Creates a draft from `spec`, replacing its hosts and defaults with the hosts of all nodes that are not removed. The observation's
+    /// [hosts](Observation::hosts) show what manages each node's process. `commands` are the nodes' start commands, as returned by
+    /// [`SqlSource::start_commands`](kwdb_scale_sql::SqlSource::start_commands). `is_here` returns `true` for an address of this machine.
+    /// All other hosts are configured for SSH.
     pub fn of(
         mut spec: ClusterSpec,
         observation: &Observation,
@@ -157,17 +157,17 @@ impl Draft {
         Self { spec, head, shared, notes }
     }
 
-    /// The description.
+    /// Returns the configuration.
     pub fn spec(&self) -> &ClusterSpec {
         &self.spec
     }
 
-    /// The description alone.
+    /// Consumes the draft and returns the configuration.
     pub fn into_spec(self) -> ClusterSpec {
         self.spec
     }
 
-    /// What could not be found out, by host; without one what holds for all of them.
+    /// Returns notes on what could not be determined, each with its host. A note without a host applies to all hosts.
     pub fn open_questions(&self) -> impl Iterator<Item = (Option<&HostName>, &str)> {
         let of_hosts = self
             .spec
@@ -179,7 +179,7 @@ impl Draft {
     }
 }
 
-/// The text of a `cluster.toml`.
+/// Formats the draft as a `cluster.toml`.
 impl fmt::Display for Draft {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut out = String::new();

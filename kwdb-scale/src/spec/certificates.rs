@@ -1,4 +1,4 @@
-//! `[certificates]`: who issues certificates for hosts that join, and for whom.
+//! `[certificates]`: issuing certificates for joining hosts.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,29 +10,29 @@ use kwdb_scale_core::topology::HostName;
 use kwdb_scale_local::LocalTransport;
 use serde::{Deserialize, Serialize};
 
-/// Who issues certificates for hosts that join: `[certificates]` of `cluster.toml`.
+/// The certificate authority (CA) that issues certificates for joining hosts: `[certificates]` in `cluster.toml`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct CertificatesSpec {
-    /// The host with the authority's private key; this machine unless given.
+    /// Host that has the CA's private key. Defaults to this machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_host: Option<HostName>,
-    /// The path of the authority's private key there.
+    /// Path of the CA's private key on that host.
     pub ca_key: PathBuf,
-    /// The path of the authority's certificate there; `ca.crt` beside the key unless given.
+    /// Path of the CA's certificate on that host. Defaults to `ca.crt` next to the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_crt: Option<PathBuf>,
-    /// The `kwbase` that makes certificates there; the host's own unless given.
+    /// The `kwbase` that creates certificates on that host. Defaults to the host's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<String>,
-    /// More names and addresses for every node's certificate.
+    /// Additional names and addresses for every node certificate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
-    /// `user:group` that owns installed files; the owner of their directory unless given.
+    /// Owner of the installed files, as `user:group`. Defaults to the owner of their directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// `true` leaves the authority's key on hosts to which it was carried.
+    /// If `true`, the CA's key stays on the hosts that it was copied to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keep_ca_key: bool,
 }

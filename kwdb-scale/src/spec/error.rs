@@ -1,4 +1,4 @@
-//! What is wrong with a description.
+//! Configuration errors.
 
 use std::fmt;
 use std::io;
@@ -31,7 +31,7 @@ impl Wrong {
     }
 }
 
-/// A description of a cluster that cannot be used: the file and line where there are any, the key, the reason and the cure.
+/// An error in a cluster's configuration. The message gives the file and line, if any, the key, the reason and the remedy.
 pub struct SpecError {
     file: Option<PathBuf>,
     line: Option<usize>,
@@ -54,12 +54,12 @@ impl SpecError {
         Self { file: file.map(Path::to_owned), line: None, what: what.into(), cause: None }
     }
 
-    /// The line of the file, from 1.
+    /// Returns the line number in the file, starting at 1.
     pub fn line(&self) -> Option<usize> {
         self.line
     }
 
-    /// Returns `true` if the file itself cannot be read, so nothing is known of its content.
+    /// Returns `true` if the file could not be read at all.
     pub fn is_unreadable(&self) -> bool {
         self.cause.is_some()
     }
@@ -78,7 +78,7 @@ impl fmt::Display for SpecError {
     }
 }
 
-/// The readable text, because `main` prints it.
+/// Prints the readable message, because an error returned from `main` is printed with `Debug`.
 impl fmt::Debug for SpecError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -1,4 +1,4 @@
-//! `[[host]]` and `[defaults]`: how a host runs kwbase, and how it is reached.
+//! `[[host]]` and `[defaults]`: access to a host, and its `kwbase` settings.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,44 +11,44 @@ use serde::{Deserialize, Serialize};
 
 use super::Reach;
 
-/// How the commands of a host are run.
+/// The transport that runs commands on a host.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Transport {
-    /// On this machine.
+    /// Run commands on this machine.
     #[default]
     Local,
-    /// Over SSH.
+    /// Run commands over SSH.
     Ssh,
-    /// By [`ClusterBuilder::transport`](crate::ClusterBuilder::transport).
+    /// Use the transport passed to [`ClusterBuilder::transport`](crate::ClusterBuilder::transport).
     Custom,
 }
 
-/// As whom commands run on a host that is reached over SSH.
+/// The user that runs commands on an SSH host.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(untagged)]
 pub enum Sudo {
-    /// `true`: as root, through sudo. `false`: as the user who logs in.
+    /// `true` runs commands as root through sudo. `false` runs them as the login user.
     Root(bool),
-    /// As this user, through sudo.
+    /// Runs commands as this user through sudo.
     User(String),
 }
 
-/// How nodes of a host are started, marked and stopped.
+/// The tool that starts, decommissions and stops a host's nodes.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Method {
-    /// With `kwbase`.
+    /// The `kwbase` command line.
     #[default]
     #[serde(rename = "kwbase")]
     Kwbase,
-    /// With KWDB's installation script.
+    /// KWDB's installation script.
     #[serde(rename = "deploy.sh")]
     DeploySh,
 }
 
-/// What starts and stops the process of a host's node.
+/// The mechanism that starts and stops the process of a host's node.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -56,35 +56,35 @@ pub enum OwnerKind {
     /// `kwbase start` and `kwbase quit`.
     #[default]
     Quit,
-    /// `kwbase start`, and a signal to its process.
+    /// `kwbase start`, and a signal to stop the process.
     Pid,
-    /// A unit of systemd.
+    /// A systemd unit.
     Systemd,
     /// A container.
     Container,
 }
 
-/// A host: how it runs kwbase, and how it is reached. Every field but `name` has a default.
+/// The configuration of a host: access to it, and its `kwbase` settings. Every field except `name` has a default.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct HostSpec {
-    /// A name of your own for the host. Plans and messages use it.
+    /// A name of your choice, used in plans and messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<HostName>,
-    /// How its commands are run; on this machine unless given.
+    /// Transport that runs the host's commands. Defaults to running them on this machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transport: Option<Transport>,
-    /// What `ssh` would be called with: `host`, `user@host` or a name of the `ssh_config`; the host's name unless given.
+    /// Destination as passed to `ssh`: `host`, `user@host` or an alias from the `ssh_config`. Defaults to the host's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ssh: Option<String>,
-    /// As whom commands run over SSH.
+    /// User that runs commands over SSH.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sudo: Option<Sudo>,
     /// The path of `kwbase`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program: Option<String>,
-    /// Put before every command, such as `["docker", "exec", "-i", "NAME"]`.
+    /// Prefix for every command, such as `["docker", "exec", "-i", "NAME"]`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub exec_prefix: Vec<String>,
     /// `--certs-dir` on the host.
@@ -96,7 +96,7 @@ pub struct HostSpec {
     /// `--listen-addr`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen_addr: Option<Address>,
-    /// `--advertise-addr`; `listen_addr` unless given.
+    /// `--advertise-addr`. Defaults to `listen_addr`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise_addr: Option<Address>,
     /// `--sql-addr`.
@@ -135,43 +135,43 @@ pub struct HostSpec {
     /// `--pid-file`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pid_file: Option<String>,
-    /// More flags of `kwbase start`.
+    /// Additional flags for `kwbase start`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub extra_flags: Vec<String>,
-    /// Environment of kwbase. What `[defaults]` has is added.
+    /// Environment variables for `kwbase`, merged with those in `[defaults]`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
-    /// `--background`; `true` unless given.
+    /// `--background`. Defaults to `true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub background: Option<bool>,
-    /// The file on the host that takes what `kwbase start` prints.
+    /// File on the host that receives the output of `kwbase start`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub output_file: Option<String>,
-    /// How nodes are started, marked and stopped.
+    /// Tool that starts, decommissions and stops nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<Method>,
-    /// The directory of `deploy.sh`. This and the next four are for [`Method::DeploySh`].
+    /// Directory that contains `deploy.sh`. This field and the next four apply only to [`Method::DeploySh`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub install_dir: Option<String>,
-    /// The directory of the authority's key, which `deploy.sh` carries to hosts that join.
+    /// Directory in which `deploy.sh` expects `kaiwudb_certs.tar.gz`, with the CA's key, when the host joins. Defaults to `install_dir`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_dir: Option<String>,
-    /// `true` leaves the authority's key on hosts that have joined.
+    /// If `true`, the CA's key stays on hosts that have joined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_ca_key: Option<bool>,
-    /// `true` gives `deploy.sh` all members to join, not one.
+    /// If `true`, the node is configured to join all members instead of one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub all_seeds: Option<bool>,
-    /// The directory below which KWDB is installed.
+    /// Root directory under which KWDB is installed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<String>,
-    /// What starts and stops the node's process.
+    /// Mechanism that starts and stops the node's process.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<OwnerKind>,
-    /// The unit, for [`OwnerKind::Systemd`].
+    /// The unit's name, for [`OwnerKind::Systemd`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unit: Option<String>,
-    /// The container engine, for [`OwnerKind::Container`]; `docker` unless given.
+    /// The container engine, for [`OwnerKind::Container`]. Defaults to `docker`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub engine: Option<String>,
     /// The container's name, for [`OwnerKind::Container`].
@@ -185,12 +185,12 @@ fn either<T: Clone + Default + PartialEq>(own: &T, default: &T) -> T {
 }
 
 impl HostSpec {
-    /// This machine. `address` is the RPC address that the node listens on and advertises.
+    /// Creates a host on this machine. `address` is the RPC address that the node listens on and advertises.
     pub fn local(name: impl Into<HostName>, address: impl Into<Address>) -> Self {
         Self { name: Some(name.into()), listen_addr: Some(address.into()), ..Self::default() }
     }
 
-    /// A host that is reached over SSH. `destination` is what `ssh` would be called with.
+    /// Creates a host that is reached over SSH. `destination` is the destination as passed to `ssh`.
     pub fn over_ssh(
         name: impl Into<HostName>,
         address: impl Into<Address>,
@@ -199,7 +199,7 @@ impl HostSpec {
         Self { transport: Some(Transport::Ssh), ssh: Some(destination.into()), ..Self::local(name, address) }
     }
 
-    /// A host that is reached by a transport of your own: see [`ClusterBuilder::transport`](crate::ClusterBuilder::transport).
+    /// Creates a host that is reached through a custom transport. See [`ClusterBuilder::transport`](crate::ClusterBuilder::transport).
     pub fn custom(name: impl Into<HostName>, address: impl Into<Address>) -> Self {
         Self { transport: Some(Transport::Custom), ..Self::local(name, address) }
     }

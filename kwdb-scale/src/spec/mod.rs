@@ -1,4 +1,4 @@
-//! The description of a cluster, key by key as `cluster.toml` has it.
+//! The configuration of a cluster, with the same keys as `cluster.toml`.
 
 mod certificates;
 mod error;
@@ -29,10 +29,10 @@ pub(crate) use resolved::{Reach, Resolved};
 pub(crate) use sql::Sql;
 pub use sql::SqlSpec;
 
-/// A cluster: how to log in, how patient to be, and its hosts.
+/// The configuration of a cluster: its credentials, timeouts and hosts.
 ///
-/// It is the structure of a `cluster.toml`, so every field has a key of the same name there. A service can also build it in code, or
-/// keep it as JSON in its own database. Secrets are named (a file, an environment variable) and never contained.
+/// Every field corresponds to the key of the same name in `cluster.toml`. A service can also build this value in code, or store it as JSON
+/// in its own database. It never contains secrets, only the names of the files or environment variables that hold them.
 ///
 /// ```
 /// use kwdb_scale::{ClusterSpec, HostSpec};
@@ -49,82 +49,82 @@ pub use sql::SqlSpec;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ClusterSpec {
-    /// Where the cluster is, and how its members are told from strangers.
+    /// Addresses and security settings of the cluster.
     pub cluster: AccessSpec,
-    /// Who logs in to SQL, and how long an answer may take.
+    /// SQL login and timeouts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sql: SqlSpec,
-    /// Thresholds and waits.
+    /// Thresholds and timeouts of operations.
     #[serde(default, deserialize_with = "policy::deserialize", skip_serializing_if = "is_default")]
     pub policy: Policy,
-    /// How SSH is configured.
+    /// SSH settings.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ssh: SshSpec,
-    /// Who issues certificates for hosts that join.
+    /// The certificate authority (CA) that issues certificates for joining hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<CertificatesSpec>,
-    /// What holds for every host that does not say otherwise.
+    /// Default values for all hosts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub defaults: HostSpec,
-    /// The hosts: those with a node, and those that may get one.
+    /// All hosts, both those that run a node and those that may get one.
     #[serde(default)]
     pub host: Vec<HostSpec>,
 }
 
-/// Where a cluster is: `[cluster]` of `cluster.toml`.
+/// Settings for accessing a cluster: `[cluster]` in `cluster.toml`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct AccessSpec {
-    /// A name for people; `cluster` unless given. A description that is no file needs it, or `journal`.
+    /// Display name. Defaults to `cluster`. A configuration that is not read from a file needs either this or `journal`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// `true`: TLS always. `false`: a cluster that was started with `--insecure`.
+    /// `true` to always use TLS, or `false` for a cluster started with `--insecure`.
     pub secure: bool,
-    /// SQL addresses to begin with; those of all hosts unless given.
+    /// SQL addresses to connect to first. Defaults to those of all hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seeds: Option<Vec<Address>>,
-    /// Directory with `ca.crt`, `client.<user>.crt` and `client.<user>.key`. A secure cluster needs it.
+    /// Directory with `ca.crt`, `client.<user>.crt` and `client.<user>.key`. Required for a secure cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certs: Option<PathBuf>,
-    /// The host that runs `kwbase` when no host of a remaining member can.
+    /// Host that runs `kwbase` when no remaining node's host can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_host: Option<HostName>,
-    /// How nodes are marked, counted, drained and stopped.
+    /// Interface used to decommission, drain and stop nodes and to count their replicas.
     #[serde(default, skip_serializing_if = "is_default")]
     pub control: Control,
-    /// Directory of the operations' journals and of the lock, for this cluster alone; `kwscale-journal` beside the file unless given,
-    /// `kwscale-journal/LABEL` without a file.
+    /// Directory for the journals and the lock, which must not be shared with another cluster. Defaults to `kwscale-journal` next to
+    /// `cluster.toml`, or to `kwscale-journal/LABEL` if there is no file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<PathBuf>,
 }
 
-/// How nodes are marked, counted, drained and stopped.
+/// Interface used to decommission, drain and stop nodes and to count their replicas.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Control {
-    /// By `kwbase` (or `deploy.sh`) on the hosts.
+    /// Run `kwbase` (or `deploy.sh`) on the hosts.
     CommandLine,
-    /// Over KWDB's admin RPC, and by nothing else.
+    /// Use only KWDB's admin RPC.
     Rpc,
-    /// Over the admin RPC where a remaining member takes it, else by the command line.
+    /// Use the admin RPC if a remaining node accepts it, and the command line otherwise.
     #[default]
     Auto,
 }
 
-/// How SSH is configured: `[ssh]` of `cluster.toml`.
+/// SSH settings: `[ssh]` in `cluster.toml`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct SshSpec {
-    /// The `ssh_config` file; the user's own unless given.
+    /// Path of the `ssh_config` file. Defaults to the user's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<PathBuf>,
-    /// The file whose first line is the password for sudo.
+    /// File whose first line is the sudo password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sudo_password_file: Option<PathBuf>,
-    /// The environment variable that holds the password for sudo.
+    /// Environment variable that holds the sudo password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sudo_password_env: Option<String>,
 }
@@ -178,14 +178,14 @@ impl Source {
 }
 
 impl ClusterSpec {
-    /// An insecure cluster of these hosts. `label` is a name for people, of its own for each cluster.
+    /// Creates the configuration of an insecure cluster with these hosts. `label` is a display name, and must be unique to the cluster.
     pub fn insecure(label: impl Into<String>, hosts: impl IntoIterator<Item = HostSpec>) -> Self {
         let mut spec = Self { host: hosts.into_iter().collect(), ..Self::default() };
         spec.cluster.label = Some(label.into());
         spec
     }
 
-    /// A secure cluster of these hosts. `certs` is the directory with `ca.crt` and the client certificates.
+    /// Creates the configuration of a secure cluster with these hosts. `certs` is the directory with `ca.crt` and the client certificates.
     pub fn secure(
         label: impl Into<String>,
         certs: impl Into<PathBuf>,
@@ -197,10 +197,10 @@ impl ClusterSpec {
         spec
     }
 
-    /// Reads a `cluster.toml`, and checks it as [`ClusterBuilder::build`](crate::ClusterBuilder::build) does.
+    /// Reads a `cluster.toml` and validates it as [`ClusterBuilder::build`](crate::ClusterBuilder::build) does.
     ///
     /// # Errors
-    /// [`SpecError`] names the file, the line, the reason and the cure.
+    /// Returns a [`SpecError`] with the file, the line, the reason and the remedy if the file is unreadable or invalid.
     pub fn read(file: impl AsRef<Path>) -> Result<Self, SpecError> {
         let (spec, source) = read(file.as_ref())?;
         Resolved::of(&spec, &directory_of(&source.file), Some(&source.file)).map_err(|w| source.error(w))?;

@@ -1,4 +1,4 @@
-//! Where a password comes from: never from the file itself, but from a file or an environment variable that it names.
+//! Reading a password from the file or environment variable that the configuration names. `cluster.toml` never contains one.
 
 use std::fs;
 use std::path::{Path, PathBuf};

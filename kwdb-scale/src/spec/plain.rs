@@ -1,4 +1,4 @@
-//! Mistakes in a file in plain words.
+//! Readable messages for errors in `cluster.toml`.
 
 use super::ClusterSpec;
 

@@ -1,4 +1,4 @@
-//! `[policy]`: thresholds and waits.
+//! `[policy]`: thresholds and timeouts.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A description with every default, checked.
+//! A validated configuration with all defaults applied.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

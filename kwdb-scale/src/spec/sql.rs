@@ -1,4 +1,4 @@
-//! `[sql]`: who logs in to SQL, and how long an answer may take.
+//! `[sql]`: SQL login and timeouts.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,36 +9,36 @@ use serde::{Deserialize, Serialize};
 
 use super::password::password;
 
-/// Who logs in to SQL, and how long an answer may take: `[sql]` of `cluster.toml`.
+/// SQL login and timeouts: `[sql]` in `cluster.toml`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct SqlSpec {
-    /// The user, who needs the admin role; `root` unless given.
+    /// SQL user, which needs the admin role. Defaults to `root`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// The file whose first line is the user's password.
+    /// File whose first line is the user's password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password_file: Option<PathBuf>,
-    /// The environment variable that holds the user's password.
+    /// Environment variable that holds the user's password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password_env: Option<String>,
-    /// `true`: the user logs in with `client.<user>.crt`. The default where there is no password.
+    /// If `true`, the user logs in with `client.<user>.crt`. Defaults to `true` if no password is configured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_certificate: Option<bool>,
-    /// The name that the nodes' certificates are for; the host of their addresses unless given.
+    /// Name to verify the node certificates against. Defaults to the host part of each node's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_name: Option<String>,
-    /// How long one TCP connection may take; 5 s unless given.
+    /// Timeout for opening a TCP connection. Defaults to 5 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connect_timeout: Option<SignedDuration>,
-    /// After how long the server gives up a statement; 15 s unless given.
+    /// Time after which the server cancels a statement. Defaults to 15 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub statement_timeout: Option<SignedDuration>,
-    /// How long one question may take in all; 30 s unless given.
+    /// Total time limit for one query. Defaults to 30 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deadline: Option<SignedDuration>,
-    /// How long one observation of the cluster may take in all; 2 min unless given.
+    /// Total time limit for one observation of the cluster. Defaults to 2 min.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observe_deadline: Option<SignedDuration>,
 }
