@@ -1,16 +1,16 @@
-//! kwdb-scale on the machine it runs on: a host transport, a journal, a lock and a clock.
+//! Local implementations of kwdb-scale's ports: a host transport, a journal, a lock and a clock.
 //!
-//! [`kwdb_scale_core`] decides what is safe and asks the outside through its ports. This crate implements those that
-//! need nothing but an operating system (Unix), on tokio:
+//! [`kwdb_scale_core`] decides what is safe and performs all I/O through its ports. This crate implements, on tokio, the ports that need
+//! only a Unix operating system:
 //!
-//! | here | port | does |
+//! | type | port | purpose |
 //! |---|---|---|
-//! | [`LocalTransport`] | [`HostTransport`] | runs commands, moves files, probes ports on this machine |
-//! | [`FileJournal`] | [`Journal`] | keeps the record of an operation as JSON lines |
-//! | [`FileLock`] | [`OperationLock`] | lets one operation run at a time on this machine |
-//! | [`SystemClock`] | [`Clock`] | tells the time, without steps |
+//! | [`LocalTransport`] | [`HostTransport`] | runs commands, transfers files and probes ports on this machine |
+//! | [`FileJournal`] | [`Journal`] | stores the records of an operation as JSON lines |
+//! | [`FileLock`] | [`OperationLock`] | allows one operation at a time on this machine |
+//! | [`SystemClock`] | [`Clock`] | returns a time that never jumps |
 //!
-//! [`operator`] names who runs this process.
+//! [`operator`] returns the user and machine that run this process.
 //!
 //! Every future of the transport needs a tokio runtime with I/O and time enabled. The crate has no features.
 //!

@@ -1,15 +1,15 @@
-//! KWDB's admin RPC for kwdb-scale: what the command line does, without a command line, and what it cannot do.
+//! A client of KWDB's admin RPC for kwdb-scale. It performs the actions of the command line directly, and some that the command line lacks.
 //!
-//! [`AdminRpc`] is a plain gRPC client of the service `kwbase.server.serverpb.Admin` on a node's RPC port (26257, the
-//! same as SQL's unless `--sql-addr` was given). It
+//! [`AdminRpc`] is a plain gRPC client of the service `kwbase.server.serverpb.Admin` on a node's RPC port (26257, shared with SQL unless
+//! `--sql-addr` is set). It
 //!
-//! * is a [`DecommissionControl`](kwdb_scale_core::ports::DecommissionControl): marks, recommissions, and tells the
-//!   *status*, the one read-only and authoritative count of the replicas left on a node;
-//! * drains and ends nodes: [`AdminRpc::drain`], [`AdminRpc::shutdown`], and [`RpcStop`], which puts both before another
+//! * implements [`DecommissionControl`](kwdb_scale_core::ports::DecommissionControl): it decommissions and recommissions nodes, and reads
+//!   their *status*, the only read-only and authoritative count of the replicas left on a node;
+//! * drains and stops nodes with [`AdminRpc::drain`] and [`AdminRpc::shutdown`], which [`RpcStop`] adds to another
 //!   [`NodeLifecycle`](kwdb_scale_core::ports::NodeLifecycle);
-//! * tells whether a node takes clients: [`AdminRpc::ready`];
-//! * stands behind [`Prefer`], which takes it where it can be had and commands on hosts elsewhere, and says which and why;
-//! * has a node look at a range now rather than when its scanner comes by: [`AdminRpc::enqueue_range`].
+//! * reports whether a node accepts clients: [`AdminRpc::ready`];
+//! * backs [`Prefer`], which uses the RPC if it is available and commands on hosts otherwise, and reports its choice and the reason;
+//! * makes a node process a range immediately instead of waiting for its scanner: [`AdminRpc::enqueue_range`].
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -33,46 +33,42 @@
 //! }
 //! ```
 //!
-//! # How it asks
+//! # Calls
 //!
-//! * One HTTP/2 channel a node, made when first needed, kept, pinged, and used by any number of calls at once. A new
-//!   channel is greeted with a call that does nothing, so that a wrong address, certificate or node is known before
-//!   anything is asked of it.
-//! * A call goes through the node named and no other. Which node that is, and whether to go on to another one, is the
-//!   caller's choice (the executor's).
-//! * Everything ends by a deadline, which is sent along, so that the server gives up too. Short calls that the server is
-//!   too busy for are made again within it. Nothing is global; it needs a Tokio runtime with I/O and time.
-//! * Before nodes are marked each id is proven by a status: the server would keep those before an unknown id marked. An
-//!   empty list, which means the recipient itself to the server, is never sent.
+//! * Each node has one HTTP/2 channel, opened on first use, kept alive with pings, and shared by any number of concurrent calls. A new
+//!   channel is tested with a no-op call, which detects a wrong address, certificate or node before any real request.
+//! * A call goes only to the given node. The caller (the executor) chooses that node, and decides whether to try another.
+//! * Every call has a deadline, which is sent to the server so that it also gives up. If the server is too busy, short calls are retried
+//!   within the deadline. There is no global state. A Tokio runtime with I/O and time enabled is required.
+//! * A status request verifies every id before nodes are decommissioned, because on an unknown id the server would leave the preceding
+//!   nodes marked. An empty list is never sent, because the server would apply the request to itself.
 //!
 //! # Security
 //!
-//! * [`Secure`] demands TLS (1.2 on; KWDB speaks 1.2) and verifies the node's certificate against the CA given and its
-//!   name against the address, or against [`Secure::server_name`]. The service takes the client certificate of `root` or
-//!   `node` and nothing else.
-//! * The *ring* provider is named explicitly; the process-wide default is neither used nor set.
+//! * [`Secure`] requires TLS 1.2 or later (KWDB uses 1.2). It verifies the node's certificate against the given CA, and its name against
+//!   the address or [`Secure::server_name`]. The service accepts only the client certificate of `root` or `node`.
+//! * The *ring* provider is selected explicitly. The process-wide default is neither used nor set.
 //!
-//! # What the errors say
+//! # Errors
 //!
-//! Each is one line with the address, the reason and the cure; what the server said stands in the source as
-//! [`ServerSaid`].
+//! Each error is one line with the address, the reason and the remedy. Its source holds the server's response as [`ServerSaid`].
 //!
-//! | kind | when |
+//! | kind | cause |
 //! |---|---|
-//! | `Unreachable` | refused, no route, name not found, no answer to the TCP connection |
-//! | `Deadline` | connected but silent; the deadline; a server too busy, or ranges without a quorum |
-//! | `ConnectionLost` | closed in the middle of a call |
+//! | `Unreachable` | connection refused, no route, unknown name, or no response to the TCP connection attempt |
+//! | `Deadline` | the node connects but does not respond, the deadline expired, the server is too busy, or ranges have no quorum |
+//! | `ConnectionLost` | the connection closed during a call |
 //! | `Tls` | wrong CA, wrong name; plaintext to a secure node, TLS to an insecure one |
-//! | `Authentication` | the client certificate was refused, or none arrived |
-//! | `Denied` | the client certificate of a user other than root and node |
-//! | `NotInitialised` | the node waits for `init`, or has not joined |
+//! | `Authentication` | the client certificate was rejected or missing |
+//! | `Denied` | the client certificate belongs to a user other than root or node |
+//! | `NotInitialised` | the node is waiting for `init`, or has not joined |
 //! | `ShuttingDown` | the node is draining or shutting down |
 //! | `UnknownNode` | an id that is not in the liveness table |
-//! | `SingleReplica`, `Upgrading`, `Licence` | the cluster cannot change its members so |
+//! | `SingleReplica`, `Upgrading`, `Licence` | the cluster does not allow this membership change |
 //! | `Unsupported` | the release lacks the method |
-//! | `Malformed` | the answer is not that of an RPC port, or makes no sense |
-//! | `NotFound`, `Config` | a file that cannot be read; a configuration that cannot work (before any connection) |
-//! | `Other` | a failure of the server that has no kind of its own; its words are in the message |
+//! | `Malformed` | the response does not come from an RPC port, or is invalid |
+//! | `NotFound`, `Config` | an unreadable file or an invalid configuration, detected before connecting |
+//! | `Other` | any other server failure; the message includes the server's text |
 
 mod client;
 mod config;

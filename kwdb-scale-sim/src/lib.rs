@@ -1,17 +1,16 @@
-//! A simulated KWDB for tests, called the twin: one deterministic model of a cluster with three faces.
+//! A simulated KWDB for tests: one deterministic model of a cluster that can be used in three ways.
 //!
 //! * **In memory**, on a virtual clock: a test runs a whole scale-in in milliseconds ([`memory`]).
-//! * **As ports inside a test**, which a PostgreSQL client or a gRPC client of the admin service connects to
-//!   ([`process::Listeners`]).
-//! * **As processes**, with the `kwbase` command line, signals, files and TLS ([`lab`]). A lab also drives a real
-//!   `kwbase`, so that one test suite runs on both.
+//! * **On network ports inside a test**, for PostgreSQL clients and gRPC clients of the admin service ([`process::Listeners`]).
+//! * **As processes**, with the `kwbase` command line, signals, files and TLS ([`lab`]). A lab can also run a real `kwbase`, so one test
+//!   suite covers both.
 //!
-//! The twin answers what KWDB V3.2.1 was seen to answer: the same rows, the same words on the same streams, the same
-//! exit codes. It holds no data and runs no SQL engine: an unknown statement is an error that names it.
+//! The simulator reproduces the observed behaviour of KWDB V3.2.1: the same rows, the same messages on the same streams, and the same exit
+//! codes. It stores no data and has no SQL engine. An unknown statement fails with an error that names it.
 //!
 //! # A cluster for a test
 //!
-//! Three nodes on real loopback ports, at twenty times the speed of life:
+//! This example runs three nodes on real loopback ports, at twenty times real time:
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -43,8 +42,8 @@
 //!
 //! # Real processes
 //!
-//! Nodes of the twin are the calling executable started again, so its `main` begins with [`process::hook`]. Under
-//! `cargo test` that takes a target with `harness = false`.
+//! Each simulated node is a new process of the calling executable, so `main` must begin with [`process::hook`]. Under `cargo test` this
+//! requires a target with `harness = false`.
 //!
 //! ```no_run
 //! use kwdb_scale_sim::lab::{Lab, LabOptions};
@@ -58,19 +57,19 @@
 //! # Ok::<(), kwdb_scale_sim::lab::LabError>(())
 //! ```
 //!
-//! # Map
+//! # Modules
 //!
-//! | module | what |
+//! | module | contents |
 //! |---|---|
 //! | [`model`] | the cluster as a value: nodes, ranges, allocator, liveness, zones, gossip, clock |
 //! | [`cli`] | the `kwbase` command line over a model |
 //! | [`memory`] | the ports of `kwdb-scale-core` over a model, and faults |
 //! | [`process`] | hook, nodes as processes, and listeners inside a test |
-//! | [`lab`] | clusters of processes in a directory: the twin's or a real `kwbase`'s; on loopback ports, or on hosts with namespaces and an sshd of their own; Linux |
-//! | [`contract`] | what every implementation of a port must do, as functions for its tests |
+//! | [`lab`] | simulated or real `kwbase` clusters in a directory, on loopback ports or on hosts with their own namespaces and sshd; Linux only |
+//! | [`contract`] | test functions that check an implementation of a port against its requirements |
 //! | [`standin`] | stand-ins for `deploy.sh`, `systemctl` and `kw-status` of an installed host |
-//! | [`certs`] | CA, node and client certificates as `kwbase cert` makes them |
-//! | [`programs`] | writes programs that tests run at once |
+//! | [`certs`] | CA, node and client certificates like those of `kwbase cert` |
+//! | [`programs`] | writes executables that a test can run immediately |
 //!
 //! The crate has no features.
 

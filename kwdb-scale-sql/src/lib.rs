@@ -1,8 +1,8 @@
-//! Facts and settings of a KWDB cluster over SQL, for kwdb-scale.
+//! SQL access to the state and settings of a KWDB cluster, for kwdb-scale.
 //!
-//! [`SqlSource`] implements two ports of [`kwdb_scale_core`]:
-//! [`FactSource`](kwdb_scale_core::ports::FactSource), which answers a closed set of questions with typed rows, and
-//! [`SettingsControl`](kwdb_scale_core::ports::SettingsControl), which reads and sets cluster settings.
+//! [`SqlSource`] implements two ports of [`kwdb_scale_core`]: [`FactSource`](kwdb_scale_core::ports::FactSource), which runs a fixed set of
+//! queries and returns typed rows, and [`SettingsControl`](kwdb_scale_core::ports::SettingsControl), which reads and changes cluster
+//! settings.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -34,46 +34,44 @@
 //! }
 //! ```
 //!
-//! # How it asks
+//! # Queries
 //!
-//! * Statements and the reading of their rows are in [`kwdb_scale_core::statement`], which the simulated cluster
-//!   shares. They go by the *simple protocol*, as text, with the server's clock in the same statement; no
-//!   catalogue is looked up, and `kwdb_internal.ranges`, which asks every leaseholder, is never read.
-//! * One connection a node, kept and used again. A question goes through the gateway named and no other;
-//!   [`SqlSource::fetch_any`] is the one place that tries several.
-//! * Everything ends by a deadline. KWDB ignores cancel requests, so a statement is ended at the server by
-//!   `statement_timeout`, and here by giving the connection up.
-//! * It needs a Tokio runtime with I/O and time.
+//! * The statements and their row parsers are in [`kwdb_scale_core::statement`], shared with the simulated cluster. Statements are sent as
+//!   text over the *simple protocol*, and each also reads the server's clock. There are no catalogue lookups, and `kwdb_internal.ranges`,
+//!   which contacts every leaseholder, is never read.
+//! * Each node has one connection, which is reused. A query goes only to the given gateway. Only [`SqlSource::fetch_any`] tries several.
+//! * Every call has a deadline. KWDB ignores cancel requests, so the server ends a statement through `statement_timeout`, and the client
+//!   closes the connection.
+//! * A Tokio runtime with I/O and time enabled is required.
 //!
 //! # Security
 //!
-//! * [`Secure`] demands TLS (1.2 on; KWDB speaks 1.2) and verifies the node's certificate against the CA given
-//!   and its name against the address, or against [`Secure::server_name`].
-//! * **A secure KWDB accepts plaintext and asks there for the password in clear text** (V3.2.1). Nothing here
-//!   falls back to plaintext, and in [`Security::Insecure`] there is no password to give.
-//! * The *ring* provider is named explicitly; the process-wide default is neither used nor set.
-//! * The user needs the admin role (`GRANT admin TO user`): without it most of `kwdb_internal` cannot be read
-//!   ([`Denied`](kwdb_scale_core::ports::PortErrorKind::Denied)), and zones and jobs would silently lack rows,
-//!   which is made an error as well.
+//! * [`Secure`] requires TLS 1.2 or later (KWDB uses 1.2). It verifies the node's certificate against the given CA, and its name against
+//!   the address or [`Secure::server_name`].
+//! * **A secure KWDB accepts plaintext connections and asks for the password in clear text on them** (V3.2.1). This crate never falls back
+//!   to plaintext, and [`Security::Insecure`] has no password to send.
+//! * The *ring* provider is selected explicitly. The process-wide default is neither used nor set.
+//! * The user needs the admin role (`GRANT admin TO user`). Without it, most of `kwdb_internal` is unreadable
+//!   ([`Denied`](kwdb_scale_core::ports::PortErrorKind::Denied)). Queries for zones and jobs would silently omit rows, so they fail too.
 //!
-//! # What the errors say
+//! # Errors
 //!
-//! | kind | when |
+//! | kind | cause |
 //! |---|---|
-//! | `Unreachable` | refused, no route, name not found, no answer to the TCP connection |
-//! | `Deadline` | connected but silent (waits for `init`, has not joined, hangs); the statement timeout; the deadline |
-//! | `ConnectionLost` | closed in the middle, also by a node that quits |
-//! | `ShuttingDown` | SQLSTATE 57P01: draining or shutting down |
+//! | `Unreachable` | connection refused, no route, unknown name, or no response to the TCP connection attempt |
+//! | `Deadline` | the node connects but does not respond (awaits `init`, has not joined, hangs), or the statement timeout or deadline expired |
+//! | `ConnectionLost` | the connection closed during a call, for example because the node quit |
+//! | `ShuttingDown` | the node is draining or shutting down (SQLSTATE 57P01) |
 //! | `Tls` | wrong CA, wrong name, TLS refused; or a secure node where an insecure one was configured |
 //! | `Authentication` | wrong user, password or client certificate |
 //! | `Denied` | no admin role |
 //! | `Unsupported` | the release lacks a column, table, function or setting |
-//! | `Malformed` | an answer that cannot be understood; names the column and the value |
-//! | `NotFound`, `Config` | a file that cannot be read; a configuration that cannot work (before any connection) |
+//! | `Malformed` | a response cannot be parsed; the message names the column and the value |
+//! | `NotFound`, `Config` | an unreadable file or an invalid configuration, detected before connecting |
 //!
-//! # What it costs
+//! # Performance
 //!
-//! `docs/performance.md` of the repository has figures. What grows with the data is the answer to `Ranges`: about 140 bytes a range.
+//! See `docs/performance.md` in the repository. The response to `Ranges` grows with the data, by about 140 bytes per range.
 
 mod config;
 mod connection;

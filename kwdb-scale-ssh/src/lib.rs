@@ -1,9 +1,9 @@
-//! kwdb-scale on hosts that are reached over SSH.
+//! SSH transport for kwdb-scale.
 //!
-//! [`kwdb_scale_core`] decides what is safe and asks the outside through its ports. This crate implements one of
-//! them, [`HostTransport`]: it runs `kwbase` and other commands, starts nodes, moves files and probes ports on named
-//! hosts. It speaks the protocol itself, on tokio, and needs neither a program nor a home directory where it runs
-//! (Unix only); [`SshConfig`] asks an installed `ssh` for the meaning of an ssh_config, if you want that and have one.
+//! [`kwdb_scale_core`] decides what is safe and performs all I/O through its ports. This crate implements the [`HostTransport`] port: it
+//! runs `kwbase` and other commands, starts nodes, transfers files and probes ports on named hosts. It speaks SSH natively on tokio, and
+//! needs neither an `ssh` program nor a home directory (Unix only). Optionally, [`SshConfig`] uses an installed `ssh` to evaluate an
+//! ssh_config.
 //!
 //! # A complete program
 //!
@@ -44,7 +44,7 @@
 //! }
 //! ```
 //!
-//! What operates clusters is [`Kwbase`](kwdb_scale_core::kwbase::Kwbase), the kwbase command line, over this transport:
+//! To operate a cluster, pass the transport to [`Kwbase`](kwdb_scale_core::kwbase::Kwbase), which drives the `kwbase` command line:
 //!
 //! ```no_run
 //! # use std::sync::Arc;
@@ -57,41 +57,40 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # What is where
+//! # Main types
 //!
-//! | item | says |
+//! | type | purpose |
 //! |---|---|
-//! | [`SshTransport`] | what is done on hosts, and what becomes of it when a deadline passes or a connection is lost |
-//! | [`SshHost`] | how a host is reached: address, user, jump host |
-//! | [`HostKeyPolicy`] | which host is the right one: known_hosts files, pinned fingerprints, or the first key seen |
-//! | [`Login`], [`KeyFile`], [`Agent`] | how to log in: key files (encrypted, with certificates), an agent, a password, a dialogue |
-//! | [`Privilege`] | as whom: the user who logs in, or through `sudo` with or without a password |
-//! | [`Answer`] | what to type when a command on a terminal, or a login, asks |
-//! | [`SshConfig`] | hosts of a person's ssh_config |
-//! | [`SshFault`] | what is wrong, where the kind of an error does not tell enough |
-//! | [`SshLimits`] | handshakes and sessions at once, time to connect, keepalive |
+//! | [`SshTransport`] | actions on hosts, and their behaviour when a deadline expires or a connection is lost |
+//! | [`SshHost`] | connection settings of a host: address, user, jump host |
+//! | [`HostKeyPolicy`] | host key verification: known_hosts files, pinned fingerprints, or the first key seen |
+//! | [`Login`], [`KeyFile`], [`Agent`] | authentication: key files (encrypted, with certificates), an agent, a password, interactive prompts |
+//! | [`Privilege`] | the user that runs commands: the login user, or another through `sudo` with or without a password |
+//! | [`Answer`] | the reply to a prompt from a login or from a command on a terminal |
+//! | [`SshConfig`] | hosts from a user's ssh_config |
+//! | [`SshFault`] | the detailed cause of an error, when its kind is not specific enough |
+//! | [`SshLimits`] | concurrent handshakes and sessions, connect timeout, keepalive |
 //!
-//! # What a host needs
+//! # Host requirements
 //!
-//! An SSH server that starts each command in a session of its own, as OpenSSH does; a login shell that is a POSIX
-//! one (sh, dash, bash, ksh, zsh); the usual tools (`env`, `sed`, `sleep`, `kill`, `dd`, `head`, `wc`, `mv`,
-//! `chmod`, `sync`) and, for the comparison of files, `sha256sum`, `shasum` or `openssl`. A jump host must be allowed to
-//! forward TCP (`AllowTcpForwarding`); a host that is probed must be, too, or have `bash`. With a [`Privilege`] other
-//! than as is, sudo must allow `sh`.
+//! A host needs an SSH server that starts each command in its own session, as OpenSSH does, and a POSIX login shell (sh, dash, bash, ksh,
+//! zsh). It also needs the usual tools (`env`, `sed`, `sleep`, `kill`, `dd`, `head`, `wc`, `mv`, `chmod`, `sync`), and `sha256sum`,
+//! `shasum` or `openssl` to compare files. A jump host must allow TCP forwarding (`AllowTcpForwarding`). A host that runs probes must
+//! either allow it or have `bash`. If the [`Privilege`] uses sudo, sudo must allow `sh`.
 //!
-//! Command lines and environments are visible to other users of the host while they run, as always on Unix: a secret
-//! goes through standard input, or is an [`Answer`] on a terminal.
+//! As always on Unix, other users of the host can see the command line and environment of a running command. Pass secrets through standard
+//! input, or as an [`Answer`] on a terminal.
 //!
 //! # Errors
 //!
-//! | kind | means |
+//! | kind | cause |
 //! |---|---|
 //! | `Unreachable` | no connection, or no session before the deadline. Nothing was done |
-//! | `Authentication` | the host key was refused, or the host refused every login, or sudo the password. Nothing was done |
-//! | `Denied` | the host does not run commands for us, or sudo does not. Nothing was done |
-//! | `ConnectionLost` | the connection went away after a command was sent. It may have been done |
-//! | `Deadline` | the command did not come back in time; the message tells whether it was ended |
-//! | `Unsupported` | the host does not forward TCP (and has no bash), or knows only algorithms that are no longer safe |
+//! | `Authentication` | the host key was rejected, the host rejected every login, or sudo rejected the password. Nothing was done |
+//! | `Denied` | the host or sudo refuses to run commands for this user. Nothing was done |
+//! | `ConnectionLost` | the connection was lost after a command was sent. The command may have run |
+//! | `Deadline` | the command did not finish in time. The message states whether it was terminated |
+//! | `Unsupported` | the host does not forward TCP (and has no bash), or supports only algorithms that are no longer safe |
 //!
 //! [`HostTransport`]: kwdb_scale_core::ports::HostTransport
 

@@ -1,7 +1,7 @@
-//! How a secure KWDB cluster is reached: the credentials, and the TLS configuration made of them.
+//! Credentials for a secure KWDB cluster, and the TLS configuration built from them.
 //!
-//! `kwdb-scale-sql` and `kwdb-scale-rpc` re-export [`Security`] and [`Secure`], so that one value serves both. What else is here
-//! is for them, and for clients of your own.
+//! `kwdb-scale-sql` and `kwdb-scale-rpc` re-export [`Security`] and [`Secure`], so one value works for both. The other items are for those
+//! two crates and for custom clients.
 //!
 //! ```
 //! use kwdb_scale_tls::Secure;
