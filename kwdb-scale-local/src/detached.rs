@@ -35,7 +35,7 @@ pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
 
     let lost = |pid: Option<u32>| {
         let pid = pid.map(|pid| format!(" (process {pid})")).unwrap_or_default();
-        PortError::new(PortErrorKind::Other, format!("what became of '{program}'{pid} cannot be told"))
+        PortError::new(PortErrorKind::Other, format!("the outcome of '{program}'{pid} is unknown"))
     };
     let pid = on_start.await.map_err(|_| lost(None))??;
     match timeout(detached.wait, on_end).await {

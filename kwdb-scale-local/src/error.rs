@@ -11,7 +11,7 @@ where
     F: FnOnce() -> Result<T, PortError> + Send + 'static,
 {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|e| {
-        Err(PortError::new(PortErrorKind::Other, "a background task was ended before it was done")
+        Err(PortError::new(PortErrorKind::Other, "a background task was cancelled before it finished")
             .with_source(e))
     })
 }
@@ -41,11 +41,11 @@ pub(crate) fn start_error(program: &str, error: io::Error) -> PortError {
             "it does not exist (or the interpreter that its first line names does not)",
         ),
         ErrorKind::PermissionDenied => (PortErrorKind::NotFound, "it is not an executable file"),
-        ErrorKind::InvalidInput => (PortErrorKind::Config, "an argument or a variable holds a NUL byte"),
+        ErrorKind::InvalidInput => (PortErrorKind::Config, "an argument or a variable contains a NUL byte"),
         ErrorKind::ArgumentListTooLong => (PortErrorKind::Config, "its arguments are too long"),
         // ENOEXEC has no stable kind of its own.
         _ if error.raw_os_error() == Some(rustix::io::Errno::NOEXEC.raw_os_error()) => {
-            (PortErrorKind::NotFound, "it is not a program of this machine")
+            (PortErrorKind::NotFound, "it is not an executable for this machine")
         }
         _ => (PortErrorKind::CommandFailed, "the operating system refused"),
     };

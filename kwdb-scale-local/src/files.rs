@@ -17,7 +17,7 @@ pub(crate) fn put(path: &Path, content: &[u8], mode: u32) -> Result<(), PortErro
     if let Ok(found) = fs::metadata(path)
         && !found.is_file()
     {
-        let what = if found.is_dir() { "a directory" } else { "there and is not a regular file" };
+        let what = if found.is_dir() { "a directory" } else { "not a regular file" };
         let message = format!("'{}' was not written: it is {what}", path.display());
         return Err(PortError::new(PortErrorKind::Malformed, message));
     }
@@ -70,7 +70,7 @@ pub(crate) fn make_directory(dir: &Path) -> Result<(), PortError> {
         Ok(()) => sync_directory(&parent),
         // Somebody else made it meanwhile.
         Err(_) if dir.is_dir() => Ok(()),
-        Err(e) => Err(file_error(format!("the directory '{}' cannot be made", dir.display()), e)),
+        Err(e) => Err(file_error(format!("the directory '{}' cannot be created", dir.display()), e)),
     }
 }
 

@@ -165,11 +165,12 @@ impl State {
     fn append(&mut self, seq: u64, line: &[u8], path: &Path) -> Result<(), PortError> {
         let path = path.display();
         if let Some(reason) = self.broken {
-            let message = format!("the journal '{path}' takes no more records ({reason}): open it again");
+            let message = format!("the journal '{path}' accepts no more records ({reason}): open it again");
             return Err(PortError::new(PortErrorKind::Other, message));
         }
         if seq != self.next {
-            let message = format!("the journal '{path}' was given record {seq} where {} is due", self.next);
+            let message =
+                format!("the journal '{path}' was given record {seq} where {} was expected", self.next);
             return Err(PortError::new(PortErrorKind::Config, message));
         }
         // Until the last step has succeeded nothing more may be written after whatever is there now.
@@ -177,8 +178,8 @@ impl State {
         let failed = |e| file_error(format!("the journal '{path}' cannot be written"), e);
         let found = self.file.metadata().map_err(failed)?;
         if found.len() != self.length || found.nlink() == 0 {
-            self.broken = Some("somebody else changed or removed the file");
-            let message = format!("the journal '{path}' was changed or removed by somebody else");
+            self.broken = Some("another process changed or removed the file");
+            let message = format!("the journal '{path}' was changed or removed by another process");
             return Err(PortError::new(PortErrorKind::Malformed, message));
         }
         if self.whole < self.length {
@@ -197,12 +198,12 @@ impl State {
 fn not_created(path: &Path, error: io::Error) -> PortError {
     if error.kind() == io::ErrorKind::AlreadyExists {
         let message = format!(
-            "there is a journal at '{}' already: resume it, or take another directory or name",
+            "there is a journal at '{}' already: resume it, or use another directory or name",
             path.display()
         );
         return PortError::new(PortErrorKind::Config, message);
     }
-    file_error(format!("the journal '{}' cannot be made", path.display()), error)
+    file_error(format!("the journal '{}' cannot be created", path.display()), error)
 }
 
 fn read_all(file: &mut File) -> io::Result<Vec<u8>> {

@@ -38,7 +38,7 @@ impl FileJournals {
     /// The same for an id that may come from anywhere.
     fn checked(&self, id: &str) -> Result<PathBuf, PortError> {
         if id.is_empty() || id.contains(['/', '\0']) {
-            let text = format!("'{}' is no id of a journal; write one without a slash", id.escape_debug());
+            let text = format!("'{}' is not a journal id; write one without a slash", id.escape_debug());
             return Err(PortError::new(PortErrorKind::Config, text));
         }
         Ok(self.path(id))

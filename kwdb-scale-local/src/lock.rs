@@ -96,7 +96,7 @@ impl Drop for FileGuard {
         let _ = self.file.set_len(0);
         // Closing would do unless a process being started by another thread holds a copy of the descriptor just now.
         if let Err(e) = self.file.unlock() {
-            tracing::warn!(error = %e, "an operation lock could not be given back");
+            tracing::warn!(error = %e, "an operation lock could not be released");
         }
     }
 }

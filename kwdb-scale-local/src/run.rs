@@ -112,7 +112,7 @@ async fn supervise(
             Ok(CommandOutput { end, stdout: out.text(), stderr: err.text(), truncated })
         }
         Why::Ended(Err(e)) => {
-            Err(PortError::new(PortErrorKind::Other, format!("how '{program}' ended cannot be told"))
+            Err(PortError::new(PortErrorKind::Other, format!("the exit status of '{program}' is unknown"))
                 .with_source(e))
         }
         Why::Deadline => {
@@ -120,7 +120,7 @@ async fn supervise(
             Err(PortError::new(
                 PortErrorKind::Deadline,
                 format!(
-                    "'{program}' had not come back after {:?}; it was ended with the processes of its group",
+                    "'{program}' had not returned after {:?}; its process group was terminated",
                     command.deadline
                 ),
             ))

@@ -23,7 +23,7 @@ fn decode(bytes: Vec<u8>) -> io::Result<String> {
     // UTF-32, and UTF-16 without its mark, have these.
     let text = text.filter(|text| !text.contains('\0'));
     text.map(mended)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is no text in UTF-8; save it as UTF-8"))
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is not valid UTF-8; save it as UTF-8"))
 }
 
 fn mended(text: String) -> String {

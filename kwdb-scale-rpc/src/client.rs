@@ -283,8 +283,8 @@ impl AdminRpc {
             None => Ok(found),
             Some(other) => {
                 let text = format!(
-                    "the decommissioning bit of {} is {} after it was to become {decommissioning} (does somebody else \
-                     change it?)",
+                    "the decommissioning flag of {} is {} after it was set to {decommissioning} (is another \
+                     client changing it?)",
                     other.node, other.decommissioning
                 );
                 Err(self.connector().peer(via).error(PortErrorKind::Other, text))
@@ -296,13 +296,14 @@ impl AdminRpc {
     fn ids(&self, via: &Address, nodes: &[NodeId]) -> Result<Vec<i32>, PortError> {
         let peer = self.connector().peer(via);
         if nodes.is_empty() {
-            let text = "no node was named, and to a server that marks an empty list means the gateway itself";
+            let text = "no node was named, and the server would treat an empty list as the gateway itself";
             return Err(peer.error(PortErrorKind::Config, text));
         }
         let mut ids = Vec::new();
         for node in nodes {
             let id = i32::try_from(node.0).ok().filter(|id| *id > 0);
-            let id = id.ok_or_else(|| peer.error(PortErrorKind::Config, format!("{node} is no node id")))?;
+            let id =
+                id.ok_or_else(|| peer.error(PortErrorKind::Config, format!("{node} is not a node id")))?;
             if !ids.contains(&id) {
                 ids.push(id);
             }
@@ -323,15 +324,13 @@ impl AdminRpc {
         wanted.sort_unstable();
         if found != wanted {
             return Err(malformed(format!(
-                "the answer is about nodes {found:?}, and {wanted:?} were asked about"
+                "the answer covers nodes {found:?}, but {wanted:?} were requested"
             )));
         }
         answer
             .status
             .iter()
-            .map(|status| {
-                one(status).ok_or_else(|| malformed(format!("a status makes no sense: {status:?}")))
-            })
+            .map(|status| one(status).ok_or_else(|| malformed(format!("invalid status: {status:?}"))))
             .collect()
     }
 }

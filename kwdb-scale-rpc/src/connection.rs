@@ -86,8 +86,7 @@ impl Connector {
                 Some((connector, secure)) => {
                     let name = secure.name_of(address);
                     let name = ServerName::try_from(name.to_owned()).map_err(|e| {
-                        let text =
-                            format!("'{name}' is no name that a certificate could be verified for: {e}");
+                        let text = format!("'{name}' is not a valid name for certificate verification: {e}");
                         peer.error(PortErrorKind::Config, text)
                     })?;
                     let stream = connector.connect(name, stream).await.map_err(|e| of_handshake(&peer, e))?;
@@ -105,7 +104,8 @@ impl Connector {
         // TCP has its own timeout, so what ends here is a node that took the connection.
         timeout(self.startup_timeout, start).await.unwrap_or_else(|_| {
             let text = format!(
-                "the node took the connection and then said nothing for {} s (it hangs, or this is not its RPC address)",
+                "the node accepted the connection and then sent nothing for {} s (it hangs, or this is not its \
+                 RPC address)",
                 self.startup_timeout.as_secs_f32()
             );
             Err(peer.error(PortErrorKind::Deadline, text))

@@ -99,7 +99,7 @@ impl AdminRpc {
             .map_err(|status| peer.of_status(Stage::Calling, status))
         };
         timeout(deadline, run).await.unwrap_or_else(|_| {
-            let text = format!("the node did not go within {} s of being told to", deadline.as_secs_f32());
+            let text = format!("the node did not stop within {} s of the request", deadline.as_secs_f32());
             Err(peer.error(PortErrorKind::Deadline, text))
         })
     }
@@ -137,7 +137,7 @@ impl AdminRpc {
                 let status = match drain_call(&channel, do_drain, left).await {
                     Ok(Some(last)) => return Ok(read(last)),
                     Ok(None) => {
-                        let text = "the answer to a drain holds no message";
+                        let text = "the drain response is empty";
                         return Err(peer.error(PortErrorKind::Malformed, text));
                     }
                     Err(status) => status,
@@ -155,7 +155,7 @@ impl AdminRpc {
             }
         };
         timeout(limit, run).await.unwrap_or_else(|_| {
-            let text = format!("the call to drain did not come back within {} s", limit.as_secs_f32());
+            let text = format!("the drain call did not return within {} s", limit.as_secs_f32());
             Err(peer.error(PortErrorKind::Deadline, text))
         })
     }

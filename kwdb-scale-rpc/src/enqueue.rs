@@ -168,11 +168,11 @@ impl AdminRpc {
             None => 0,
             Some(node) => {
                 let id = i32::try_from(node.0).ok().filter(|id| *id > 0);
-                id.ok_or_else(|| bad(format!("{node} is no node id")))?
+                id.ok_or_else(|| bad(format!("{node} is not a node id")))?
             }
         };
         let range_id = i32::try_from(job.range.0).ok().filter(|id| *id > 0);
-        let range_id = range_id.ok_or_else(|| bad(format!("{} is no range id", job.range)))?;
+        let range_id = range_id.ok_or_else(|| bad(format!("{} is not a range id", job.range)))?;
         if job.queue.is_empty() {
             return Err(bad("no queue is named (such as replicate)".to_owned()));
         }

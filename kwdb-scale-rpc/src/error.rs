@@ -48,17 +48,17 @@ const RULES: &[Rule] = &[
     rule(
         &["is not allowed to perform this rpc"],
         PortErrorKind::Denied,
-        "the client certificate is of a user who may not call the admin service: give that of root or node",
+        "the client certificate's user may not call the admin service: use the certificate of root or node",
     ),
     rule(
         &["no client certificates in request"],
         PortErrorKind::Authentication,
-        "the node got no client certificate: give that of root or node",
+        "the node received no client certificate: use that of root or node",
     ),
     rule(
         &["node not in the liveness table", "unable to look up descriptor for"],
         PortErrorKind::UnknownNode,
-        "a node id is not in the liveness table: look at the cluster again",
+        "a node id is not in the liveness table: check the cluster's status",
     ),
     rule(
         &["in mpp mode"],
@@ -88,12 +88,12 @@ const RULES: &[Rule] = &[
             "node unavailable; try another peer",
         ],
         PortErrorKind::ShuttingDown,
-        "the node is draining or shutting down: go through another",
+        "the node is draining or shutting down: use another node",
     ),
     rule(
         &["context deadline exceeded", "operation timed out"],
         PortErrorKind::Deadline,
-        "the node was too busy to answer in time, or ranges have lost their quorum: try again, and look at the cluster's health",
+        "the node was too busy to answer in time, or ranges have lost their quorum: try again, and check the cluster's health",
     ),
     rule(
         &["requires admin privilege", "remote_debugging.mode"],
@@ -108,7 +108,7 @@ const RULES: &[Rule] = &[
     rule(
         &["socket closed", "transport is closing", "connection reset", "broken pipe"],
         PortErrorKind::ConnectionLost,
-        "the connection was lost: look whether the node still runs",
+        "the connection was lost: check whether the node still runs",
     ),
 ];
 
@@ -119,13 +119,12 @@ fn kind_of(code: Code, message: &str) -> (PortErrorKind, Option<&'static str>) {
         return (rule.kind, Some(rule.says));
     }
     match code {
-        Code::DeadlineExceeded | Code::Cancelled => (
-            PortErrorKind::Deadline,
-            Some("the call ran out of time: try again, and look at the cluster's health"),
-        ),
+        Code::DeadlineExceeded | Code::Cancelled => {
+            (PortErrorKind::Deadline, Some("the call timed out: try again, and check the cluster's health"))
+        }
         Code::Unimplemented => (
             PortErrorKind::Unsupported,
-            Some("this release does not serve that method: use the command line or SQL in its place"),
+            Some("this release does not support that method: use the command line or SQL instead"),
         ),
         Code::PermissionDenied => (
             PortErrorKind::Denied,
@@ -135,7 +134,7 @@ fn kind_of(code: Code, message: &str) -> (PortErrorKind, Option<&'static str>) {
             PortErrorKind::Authentication,
             Some("the client was not accepted: give the client certificate of root or node"),
         ),
-        Code::InvalidArgument => (PortErrorKind::Config, Some("the server does not take the arguments")),
+        Code::InvalidArgument => (PortErrorKind::Config, Some("the server rejected the arguments")),
         _ => (PortErrorKind::Other, None),
     }
 }
@@ -215,7 +214,7 @@ impl Peer<'_> {
             ),
             Stage::Calling => (
                 PortErrorKind::ConnectionLost,
-                format!("the connection was lost in the middle of a call ({causes}): look whether the node still runs"),
+                format!("the connection was lost in the middle of a call ({causes}): check whether the node still runs"),
             ),
         }
     }
@@ -321,19 +320,19 @@ mod tests {
             Code::Unknown,
             "unable to get liveness for 99: node not in the liveness table",
             Kind::UnknownNode,
-            "look at the cluster",
+            "check the cluster's status",
         ),
         (
             Code::Unknown,
             "unable to get liveness for -1: node not in the liveness table",
             Kind::UnknownNode,
-            "look at the cluster",
+            "check the cluster's status",
         ),
         (
             Code::Unknown,
             "during liveness update 99 -> true: node not in the liveness table",
             Kind::UnknownNode,
-            "look at the cluster",
+            "check the cluster's status",
         ),
         (Code::Unknown, "node cannot be decommissioned in mpp mode", Kind::SingleReplica, "single-replica"),
         (
@@ -348,7 +347,7 @@ mod tests {
             Kind::NotInitialised,
             "belongs to no cluster yet",
         ),
-        (Code::Unavailable, "node is shutting down", Kind::ShuttingDown, "through another"),
+        (Code::Unavailable, "node is shutting down", Kind::ShuttingDown, "use another node"),
         (Code::Unavailable, "Stream removed (Socket closed)", Kind::ConnectionLost, "still runs"),
         (Code::Unavailable, "transport is closing", Kind::ConnectionLost, "still runs"),
         (Code::DeadlineExceeded, "Deadline Exceeded", Kind::Deadline, "try again"),

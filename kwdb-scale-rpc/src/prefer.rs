@@ -83,7 +83,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
                 let refused = matches!(e.kind(), PortErrorKind::Authentication | PortErrorKind::Denied);
                 let theirs =
                     self.rpc.as_ref().ok().filter(|_| refused).and_then(AdminRpc::client_fingerprint);
-                self.commands_for(format!("the admin RPC cannot be had: {}", e.chain()), theirs)
+                self.commands_for(format!("the admin RPC is not available: {}", e.chain()), theirs)
             }
         }
     }
@@ -125,7 +125,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
 }
 
 fn says(via: &Gateway) -> String {
-    format!("node {} at {} takes it", via.node.0, via.address)
+    format!("node {} at {} accepts it", via.node.0, via.address)
 }
 
 /// The RPC and the member that took it. It is asked for its own status: that shows the certificate's rights, too.
@@ -137,7 +137,7 @@ async fn within_reach(
         Ok(rpc) => rpc.clone(),
         Err(e) => return Err(PortError::new(e.kind(), e.chain())),
     };
-    let text = "no live member that stays is known, so nobody can be asked over the admin RPC";
+    let text = "no live remaining member is known, so there is no node to ask over the admin RPC";
     let mut last = PortError::new(PortErrorKind::Unreachable, text);
     for gateway in gateways.iter().take(TRIED) {
         match rpc.status(gateway, &[gateway.node], TRY).await {

@@ -69,12 +69,12 @@ impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
     async fn must_be_empty(&self, node: &StopNode) -> Result<(), PortError> {
         let said = self.rpc.status(&node.via, &[node.node], node.deadline.min(GUARD)).await?;
         let why = match said.and_then(|list| list.into_iter().find(|s| s.node == node.node)) {
-            Some(status) if !status.decommissioning => "it is not marked as leaving".to_owned(),
+            Some(status) if !status.decommissioning => "it is not marked as decommissioning".to_owned(),
             Some(status) if status.replicas > 0 => format!("it holds {} replicas", status.replicas),
             Some(_) => return Ok(()),
-            None => "nothing is said of it".to_owned(),
+            None => "its status is not reported".to_owned(),
         };
-        let text = format!("node {} was not stopped: through {} {why}", node.node.0, node.via);
+        let text = format!("node {} was not stopped: according to {}, {why}", node.node.0, node.via);
         Err(PortError::new(PortErrorKind::Denied, text))
     }
 

@@ -102,8 +102,8 @@ impl Connector {
         // The TCP part has its own, shorter timeout, so what ends here is a node that took the connection.
         timeout(limit, log_in).await.unwrap_or_else(|_| {
             let text = format!(
-                "the node took the connection and then said nothing for {} s (it waits for init, has not joined yet, \
-                 hangs, or this is not its SQL address)",
+                "the node accepted the connection and then sent nothing for {} s (it waits for init, has not \
+                 joined yet, hangs, or this is not its SQL address)",
                 limit.as_secs_f32()
             );
             Err(peer.error(PortErrorKind::Deadline, text))

@@ -55,19 +55,20 @@ impl Peer<'_> {
             // Asked for a password that is not there. On a plaintext connection this is a secure node.
             return if self.secure {
                 let text = format!(
-                    "the node asks for the password of '{}' and none is given (it does not take the client certificate)",
+                    "the node asks for the password of '{}' and none is given (it does not accept the client \
+                     certificate)",
                     self.user
                 );
                 self.error(PortErrorKind::Authentication, text).with_source(error)
             } else {
-                let text = "the node runs in secure mode: it asks for a password over plaintext, which is not \
-                            answered (give the cluster's CA and a client certificate or password)";
+                let text = "the node runs in secure mode: it asks for a password over plaintext, so none is \
+                 sent (give the cluster's CA and a client certificate or password)";
                 self.error(PortErrorKind::Tls, text).with_source(error)
             };
         }
         if causes.contains("server does not support TLS") {
-            let text = "the node does not speak TLS, which is demanded (is this an insecure cluster, or another \
-                        port?)";
+            let text = "the node does not support TLS, which is required (is this an insecure cluster, or \
+             another port?)";
             return self.error(PortErrorKind::Tls, text).with_source(error);
         }
         if causes.contains("TLS handshake") && cause::<io::Error>(&error).is_none_or(|e| !is_loss(e)) {
@@ -93,7 +94,7 @@ impl Peer<'_> {
                 self.error(PortErrorKind::Malformed, text)
             }
             Some(_) => self.error(PortErrorKind::ConnectionLost, format!("connection lost: {causes}")),
-            None => self.error(PortErrorKind::Malformed, format!("log-in went wrong: {causes}")),
+            None => self.error(PortErrorKind::Malformed, format!("log-in failed: {causes}")),
         }
         .with_source(error)
     }
@@ -122,12 +123,12 @@ impl Peer<'_> {
             }
             "57014" => (
                 PortErrorKind::Deadline,
-                format!("the node gave the statement up: {message} (are all ranges available?)"),
+                format!("the node aborted the statement: {message} (are all ranges available?)"),
             ),
             "42501" => (
                 PortErrorKind::Denied,
                 format!(
-                    "'{}' lacks a right: {message} (cure: GRANT admin TO {})",
+                    "'{}' lacks a privilege: {message} (fix: GRANT admin TO {})",
                     self.user,
                     ident(self.user)
                 ),
@@ -135,14 +136,14 @@ impl Peer<'_> {
             _ if message.contains("only users with the admin role") => (
                 PortErrorKind::Denied,
                 format!(
-                    "'{}' lacks a right: {message} (cure: GRANT admin TO {})",
+                    "'{}' lacks a privilege: {message} (fix: GRANT admin TO {})",
                     self.user,
                     ident(self.user)
                 ),
             ),
             "42P01" | "42703" | "42883" => (
                 PortErrorKind::Unsupported,
-                format!("this release (or this database) lacks what is asked: {message} [{code}]"),
+                format!("this release (or this database) does not support the query: {message} [{code}]"),
             ),
             _ if message.contains("unknown cluster setting") => {
                 (PortErrorKind::Unsupported, format!("this release lacks the setting: {message}"))

@@ -150,7 +150,8 @@ impl SshHost {
         }
         if self.user.is_empty() || self.user.starts_with('-') || self.user.chars().any(char::is_control) {
             return Err(config(format!(
-                "the user '{}' to log in to '{}' as is no user's name (it is empty, begins with a dash, or holds control characters): write the name alone",
+                "the login user '{}' for '{}' is not a valid user name (it is empty, begins with a dash, or \
+                 contains control characters): write only the name",
                 self.user.escape_default(),
                 self.shown()
             )));
@@ -170,8 +171,8 @@ impl SshHost {
                 || user.chars().any(|c| c.is_control() || c.is_whitespace()))
         {
             return Err(config(format!(
-                "the user '{}' that sudo is to run commands as on '{}' is no user's name (it is empty, begins with a dash, or holds spaces): write \
-                 the name alone",
+                "the sudo user '{}' for '{}' is not a valid user name (it is empty, begins with a dash, or \
+                 contains spaces): write only the name",
                 user.escape_default(),
                 self.shown()
             )));
@@ -181,8 +182,8 @@ impl SshHost {
             && let Some(sign) = password.expose().chars().find(|c| matches!(c, '\n' | '\r' | '\0'))
         {
             return Err(config(format!(
-                "the password for sudo on '{}' holds {}, with which what comes after it would be given to the command: leave it out (a \
-                 file of a password often ends with a line break)",
+                "the password for sudo on '{}' contains {}, so the rest would be passed to the command: remove \
+                 it (password files often end with a line break)",
                 self.shown(),
                 named(sign)
             )));
@@ -338,8 +339,8 @@ impl Answer {
 fn typed(secret: &Secret, what: &str) -> Result<(), PortError> {
     match secret.expose().chars().find(|c| c.is_control()) {
         Some(sign) => Err(config(format!(
-            "{what} holds {}, which a terminal does not take as part of an answer; nothing was run: leave it out (a file of a \
-             password often ends with a line break)",
+            "{what} contains {}, which a terminal does not accept in an answer; nothing was run: remove it \
+             (password files often end with a line break)",
             named(sign)
         ))),
         None => Ok(()),

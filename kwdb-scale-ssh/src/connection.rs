@@ -188,8 +188,8 @@ impl Connection {
             Err((russh::Error::ChannelOpenFailure(failure), _)) => Err(OpenError::Refused(PortError::new(
                 PortErrorKind::Unsupported,
                 format!(
-                    "'{}' does not connect to other addresses for us ({}): allow it in its sshd_config \
-                     (AllowTcpForwarding, PermitOpen), or, for probes, install bash",
+                    "'{}' does not forward connections ({}): allow it in its sshd_config (AllowTcpForwarding, \
+                     PermitOpen), or, for probes, install bash",
                     self.shown,
                     failure.description()
                 ),
@@ -272,5 +272,5 @@ pub(crate) async fn dial(host: &SshHost) -> Result<Stream, PortError> {
     QuickStream::connect(&host.address, host.port, host.family)
         .await
         .map(Stream::Tcp)
-        .map_err(|e| unreachable(format!("nobody answers at '{}'", host.shown())).with_source(e))
+        .map_err(|e| unreachable(format!("nothing answers at '{}'", host.shown())).with_source(e))
 }

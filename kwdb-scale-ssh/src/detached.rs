@@ -74,7 +74,7 @@ pub(crate) async fn spawn(
                 ),
                 Said::Start(_) | Said::Nonsense => PortError::new(
                     PortErrorKind::Malformed,
-                    format!("'{shown}' said nonsense at the start of '{program}'"),
+                    format!("'{shown}' sent unexpected output when starting '{program}'"),
                 ),
             });
         }

@@ -30,7 +30,7 @@ where
     F: FnOnce() -> Result<T, PortError> + Send + 'static,
 {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|e| {
-        Err(PortError::new(PortErrorKind::Other, "a background task was ended before it was done")
+        Err(PortError::new(PortErrorKind::Other, "a background task was cancelled before it finished")
             .with_source(e))
     })
 }
@@ -158,14 +158,14 @@ impl HandshakeError {
         let ssh = b"SSH-".starts_with(heard) || text.lines().any(|line| line.starts_with("SSH-"));
         if matches!(self, Self::Ssh(_)) && !ssh && !not_now {
             return NotConnected::Failed(unreachable(format!(
-                "'{host}' is no SSH server: it says '{first}'; give the port of its SSH server"
+                "'{host}' is not an SSH server: it sent '{first}'; give the port of its SSH server"
             )));
         }
         if self.turned_away() {
-            let said = if not_now { format!(" and says '{first}'") } else { String::new() };
+            let said = if not_now { format!(" and sends '{first}'") } else { String::new() };
             return NotConnected::TurnedAway(unreachable(format!(
-                "'{host}' closes the connection before the SSH handshake is done{said}: too many may be logging in there \
-                 (MaxStartups in its sshd_config), or it does not take this client's address"
+                "'{host}' closes the connection before the SSH handshake is done{said}: there may be too many \
+                 concurrent logins (MaxStartups in its sshd_config), or it does not accept this client's address"
             )));
         }
         NotConnected::Failed(match self {
@@ -180,7 +180,7 @@ impl HandshakeError {
             .with_source(error),
             Self::Ssh(error @ russh::Error::WrongServerSig) => PortError::new(
                 PortErrorKind::Authentication,
-                format!("'{host}' could not prove that it holds its host key: see that nobody listens in, or mend its SSH server"),
+                format!("'{host}' could not prove that it holds its host key: check for a man-in-the-middle attack, or fix its SSH server"),
             )
             .with_source(error),
             Self::Ssh(error) => {

@@ -290,8 +290,8 @@ impl Exchange {
         Some(PortError::new(
             PortErrorKind::ConnectionLost,
             format!(
-                "what '{host}' said was cut short at the start of '{program}'{end}: it may have run, and its output \
-                 was lost on the way"
+                "the output of '{host}' was cut short at the start of '{program}'{end}: it may have run, and \
+                 its output was lost"
             ),
         ))
     }
@@ -320,11 +320,11 @@ impl Exchange {
             }
             (.., true) => {
                 let why =
-                    said.unwrap_or_else(|| "it may be missing, want a password, or not allow it".to_owned());
+                    said.unwrap_or_else(|| "it may be missing, require a password, or not allow it".to_owned());
                 (PortErrorKind::Denied, format!("sudo did not run it{end}: {why}"))
             }
             _ => {
-                let said = said.map(|said| format!("; it said '{said}'")).unwrap_or_default();
+                let said = said.map(|said| format!("; it printed '{said}'")).unwrap_or_default();
                 let why = "it may be restricted, or not a POSIX shell";
                 (PortErrorKind::Denied, format!("the login shell did not run it{end}: {why}{said}"))
             }
@@ -364,7 +364,7 @@ async fn write_all(writer: impl tokio::io::AsyncWrite + Send, mut fed: mpsc::Unb
         };
         if let Err(e) = result {
             // A command that does not read its input to the end is no failure: its exit says what is.
-            tracing::debug!(error = %e, "standard input was not taken to its end");
+            tracing::debug!(error = %e, "standard input was not read to its end");
             return;
         }
     }

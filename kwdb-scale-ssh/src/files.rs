@@ -63,7 +63,7 @@ pub(crate) async fn put(
         "no-directory" => failed(PortErrorKind::NotFound, "its directory does not exist"),
         "no-entry" => failed(PortErrorKind::Denied, "a directory above it may not be entered"),
         "directory" => failed(PortErrorKind::Malformed, "it is a directory"),
-        "no-file" => failed(PortErrorKind::Malformed, "it is there and is not a regular file"),
+        "no-file" => failed(PortErrorKind::Malformed, "it exists and is not a regular file"),
         "not-owned" => {
             failed(PortErrorKind::Denied, &format!("its owner cannot be changed: {}", reason(&finished)))
         }
@@ -78,9 +78,10 @@ pub(crate) async fn put(
                 };
             failed(kind, &reason)
         }
-        "differs" => {
-            failed(PortErrorKind::CommandFailed, "what arrived has another size or SHA-256; try again")
-        }
+        "differs" => failed(
+            PortErrorKind::CommandFailed,
+            "the transferred file has a different size or SHA-256; try again",
+        ),
         "not-synced" => Err(PortError::new(
             PortErrorKind::Other,
             format!("'{path}' on '{}' may not be durable: {}", host.shown(), reason(&finished)),

@@ -61,8 +61,8 @@ impl HostCheck {
         };
         if let Some(place) = &known.unreadable {
             return Err(config(format!(
-                "{place} revokes a key of '{}' that cannot be read, so which of its keys are good is not known: correct \
-                 that line or take it out",
+                "{place} revokes a key of '{}' that cannot be parsed, so its valid keys are unknown: correct or \
+                 remove that line",
                 host.shown()
             )));
         }
@@ -72,7 +72,7 @@ impl HostCheck {
                 local::read(file).map_err(|e| local_file(format!("{} cannot be read", shown()), e))?;
             known.revoke(file, &String::from_utf8_lossy(&bytes)).map_err(|line| {
                 config(format!(
-                    "line {line} of {} is neither a public key nor a certificate: list one a line",
+                    "line {line} of {} is neither a public key nor a certificate: list one per line",
                     shown()
                 ))
             })?;
@@ -109,7 +109,9 @@ impl HostCheck {
 
     fn check_key(&self, key: &KeyData) -> Result<(), PortError> {
         match (self.known.judge(key), &self.policy) {
-            (Verdict::Revoked(place), _) => Err(self.refusal(key, &format!("which {place} revokes: {REVOKED}"))),
+            (Verdict::Revoked(place), _) => {
+                Err(self.refusal(key, &format!("which {place} revokes: {REVOKED}")))
+            }
             (_, HostKeyPolicy::Pinned { fingerprints }) => {
                 let fingerprint = key.fingerprint(HashAlg::Sha256);
                 match fingerprints.iter().any(|pin| pin.parse().is_ok_and(|pin| fingerprint == pin)) {
@@ -125,8 +127,8 @@ impl HostCheck {
             (Verdict::Changed(place), _) => Err(self.refusal(
                 key,
                 &format!(
-                    "but {place} has another: somebody may be listening in; if the key was changed on purpose, \
-                     correct that line"
+                    "but {place} has a different one: this may be a man-in-the-middle attack; if the key was \
+                     changed on purpose, correct that line"
                 ),
             )),
             (Verdict::Unknown, HostKeyPolicy::AcceptNew { file, hashed, .. }) => {
@@ -152,7 +154,7 @@ impl HostCheck {
         if let Some(place) = self.known.revoked(authority) {
             return Err(self.refusal(
                 authority,
-                &format!("as the authority of its certificate, which {place} revokes: {REVOKED}"),
+                &format!("as the CA of its certificate, which {place} revokes: {REVOKED}"),
             ));
         }
         if let Some(place) = self.known.revoked(certificate.public_key()) {
@@ -166,13 +168,13 @@ impl HostCheck {
         // Exactly, in lower case, as OpenSSH before 10.3 does; a later one takes patterns.
         let named = principals.contains(&self.principal);
         let fault = if certificate.cert_type() != CertType::Host {
-            "is not one of a host".to_owned()
+            "is not a host certificate".to_owned()
         } else if certificate.signature().algorithm() == (Algorithm::Rsa { hash: None }) {
             "is signed with SHA-1".to_owned()
         } else if !(certificate.valid_after()..certificate.valid_before()).contains(&now) {
             "is not valid now: compare the clocks".to_owned()
         } else if certificate.validate_at(now, [&authority.fingerprint(HashAlg::Sha256)]).is_err() {
-            "has a wrong signature".to_owned()
+            "has an invalid signature".to_owned()
         } else if certificate.critical_options().iter().next().is_some() {
             "has a critical option, and none is known for hosts".to_owned()
         } else if !named {
@@ -184,7 +186,7 @@ impl HostCheck {
         Err(PortError::new(
             PortErrorKind::Authentication,
             format!(
-                "the certificate of '{}' {fault}; have another issued for the host if it is right",
+                "the certificate of '{}' {fault}; if this is the right host, issue a new one for it",
                 self.shown
             ),
         ))
@@ -211,7 +213,7 @@ impl HostCheck {
 }
 
 /// What to do about a host whose key somebody revoked.
-const REVOKED: &str = "the host wants a new one before it is reached, unless that line is wrong";
+const REVOKED: &str = "the host needs a new key before it can be used, unless that line is wrong";
 
 /// Adds a line durably, after the line break that the last one may lack.
 fn append(file: &Path, line: &str) -> io::Result<()> {

@@ -146,7 +146,7 @@ fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
         let check = || HostCheck::load(&SshHost::new(address, "root", policy.clone()).port(port)).unwrap();
         check().check(&plain(&key)).unwrap();
         check().check(&plain(&key)).unwrap();
-        assert!(check().check(&plain(&other)).unwrap_err().to_string().contains("has another"));
+        assert!(check().check(&plain(&other)).unwrap_err().to_string().contains("has a different one"));
     }
     let text = std::fs::read_to_string(&file).unwrap();
     let names: std::collections::BTreeSet<&str> =
@@ -230,7 +230,7 @@ fn certificates_of_known_authorities() {
         .check(&Cert { principals: vec!["x", "node.example.com"], ..Cert::default() }.sign(&authority, &key))
         .unwrap();
     let wrong = [
-        (Cert { kind: CertType::User, ..Cert::default() }, "not one of a host"),
+        (Cert { kind: CertType::User, ..Cert::default() }, "not a host certificate"),
         (Cert { principals: vec!["other.example.com"], ..Cert::default() }, "other.example.com"),
         (Cert { principals: vec!["*.example.com", "node.example.co?"], ..Cert::default() }, "is not for"),
         (Cert { principals: vec!["Node.Example.com"], ..Cert::default() }, "is not for"),

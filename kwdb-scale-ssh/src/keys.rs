@@ -75,15 +75,13 @@ fn read_key(file: KeyFile, before: Option<Opened>) -> Result<Opened, PortError> 
             match (&e, passphrase) {
                 (russh::keys::Error::KeyIsEncrypted, None) => cannot("it is encrypted: give its passphrase")
                     .with_source(SshFault::Passphrase.caused_by(e)),
-                (_, Some(_)) => {
-                    cannot("the passphrase is wrong, or it is no private key: correct one or the other")
-                        .with_source(SshFault::Passphrase.caused_by(e))
-                }
+                (_, Some(_)) => cannot("the passphrase is wrong, or it is not a private key: check both")
+                    .with_source(SshFault::Passphrase.caused_by(e)),
                 (_, None) if public(text.expose()).is_some() => {
                     cannot("it is a public key: name the private key, or add that to an agent (ssh-add)")
                         .with_source(e)
                 }
-                (_, None) => cannot("it is no private key, or one of an unknown type: name a private key")
+                (_, None) => cannot("it is not a private key, or its type is unknown: name a private key")
                     .with_source(e),
             }
         })?;
@@ -118,7 +116,7 @@ pub(crate) fn public_key(path: &Path) -> Result<KeyData, PortError> {
     let text = text.expose();
     public(text).or_else(|| public_of(text)).ok_or_else(|| {
         config(format!(
-            "'{shown}' is no OpenSSH public key: name the .pub file, or make one with ssh-keygen -y"
+            "'{shown}' is not an OpenSSH public key: name the .pub file, or make one with ssh-keygen -y"
         ))
     })
 }

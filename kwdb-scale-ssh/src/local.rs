@@ -18,9 +18,9 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     // A device may be /dev/null, which is a usual name for an empty file.
     if !kind.is_file() && !kind.is_char_device() {
         let kind = match (kind.is_fifo(), kind.is_dir()) {
-            (true, _) => "a pipe, which can be read once only, and it is read for every connection",
+            (true, _) => "a pipe, which can be read only once, but it is read for every connection",
             (_, true) => "a directory",
-            _ => "no regular file",
+            _ => "not a regular file",
         };
         return Err(io::Error::other(format!("it is {kind}: name a regular file")));
     }

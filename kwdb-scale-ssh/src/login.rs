@@ -141,14 +141,17 @@ impl Attempts<'_> {
 
     fn refused(&self, more: &str) -> PortError {
         let tried = match self.tried.is_empty() {
-            true => "no way to log in that was given fits".to_owned(),
+            true => "none of the given login methods applies".to_owned(),
             false => format!("it did not accept {}", self.tried.join(", nor ")),
         };
         let (tried, cure) = match self.accepted.is_empty() {
-            true => (tried, "give a user, and a key or password, that it lets in"),
+            true => (tried, "give a user, and a key or password, that it accepts"),
             false => (
-                format!("it accepted {}, and wants a further login: {tried}", self.accepted.join(", then ")),
-                "give a login of such a kind, too",
+                format!(
+                    "it accepted {}, and requires a further login: {tried}",
+                    self.accepted.join(", then ")
+                ),
+                "configure that login method too",
             ),
         };
         let offered: Vec<String> = self.offered.iter().flat_map(|set| set.iter()).map(String::from).collect();
@@ -159,7 +162,7 @@ impl Attempts<'_> {
         PortError::new(
             PortErrorKind::Authentication,
             format!(
-                "'{}' did not let '{}' in: {tried}{offered}{more}; {cure}",
+                "'{}' rejected the login of '{}': {tried}{offered}{more}; {cure}",
                 self.host.shown(),
                 self.host.user
             ),
@@ -167,7 +170,7 @@ impl Attempts<'_> {
     }
 
     fn cannot_use(&mut self, error: PortError) -> Step {
-        tracing::debug!(error = error.chain(), "a way to log in cannot be used");
+        tracing::debug!(error = error.chain(), "a login method cannot be used");
         self.unusable.get_or_insert(error);
         Step::Unusable
     }
@@ -283,14 +286,14 @@ impl Attempts<'_> {
         let (shown, user) = (self.host.shown(), &self.host.user);
         match result {
             // The answer to the other request is still to come: no further way can be tried here.
-            Ok(AuthResult::Failure { partial_success: true, .. }) => {
-                Err(unreachable(format!("'{shown}' takes too long over the password of '{user}': try again")))
-            }
+            Ok(AuthResult::Failure { partial_success: true, .. }) => Err(unreachable(format!(
+                "'{shown}' took too long to check the password of '{user}': try again"
+            ))),
             Ok(AuthResult::Failure { .. }) if !self.handle.is_closed() => Err(PortError::new(
                 PortErrorKind::Authentication,
                 format!(
-                    "'{shown}' did not let '{user}' in: the password has expired and is to be changed, by logging in \
-                     with ssh, or it is wrong"
+                    "'{shown}' rejected the login of '{user}': the password is wrong, or it has expired and \
+                     must be changed by logging in with ssh"
                 ),
             )),
             result => self.take("the password", result).await,
@@ -339,7 +342,7 @@ impl Attempts<'_> {
         Err(PortError::new(
             PortErrorKind::Authentication,
             format!(
-                "'{}' asked more than {MOST_ROUNDS} times in one login: give another way to log in",
+                "'{}' asked more than {MOST_ROUNDS} times in one login: use another login method",
                 self.host.shown()
             ),
         ))
@@ -392,7 +395,7 @@ impl Attempts<'_> {
         match self.handle.best_supported_rsa_hash().await {
             Ok(Some(None)) => Err(PortError::new(
                 PortErrorKind::Unsupported,
-                format!("'{}' takes RSA keys with SHA-1 only: use an Ed25519 key", self.host.shown()),
+                format!("'{}' accepts RSA keys with SHA-1 only: use an Ed25519 key", self.host.shown()),
             )),
             Ok(Some(hash)) => Ok(hash),
             // It did not say; every server since 2016 knows this one.
@@ -564,7 +567,7 @@ async fn listed(
         }
     }
     match identities.is_empty() {
-        true => Err(fault("has no key that fits: add one (ssh-add)")),
+        true => Err(fault("has no matching key: add one (ssh-add)")),
         false => Ok((client, identities, certificates)),
     }
 }

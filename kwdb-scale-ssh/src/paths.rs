@@ -37,7 +37,7 @@ pub(crate) fn split_home<'a>(path: &'a str, home: Option<&Path>) -> Result<(Stri
             Some(home) => Ok((home.display().to_string(), rest)),
             None => Err(unusable(path, "HOME is not set")),
         },
-        Some(_) => Err(unusable(path, "homes of others are not known: write it in full")),
+        Some(_) => Err(unusable(path, "other users' home directories are not expanded: write it in full")),
     }
 }
 

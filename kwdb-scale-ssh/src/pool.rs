@@ -123,7 +123,7 @@ impl Pool {
         timeout(patience, connecting).await.unwrap_or_else(|_| {
             Err(slot.turned_away().clone().unwrap_or_else(|| {
                 unreachable(format!(
-                    "'{}' did not answer, or not let us in, within {patience:?}",
+                    "'{}' did not answer or complete the login within {patience:?}",
                     host.shown()
                 ))
             }))
@@ -144,7 +144,11 @@ impl Pool {
                 Ok(connection) => return Ok(connection),
                 Err(NotConnected::Failed(error)) => return Err(error),
                 Err(NotConnected::TurnedAway(error)) => {
-                    tracing::debug!(host = host.shown(), ?pause, "turned away, tried again after a pause");
+                    tracing::debug!(
+                        host = host.shown(),
+                        ?pause,
+                        "connection rejected, retrying after a pause"
+                    );
                     *slot.turned_away() = Some(error);
                 }
             }
@@ -190,7 +194,7 @@ impl Pool {
     ) -> Result<(Arc<Connection>, Session), PortError> {
         timeout_at(until, self.open_session(host)).await.unwrap_or_else(|_| {
             Err(self.slot(host).turned_away().clone().unwrap_or_else(|| {
-                unreachable(format!("no session on '{}' was to be had before the deadline", host.shown()))
+                unreachable(format!("no session on '{}' was available before the deadline", host.shown()))
             }))
         })
     }

@@ -111,7 +111,7 @@ async fn run_with(
     let result = task.await;
     drop(caller);
     result.unwrap_or_else(|e| {
-        Err(PortError::new(PortErrorKind::Other, "the command was given up because the runtime shut down")
+        Err(PortError::new(PortErrorKind::Other, "the command was cancelled because the runtime shut down")
             .with_source(e))
     })
 }
@@ -215,7 +215,7 @@ impl Supervised {
             (Some(Said::Start(_)), None) => Err(self.lost()),
             (Some(_), _) => Err(PortError::new(
                 PortErrorKind::Malformed,
-                format!("'{host}' said nonsense at the start of {}", self.what),
+                format!("'{host}' sent unexpected output when starting {}", self.what),
             )),
             (None, None) if !exchange.was_refused() => Err(self.lost()),
             (None, _) => Err(exchange.not_begun(&host, &self.program, &self.host.privilege)),
@@ -233,19 +233,20 @@ impl Supervised {
         }
         tracing::debug!(program, ?deadline, ended, "command ended at its deadline");
         let how = match (ended, exchange.waits_for(&self.host.privilege)) {
-            (true, _) => "it was ended with the processes of its group".to_owned(),
+            (true, _) => "its process group was terminated".to_owned(),
             // A login script that takes its time may still come to it.
             (false, Some(said)) => {
                 format!(
-                    "nothing shows that it began; the host said '{said}', and may be waiting for an answer: see what logging in by hand asks"
+                    "there is no evidence that it started; the host printed '{said}', and may be waiting for \
+                     input: log in by hand to see the prompt"
                 )
             }
             (false, None) => {
-                "it could not be ended from here; its watcher on the host ends it, if it began at all"
+                "it could not be terminated from here; if it started, its watcher on the host terminates it"
                     .to_owned()
             }
         };
-        PortError::new(PortErrorKind::Deadline, format!("{what} had not come back after {deadline:?}; {how}"))
+        PortError::new(PortErrorKind::Deadline, format!("{what} had not returned after {deadline:?}; {how}"))
     }
 
     /// Ends the process group through a second session. False: it cannot be told whether that worked.

@@ -289,7 +289,7 @@ fn line(
     words.extend(["sh", "-c", text, name, mark].map(str::to_owned));
     let line = format!("exec {} \"$$\" {}", quote::line(words), quote::line(args));
     if line.contains('\0') {
-        return Err(config("an argument or a variable holds a NUL byte"));
+        return Err(config("an argument or a variable contains a NUL byte"));
     }
     if line.len() > LONGEST_LINE {
         return Err(config(format!("the command line is longer than {LONGEST_LINE} bytes")));

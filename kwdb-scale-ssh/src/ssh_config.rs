@@ -87,7 +87,7 @@ impl SshConfig {
 
     async fn resolve(&self, target: &Target, depth: usize) -> Result<SshHost, PortError> {
         if depth > MOST_JUMPS {
-            return Err(config(format!("the jump hosts of '{}' go in a circle", target.host)));
+            return Err(config(format!("the jump hosts of '{}' form a cycle", target.host)));
         }
         let settings = Settings::parse(&self.ask(target).await?);
         let home = std::env::var_os("HOME").map(PathBuf::from);
@@ -252,14 +252,14 @@ impl Settings {
             return Err(PortError::new(
                 PortErrorKind::Unsupported,
                 format!(
-                    "the host keys of '{name}' are asked of a KnownHostsCommand ('{program} …'), which is not run here: put them in \
-                     a file (UserKnownHostsFile) and write 'KnownHostsCommand none' for this host"
+                    "the host keys of '{name}' come from a KnownHostsCommand ('{program} …'), which is not run \
+                     here: put them in a file (UserKnownHostsFile) and write 'KnownHostsCommand none' for this host"
                 ),
             ));
         }
         let address = self.one("hostname").unwrap_or(name);
         let user = self.one("user").ok_or_else(|| {
-            config(format!("as whom to log in to '{name}' is not known: write USER@{name}, or set LOGNAME"))
+            config(format!("the login user for '{name}' is not known: write USER@{name}, or set LOGNAME"))
         })?;
         let port = self.one("port").map_or(Ok(22), str::parse);
         let port =

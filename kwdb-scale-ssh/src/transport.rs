@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(run(Privilege::AsIs, "hunter2").await.kind(), PortErrorKind::Unreachable);
         let error = run(Privilege::AsIs, "hunter2\nyes").await;
         assert_eq!(error.kind(), PortErrorKind::Config);
-        assert!(error.to_string().contains("'Password:' holds a line break"), "{error}");
+        assert!(error.to_string().contains("'Password:' contains a line break"), "{error}");
         // A tab is a sign of a password to sudo, and not on a terminal.
         let password = |text: &str| Privilege::SudoPassword { user: None, password: Secret::new(text) };
         assert_eq!(run(password("hunter2"), "x").await.kind(), PortErrorKind::Unreachable);

@@ -36,7 +36,7 @@ impl Secure {
         };
         let chain = certificates(cert, "client certificate")?;
         let der = PrivateKeyDer::from_pem_slice(&key.read("client key")?).map_err(|e| {
-            let why = "is no unencrypted PKCS#1, SEC1 or PKCS#8 private key in PEM";
+            let why = "is not an unencrypted PKCS#1, SEC1 or PKCS#8 private key in PEM";
             config_error(format!("client key {} {why}: {e}", key.name())).with_source(e)
         })?;
         builder.with_client_auth_cert(chain, der).map_err(|e| {

@@ -41,12 +41,12 @@ pub fn explain(error: &Error) -> (PortErrorKind, String) {
         ) => (
             PortErrorKind::Authentication,
             format!(
-                "the node refused the client certificate: {error} (is it of this cluster's CA, and valid?)"
+                "the node refused the client certificate: {error} (is it from this cluster's CA, and valid?)"
             ),
         ),
         Error::InvalidMessage(_) => (
             PortErrorKind::Tls,
-            "the node does not speak TLS, which is demanded (is this an insecure cluster, or another port?)"
+            "the node does not support TLS, which is required (is this an insecure cluster, or another port?)"
                 .to_owned(),
         ),
         other => (PortErrorKind::Tls, format!("TLS failed: {other}")),

@@ -276,7 +276,7 @@ async fn what_is_no_rpc_port_is_said_to_be_none() {
     let address = Address::new(silent.local_addr().unwrap().to_string());
     let error = fails(hasty().status(&gateway(1, &address), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
-    assert!(error.to_string().contains("said nothing"), "{error}");
+    assert!(error.to_string().contains("sent nothing"), "{error}");
 
     let fake = Fake::start(vec![Say::Code(Code::Unimplemented, "unknown method Decommission")]).await;
     let error = fails(hasty().status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await);

@@ -100,7 +100,7 @@ async fn the_rpc_where_it_can_be_had() {
 
     // The first that is asked is gone; the second takes it.
     let chosen = Prefer::new(Ok(insecure()), commands.clone()).choose(&[nobody.clone(), twin.via(2)]).await;
-    let why = format!("node 2 at {} takes it", twin.addresses[1]);
+    let why = format!("node 2 at {} accepts it", twin.addresses[1]);
     assert_eq!(chosen.means, Means::AdminRpc { why, marks_on_hosts: false });
     assert_eq!(chosen.control.means().as_ref(), Some(&chosen.means));
     assert!(chosen.queue.is_some());
@@ -142,7 +142,7 @@ async fn the_rpc_where_it_can_be_had() {
         .unwrap();
     assert!(chosen.means.marks_on_hosts());
     let text =
-        format!("the admin RPC (a test; node 1 at {} takes it; marks by commands on hosts)", via.address);
+        format!("the admin RPC (a test; node 1 at {} accepts it; marks by commands on hosts)", via.address);
     assert_eq!(chosen.means.to_string(), text);
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
     assert!(!chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
@@ -165,7 +165,7 @@ async fn commands_elsewhere_and_the_reason() {
     let unbuilt = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "nobody")).build();
     for (rpc, gateways, kind, words) in [
         (Ok(hasty()), vec![nobody], PortErrorKind::Unreachable, "refused"),
-        (Ok(hasty()), Vec::new(), PortErrorKind::Unreachable, "no live member that stays is known"),
+        (Ok(hasty()), Vec::new(), PortErrorKind::Unreachable, "no live remaining member is known"),
         (tls, vec![twin.via(1)], PortErrorKind::Tls, "TLS"),
         (unbuilt, vec![twin.via(1)], PortErrorKind::NotFound, "client.nobody.crt"),
     ] {
@@ -175,7 +175,7 @@ async fn commands_elsewhere_and_the_reason() {
         };
         let chosen = Prefer::new(again(), commands.clone()).choose(&gateways).await;
         let Means::CommandLine { why, refused: None } = &chosen.means else { panic!("{:?}", chosen.means) };
-        assert!(why.starts_with("the admin RPC cannot be had: ") && why.contains(words), "{why}");
+        assert!(why.starts_with("the admin RPC is not available: ") && why.contains(words), "{why}");
         assert!(chosen.queue.is_none() && chosen.control.means().as_ref() == Some(&chosen.means));
         assert_eq!(chosen.control.status(&twin.via(1), &[NodeId(2)], DEADLINE).await.unwrap(), None);
         let error = fails(Prefer::new(again(), commands.clone()).demand(&gateways, "a test").await);

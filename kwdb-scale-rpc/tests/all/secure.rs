@@ -114,7 +114,7 @@ async fn tls_to_an_insecure_node_is_said_to_be_that() {
     let secure = rpc(Secure::certs_dir(ours.path(), "root"));
     let error = fails(secure.status(&twin.via(1), &[NodeId(1)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Tls, "{}", error.chain());
-    assert!(error.to_string().contains("does not speak TLS"), "{error}");
+    assert!(error.to_string().contains("does not support TLS"), "{error}");
 }
 
 /// The code and the words that a client without a certificate, or with a method of its own, is answered with.

@@ -112,13 +112,13 @@ async fn errors_of_a_statement_are_told_apart() {
             "57014",
             "query execution canceled due to statement timeout",
             PortErrorKind::Deadline,
-            "gave the statement up",
+            "aborted the statement",
         ),
         (
             "42501",
             "only users with the admin role are allowed to read kwdb_internal.gossip_nodes",
             PortErrorKind::Denied,
-            "cure: GRANT admin TO root",
+            "fix: GRANT admin TO root",
         ),
         ("42703", "column \"x\" does not exist", PortErrorKind::Unsupported, "[42703]"),
         ("XXUUU", "unknown cluster setting 'x'", PortErrorKind::Unsupported, "lacks the setting"),
@@ -356,7 +356,7 @@ async fn secure_mode_says_nothing_to_a_node_that_refuses_tls() {
         .unwrap();
     let e = source.fetch(&node.address, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Tls);
-    assert!(e.to_string().contains("does not speak TLS"), "{e}");
+    assert!(e.to_string().contains("does not support TLS"), "{e}");
     node.wait_for("0 bytes more").await;
     assert_eq!(node.heard(), ["SSLRequest", "0 bytes more"]);
 }

@@ -259,7 +259,7 @@ fn a_configuration_that_cannot_work_is_refused_before_any_connection() {
     for (secure, kind, says) in [
         (Secure::ca_file(&ca_file), PortErrorKind::Config, "neither is given"),
         (with(&cert_file, &absent), PortErrorKind::NotFound, "absent.key' cannot be read"),
-        (with(&cert_file, &no_key), PortErrorKind::Config, "no.key' is no unencrypted"),
+        (with(&cert_file, &no_key), PortErrorKind::Config, "no.key' is not an unencrypted"),
         (with(&cert_file, &other_key), PortErrorKind::Config, "other.key' cannot be used together"),
         (with(&empty, &other_key), PortErrorKind::Config, "empty.crt' holds no certificate"),
         (

@@ -98,7 +98,7 @@ async fn the_polite_signal_comes_first() {
     let error =
         sshd.transport().run(&n1(), &command(&text).deadline(Duration::from_secs(2))).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{}", error.chain());
-    assert!(error.to_string().contains("it was ended"), "{error}");
+    assert!(error.to_string().contains("process group was terminated"), "{error}");
     assert!(bye.exists());
 }
 
@@ -176,7 +176,7 @@ async fn a_host_that_runs_nothing() {
     let error = sshd.transport().run(&n1(), &command("true; : hunter2")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(error.to_string().contains("exit code 1"), "{error}");
-    assert!(error.to_string().ends_with("it said 'This account is not available.'"), "{error}");
+    assert!(error.to_string().ends_with("it printed 'This account is not available.'"), "{error}");
     assert!(!error.chain().contains("hunter2"), "{}", error.chain());
 }
 
@@ -340,7 +340,7 @@ async fn privilege() {
         assert_eq!(output.stdout, expected, "on a terminal: {privilege:?}");
         // Ended through sudo as well.
         let error = ssh.run(&n1(), &command("sleep 300").deadline(Duration::from_secs(1))).await.unwrap_err();
-        assert!(error.to_string().contains("it was ended"), "{error}");
+        assert!(error.to_string().contains("process group was terminated"), "{error}");
     }
     // A directory in which no file can be made.
     let error =
@@ -393,7 +393,7 @@ async fn the_real_sudo() {
     let file = sshd.path("pid");
     let text = format!("echo $$ >'{}'; exec sleep 300", file.display());
     let error = ssh.run(&n1(), &command(&text).deadline(Duration::from_secs(2))).await.unwrap_err();
-    assert!(error.to_string().contains("it was ended"), "{error}");
+    assert!(error.to_string().contains("process group was terminated"), "{error}");
     let pid = read(&file).unwrap().trim().parse().unwrap();
     until("it is gone", async || (!is_alive(pid)).then_some(())).await;
 }
@@ -591,7 +591,7 @@ async fn a_terminal_on_which_nothing_begins() {
     let error = sshd.transport().run_on_terminal(&n1(), &waits, vec![]).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{}", error.chain());
     assert!(
-        error.to_string().contains("nothing shows that it began; the host said 'Which site?'"),
+        error.to_string().contains("no evidence that it started; the host printed 'Which site?'"),
         "{error}"
     );
 }

@@ -455,7 +455,7 @@ async fn a_command_is_sent_once() {
 async fn stalls_end_at_the_deadline() {
     let stalled = Server::start(Host::new(Play::Stall)).await;
     let text = fails(&stalled.transport(), PortErrorKind::Deadline).await;
-    assert!(text.contains("could not be ended"), "{text}");
+    assert!(text.contains("could not be terminated"), "{text}");
     let login = Server::start(Host::new(Play::StallLogin)).await;
     fails(&login.transport(), PortErrorKind::Unreachable).await;
     let forward = Server::start(Host::new(Play::StallForward)).await;
@@ -495,7 +495,7 @@ async fn a_command_that_takes_or_says_one_byte_after_the_other_ends_at_the_deadl
         let ssh = server.transport();
         let error = given(&ssh, vec![7; 4 << 20], Duration::from_secs(2)).await;
         assert_eq!(error.kind(), PortErrorKind::Deadline, "{play:?}: {}", error.chain());
-        assert!(error.to_string().contains("it was ended with the processes of its group"), "{error}");
+        assert!(error.to_string().contains("its process group was terminated"), "{error}");
         assert_eq!(run(&ssh).await.unwrap(), "output", "{play:?}");
         assert_eq!(server.connections.load(Ordering::SeqCst), 1, "{play:?}: it is as good as before");
     };
@@ -607,7 +607,7 @@ async fn a_key_that_is_right_for_another_user() {
     let other = SshHost::new("127.0.0.1", "you", policy).port(server.port);
     let other = transport(other.login(KeyFile::new(server.path("id"))));
     let text = fails(&other, PortErrorKind::Authentication).await;
-    assert!(text.contains("did not let 'you' in") && text.contains("give a user"), "{text}");
+    assert!(text.contains("rejected the login of 'you'") && text.contains("give a user"), "{text}");
     assert_eq!(run(&server.transport()).await.unwrap(), "output");
 }
 
@@ -736,7 +736,7 @@ async fn a_server_with_too_many_logins_is_asked_again() {
     host.turns_away = usize::MAX;
     let server = Server::start(host).await;
     let text = fails(&server.transport(), PortErrorKind::Unreachable).await;
-    assert!(text.contains("MaxStartups") && !text.contains("no SSH server"), "{text}");
+    assert!(text.contains("MaxStartups") && !text.contains("not an SSH server"), "{text}");
     assert!(server.connections.load(Ordering::SeqCst) > 1);
     // Who stops waiting before the last try is told the same.
     let hurried = Command::new(["prog"]).deadline(Duration::from_millis(700));
@@ -783,7 +783,7 @@ async fn a_server_of_another_protocol_is_named_at_once() {
         })
         .await;
         let text = fails(&other, PortErrorKind::Unreachable).await;
-        assert!(text.contains("is no SSH server") && text.contains(shown), "{text}");
+        assert!(text.contains("is not an SSH server") && text.contains(shown), "{text}");
         assert_eq!(connections.load(Ordering::SeqCst), 1);
         task.abort();
     }

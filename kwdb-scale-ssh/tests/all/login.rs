@@ -160,7 +160,10 @@ async fn agents() {
     let sshd = Sshd::start(&program, "");
     let agent = SshAgent::start(sshd.dir.path());
     let error = refused(sshd.bare_host().login(Agent::at(&agent.socket))).await;
-    assert!(error.kind() == PortErrorKind::Authentication && error.to_string().contains("no key"), "{error}");
+    assert!(
+        error.kind() == PortErrorKind::Authentication && error.to_string().contains("no matching key"),
+        "{error}"
+    );
     let keys: Vec<PathBuf> =
         ["ed25519", "ecdsa", "rsa"].iter().map(|kind| key(sshd.dir.path(), kind, kind, "")).collect();
     for key in &keys {
@@ -181,7 +184,7 @@ async fn agents() {
     reach(sshd.bare_host().login(Agent::at(&agent.socket).only(&keys[1]))).await.unwrap();
     let error =
         refused(sshd.bare_host().login(Agent::at(&agent.socket).only(sshd.path("sshd_config")))).await;
-    assert!(error.to_string().contains("no OpenSSH public key"), "{error}");
+    assert!(error.to_string().contains("not an OpenSSH public key"), "{error}");
 
     // A certificate in the agent, of an RSA key too.
     let authority = key(sshd.dir.path(), "authority", "ed25519", "");
@@ -481,7 +484,7 @@ async fn one_login_after_another() {
     let sshd = Sshd::start(&program, "PasswordAuthentication yes\nAuthenticationMethods publickey,password");
     let error = refused(sshd.host()).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
-    let id = format!("it accepted the key '{}', and wants a further login", sshd.path("id").display());
+    let id = format!("it accepted the key '{}', and requires a further login", sshd.path("id").display());
     let text = error.to_string();
     assert!(text.contains(&id) && text.contains("it offers password; "), "{text}");
     let wrong = kwdb_scale_ssh::Login::Password(Secret::new("hunter2"));

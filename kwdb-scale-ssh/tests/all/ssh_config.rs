@@ -72,7 +72,7 @@ Host *
 
     for (name, kind) in [
         ("commanded", PortErrorKind::Unsupported),
-        ("circle", PortErrorKind::Config),
+        ("cycle", PortErrorKind::Config),
         ("-oProxyCommand=true", PortErrorKind::Config),
         // Refused by ssh itself.
         ("$x", PortErrorKind::Config),
