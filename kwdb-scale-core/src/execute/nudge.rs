@@ -134,7 +134,7 @@ impl Nudges {
                 self.hold(at);
                 tell = tell.or_else(|| {
                     Some(
-                        "other ranges lack replicas: KWDB moves these at its own pace until they have them"
+                        "other ranges are under-replicated: KWDB moves these at its own pace until those recover"
                             .into(),
                     )
                 });
@@ -178,7 +178,7 @@ impl Nudges {
 
     /// What servers said of ranges that did not move.
     pub(super) fn reasons(&self) -> impl Iterator<Item = String> + '_ {
-        self.why.iter().map(|(range, words)| format!("{range}: the server says: {words}"))
+        self.why.iter().map(|(range, words)| format!("{range}: the server reports: {words}"))
     }
 
     /// What was asked for, to be put behind what a step proved; empty when nothing was.
@@ -188,7 +188,7 @@ impl Nudges {
         }
         let kinds: Vec<String> = self.errors.iter().map(|(kind, n)| format!("{n} {kind}")).collect();
         let of_them = if kinds.is_empty() { String::new() } else { format!(" ({})", kinds.join(", ")) };
-        format!("; {} times a server was asked to look at a range{of_them}", self.asked)
+        format!("; {} requests to process a range{of_them}", self.asked)
     }
 
     fn answers(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {

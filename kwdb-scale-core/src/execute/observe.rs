@@ -87,8 +87,8 @@ fn through(tried: &[(Address, PortErrorKind, String)]) -> String {
     // Some run and cannot answer, others do not run.
     let quorum = match is(PortErrorKind::Deadline) && is(PortErrorKind::Unreachable) {
         true => {
-            "; a cluster answers only while more than half of its members run, and not in the first half minute after one has died: ask \
-             again, and start members that are down, never a removed node"
+            "; a cluster answers only while more than half of its members run, and not for half a minute after \
+             one dies: retry, and start members that are down (never a removed node)"
         }
         false => "",
     };
@@ -351,8 +351,8 @@ mod tests {
         assert_eq!(
             error(&all).chain(),
             "the cluster cannot be read: a:1: said nothing for 8 s; b:1, c:1: cannot connect: refused; a cluster answers only while \
-             more than half of its members run, and not in the first half minute after one has died: ask again, and start members that \
-             are down, never a removed node"
+             more than half of its members run, and not for half a minute after one dies: retry, and start members that \
+             are down (never a removed node)"
         );
         assert!(!error(&all[1..]).chain().contains("half"), "none of them runs");
         let alone = error(&all[..1]).chain();

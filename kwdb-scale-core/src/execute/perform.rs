@@ -208,7 +208,7 @@ async fn in_time<T>(
     match select(pin!(looking), ports.clock.sleep_until(limit)).await {
         Either::Left((found, _)) => found,
         Either::Right(_) => {
-            let text = format!("the port did not tell of certificates within {CERTIFICATES_DEADLINE:#}");
+            let text = format!("the certificate check did not finish within {CERTIFICATES_DEADLINE:#}");
             Err(PortError::new(PortErrorKind::Deadline, text))
         }
     }
@@ -235,8 +235,8 @@ async fn perform_nudges(ports: &Ports, look: &Look) -> Vec<(RangeId, Nudged)> {
 }
 
 fn no_certificates() -> PortError {
-    let text = "nothing is configured that issues certificates; configure an authority, or put the certificates on the \
-                host and ask for none";
+    let text = "no certificate issuer is configured; configure a CA, or put the certificates on the host and do \
+     not request any";
     PortError::new(PortErrorKind::Config, text)
 }
 
@@ -281,14 +281,13 @@ pub(super) async fn perform_act(ports: &Ports, order: &Order) -> Result<ActResul
         }
         Act::Certify { job } | Act::RestoreCertificates { job } | Act::CleanCertificates { job } => {
             let port = ports.certificates.as_deref().ok_or_else(no_certificates)?;
-            let wanted = order
-                .certify
-                .as_ref()
-                .ok_or_else(|| PortError::new(PortErrorKind::Config, "the host to certify is not known"))?;
+            let wanted = order.certify.as_ref().ok_or_else(|| {
+                PortError::new(PortErrorKind::Config, "the host that needs certificates is not known")
+            })?;
             let what = match &order.act {
                 Act::Certify { .. } => port.install(wanted).await.map(|()| "certificates installed"),
                 Act::RestoreCertificates { .. } => {
-                    port.restore(wanted).await.map(|()| "certificates put back")
+                    port.restore(wanted).await.map(|()| "certificates restored")
                 }
                 _ => port.clean(wanted).await.map(|()| "temporary files removed"),
             };
@@ -297,7 +296,7 @@ pub(super) async fn perform_act(ports: &Ports, order: &Order) -> Result<ActResul
         Act::Start { host, mode, join, .. } => {
             let node = StartNode { host: host.clone(), mode: mode.clone(), join: join.clone(), deadline };
             Ok(match ports.lifecycle.start(&node).await? {
-                StartOutcome::Started => ActResult::Done("the start command came back".into()),
+                StartOutcome::Started => ActResult::Done("the start command returned".into()),
                 StartOutcome::StillStarting(pid) => ActResult::Done(format!("still starting, pid {pid}")),
                 StartOutcome::Failed(message) => {
                     ActResult::Failed { kind: PortErrorKind::CommandFailed, message }
@@ -306,7 +305,7 @@ pub(super) async fn perform_act(ports: &Ports, order: &Order) -> Result<ActResul
         }
         Act::WriteStartMode { host, mode } => {
             ports.lifecycle.write_start_mode(host, mode, deadline).await?;
-            Ok(ActResult::Done(format!("{mode} is written down on host {host}")))
+            Ok(ActResult::Done(format!("{mode} is recorded on host {host}")))
         }
         Act::ClearData { host, directories } => {
             let job = ClearData { host: host.clone(), directories: directories.clone(), deadline };

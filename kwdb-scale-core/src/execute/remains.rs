@@ -52,15 +52,14 @@ async fn clean(
 ) -> Remains {
     let unseen = |what, e: &crate::ports::PortError| Remains::Left {
         what,
-        why: format!("it could not be looked at: {}", e.chain()),
+        why: format!("it could not be inspected: {}", e.chain()),
     };
     let before = match control.look(job).await {
         Ok(facts) => facts,
         Err(e) => return unseen(Vec::new(), &e),
     };
     if before.state == CertificateState::Half {
-        let why =
-            "certificates were being put in place, which only its resume finishes and its undo takes back";
+        let why = "certificates were being installed; resume the operation to finish that, or undo it";
         return Remains::Left { what: before.leftovers, why: why.to_owned() };
     }
     if !before.leftovers.is_empty() {
@@ -71,7 +70,7 @@ async fn clean(
         match control.look(job).await {
             Ok(after) if after.leftovers.is_empty() => {}
             Ok(after) => {
-                let why = "it was removed, and is there all the same".to_owned();
+                let why = "it was removed but still exists".to_owned();
                 return Remains::Left { what: after.leftovers, why };
             }
             Err(e) => return unseen(before.leftovers, &e),
@@ -79,7 +78,7 @@ async fn clean(
     }
     let what = joining(certification, &before);
     if !what.is_empty() {
-        let why = "a join by the host's own script wants it, and its resume or undo removes it".to_owned();
+        let why = "deploy.sh join still needs it; resuming or undoing the operation removes it".to_owned();
         return Remains::Left { what, why };
     }
     match before.leftovers {

@@ -75,7 +75,7 @@ async fn a_host_of_the_script_is_looked_at_by_one_command() {
     assert_eq!(script.address.as_deref(), Some("10.0.0.4"));
     assert!(script.unusable.len() == 1 && script.unusable[0].contains("/opt/k/deploy.sh"), "{script:?}");
     assert_eq!((script.unfit, script.archive), (vec![], Some(true)));
-    assert!(script.archive_fault.unwrap().contains("/opt/k/kaiwudb_certs.tar.gz is no archive"));
+    assert!(script.archive_fault.unwrap().contains("/opt/k/kaiwudb_certs.tar.gz is not an archive"));
 
     // There the script needs none, and it is not looked for.
     let look = LOOK.replace("XA- ca.crt\n2|XC|", "");
@@ -88,7 +88,7 @@ async fn a_host_of_the_script_is_looked_at_by_one_command() {
 #[tokio::test]
 async fn an_installation_that_was_not_told_is_unknown() {
     for (answer, words) in [
-        (Ok(format!("Kclock 5.1|XS+|XD+|{PROBE}")), "look at the installation was cut off"),
+        (Ok(format!("Kclock 5.1|XS+|XD+|{PROBE}")), "inspection of the installation was cut off"),
         (Ok(format!("Kclock 5.1|{LOOK}Kuser ops|")), "the answer of the host was cut off"),
         (Err(PortError::new(PortErrorKind::CommandFailed, "no sh")), "no sh"),
     ] {

@@ -323,7 +323,7 @@ async fn start_without_anything_to_join_runs_nothing() {
     let alone = StartNode { join: vec!["n4:26257".into()], ..start_node() };
     let error = kwbase(MockHostTransport::new()).start(&alone).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
-    assert!(error.to_string().contains("a cluster of its own"), "{error}");
+    assert!(error.to_string().contains("start a new cluster"), "{error}");
     let elsewhere = StartNode { host: "n9".into(), ..start_node() };
     let error = kwbase(MockHostTransport::new()).start(&elsewhere).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
@@ -782,7 +782,7 @@ async fn addresses_of_a_node_that_exclude_each_other() {
 #[test]
 fn hosts_are_checked_and_the_transport_may_be_dynamic() {
     let twice = Kwbase::new(Arc::new(MockHostTransport::new()), ["n1", "n1"].map(host)).unwrap_err();
-    assert_eq!(twice.to_string(), "host n1: name: stands there twice; give each host a name of its own");
+    assert_eq!(twice.to_string(), "host n1: name: appears twice; give each host a name of its own");
     let mut broken = host("n1");
     broken.stores.clear();
     assert!(Kwbase::new(Arc::new(MockHostTransport::new()), [broken]).is_err());

@@ -172,16 +172,16 @@ fn descriptions_that_make_no_sense_name_field_reason_and_cure() {
         }),
         ("stores: is empty", |h| h.stores.clear()),
         ("stores.path: 'data' is not an absolute path", |h| h.stores = vec![StoreSpec::new("data")]),
-        ("stores.path: '/a,b' holds a comma", |h| h.stores = vec![StoreSpec::new("/a,b")]),
+        ("stores.path: '/a,b' contains a comma", |h| h.stores = vec![StoreSpec::new("/a,b")]),
         ("stores.path: is the root directory", |h| h.stores = vec![StoreSpec::new("//")]),
-        ("stores.path: '/a/../b' holds ..", |h| h.stores = vec![StoreSpec::new("/a/../b")]),
+        ("stores.path: '/a/../b' contains ..", |h| h.stores = vec![StoreSpec::new("/a/../b")]),
         ("stores: '/var/lib/kaiwudb' is named twice", |h| h.ts_store = vec!["/var/lib/kaiwudb".into()]),
-        ("stores.attrs: 'a:b' holds", |h| h.stores[0].attrs = vec!["a:b".into()]),
+        ("stores.attrs: 'a:b' contains", |h| h.stores[0].attrs = vec!["a:b".into()]),
         ("listen_addr: 'h:port' has no port number", |h| h.listen_addr = Some("h:port".into())),
         ("http_addr: '::1' has several colons", |h| h.http_addr = Some("::1".into())),
         ("brpc_addr: has no port", |h| h.brpc_addr = Some("10.0.0.4".into())),
         ("cache: is empty", |h| h.cache = Some(String::new())),
-        ("pid_file: holds a control character", |h| h.pid_file = Some("/run/\u{1b}[2J".into())),
+        ("pid_file: contains a control character", |h| h.pid_file = Some("/run/\u{1b}[2J".into())),
         ("extra_flags 'verbose': does not start with --", |h| h.extra_flags = vec!["verbose".into()]),
         ("extra_flags '--join': is set by this library", |h| h.extra_flags = vec!["--join=a:1".into()]),
         ("extra_flags '--import-password': would show a secret", |h| {
@@ -190,7 +190,7 @@ fn descriptions_that_make_no_sense_name_field_reason_and_cure() {
         ("env 'KWBASE_HOST': is set by this library", |h| {
             h.env.insert("KWBASE_HOST".into(), "x".into());
         }),
-        ("output_file: lies in a store", |h| h.output_file = Some("/var/lib/kaiwudb/start.log".into())),
+        ("output_file: is inside a store", |h| h.output_file = Some("/var/lib/kaiwudb/start.log".into())),
     ];
     for (expected, spoil) in cases {
         let mut host = insecure();

@@ -306,7 +306,7 @@ fn error_messages_are_one_line_with_everything_in_the_source() {
     }
     let partial = recording("62-five-nodes/01-decommission-4-and-99-wait-none.txt");
     let error = classify(&HostName::new("n1"), "node decommission", &partial.output);
-    assert!(error.to_string().contains("may have been marked all the same"), "{error}");
+    assert!(error.to_string().contains("may still have been marked"), "{error}");
     assert!(error.kind().may_have_been_done());
 }
 

@@ -27,11 +27,11 @@ const FILES_MAX: usize = 64;
 #[non_exhaustive]
 pub enum ArchiveError {
     /// No gzip of a tar, or cut short.
-    #[error("this is no archive of certificates (tar, packed with gzip): {0}")]
+    #[error("not a certificate archive (tar.gz): {0}")]
     Unreadable(String),
     /// Something in it that is no known certificate file.
     #[error(
-        "the archive holds '{name}', {what}; it is not opened: make it again on the node that holds the authority"
+        "the archive contains '{name}', {what}; it was not unpacked: create it again on the node that holds the CA"
     )]
     Refused {
         /// The entry, escaped.
@@ -40,12 +40,10 @@ pub enum ArchiveError {
         what: &'static str,
     },
     /// Too many files, or too long ones.
-    #[error(
-        "the archive holds more than {FILES_MAX} files, or more than {PACKED_MAX} bytes; it is not opened"
-    )]
+    #[error("the archive exceeds {FILES_MAX} files or {PACKED_MAX} bytes; it was not unpacked")]
     TooLarge,
     /// A file that it must hold is missing.
-    #[error("the archive lacks {0}; make it again on the node that holds the authority")]
+    #[error("the archive lacks {0}; create it again on the node that holds the CA")]
     Missing(&'static str),
     /// `ca.crt` in it cannot be read.
     #[error("ca.crt in the archive: {0}")]
@@ -104,10 +102,10 @@ impl Archive {
                 return refuse("a path that leads out of the directory");
             }
             if !kind.is_file() {
-                return refuse("which is no plain file");
+                return refuse("which is not a regular file");
             }
             if !is_known(name) {
-                return refuse("which is no certificate file");
+                return refuse("which is not a certificate file");
             }
             if entry.size() > FILE_MAX as u64 {
                 return refuse("which is longer than 64 KiB");
@@ -121,7 +119,7 @@ impl Archive {
                 return Err(ArchiveError::Unreadable("it ends in the middle of a file".to_owned()));
             }
             if files.insert(name.to_owned(), content).is_some() {
-                return refuse("which stands there twice");
+                return refuse("which appears twice");
             }
         }
         Self::of(files)

@@ -40,18 +40,19 @@ impl Found {
     /// Reads the items of the function among others.
     pub(crate) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Self {
         let one = |tag| items.clone().find_map(|item| item.strip_prefix(tag));
-        let alone = |what: &str| Self::Unusable(format!("is no archive of ca.crt and ca.key alone: {what}"));
+        let alone =
+            |what: &str| Self::Unusable(format!("is not an archive of only ca.crt and ca.key: {what}"));
         let listing = match one('A') {
             None | Some("absent") => return Self::Absent,
-            Some("other") => return alone("it is no file"),
-            Some("denied") => return Self::Unknown("it may not be read".to_owned()),
+            Some("other") => return alone("it is not a file"),
+            Some("denied") => return Self::Unknown("it is not readable".to_owned()),
             Some("tools") => return Self::Unknown("the host has no tar or no gzip".to_owned()),
             Some(listing) => listing,
         };
         let mut lines: Vec<&str> = listing.lines().collect();
         let code = lines.pop().unwrap_or_default();
         if TOO_LONG.contains(&code) {
-            return Self::Unknown("to unpack it took too long".to_owned());
+            return Self::Unknown("unpacking it timed out".to_owned());
         }
         lines.retain(|line| *line != DIRECTORY);
         lines.sort_unstable();
@@ -73,9 +74,9 @@ impl Found {
             (Ok(_), Some("no")) => {
                 Self::Unusable("holds a ca.key that is not the key of its ca.crt".to_owned())
             }
-            (Ok(_), Some("none")) => Self::Unusable("holds a ca.key that is no private key".to_owned()),
+            (Ok(_), Some("none")) => Self::Unusable("holds a ca.key that is not a private key".to_owned()),
             (Ok(certificate), _) => Self::Of(Box::new(certificate)),
-            (Err(e), _) => Self::Unusable(format!("holds a ca.crt that is none: {e}")),
+            (Err(e), _) => Self::Unusable(format!("holds an invalid ca.crt: {e}")),
         }
     }
 }
@@ -136,8 +137,8 @@ mod tests {
             for (key, fault) in [
                 (&key[..], None),
                 (&other[..], Some("a ca.key that is not the key of its ca.crt")),
-                (b"", Some("a ca.key that is no private key")),
-                (b"garbage", Some("a ca.key that is no private key")),
+                (b"", Some("a ca.key that is not a private key")),
+                (b"garbage", Some("a ca.key that is not a private key")),
             ] {
                 fs::write(&file, packed(&[("./ca.crt", &crt), ("./ca.key", key)])).unwrap();
                 match (found(&shell, file.to_str().unwrap(), ""), fault) {
@@ -222,13 +223,13 @@ mod tests {
             for (bad, words) in [
                 (b"garbage".to_vec(), "tar finds nothing"),
                 (Vec::new(), "tar finds nothing"),
-                (whole[..cut].to_vec(), "alone"),
+                (whole[..cut].to_vec(), "only ca.crt and ca.key"),
                 (packed(&[("ca.crt", &ca)]), "it holds ca.crt"),
                 (packed(&[("ca.crt", &ca), ("ca.key", KEY), ("node.crt", &ca)]), "ca.crt, ca.key, node.crt"),
-                (packed(&[("../ca.crt", &ca), ("ca.key", KEY)]), "alone"),
-                (packed(&[("ca.crt", KEY), ("ca.key", KEY)]), "a ca.crt that is none"),
-                (packed(&[("ca.crt", b""), ("ca.key", KEY)]), "a ca.crt that is none"),
-                (packed(&long), "alone"),
+                (packed(&[("../ca.crt", &ca), ("ca.key", KEY)]), "only ca.crt and ca.key"),
+                (packed(&[("ca.crt", KEY), ("ca.key", KEY)]), "an invalid ca.crt"),
+                (packed(&[("ca.crt", b""), ("ca.key", KEY)]), "an invalid ca.crt"),
+                (packed(&long), "only ca.crt and ca.key"),
                 (packed(&many), "file-0"),
             ] {
                 fs::write(&file, &bad).unwrap();
@@ -243,7 +244,7 @@ mod tests {
                 ("command() { [ \"$2\" != gzip ]; }\n", "no tar or no gzip"),
                 (
                     "tar() { sleep 9; }\nbound() { if [ \"$1\" = tar ]; then (exit 124); else \"$@\"; fi; }\n",
-                    "too long",
+                    "timed out",
                 ),
             ] {
                 match found(&shell, path, more) {
@@ -255,7 +256,7 @@ mod tests {
             // Nobody writes into it.
             let made = Command::new("mkfifo").arg(&file).status().unwrap();
             assert!(made.success());
-            assert!(matches!(found(&shell, path, ""), Found::Unusable(why) if why.contains("no file")));
+            assert!(matches!(found(&shell, path, ""), Found::Unusable(why) if why.contains("not a file")));
             fs::remove_file(&file).unwrap();
         }
         fs::remove_dir_all(&dir).unwrap();
@@ -263,7 +264,7 @@ mod tests {
 
     #[test]
     fn an_archive_that_may_not_be_read() {
-        assert_eq!(Found::read(["Adenied"].into_iter()), Found::Unknown("it may not be read".to_owned()));
+        assert_eq!(Found::read(["Adenied"].into_iter()), Found::Unknown("it is not readable".to_owned()));
         assert_eq!(Found::read(["S+", "E"].into_iter()), Found::Absent);
     }
 }

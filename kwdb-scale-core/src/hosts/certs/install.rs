@@ -45,8 +45,7 @@ pub(crate) struct Look {
 impl Look {
     fn of(host: &KwbaseHost, dir: &str, items: &[String]) -> Result<Self, PortError> {
         if items.iter().any(|i| i == "D") {
-            let text =
-                format!("{dir} on host {} may not be looked into by the user that runs kwbase", host.name);
+            let text = format!("{dir} on host {} is not readable by the user that runs kwbase", host.name);
             return Err(PortError::new(PortErrorKind::Denied, text));
         }
         let state = items.iter().find_map(|i| i.strip_prefix('J'));
@@ -58,7 +57,7 @@ impl Look {
                 Some("half") => CertificateState::Half,
                 other => {
                     let text = format!(
-                        "host {} said '{}' of {dir}",
+                        "host {} reported '{}' for {dir}",
                         host.name,
                         other.unwrap_or("nothing").escape_debug()
                     );
@@ -93,7 +92,9 @@ impl Look {
                 let others = mode.chars().skip(4).take(6);
                 let open = others.clone().any(|c| c != '-') || others.count() != 6;
                 open.then(|| {
-                    format!("{name} may be used by others than its owner ({mode}), and kwbase refuses it")
+                    format!(
+                        "{name} is accessible to users other than its owner ({mode}), so kwbase rejects it"
+                    )
                 })
             }
         };
@@ -169,12 +170,12 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         command.stdin = stdin;
         let output = self.transport.run(&self.host.name, &command).await?;
         let name = match verb {
-            "look" => "look at certificates",
-            "stage" => "stage of certificates",
+            "look" => "inspection of certificates",
+            "stage" => "staging of certificates",
             "commit" => "installation of certificates",
             "restore" => "restoration of certificates",
-            "put" => "put of the archive",
-            "seek" => "look at the archive",
+            "put" => "upload of the archive",
+            "seek" => "inspection of the archive",
             "remove" => "removal of the archive",
             other => other,
         };
@@ -222,7 +223,7 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
     fn staged(&self, items: &[String]) -> Result<Staged, PortError> {
         let file = |name: &str| {
             content(items, name).map(str::to_owned).ok_or_else(|| {
-                let text = format!("host {} did not show the {name} that was staged there", self.host.name);
+                let text = format!("host {} did not return the {name} that was staged there", self.host.name);
                 PortError::new(PortErrorKind::Malformed, text)
             })
         };
@@ -312,10 +313,10 @@ pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
     let found = Found::read(items.iter().map(String::as_str));
     let fault = match &found {
         Found::Absent => Some(format!("{place} is not there")),
-        Found::Unknown(why) => Some(format!("{place} could not be looked into: {why}")),
+        Found::Unknown(why) => Some(format!("{place} could not be inspected: {why}")),
         Found::Unusable(why) => Some(format!("{place} {why}")),
         Found::Of(ca) if !ca.is_or_has(authority) => Some(format!(
-            "{place} is of another authority ({}) than the cluster's ({})",
+            "{place} is from a different CA ({}) than the cluster's ({})",
             brief(&ca.fingerprint),
             brief(authority)
         )),

@@ -122,7 +122,7 @@ pub trait CertificateIssuer: Debug + Send + Sync {
     /// behind where it was made. Fails with [`Unsupported`](PortErrorKind::Unsupported) where the key must not leave.
     async fn archive(&self, order: &IssueOrder) -> Result<Archive, PortError> {
         let _ = order;
-        let text = format!("{} does not give its private key away: use the method issue", self.place());
+        let text = format!("{} does not export its private key: use the method issue", self.place());
         Err(PortError::new(PortErrorKind::Unsupported, text))
     }
 
@@ -185,7 +185,7 @@ pub(crate) fn faults(
         && !ca.is_or_has(authority)
     {
         faults.push(format!(
-            "ca.crt is of another authority ({}) than the cluster's ({})",
+            "ca.crt is from a different CA ({}) than the cluster's ({})",
             brief(&ca.fingerprint),
             brief(authority)
         ));
@@ -195,15 +195,15 @@ pub(crate) fn faults(
         if let Some(ca) = &ca
             && !certificate.names_as_issuer(ca)
         {
-            faults.push(format!("{file} was signed by another authority than ca.crt"));
+            faults.push(format!("{file} was not signed by the CA in ca.crt"));
         }
         if certificate.common_name.as_deref() != Some(user) {
             let found = certificate.common_name.as_deref().unwrap_or("nobody");
-            faults.push(format!("{file} is of '{}', not of '{user}'", found.escape_debug()));
+            faults.push(format!("{file} is for '{}', not for '{user}'", found.escape_debug()));
         }
         faults.extend(purpose_fault(file, certificate));
         if now.is_some_and(|now| certificate.not_after.duration_since(now) < EXPIRES_SOON) {
-            faults.push(format!("{file} ends at {}", certificate.not_after));
+            faults.push(format!("{file} expires at {}", certificate.not_after));
         }
     }
     if let Some(node) = &node {
@@ -228,7 +228,7 @@ impl CertificateSet {
         );
         for (file, pair) in [("node.key", &self.node), ("client.root.key", &self.root)] {
             if !pair.key.expose().contains("PRIVATE KEY-----") {
-                faults.push(format!("{file} is no private key in PEM form"));
+                faults.push(format!("{file} is not a private key in PEM form"));
             }
         }
         faults
@@ -273,7 +273,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
     }
     if name.starts_with('-') || !name.chars().all(harmless) {
         return Err(format!(
-            "'{shown}' is no host name or IP address; write letters, digits, dots and dashes, or an address"
+            "'{shown}' is not a host name or IP address; use letters, digits, dots and dashes, or an address"
         ));
     }
     Ok(())
@@ -284,7 +284,7 @@ fn check_order(order: &IssueOrder) -> Result<(), PortError> {
     let config = |why: String| PortError::new(PortErrorKind::Config, why);
     check_tag(&order.tag)?;
     if order.names.is_empty() {
-        return Err(config("a certificate for no name at all is of no use; give one".to_owned()));
+        return Err(config("a certificate needs at least one name".to_owned()));
     }
     order.names.iter().try_for_each(|n| check_name(n)).map_err(config)
 }
@@ -292,8 +292,10 @@ fn check_order(order: &IssueOrder) -> Result<(), PortError> {
 fn check_tag(tag: &str) -> Result<(), PortError> {
     let good = |c: char| c.is_ascii_alphanumeric() || c == '-';
     if tag.len() < 4 || tag.len() > 64 || !tag.chars().all(good) {
-        let text =
-            format!("'{}' cannot name temporary files: write letters, digits and dashes", tag.escape_debug());
+        let text = format!(
+            "'{}' cannot be used in temporary file names: use letters, digits and dashes",
+            tag.escape_debug()
+        );
         return Err(PortError::new(PortErrorKind::Config, text));
     }
     Ok(())

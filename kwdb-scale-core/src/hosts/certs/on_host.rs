@@ -61,7 +61,7 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
         for path in [&issuer.ca_key, &issuer.ca_crt] {
             if !path.starts_with('/') || path.chars().any(char::is_control) {
                 let text = format!(
-                    "'{}' is no absolute path of the authority's key or certificate",
+                    "the path '{}' of the CA key or certificate is not absolute",
                     path.escape_debug()
                 );
                 return Err(PortError::new(PortErrorKind::Config, text));
@@ -92,7 +92,7 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
         let found = &authority.certificate.fingerprint;
         if *found != order.authority {
             let text = format!(
-                "{} on host {} is the certificate of another authority ({}) than the cluster's ({}); nothing was made",
+                "{} on host {} is the certificate of a different CA ({}) than the cluster's ({}); nothing was created",
                 self.ca_crt,
                 self.host.name,
                 brief(found),
@@ -150,19 +150,18 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
         let program = &self.host.program;
         let items = self.run("authority", "none", &[program], deadline).await?;
         let fail = |why: String| {
-            let text =
-                format!("the authority's certificate {} on host {}: {why}", self.ca_crt, self.host.name);
+            let text = format!("the CA certificate {} on host {}: {why}", self.ca_crt, self.host.name);
             PortError::new(PortErrorKind::NotFound, text)
         };
         let pem = content(&items, "ca.crt").ok_or_else(|| {
             fail(
-                "there is no such file, or it may not be read by the user that commands there run as (sudo)"
+                "the file does not exist, or the user that runs commands there cannot read it (sudo)"
                     .to_owned(),
             )
         })?;
         let certificate = Certificate::from_pem(pem).map_err(|e| fail(e.to_string()))?;
         if !certificate.is_ca {
-            return Err(fail("it may not sign others".to_owned()));
+            return Err(fail("it is not a CA certificate".to_owned()));
         }
         let can_sign = Fact::Known(items.iter().any(|i| i == "+"));
         let (build, key) = looks(program, &items);
@@ -177,7 +176,7 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
         let items = self.run("issue", &order.tag, &args, order.deadline).await?;
         let file = |name: &str| {
             content(&items, name).map(str::to_owned).ok_or_else(|| {
-                let text = format!("host {} did not give {name}", self.host.name);
+                let text = format!("host {} did not return {name}", self.host.name);
                 PortError::new(PortErrorKind::Malformed, text)
             })
         };
@@ -202,7 +201,7 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
         let packed = Base64::decode_vec(&text).map_err(|e| fail(e.to_string()))?;
         let archive = Archive::open(&packed).map_err(|e| fail(e.to_string()))?;
         if archive.authority().fingerprint != order.authority {
-            return Err(fail("it holds another authority than the cluster's".to_owned()));
+            return Err(fail("it holds a different CA than the cluster's".to_owned()));
         }
         Ok(archive)
     }

@@ -470,7 +470,7 @@ async fn the_documented_archive() {
         };
         assert_eq!(of(&dir, &archive.authority().fingerprint).await, (true, String::new()));
         let (there, faults) = of(&dir, &"cd".repeat(32)).await;
-        assert!(there && faults.contains("another authority"), "{faults}");
+        assert!(there && faults.contains("different CA"), "{faults}");
         let listed = std::process::Command::new("tar").arg("-tvzf").arg(&file).output().unwrap().stdout;
         let listed = String::from_utf8(listed).unwrap();
         assert_eq!(listed.matches("kaiwudb/kaiwudb").count(), 2, "{listed}");
@@ -484,7 +484,7 @@ async fn the_documented_archive() {
         ] {
             fs::write(&file, bad).unwrap();
             let (there, faults) = of(&dir, &archive.authority().fingerprint).await;
-            assert!(there && faults.contains("alone"), "{faults}");
+            assert!(there && faults.contains("only ca.crt and ca.key"), "{faults}");
         }
         for _ in 0..2 {
             remove_archive(&machine.transport, &machine.host, &dir, TAG, deadline).await.unwrap();

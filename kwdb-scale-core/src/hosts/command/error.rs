@@ -40,7 +40,7 @@ const RULES: &[Rule] = &[
     rule(
         &["cannot load certificates"],
         PortErrorKind::Config,
-        "the certificates cannot be loaded: check certs_dir, or say that the cluster is insecure",
+        "the certificates cannot be loaded: check certs_dir, or configure the cluster as insecure",
     ),
     rule(
         &[
@@ -54,7 +54,7 @@ const RULES: &[Rule] = &[
     rule(
         &["x509:", "ssl authentication error", "authentication handshake failed", "tls: "],
         PortErrorKind::Tls,
-        "TLS failed: the certificate's authority or name does not fit the cluster",
+        "TLS failed: the certificate's CA or name does not match the cluster",
     ),
     rule(
         &["ssl connection required"],
@@ -64,13 +64,13 @@ const RULES: &[Rule] = &[
     rule(
         &["password authentication failed"],
         PortErrorKind::Authentication,
-        "root was not accepted (an insecure client of a secure cluster is answered so too): check certs_dir",
+        "root was not accepted (a secure cluster also answers an insecure client this way): check certs_dir",
     ),
     rule(
         &["node not in the liveness table"],
         PortErrorKind::UnknownNode,
-        "a node id is not in the liveness table; ids given before it may have been marked all the same: look at \
-         the cluster again",
+        "a node id is not in the liveness table; the ids before it may still have been marked: check the \
+         cluster's status",
     ),
     rule(
         &["in mpp mode"],
@@ -101,7 +101,7 @@ const RULES: &[Rule] = &[
             "node unavailable; try another peer",
         ],
         PortErrorKind::ShuttingDown,
-        "the node is draining or shutting down: go through another",
+        "the node is draining or shutting down: use another node",
     ),
     rule(
         &["only users with the admin role", "42501"],
@@ -111,7 +111,7 @@ const RULES: &[Rule] = &[
     rule(
         &["connection refused"],
         PortErrorKind::Unreachable,
-        "nobody listens at that address: check that the node runs and that the address is right",
+        "nothing listens at that address: check that the node runs and that the address is right",
     ),
     rule(
         &[
@@ -128,7 +128,7 @@ const RULES: &[Rule] = &[
     rule(
         &["operation timed out", "i/o timeout", "deadline exceeded", "drain timeout"],
         PortErrorKind::Deadline,
-        "no answer in time (so also a node that has not joined, and a cluster without quorum)",
+        "no answer in time (this also happens if the node has not joined or the cluster has no quorum)",
     ),
     rule(
         &["cannot dial server"],
@@ -170,7 +170,8 @@ const RULES: &[Rule] = &[
         // Docker 20 and 28, podman 4.
         &["container state improper", "is not running", "is paused, unpause", "is restarting, wait"],
         PortErrorKind::NotFound,
-        "the container that exec_prefix enters does not run: start it, or give an exec_prefix that needs none",
+        "the container that exec_prefix enters is not running: start it, or use an exec_prefix that needs no \
+         container",
     ),
     rule(
         &["executable file not found", "no such container", "no such file or directory"],
@@ -226,10 +227,10 @@ fn kind_of(output: &CommandOutput) -> (PortErrorKind, &'static str) {
         CommandEnd::Exit(126 | 127) => {
             return (
                 PortErrorKind::NotFound,
-                "the program is not there or may not be run: check program and exec_prefix",
+                "the program is missing or not executable: check program and exec_prefix",
             );
         }
-        CommandEnd::Signal(_) => return (PortErrorKind::Other, "the command was ended from outside"),
+        CommandEnd::Signal(_) => return (PortErrorKind::Other, "the command was killed by a signal"),
         CommandEnd::Exit(_) => {}
     }
     let unknown_row =
@@ -237,7 +238,7 @@ fn kind_of(output: &CommandOutput) -> (PortErrorKind, &'static str) {
     if unknown_row {
         return (
             PortErrorKind::UnknownNode,
-            "the node is not among those that plain node status shows: it never joined, or it is removed",
+            "the node is not listed by node status: it never joined, or it was removed",
         );
     }
     let rule = RULES.iter().find(|r| r.any.iter().any(|needle| text.contains(needle)));

@@ -205,7 +205,7 @@ impl HostError {
         Self {
             host,
             field: "name".to_owned(),
-            reason: "stands there twice".to_owned(),
+            reason: "appears twice".to_owned(),
             cure: "give each host a name of its own".to_owned(),
         }
     }

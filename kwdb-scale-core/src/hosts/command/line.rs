@@ -99,8 +99,8 @@ pub enum CommandError {
     NoNodes(&'static str),
     /// No address to join: the node would found a cluster of its own.
     #[error(
-        "no address to join is left for {host}: without --join the node would found a cluster of its own; \
-         name live members other than {host} itself"
+        "no address to join is left for {host}: without --join the node would start a new cluster; name live \
+         members other than {host} itself"
     )]
     NoJoin {
         /// The host that was to start a node.
@@ -108,8 +108,8 @@ pub enum CommandError {
     },
     /// `kwbase start` ends with a panic.
     #[error(
-        "{host} has {series} directories for time-series data (--ts-store) and {stores} stores, and kwbase does not start so; name one for \
-         each store, or none"
+        "{host} has {series} directories for time-series data (--ts-store) and {stores} stores, which kwbase \
+         rejects; name one for each store, or none"
     )]
     SeriesStores {
         /// The host that was to start a node.
@@ -321,7 +321,7 @@ impl KwbaseHost {
     ) -> Result<CommandLine, CommandError> {
         check_address(to).map_err(|reason| CommandError::Address { what: "--host", reason })?;
         if to.host().is_empty() {
-            let reason = format!("'{to}' names no host, which kwbase takes for localhost");
+            let reason = format!("'{to}' names no host, which kwbase treats as localhost");
             return Err(CommandError::Address { what: "--host", reason });
         }
         args.push(format!("--host={to}"));

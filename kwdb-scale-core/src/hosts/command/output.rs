@@ -150,21 +150,21 @@ impl StartFailure {
                  with {should}"
             ),
             Self::PortInUse { flag: Some(flag) } => {
-                format!("the port of {flag} is in use: see what listens there, or change {flag}")
+                format!("the port of {flag} is in use: check what listens there, or change {flag}")
             }
-            Self::PortInUse { flag: None } => "a port is in use: see what listens there, or change it".to_owned(),
+            Self::PortInUse { flag: None } => "a port is in use: check what listens there, or change it".to_owned(),
             Self::AddressNotLocal { flag } => {
-                let flag = flag.as_deref().unwrap_or("an address of its command line");
+                let flag = flag.as_deref().unwrap_or("its command line");
                 format!(
-                    "the machine has no such address as {flag} names: correct it, or how the host is reached (the node \
-                     may have been started on another machine)"
+                    "the address in {flag} does not belong to the machine: correct it, or how the host is \
+                     reached (the node may have been started on another machine)"
                 )
             }
             Self::NameUnknown { flag, name } => {
                 let flag = flag.as_deref().unwrap_or("its command line");
                 format!(
-                    "the machine cannot resolve {name} of {flag}: write an IP address of the machine there, or make the name \
-                     known to it (in its /etc/hosts, or by DNS)"
+                    "the machine cannot resolve {name} in {flag}: use one of the machine's IP addresses, or add \
+                     the name to its /etc/hosts or to DNS"
                 )
             }
             Self::BrpcPort => "--brpc-addr has no port: give one, such as :27257".to_owned(),
@@ -175,12 +175,12 @@ impl StartFailure {
             Self::StoreLocked => "another process uses the store, and may be a member: leave it alone, and name another store".to_owned(),
             Self::Certificates => {
                 "the certificates cannot be used: check certs_dir (ca.crt, node.crt, node.key of mode 0600, the \
-                 node's address in node.crt, the cluster's authority)"
+                 node's address in node.crt, the cluster's CA)"
                     .to_owned()
             }
             Self::Licence => "this release joins only with a licence: use 2.2.1 or newer".to_owned(),
             Self::UnknownFlag(flag) => format!("this release does not know {flag}: leave it out"),
-            Self::Permission => "a file or directory may not be used by this user: check the owner".to_owned(),
+            Self::Permission => "this user has no permission for a file or directory: check its owner".to_owned(),
         }
     }
 }
@@ -354,7 +354,7 @@ mod tests {
             let failure = f(&text).unwrap();
             assert_eq!(failure, StartFailure::AddressNotLocal { flag: Some("--listen-addr".into()) });
             let advice = failure.advice();
-            assert!(advice.contains("no such address as --listen-addr names"), "{advice}");
+            assert!(advice.contains("address in --listen-addr does not belong to the machine"), "{advice}");
             assert!(!advice.contains("in use"), "{advice}");
         }
         for said in [

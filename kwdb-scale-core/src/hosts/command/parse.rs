@@ -35,7 +35,7 @@ pub enum ParseError {
         columns: usize,
     },
     /// A value is not of the kind that its column holds.
-    #[error("line {line}, column '{column}': '{value}' is no {expected}")]
+    #[error("line {line}, column '{column}': '{value}' is not a valid {expected}")]
     Value {
         /// Line number from 1.
         line: u64,
@@ -217,10 +217,10 @@ pub fn decommission(text: &str) -> Result<DecommissionOutput, ParseError> {
     let status = |row: Row<'_>| {
         Ok(DecommissionStatus {
             node: NodeId(row.needed("id", "node id")?),
-            is_live: row.needed("is_live", "truth value")?,
+            is_live: row.needed("is_live", "boolean")?,
             replicas: row.needed("replicas", "number")?,
-            decommissioning: row.needed("is_decommissioning", "truth value")?,
-            draining: row.needed("is_draining", "truth value")?,
+            decommissioning: row.needed("is_decommissioning", "boolean")?,
+            draining: row.needed("is_draining", "boolean")?,
         })
     };
     let tables =
@@ -340,7 +340,7 @@ impl<'t> Row<'t> {
     }
 
     fn flag(&self, column: &'static str) -> Result<Option<bool>, ParseError> {
-        self.parsed(column, "truth value")
+        self.parsed(column, "boolean")
     }
 
     fn time(&self, column: &'static str) -> Result<Option<Timestamp>, ParseError> {

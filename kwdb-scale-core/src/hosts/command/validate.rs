@@ -20,7 +20,7 @@ impl KwbaseHost {
                 return fail(field, "is empty", "leave it out or give a value");
             }
             if text.chars().any(char::is_control) {
-                return fail(field, "holds a control character", "write it without");
+                return fail(field, "contains a control character", "remove it");
             }
             Ok(())
         };
@@ -30,17 +30,17 @@ impl KwbaseHost {
                 return fail(field, &format!("'{text}' is not an absolute path"), "start it with /");
             }
             if text.ends_with(char::is_whitespace) {
-                return fail(field, &format!("'{text}' ends with a space"), "take it out");
+                return fail(field, &format!("'{text}' ends with a space"), "remove the space");
             }
             if text.split('/').any(|part| part == "..") {
-                return fail(field, &format!("'{text}' holds .."), "write the path that is meant");
+                return fail(field, &format!("'{text}' contains .."), "write the intended path");
             }
             Ok(())
         };
         let store = |field: &str, text: &str| {
             path(field, text)?;
             if text.contains(',') {
-                let reason = format!("'{text}' holds a comma, which kwbase takes for the end of the path");
+                let reason = format!("'{text}' contains a comma, which kwbase treats as the end of the path");
                 return fail(field, &reason, "use a directory without a comma in its name");
             }
             if text.trim_end_matches('/').is_empty() {
@@ -77,8 +77,8 @@ impl KwbaseHost {
                 if attr.contains([',', ':', '=']) {
                     return fail(
                         "stores.attrs",
-                        &format!("'{attr}' holds one of , : ="),
-                        "one attribute an item",
+                        &format!("'{attr}' contains one of , : ="),
+                        "write one attribute per item",
                     );
                 }
             }
@@ -87,7 +87,7 @@ impl KwbaseHost {
                 if size.contains([',', '=']) {
                     return fail(
                         "stores.size",
-                        &format!("'{size}' holds one of , ="),
+                        &format!("'{size}' contains one of , ="),
                         "such as 20% or 200GiB",
                     );
                 }
@@ -117,7 +117,7 @@ impl KwbaseHost {
                 return fail(field, &reason, "write host:port");
             }
             if field == "brpc_addr" && address.port().is_none() {
-                return fail(field, "has no port, and kwbase does not start without", "such as :27257");
+                return fail(field, "has no port, which kwbase requires", "such as :27257");
             }
         }
         for (key, value) in self.locality.iter().flat_map(|l| l.tiers()) {
@@ -144,7 +144,13 @@ impl KwbaseHost {
             word("extra_flags", flag)?;
             let name = match flag.strip_prefix("--") {
                 Some(rest) if !rest.is_empty() => rest.split('=').next().unwrap_or_default(),
-                _ => return fail(&field, "does not start with --", "one word a flag: --name=value"),
+                _ => {
+                    return fail(
+                        &field,
+                        "does not start with --",
+                        "write each flag as one word: --name=value",
+                    );
+                }
             };
             if OWN_FLAGS.contains(&name) {
                 return fail(&field, "is set by this library", "use the field of that name, or leave it out");
@@ -157,13 +163,13 @@ impl KwbaseHost {
             let field = format!("env '{}'", name.escape_debug());
             let plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
             if name.is_empty() || !name.chars().all(plain) || name.starts_with(|c: char| c.is_ascii_digit()) {
-                return fail(&field, "is no name of a variable", "use letters, digits and _");
+                return fail(&field, "is not a valid variable name", "use letters, digits and _");
             }
             if OWN_VARIABLES.contains(&name.as_str()) {
                 return fail(&field, "is set by this library as a flag", "leave it out");
             }
             if value.contains('\0') {
-                return fail(&field, "holds a NUL byte", "write it without");
+                return fail(&field, "contains a NUL byte", "remove it");
             }
         }
 
@@ -171,7 +177,7 @@ impl KwbaseHost {
             return fail(&field, &reason, &cure);
         }
         if self.owner == Owner::Pid && !self.exec_prefix.is_empty() {
-            let why = "is that of a process of the host itself, and exec_prefix leads elsewhere";
+            let why = "refers to a process on the host itself, but exec_prefix runs kwbase elsewhere";
             return fail("owner", why, "name the container as the owner, or leave exec_prefix out");
         }
         let output = self.start_output();
@@ -179,14 +185,19 @@ impl KwbaseHost {
         if self.output_file.is_none() && !self.owner.is_service() && !self.exec_prefix.is_empty() {
             return fail(
                 "output_file",
-                "has no default with exec_prefix, because it is written outside of what the prefix enters",
+                "has no default with exec_prefix, because the file is written outside the environment that the \
+                 prefix enters",
                 "name an absolute path on the outer host",
             );
         }
         path("output_file", &output)?;
         let inside = |d: &&str| output.starts_with(&format!("{}/", d.trim_end_matches('/')));
         if self.exec_prefix.is_empty() && self.data_directories().iter().any(inside) {
-            return fail("output_file", "lies in a store, which must stay empty", "put it beside the store");
+            return fail(
+                "output_file",
+                "is inside a store, which must stay empty",
+                "put it beside the store",
+            );
         }
         Ok(())
     }
@@ -199,20 +210,20 @@ pub(super) fn check_address(address: &Address) -> Result<(), String> {
         return Err("is empty".to_owned());
     }
     if text.starts_with('-') {
-        return Err(format!("'{}' is no address", text.escape_debug()));
+        return Err(format!("'{}' is not an address", text.escape_debug()));
     }
     if let Some(odd) = text.chars().find(|c| !c.is_ascii_graphic() || *c == ',') {
-        return Err(format!("'{}' is no address: it holds {odd:?}", text.escape_debug()));
+        return Err(format!("'{}' is not an address: it contains {odd:?}", text.escape_debug()));
     }
     let (host, port) = text.rsplit_once(':').map_or((text, None), |(h, p)| (h, Some(p)));
     if text.contains("://") {
         return Err(format!("'{text}' is a URL"));
     }
     if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-        return Err(format!("'{text}' has several colons; an IPv6 address stands in brackets"));
+        return Err(format!("'{text}' has several colons; put an IPv6 address in brackets"));
     }
     match port {
-        Some(p) if p.parse::<u16>().is_err() => Err(format!("'{text}' has no port number behind its colon")),
+        Some(p) if p.parse::<u16>().is_err() => Err(format!("'{text}' has no port number after the colon")),
         _ => Ok(()),
     }
 }

@@ -77,7 +77,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
                 cure: cure.to_owned(),
             };
             let Some(described) = kwbase.host(&host.name) else {
-                return Err(fail("method", "has no description of how it runs kwbase", "add one"));
+                return Err(fail("method", "has no configuration for running kwbase", "add one"));
             };
             let unit = Owner::Systemd { unit: UNIT.to_owned() };
             if described.owner != unit && described.owner != Owner::Quit {
@@ -137,7 +137,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         let argv = look::also(host, kwbase).alone();
         let output = self.kwbase.script(kwbase, (argv, kwbase.env.clone()), LOOK).await?;
         look::read(output.stdout.split_terminator('\0')).ok_or_else(|| {
-            let message = format!("the look at the installation on {} was cut off", host.name);
+            let message = format!("the inspection of the installation on {} was cut off", host.name);
             PortError::new(PortErrorKind::Malformed, message)
         })
     }
@@ -153,7 +153,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
             self.kwbase.script(kwbase, (script(REMAINS, arguments), kwbase.env.clone()), LOOK).await?;
         let mut items: Vec<&str> = output.stdout.split_terminator('\0').collect();
         if items.pop() != Some("E") {
-            let message = format!("the look for what a join left on {} was cut off", host.name);
+            let message = format!("the search for files left by a join on {} was cut off", host.name);
             return Err(PortError::new(PortErrorKind::Malformed, message));
         }
         let paths = items.iter().filter_map(|item| item.strip_prefix('L'));
@@ -243,7 +243,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
                 }
                 Spawned::Running(pid) => {
                     let message = format!(
-                        "deploy.sh decommission on {} had not come back after {part:?}; it goes on as process {pid}",
+                        "deploy.sh decommission on {} had not returned after {part:?}; it continues as process {pid}",
                         deploy.name
                     );
                     Err(PortError::new(PortErrorKind::Deadline, message))
@@ -285,7 +285,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
             self.kwbase.script(kwbase, (argv, kwbase.env.clone()), LOOK).await
         });
         for error in join_all(tidied).await.into_iter().filter_map(Result::err) {
-            tracing::info!(error = %error.chain(), "the loop of deploy.sh decommission may go on");
+            tracing::info!(error = %error.chain(), "the loop of deploy.sh decommission may still be running");
         }
     }
 }
@@ -327,14 +327,14 @@ fn only_these(deploy: &DeployHost, own: &str, rows: &[StatusRow], nodes: &[NodeI
         Err(PortError::new(PortErrorKind::Config, message))
     };
     if there.is_empty() {
-        return fail(format!("no node has the SQL address {own}, which the installation takes for its own"));
+        return fail(format!("no node has the SQL address {own}, which the installation uses as its own"));
     }
     let others: Vec<String> =
         there.iter().filter(|n| !nodes.contains(n)).map(|n| format!("node {}", n.0)).collect();
     if !others.is_empty() {
         return fail(format!(
-            "it would also mark {}, because the script marks every node at {own}: describe the host with method = \"kwbase\" and \
-             owner = \"systemd\", without install_dir",
+            "it would also mark {}, because the script marks every node at {own}: configure the host with \
+             method = \"kwbase\" and owner = \"systemd\", without install_dir",
             others.join(", ")
         ));
     }
@@ -353,8 +353,8 @@ fn seeds(host: &KwbaseHost, join: &[Address]) -> Result<Vec<String>, PortError> 
     if found.is_empty() {
         let given: Vec<&str> = join.iter().map(Address::as_str).collect();
         let message = format!(
-            "deploy.sh join on {}: none of '{}' is the IPv4 address and port of another node, which is all that the \
-             script takes; nothing was started",
+            "deploy.sh join on {}: none of '{}' is the IPv4 address and port of another node, the only form \
+             that the script accepts; nothing was started",
             host.name,
             given.join(", ")
         );
@@ -426,7 +426,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
                     facts.start_flags = Some(found.compose_flags());
                 }
                 let facts = found.map(|found| found.facts(deploy, kwbase));
-                Fact::from_option(facts, "the look at the installation was cut off")
+                Fact::from_option(facts, "the inspection of the installation was cut off")
             }
             Fact::Unknown(why) => Fact::Unknown(why),
         };
@@ -570,20 +570,20 @@ fn failed_join(end: CommandEnd, text: &str) -> String {
             {
                 lines.push("the unit was started and its process ended; see the logs of the node".to_owned());
             }
-            Ok(words) => lines.push(format!("the script said '{words}', and the node does not answer")),
+            Ok(words) => lines.push(format!("the script reported '{words}', and the node does not answer")),
             Err(e) => lines.push(e.to_string()),
         }
         lines.extend(failed.iter().map(|what| with_reason(what, &after)));
     } else if !failed.is_empty() {
         let what = with_reason(&failed.join("; "), &script);
-        lines.push(format!("deploy.sh join was not run, because {what}; mend that and try again"));
+        lines.push(format!("deploy.sh join was not run, because {what}; fix that and try again"));
     } else if reason(&script).is_empty() {
         lines.push(format!(
-            "deploy.sh join ended early ({end}) and printed nothing; see whether the host restarted or was out of memory, and \
-             try again"
+            "deploy.sh join ended early ({end}) and printed nothing; check whether the host restarted or was \
+             out of memory, and try again"
         ));
     } else {
-        lines.push(with_reason(&format!("deploy.sh join ended early ({end}); it last said"), &script));
+        lines.push(with_reason(&format!("deploy.sh join ended early ({end}); its last output was"), &script));
     }
     let log: Vec<&str> = ours.iter().filter_map(|l| l.strip_prefix("log ")).collect();
     if !log.is_empty() {
@@ -641,10 +641,14 @@ mod tests {
             (
                 CommandEnd::Exit(96),
                 "cp: no space left\nkwdb-scale failed x could not be kept aside\n",
-                "was not run, because x could not be kept aside: cp: no space left; mend that",
+                "was not run, because x could not be kept aside: cp: no space left; fix that",
             ),
-            (KILLED, "", "ended early (signal 9) and printed nothing; see whether the host restarted"),
-            (KILLED, "sh: fork: no memory\n", "ended early (signal 9); it last said: sh: fork: no memory"),
+            (KILLED, "", "ended early (signal 9) and printed nothing; check whether the host restarted"),
+            (
+                KILLED,
+                "sh: fork: no memory\n",
+                "ended early (signal 9); its last output was: sh: fork: no memory",
+            ),
             // What could not be put back afterwards has its own reason.
             (
                 EXIT_1,

@@ -38,8 +38,8 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         }
         if job.method != Certificates::Archive {
             return fail(
-                "deploy.sh join makes the certificates itself, of the authority's private key: ask for certificates of the \
-                 method archive, or let the host join by the method kwbase",
+                "deploy.sh join creates the certificates itself from the CA's private key: request certificates \
+                 with the method archive, or join the host with the method kwbase",
             );
         }
         Ok(Some(Archived { deploy, machine: known.clone() }))
@@ -111,8 +111,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         let made = &archive.authority().fingerprint;
         if *made != job.authority {
             let text = format!(
-                "the archive that {} made for host {} is of another authority ({}) than the cluster's ({}); it was \
-                 not put there",
+                "the archive that {} made for host {} is from a different CA ({}) than the cluster's ({}); it \
+                 was not uploaded",
                 issuer.place(),
                 job.host,
                 brief(made),

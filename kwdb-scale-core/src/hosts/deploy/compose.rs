@@ -30,7 +30,7 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
         return Some((what, "write the command line on one line, and the program nowhere else"));
     };
     if start.trim_end().ends_with(['\\', '"', '\'', ']']) {
-        let what = "has more behind the line of kwbase, at whose end the script adds its --join".to_owned();
+        let what = "has more text after the kwbase line, to which the script appends its --join".to_owned();
         return Some((what, "write the command line on one line, without quotes around it"));
     }
     let words = words(start, None);
@@ -78,7 +78,7 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
     let brpc = port("brpc-addr");
     if brpc.is_some() && published(brpc) != brpc {
         let brpc = brpc.unwrap_or_default();
-        let what = format!("does not publish port {brpc} for brpc, at which the other nodes look for it");
+        let what = format!("does not publish port {brpc} for brpc, where the other nodes expect it");
         return Some((what, "publish the port of --brpc-addr under its own number"));
     }
     None
@@ -171,7 +171,7 @@ services:
         for (from, to, words) in [
             ("/kaiwudb/bin/kwbase  start", "/bin/true", "has 0 lines with"),
             ("version:", "# /kaiwudb/bin/kwbase\nversion:", "has 2 lines with"),
-            ("--join 10.0.0.4:26258", "\\", "has more behind the line"),
+            ("--join 10.0.0.4:26258", "\\", "has more text after the kwbase line"),
             ("kwbase  start ", "kwbase start-single-replica ", "does not run kwbase start, as"),
             ("--certs-dir=/kaiwudb/certs", "--insecure", "with --insecure"),
             ("--store=/kaiwudb/deploy/kaiwudb-container", "--store=/other", "has --store=/other"),

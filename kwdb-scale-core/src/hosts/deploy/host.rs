@@ -68,11 +68,11 @@ impl DeployHost {
                 return fail("is not an absolute path", "start it with /");
             }
             if path.split('/').any(|part| part == ".." || part.starts_with('-')) {
-                return fail("holds .. or a name that begins with -", "write the path that is meant");
+                return fail("contains .. or a name that begins with -", "write the intended path");
             }
             if !path.chars().all(plain) {
                 return fail(
-                    "holds a character that deploy.sh pastes unquoted into shell texts",
+                    "contains a character that deploy.sh inserts unquoted into shell commands",
                     "use a directory of letters, digits and /._-+",
                 );
             }
@@ -87,10 +87,9 @@ impl DeployHost {
                     host: self.name.clone(),
                     field: "ca_dir".to_owned(),
                     reason: format!(
-                        "{dir} lies in {CERTS_DIR}, which deploy.sh join empties before it opens the archive"
+                        "{dir} is inside {CERTS_DIR}, which deploy.sh join empties before it opens the archive"
                     ),
-                    cure: "name another directory, such as install_dir, which is used where none is named"
-                        .to_owned(),
+                    cure: "name another directory, such as install_dir, which is the default".to_owned(),
                 });
             }
         }

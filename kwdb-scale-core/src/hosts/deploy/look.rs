@@ -104,7 +104,7 @@ impl Installation {
         let (mode, unusable) = self.faults(host);
         let mut unfit = mode.as_ref().map_or_else(Vec::new, |mode| self.unfit(mode, kwbase));
         if self.archive_closed {
-            unfit.push(closed(host.ca_dir(), "the archive of certificates is to lie"));
+            unfit.push(closed(host.ca_dir(), "the certificate archive is placed"));
         }
         let authority = match &self.archive {
             Found::Absent | Found::Unusable(_) => None,
@@ -154,7 +154,8 @@ impl Installation {
             faults.push((PortErrorKind::Denied, what.to_owned()));
         }
         if self.no_sudo {
-            let what = "there is no sudo, which the script calls for everything, as root too; install it";
+            let what =
+                "sudo is not installed, and the script calls it for everything, even as root; install it";
             faults.push((PortErrorKind::NotFound, what.to_owned()));
         }
         let mode = match self.mode.as_deref().map(installed::mode) {
@@ -175,12 +176,12 @@ impl Installation {
             faults.push((PortErrorKind::Denied, what.to_owned()));
         }
         if container && !self.terminal {
-            let what = "it is a container installation, for which the script wants a terminal, and script(1) is not there \
-                        to make one; install it (util-linux), or give the host the method kwbase with exec_prefix";
+            let what = "it is a container installation, so the script needs a terminal, but script(1) is \
+             missing; install it (util-linux), or give the host the method kwbase with exec_prefix";
             faults.push((PortErrorKind::Unsupported, what.to_owned()));
         }
         if self.pid.is_none() {
-            let what = format!("systemctl does not tell the process of {UNIT}; is it a host with systemd?");
+            let what = format!("systemctl does not report the process of {UNIT}; does the host run systemd?");
             faults.push((PortErrorKind::NotFound, what));
         }
         (mode, faults)
@@ -209,7 +210,7 @@ impl Installation {
             Ok(version) => Fact::Known(version.build),
             Err(_) => {
                 let last = said.trim().lines().last().unwrap_or("nothing").escape_debug();
-                Fact::Unknown(format!("the image's kwbase version says '{last}'"))
+                Fact::Unknown(format!("the image's kwbase version reports '{last}'"))
             }
         }
     }
@@ -228,7 +229,7 @@ impl Installation {
         match (mode.security, kwbase.secure()) {
             (InstallSecurity::Insecure, false) | (InstallSecurity::Tls, true) => {}
             (InstallSecurity::Tlcp, _) => {
-                faults.push("it is installed with tlcp, which this library does not know".to_owned());
+                faults.push("it is installed with tlcp, which this library does not support".to_owned());
             }
             // The script's start would wait for more than an hour.
             (_, secure) => {
@@ -248,18 +249,18 @@ impl Installation {
         let container = mode.method == InstallMethod::Container;
         match (container, kwbase.exec_prefix.is_empty()) {
             (true, true) => faults.push(format!(
-                "it is a container installation, and the host is described as a bare one: give it exec_prefix = [\"docker\", \
-                 \"exec\", \"-i\", \"{CONTAINER}\"] and program = \"{PROGRAM_IN_CONTAINER}\""
+                "it is a container installation, and the host is configured as bare metal: give it exec_prefix \
+                 = [\"docker\", \"exec\", \"-i\", \"{CONTAINER}\"] and program = \"{PROGRAM_IN_CONTAINER}\""
             )),
             (false, false) => faults.push(
-                "it is installed bare, and the host is described with an exec_prefix: leave that out".to_owned(),
+                "it is a bare-metal installation, but the host is configured with an exec_prefix: leave that out".to_owned(),
             ),
             _ => {}
         }
         // The look whether the store is empty must have been at this directory.
         if !kwbase.data_directories().contains(&mode.data_root.as_str()) {
             faults.push(format!(
-                "it is installed with its data in {} and the host is described with stores {}: correct one of them",
+                "it is installed with its data in {} and the host is configured with stores {}: correct one of them",
                 mode.data_root,
                 kwbase.data_directories().join(", ")
             ));
@@ -267,14 +268,15 @@ impl Installation {
         let planned = kwbase.rpc_address();
         if planned.as_ref() != Some(&mode.address()) {
             faults.push(format!(
-                "it is installed for the address {} and the host is described with {}: correct one of them",
+                "it is installed for the address {} and the host is configured with {}: correct one of them",
                 mode.address(),
                 planned.map_or("none".to_owned(), |a| a.to_string())
             ));
         }
         if !container && self.user == Some(false) {
             faults.push(format!(
-                "it is installed for the user '{}', whom the host does not know: install it again, or make the user",
+                "it is installed for the user '{}', who does not exist on the host: install it again, or create \
+                 the user",
                 mode.user.escape_debug()
             ));
         }
@@ -326,14 +328,14 @@ impl Installation {
         // A file that was not read again, a drop-in, a line that goes on: the script's change would not be what starts.
         if self.shown.as_deref().and_then(unexpanded).as_ref() != Some(&line) {
             return fault(
-                "has another command line in its file than systemd knows",
-                "run systemctl daemon-reload; ExecStart is to stand in the file only, on one line",
+                "has a different command line in its file than systemd has loaded",
+                "run systemctl daemon-reload; ExecStart must be set only in that file, on one line",
             );
         }
         let words = split(text);
         if is_in_shell(&words) {
             return fault(
-                "starts kwbase through a shell, to which the script's --join would go",
+                "starts kwbase through a shell, which would receive the script's --join",
                 "call kwbase itself",
             );
         }
@@ -362,7 +364,7 @@ impl Installation {
             Err(PortError::new(PortErrorKind::Config, message))
         };
         if self.runs() {
-            return fail("KWDB runs there already, and may be a member: take another host".to_owned());
+            return fail("KWDB runs there already, and may be a member: use another host".to_owned());
         }
         if mode.start_mode != *start {
             let (is, should) = (&mode.start_mode, start);
@@ -393,8 +395,8 @@ impl Installation {
 /// What is told of a directory in which no file can be made.
 fn closed(dir: &str, what: &str) -> String {
     format!(
-        "no file can be made in {dir}, where {what}; make the directory and let the user write there, or run commands there \
-         as root"
+        "cannot create a file in {dir}, where {what}; create the directory and let the user write there, or run \
+         commands there as root"
     )
 }
 
@@ -446,11 +448,11 @@ mod tests {
         let cases: [Case<'_>; 18] = [
             (&|t| t.replace("/var/lib/kaiwudb", "/data"), &insecure, "data in /data"),
             (&|t| t.replace("D+", "D-"), &insecure, "install_dir"),
-            (&|t| t.replace("H+", "H-"), &insecure, "user 'kaiwudb', whom the host does not know"),
+            (&|t| t.replace("H+", "H-"), &insecure, "user 'kaiwudb', who does not exist on the host"),
             (&|t| t.replace("I+", "I-"), &insecure, "deploy.sh install"),
             (&|t| t.replace("S+", "S-"), &insecure, "without a password"),
-            (&|t| t.replace("S+", "S0"), &insecure, "there is no sudo"),
-            (&|t| t.replace("D+", "D+\0O-"), &insecure, "no file can be made in /opt/k, where the script's"),
+            (&|t| t.replace("S+", "S0"), &insecure, "sudo is not installed"),
+            (&|t| t.replace("D+", "D+\0O-"), &insecure, "cannot create a file in /opt/k, where the script's"),
             (&|t| t.replace("P0", "P"), &insecure, "systemd"),
             (&|t| t.replace("P0", "P17"), &insecure, "runs there already"),
             (&|t| t.replace("multi-", "single-"), &insecure, "start-single-replica"),
@@ -465,7 +467,7 @@ mod tests {
                 "install -d -o kaiwudb -g kaiwudb /etc/kaiwudb/certs",
             ),
             (&|t| archived(tls(t)).replace("K-", "K+"), &secure, "sm4.key"),
-            (&|t| tls(t).replace("Aabsent", "A2"), &secure, "/opt/k/kaiwudb_certs.tar.gz is no archive"),
+            (&|t| tls(t).replace("Aabsent", "A2"), &secure, "/opt/k/kaiwudb_certs.tar.gz is not an archive"),
         ];
         for (change, kwbase, words) in cases {
             let error = answer(change).fit_to_join(&host, kwbase, &multi).unwrap_err();
@@ -503,9 +505,11 @@ mod tests {
             answer(|t| change(container(t))).facts(&host, kwbase).unfit.join("; ")
         };
         assert!(unfit(&|t| t, &bare).contains("give it exec_prefix = [\"docker\", \"exec\""));
-        assert!(answer(|t| t).facts(&host, &inside).unfit.join("").contains("it is installed bare"));
+        assert!(
+            answer(|t| t).facts(&host, &inside).unfit.join("").contains("it is a bare-metal installation")
+        );
         for (from, to, words) in [
-            ("\n/var/lib/kaiwudb", "\n/data", "its data in /data and the host is described"),
+            ("\n/var/lib/kaiwudb", "\n/data", "its data in /data and the host is configured"),
             ("- /var/lib/kaiwudb", "- /data", "its docker-compose.yml mounts /data as its store"),
             ("\0F", "\0Y", "its docker-compose.yml cannot be read"),
             ("argv[]=/usr/bin/docker-compose", "argv[]=/opt/node.sh", "does not run docker-compose"),
@@ -597,7 +601,7 @@ mod tests {
         assert_eq!((damaged.archive, damaged.archive_authority), (Some(true), None));
         let unseen = answer(|t| t.replace("Aabsent", "Adenied")).facts(&host, &secure);
         assert_eq!((unseen.archive, unseen.archive_fault), (Some(true), None));
-        assert_eq!(unseen.archive_authority, Some(Fact::unknown("it may not be read")));
+        assert_eq!(unseen.archive_authority, Some(Fact::unknown("it is not readable")));
         assert!(answer(|t| t.replace("Mbare", "M")).facts(&host, &secure).address.is_none());
     }
 
@@ -639,7 +643,7 @@ mod tests {
             let found = read(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
             let facts = found.facts(&host, &secure);
             let count =
-                |all: &[String]| all.iter().filter(|what| what.contains("no file can be made")).count();
+                |all: &[String]| all.iter().filter(|what| what.contains("cannot create a file")).count();
             assert_eq!([count(&facts.unusable), count(&facts.unfit)], told, "{host:?}: {facts:?}");
         }
         assert_eq!(std::fs::read_dir(open).unwrap().count(), 0, "nothing is left");

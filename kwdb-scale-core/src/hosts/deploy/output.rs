@@ -109,7 +109,7 @@ pub enum DeployError {
     #[error("KWDB is not installed by the script there (no kaiwudb.service); run deploy.sh install first")]
     NotInstalled,
     /// `join` on a host on which KWDB runs.
-    #[error("KWDB runs there already, and may be a member; take another host")]
+    #[error("KWDB runs there already, and may be a member; use another host")]
     AlreadyRunning,
     /// `decommission` on a host on which it does not.
     #[error(
@@ -123,7 +123,7 @@ pub enum DeployError {
     )]
     ModeNotSupported,
     /// The script did not take the address.
-    #[error("the script did not take the address to join ({0}); it takes only an IPv4 address and a port")]
+    #[error("the script rejected the address to join ({0}); it accepts only an IPv4 address and a port")]
     Address(String),
     /// There is no archive, or it could not be used.
     #[error("the certificates could not be made: {0}{cure}", cure = put_it_there(.0))]
@@ -133,7 +133,7 @@ pub enum DeployError {
     Start(String),
     /// It runs and does not answer.
     #[error(
-        "the node runs, and had not joined when the script looked ({0}); the cluster tells whether it does"
+        "the node runs but had not joined when the script checked ({0}); the cluster's status shows whether it joins"
     )]
     NotJoinedYet(String),
     /// kwbase did not mark the nodes.
@@ -141,30 +141,31 @@ pub enum DeployError {
     Decommission(String),
     /// The node did not answer when the script asked it for its number, and the script took the error for the number.
     #[error(
-        "the node did not answer the script, which asked it for its number by kwbase node status; nothing was marked; see \
-         whether the node answers, and try again"
+        "the node did not answer the script's request for its id (kwbase node status); nothing was marked; \
+         check that the node answers, and try again"
     )]
     NumberUntold,
     /// The sudo password.
     #[error(
-        "the script could not use sudo ({0}); let the user run sudo without a password, or run commands as root (the \
-         script gives sudo one second to tell that it wants none)"
+        "the script could not use sudo ({0}); let the user run sudo without a password, or run commands as root \
+         (the script waits only one second for passwordless sudo)"
     )]
     Sudo(String),
     /// It could not write its error into its log, and then prints none.
     #[error(
-        "the script failed and does not say why, because it could not write to its log {0}; remove that file, which may \
-         be of another user's run today, or let the user of deploy.sh write there, and try again to learn the reason"
+        "the script failed without a reason, because it could not write to its log {0}; remove that file \
+         (another user's run today may own it), or let the user of deploy.sh write there, and try again to see \
+         the reason"
     )]
     Unlogged(String),
     /// The script printed its usage, with exit code 0.
-    #[error("the script did not understand its command line and did nothing; is it a deploy.sh of KWDB?")]
+    #[error("the script did not understand its command line and did nothing; is it KWDB's deploy.sh?")]
     Usage,
     /// Another `[ERROR]`.
     #[error("{0}")]
     Failed(String),
     /// No marker and no error: it may have been done.
-    #[error("the script ended with {end} without saying that it is done: {last}")]
+    #[error("the script ended with {end} without reporting completion: {last}")]
     NoMarker {
         /// How it ended.
         end: CommandEnd,

@@ -84,7 +84,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
                 host,
                 field: "control host".to_owned(),
                 reason: "is not among the hosts".to_owned(),
-                cure: "describe it like the others".to_owned(),
+                cure: "configure it like the others".to_owned(),
             });
         }
         self.control = Some(host);
@@ -138,7 +138,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     pub(crate) fn known(&self, name: &HostName) -> Result<&KwbaseHost, PortError> {
-        let message = || format!("host {name} has no description of how it runs kwbase; add one");
+        let message = || format!("host {name} has no configuration for running kwbase; add one");
         self.hosts.get(name).ok_or_else(|| PortError::new(PortErrorKind::Config, message()))
     }
 
@@ -147,7 +147,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let named = via.host.iter().chain(&self.control).find_map(|h| self.hosts.get(h));
         named.ok_or_else(|| {
             let message =
-                format!("no host with kwbase is known for {via}; describe its host, or name a control host");
+                format!("no host with kwbase is known for {via}; configure its host, or name a control host");
             PortError::new(PortErrorKind::Config, message)
         })
     }
@@ -251,7 +251,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         owner::fits(host, &node.mode, StartLine::of(&command.words).as_ref())?;
         if found.pid.is_some_and(|pid| pid != 0) {
             let message =
-                format!("{owner} on {} runs already, and may be a member; take another host", host.name);
+                format!("{owner} on {} runs already, and may be a member; use another host", host.name);
             return Err(PortError::new(PortErrorKind::Config, message));
         }
         let settle = node.deadline.min(FOREGROUND).as_secs();
@@ -389,7 +389,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         match (advice, last.is_empty()) {
             (Some(advice), _) => format!("{advice}\nthe end of {file}:\n{last}"),
             (None, false) => format!("{end}; the end of {file}:\n{last}"),
-            (None, true) => format!("{end}, and it said nothing; see the logs in the store"),
+            (None, true) => format!("{end}, and it printed nothing; see the logs in the store"),
         }
     }
 }

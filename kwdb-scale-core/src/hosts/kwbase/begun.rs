@@ -29,7 +29,7 @@ pub(crate) fn command(host: &KwbaseHost, groups: &Groups) -> CommandLine {
         // Words of more than one line are nobody's.
         argv.extend(group.iter().filter(|w| !w.contains('\n')).map(|word| format!("={word}")));
     }
-    host.on_machine("look for what goes on", argv)
+    host.on_machine("search for running commands", argv)
 }
 
 /// Returns the ids of the processes that were found and whose words `accept` accepts.
@@ -44,7 +44,7 @@ pub(crate) fn read(
         let words = output.stderr.trim().lines().last().unwrap_or_default();
         return fail(
             PortErrorKind::Malformed,
-            format!("the look for processes ended with {} {}", output.end, words.escape_debug()),
+            format!("the search for processes ended with {} {}", output.end, words.escape_debug()),
         );
     }
     if items.contains(&"U") {

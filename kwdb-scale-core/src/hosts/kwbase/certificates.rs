@@ -23,8 +23,8 @@ use crate::topology::{Address, HostName};
 impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(crate) fn issuing(&self) -> Result<&Authority, PortError> {
         self.authority.as_ref().ok_or_else(|| {
-            let text = "nobody is configured who issues certificates; configure an authority, or put the certificates \
-                        on the host yourself";
+            let text = "no certificate issuer is configured; configure a CA, or put the certificates on the \
+             host yourself";
             PortError::new(PortErrorKind::Config, text)
         })
     }
@@ -66,7 +66,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let owner = authority.owner.as_deref().unwrap_or_default();
         let refuse = |faults: Vec<String>| {
             let text = format!(
-                "the certificates that {} made for host {} cannot be used: {}; they were not put in place",
+                "the certificates that {} made for host {} cannot be used: {}; they were not installed",
                 authority.issuer.place(),
                 job.host,
                 faults.join("; ")
@@ -77,7 +77,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             Certificates::Archive => {
                 let archive = authority.issuer.archive(order).await?;
                 if archive.authority().fingerprint != order.authority {
-                    return refuse(vec!["the archive holds another authority".to_owned()]);
+                    return refuse(vec!["the archive holds a different CA".to_owned()]);
                 }
                 there.stage_archive(&archive, order, owner, authority.keep_ca_key).await?
             }
@@ -103,7 +103,7 @@ fn half_done(installing: &PortError, back: &PortError) -> PortError {
         true => PortErrorKind::ConnectionLost,
         false => PortErrorKind::Other,
     };
-    PortError::new(kind, format!("{}; and it could not be taken back: {}", installing.chain(), back.chain()))
+    PortError::new(kind, format!("{}; the rollback also failed: {}", installing.chain(), back.chain()))
 }
 
 /// What a node of the host is called by its own description.

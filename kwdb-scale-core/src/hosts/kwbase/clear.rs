@@ -37,7 +37,7 @@ pub(super) fn command(host: &KwbaseHost, directories: &[OldDirectory]) -> Result
             return Err(HostError {
                 host: host.name.clone(),
                 field: "stores".to_owned(),
-                reason: format!("{} is none of them, so it is not cleared", directory.path.escape_debug()),
+                reason: format!("{} is not one of them, so it is not cleared", directory.path.escape_debug()),
                 cure: "clear only what belongs to the node".to_owned(),
             });
         }
@@ -61,7 +61,7 @@ pub(super) fn read(host: &KwbaseHost, output: &CommandOutput) -> Result<String, 
     }
     if items.last() != Some(&"E") || !output.end.success() {
         let message = format!(
-            "host {} did not say that it cleared the data ({}: {words}){before}",
+            "host {} did not confirm that it cleared the data ({}: {words}){before}",
             host.name, output.end
         );
         return Err(PortError::new(PortErrorKind::Other, message));
@@ -210,7 +210,7 @@ mod tests {
             assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
         }
         let error = command(&host(&[&a]), &[directory(&b, None)]).unwrap_err();
-        assert!(error.to_string().contains("is none of them"), "{error}");
+        assert!(error.to_string().contains("is not one of them"), "{error}");
     }
 
     #[test]

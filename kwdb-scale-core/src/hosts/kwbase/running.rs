@@ -34,7 +34,7 @@ pub(super) fn look(host: &KwbaseHost) -> (Vec<String>, BTreeMap<String, String>)
 pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<Option<bool>, PortError> {
     let items: Vec<&str> = stdout.split_terminator('\0').collect();
     if !items.contains(&"E") || !stdout.ends_with('\0') {
-        let text = format!("host {}: the look whether its node runs was cut off", host.name);
+        let text = format!("host {}: the check for a running node was cut off", host.name);
         return Err(PortError::new(PortErrorKind::Malformed, text));
     }
     let asked = items.iter().find_map(|item| item.strip_prefix('O'));
@@ -59,8 +59,8 @@ pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<O
     }
     if owned != Some(false) && items.contains(&"Kproc-looked hidden") {
         let text = format!(
-            "host {}: whether its node runs cannot be told, because /proc hides the processes of other users; let commands run as \
-             root there (sudo)",
+            "host {}: cannot determine whether its node is running, because /proc hides the processes of other \
+             users; let commands run as root there (sudo)",
             host.name
         );
         return Err(PortError::new(PortErrorKind::Unsupported, text));

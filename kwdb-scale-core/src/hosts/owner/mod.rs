@@ -165,7 +165,7 @@ pub(crate) fn read_stop(
             "kept" => report.kept = Some(rest.to_owned()),
             // Nothing was done.
             "absent" => {
-                return fail(PortErrorKind::NotFound, format!("there is none ({rest}); check its name"));
+                return fail(PortErrorKind::NotFound, format!("it does not exist ({rest}); check its name"));
             }
             "unclear" => return fail(PortErrorKind::CommandFailed, format!("nothing was stopped: {rest}")),
             "passing" => {
@@ -184,7 +184,7 @@ pub(crate) fn read_stop(
     }
     fail(
         PortErrorKind::Other,
-        "the answer of the stop was cut off, so whether it was stopped is open".to_owned(),
+        "the output of the stop command was cut off, so it is unknown whether it stopped".to_owned(),
     )
 }
 
@@ -204,7 +204,7 @@ pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result
         match word {
             "pid" => found.pid = rest.parse().ok(),
             "absent" => {
-                return fail(PortErrorKind::NotFound, format!("there is none ({rest}); check its name"));
+                return fail(PortErrorKind::NotFound, format!("it does not exist ({rest}); check its name"));
             }
             "failed" => return fail(PortErrorKind::CommandFailed, rest.to_owned()),
             "end" => ended = true,

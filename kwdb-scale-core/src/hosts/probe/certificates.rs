@@ -19,10 +19,10 @@ pub(super) fn directory(
         Some("there") => {}
         Some("absent") => return Fact::Known(None),
         Some("file") => {
-            let fault = Some("it is no directory".to_owned());
+            let fault = Some("it is not a directory".to_owned());
             return Fact::Known(Some(CertificateDirectory { path, fault, files: Vec::new() }));
         }
-        Some(_) => return Fact::unknown("it may not be read"),
+        Some(_) => return Fact::unknown("it is not readable"),
         None => return Fact::unknown(missing),
     }
     let mut found: Vec<CertificateFile> = Vec::new();
@@ -55,7 +55,7 @@ fn file(value: &str) -> Option<CertificateFile> {
     let mut next = || parts.next().unwrap_or_default();
     let (mode, owner, size, name) = (u32::from_str_radix(next(), 8).ok()?, next(), next().parse(), next());
     let name: String = name.escape_debug().take(TEXT).collect();
-    let unread = "it may not be read";
+    let unread = "it is not readable";
     Some(CertificateFile {
         mode,
         owner: text(owner),
@@ -92,7 +92,7 @@ pub(super) fn authority_key(question: &Question, facts: &Facts<'_>, missing: &st
     let sha256 = match facts.one("cakey").map(|told| told.split_once(' ').unwrap_or((told, ""))) {
         Some(("there", sum)) => digest(sum).map(Some),
         Some(("absent", _)) => Fact::Known(None),
-        Some(_) => Fact::unknown("it may not be read"),
+        Some(_) => Fact::unknown("it is not readable"),
         None => Fact::unknown(missing),
     };
     let mode = facts.one("cakey-mode").and_then(|mode| u32::from_str_radix(mode, 8).ok());

@@ -36,7 +36,7 @@ impl Launch {
             }
             (None, Err(why)) => Fact::unknown(why),
             _ if !arguments.runs(program) => {
-                Fact::unknown("the command runs another program than kwbase, which may add flags")
+                Fact::unknown("the command runs a program other than kwbase, which may add flags")
             }
             (None, Ok(flags)) => Fact::Known(flags),
         }

@@ -22,7 +22,7 @@ use crate::hosts::command::output;
 use crate::topology::Address;
 
 /// None is seen, and not all would be.
-const HIDDEN: &str = "/proc hides those of other users; let commands run as root there (sudo)";
+const HIDDEN: &str = "/proc hides the processes of other users; let commands run as root there (sudo)";
 
 /// What the operator's clock showed before the probe was sent and after it was answered.
 #[derive(Clone, Copy, Debug)]
@@ -141,7 +141,7 @@ fn read_items(
         clashes: Vec::new(),
         output_fault: match (&question.output_dir, out.one("output")) {
             (Some(dir), Some("absent")) => Some(format!("the directory {dir} is not there")),
-            (Some(dir), Some("denied")) => Some(format!("no file can be made in {dir}")),
+            (Some(dir), Some("denied")) => Some(format!("cannot create a file in {dir}")),
             _ => None,
         },
         file_systems: file_systems(question, &within, missing),
@@ -221,9 +221,9 @@ fn listed(
                     match value {
                         "dir" => Fact::Known(StoreContent::Empty),
                         "absent" => Fact::Known(StoreContent::Absent),
-                        "denied" => Fact::unknown("the user that runs kwbase may not look into it"),
-                        "other" => Fact::unknown("it is no directory (a file, or a link that leads nowhere)"),
-                        other => Fact::unknown(format!("the host said '{}'", text(other).escape_debug())),
+                        "denied" => Fact::unknown("the user that runs kwbase cannot read it"),
+                        "other" => Fact::unknown("it is not a directory (a file, or a broken link)"),
+                        other => Fact::unknown(format!("the host reported '{}'", text(other).escape_debug())),
                     },
                 );
                 // Only of a directory that can be entered it is asked.
@@ -329,7 +329,7 @@ fn build(program: &str, facts: &Facts<'_>, missing: &str) -> Fact<String> {
         Some("absent") => {
             Fact::unknown(format!("{program}: the program is not there; install KWDB, or name its path"))
         }
-        Some("denied") => Fact::unknown(format!("{program}: it is no file that may be run")),
+        Some("denied") => Fact::unknown(format!("{program}: it is not an executable file")),
         Some("124") => Fact::unknown(format!("{program} version did not end within 5 s")),
         Some("0") => match output::version(said) {
             Ok(version) => Fact::Known(text(&version.build)),
@@ -355,7 +355,7 @@ fn file<T>(
             Ok(found) => Fact::Known(Some(found)),
             Err(e) => Fact::Unknown(e.to_string()),
         },
-        Some(_) => Fact::unknown("it may not be read"),
+        Some(_) => Fact::unknown("it is not readable"),
         None => Fact::unknown(silent),
     }
 }
@@ -399,7 +399,7 @@ fn container(
                 returns: facts.one("container-returns").map(text),
                 starts: StartLine::of(&command.words),
             })),
-            _ => Fact::unknown("the engine answered in another form"),
+            _ => Fact::unknown("the engine answered in an unexpected format"),
         };
     }
     if let (Owner::Container { engine, .. }, Some("none")) = (&question.owner, facts.one("container-absent"))
@@ -482,7 +482,7 @@ fn clock(readings: &[&str], trip: Option<RoundTrip>, silent: &str) -> Fact<Clock
     let Some(trip) = trip else { return Fact::unknown("no clock to compare with was given") };
     let ([first, .., last], true) = (readings, readings.len() > 1) else { return Fact::unknown(silent) };
     let (Some(first), Some(last)) = (reading(first), reading(last)) else {
-        return Fact::unknown("the host told its time in another form");
+        return Fact::unknown("the host reported its time in an unexpected format");
     };
     // Without fractions a reading stands for the whole second that it begins.
     let most = first.0.saturating_add(first.1).ok().map(|t| t.duration_since(trip.sent));
@@ -493,7 +493,7 @@ fn clock(readings: &[&str], trip: Option<RoundTrip>, silent: &str) -> Fact<Clock
             let uncertainty = width.checked_div(2).unwrap_or(width);
             Fact::Known(ClockOffset { offset: least.saturating_add(uncertainty), uncertainty })
         }
-        _ => Fact::unknown("one of the two clocks was set meanwhile"),
+        _ => Fact::unknown("one of the two clocks was changed during the measurement"),
     }
 }
 

@@ -206,7 +206,7 @@ fn stores_as_real_shells_see_them() {
             assert!(names.iter().any(|n| n == name), "{name} in {names:?}");
         }
         assert_eq!(stores[2].content, Fact::Known(StoreContent::Absent));
-        assert!(stores[3].content.why_unknown().unwrap().contains("no directory"));
+        assert!(stores[3].content.why_unknown().unwrap().contains("not a directory"));
     }
     assert_eq!(scratch.all(), before, "nothing is made in a store in use");
 }
@@ -318,7 +318,7 @@ fn programs_that_are_not_there_or_fail() {
     let scratch = Scratch::new("program");
     let mut question = scratch.question(&["store"]);
     for (text, mode, words) in [
-        (VERSION, 0o644, "no file that may be run"),
+        (VERSION, 0o644, "not an executable file"),
         (
             "#!/bin/sh\necho 'libkwdbts2.so: cannot open shared object file' >&2; exit 127\n",
             0o755,
@@ -532,7 +532,7 @@ fn the_directory_for_the_output_of_a_start() {
     let told = INSTALLED.replace("Ksudo no|", "Ksudo no|Koutput denied|").replace('|', "\0");
     let output = Question { output_dir: Some("/var/log".into()), ..question };
     let fault = read(&output, &told, "", None).machine.output_fault;
-    assert_eq!(fault.as_deref(), Some("no file can be made in /var/log"));
+    assert_eq!(fault.as_deref(), Some("cannot create a file in /var/log"));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::fact::Fact;
 use crate::host_facts::{Limit, text};
 
 /// Why an item is not known that did not come.
-pub(super) const SILENT: &str = "the host did not say";
+pub(super) const SILENT: &str = "the host did not report it";
 
 /// The facts of a list of items, by key and in order.
 pub(super) struct Facts<'a>(BTreeMap<&'a str, Vec<&'a str>>);
@@ -55,5 +55,5 @@ pub(super) fn limit(value: Option<&str>, missing: &str) -> Fact<Limit> {
     let found = value
         .split_once(' ')
         .and_then(|(soft, hard)| Some(Limit { soft: number(soft)?, hard: number(hard.trim())? }));
-    Fact::from_option(found, "the host told it in another form")
+    Fact::from_option(found, "the host reported it in an unexpected format")
 }

@@ -36,12 +36,12 @@ pub(crate) fn read<'a>(lines: impl IntoIterator<Item = &'a str>) -> Fact<Vec<Dir
             Some("unknown") => {
                 return Fact::Unknown(text(line.trim_start_matches("unknown")));
             }
-            _ => return Fact::Unknown(format!("the host said '{}'", text(line))),
+            _ => return Fact::Unknown(format!("the host reported '{}'", text(line))),
         };
         let (Some(pid), Some(user), Some(name)) =
             (words.next().and_then(|pid| pid.parse().ok()), words.next(), words.next())
         else {
-            return Fact::Unknown(format!("the host said '{}'", text(line)));
+            return Fact::Unknown(format!("the host reported '{}'", text(line)));
         };
         found.push(DirectoryUser { hold, pid, user: text(user), name: text(name) });
     }

@@ -451,7 +451,7 @@ fn servers_are_asked_to_look_sooner() {
         let (quick, asked, end) = scale_in_at(pace, Queue::Works);
         assert!(quick < documented && asked > 0, "{pace:?}: {quick} s of {documented} s, {asked} asked");
         let End::Done(notes) = end else { panic!("{end:?}") };
-        let told = format!("{asked} times a server was asked to look at a range");
+        let told = format!("{asked} requests to process a range");
         assert!(notes.iter().any(|n| n.contains(&told)), "{notes:?}");
     }
     // What the queues say changes nothing of what becomes of it.

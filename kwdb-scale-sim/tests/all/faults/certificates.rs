@@ -247,11 +247,11 @@ async fn what_an_abandoned_operation_left() {
     for (control, cleans, want) in [
         (Abandoned::default(), 0, Remains::Nothing),
         (of(&temporary), 1, Remains::Removed(vec![path.clone()])),
-        (of(&half), 0, left(&[&path], "being put in place")),
+        (of(&half), 0, left(&[&path], "being installed")),
         (of(&archive), 0, left(&["kaiwudb_certs.tar.gz on host n5"], "join")),
-        (Abandoned { look: lost, ..of(&temporary) }, 0, left(&[], "could not be looked at: ")),
+        (Abandoned { look: lost, ..of(&temporary) }, 0, left(&[], "could not be inspected: ")),
         (Abandoned { clean: denied, ..of(&temporary) }, 0, left(&[&path], "could not be removed: ")),
-        (Abandoned { stays: true, ..of(&temporary) }, 1, left(&[&path], "there all the same")),
+        (Abandoned { stays: true, ..of(&temporary) }, 1, left(&[&path], "still exists")),
     ] {
         let mut found = clean_certificates(&ledger, &control, now).await;
         let got = found.remove(&n5).unwrap();

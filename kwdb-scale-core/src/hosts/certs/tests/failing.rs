@@ -64,7 +64,7 @@ async fn an_issuer_of_one_s_own_gives_a_host_its_certificates() {
     let kwbase = kwbase.with_authority(Authority::new(Arc::new(Vault)));
     let error = kwbase.install(&job(Certificates::Archive, false)).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unsupported);
-    assert!(error.to_string().contains("the vault does not give its private key away"), "{error}");
+    assert!(error.to_string().contains("the vault does not export its private key"), "{error}");
     machine.is_old();
     kwbase.install(&job(Certificates::Issue, false)).await.unwrap();
     machine.is_new();
@@ -143,7 +143,7 @@ async fn what_cannot_be_put_in_place_is_not_left_beside_it() {
             install(&machine, Here { fails: Some(("restore", kind)), ..Here::default() }).await;
         assert_eq!(error.kind(), told);
         let text = error.to_string();
-        let words = ["kwbase installation of certificates", "could not be taken back"];
+        let words = ["kwbase installation of certificates", "the rollback also failed"];
         assert!(words.iter().all(|word| text.contains(word)), "{text}");
         assert_eq!(look.state, CertificateState::Half);
         assert!(look.leftovers[0].contains(".new-"), "{look:?}");

@@ -35,7 +35,7 @@ async fn another_authority_or_a_hostile_name_issues_nothing() {
     let machine = Machine::new("refuse");
     let other = Certificate::from_pem(&data("../other-ca.crt")).unwrap().fingerprint;
     let wrong = IssueOrder { authority: other, ..order(&["10.0.0.5"]) };
-    assert!(machine.issuer().issue(&wrong).await.unwrap_err().to_string().contains("another authority"));
+    assert!(machine.issuer().issue(&wrong).await.unwrap_err().to_string().contains("different CA"));
     for name in ["", "-h", "--certs-dir=/x", "$(touch x)", "a b", "a\nb", "`x`", "é"] {
         let refused = machine.issuer().issue(&order(&[name])).await.unwrap_err();
         assert_eq!(refused.kind(), PortErrorKind::Config, "{name}");
@@ -77,7 +77,7 @@ async fn what_keeps_an_authority_from_issuing_is_seen_beforehand() {
     fs::write(&program, "#!/bin/sh\necho no kwbase; exit 3\n").unwrap();
     assert!(build().await.contains("exit code 3: no kwbase"));
     fs::set_permissions(&program, fs::Permissions::from_mode(0o644)).unwrap();
-    assert!(build().await.contains("it is no file that may be run"));
+    assert!(build().await.contains("it is not an executable file"));
     fs::remove_file(&program).unwrap();
     assert!(build().await.contains("the program is not there"));
 }

@@ -50,7 +50,7 @@ fn certificates_are_read_and_keys_are_not() {
         let found = look(&["sh"], &question, &scratch.0);
         assert_eq!(found.can_authenticate, Fact::Known(false), "the certificate of another user");
         let damage = found.machine.certificates.known().unwrap().clone().unwrap().damage(&["client.root"]);
-        assert!(damage.iter().any(|line| line.contains("is of 'alice', not of 'root'")), "{damage:?}");
+        assert!(damage.iter().any(|line| line.contains("is for 'alice', not for 'root'")), "{damage:?}");
     }
     scratch.file("certs/client.root.crt", "garbage", 0o644);
     assert_eq!(look(&["sh"], &question, &scratch.0).can_authenticate, Fact::Known(false));
@@ -118,7 +118,7 @@ fn damage_and_digests_of_keys() {
     assert_eq!((none.sha256, none.mode), (Fact::Known(None), None));
     question.certs_dir = Some(scratch.file("file", "x", 0o600));
     let (dir, _) = see(&["sh"], &question);
-    assert!(dir.damage(&[])[0].contains("it is no directory"), "{dir:?}");
+    assert!(dir.damage(&[])[0].contains("it is not a directory"), "{dir:?}");
 }
 
 /// What the scripts of `certs` leave when they are killed, by the names that they give it.
