@@ -48,7 +48,7 @@ struct NoJournal;
 #[async_trait]
 impl Journal for NoJournal {
     async fn append(&self, _record: &JournalRecord) -> Result<(), PortError> {
-        Err(PortError::new(PortErrorKind::Unsupported, "these ports only read, and keep no journal"))
+        Err(PortError::new(PortErrorKind::Unsupported, "these ports are read-only and keep no journal"))
     }
 
     async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
@@ -233,14 +233,14 @@ impl Real {
         let prefer = Prefer::new(builder.build(), self.commands.clone())
             .with_marks_on_hosts(!self.resolved.deploy.is_empty());
         let whose = match &self.resolved.file {
-            Some(_) => "of the cluster's file",
-            None => "of the cluster's description",
+            Some(_) => "in the configuration file",
+            None => "in the configuration",
         };
         let chosen = match self.resolved.control {
             Control::CommandLine => prefer.by_commands(&format!("control = \"command-line\" {whose}")),
             Control::Rpc => {
                 prefer.demand(gateways, &format!("control = \"rpc\" {whose}")).await.map_err(|e| {
-                    Error::port("the admin RPC, which control = \"rpc\" demands, cannot be had", e)
+                    Error::port("the admin RPC is not available, but control = \"rpc\" requires it", e)
                 })?
             }
             Control::Auto => prefer.choose(gateways).await,
@@ -281,8 +281,9 @@ impl Real {
         }
         if let Some((host, other)) = hosts.find_map(|h| Some((h, self.resolved.shares_certificates(h)?))) {
             return Err(Error::Spec(self.resolved.error(format!(
-                "hosts {host} and {other} have one certificate directory on one machine, so certificates for {host} would replace \
-                 those of {other}; give {host} a certs_dir of its own, or have no certificates made"
+                "hosts {host} and {other} share a certificate directory on one machine, so certificates for \
+                 {host} would replace those of {other}; give {host} a certs_dir of its own, or do not request \
+                 certificates"
             ))));
         }
         match &self.resolved.certificates {

@@ -231,8 +231,8 @@ impl ClusterBuilder {
         let file = self.source.as_ref().map(|source| source.file.as_path());
         let is_absolute = self.spec.cluster.journal.as_deref().is_some_and(Path::is_absolute);
         if self.directory.is_none() && !is_absolute {
-            let what = "no directory for journals is given, and a service may be started in any; call ClusterBuilder::directory, or write \
-                        an absolute path as journal of [cluster]";
+            let what = "no journal directory is set, and a service cannot rely on its working directory; call \
+             ClusterBuilder::directory, or set journal in [cluster] to an absolute path";
             return Err(Error::Spec(SpecError::of(file, what)));
         }
         let directory = self.directory.as_deref().unwrap_or(Path::new("."));

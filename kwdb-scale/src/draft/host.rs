@@ -101,7 +101,7 @@ impl Found {
         }
         if let Some(Fact::Unknown(why)) = facts {
             let why = why.replace(char::is_control, " ");
-            found.notes.push(format!("The host could not be looked at: {why}"));
+            found.notes.push(format!("The host could not be inspected: {why}"));
         }
         let kept = facts.and_then(Fact::known).and_then(|facts| keeper(facts, address));
         match command.filter(|command| !command.args.is_empty()) {
@@ -156,7 +156,7 @@ impl Found {
                 host.unit = Some(unit).filter(|unit| unit != UNIT);
             }),
             None if !self.is_contained && !command.is_in_background() => {
-                let why = "or what else keeps the node running: it was started in the foreground";
+                let why = "or whatever else keeps the node running: it was started in the foreground";
                 self.notes.push(line("owner = \"systemd\"", why));
             }
             _ => {}
@@ -188,7 +188,7 @@ impl Found {
                 "max-offset" => self.set(|host| host.max_offset = text()),
                 "use-raft-store" => self.set(|host| host.use_raft_store = Some(value == "true")),
                 _ if ONCE.contains(&name.as_str()) || name.contains("password") => {
-                    self.notes.push(format!("Left out --{name}, which was for one start"));
+                    self.notes.push(format!("Left out --{name}, which applies to one start only"));
                 }
                 _ if value == "true" => self.set(|host| host.extra_flags.push(format!("--{name}"))),
                 _ => self.set(|host| host.extra_flags.push(format!("--{name}={value}"))),

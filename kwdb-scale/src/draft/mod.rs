@@ -138,9 +138,9 @@ impl Draft {
         let mut head = Vec::new();
         if let (Some(id), Some(now)) = (observation.cluster_id.known(), observation.server_time.known()) {
             let day = now.strftime("%Y-%m-%d %H:%M");
-            head.push(format!("Cluster {id}, as its nodes described it on {day} UTC."));
+            head.push(format!("Cluster {id}, as its nodes reported it on {day} UTC."));
         }
-        head.push("A line that begins with # is something to look at: it could not be found out.".to_owned());
+        head.push("Review the lines that begin with #: those values could not be determined.".to_owned());
         head.extend(lost.iter().map(|id| format!("{id} is left out: it has no address of its own")));
         // Those of all hosts, which follow the members.
         spec.cluster.seeds = None;

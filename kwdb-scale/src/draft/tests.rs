@@ -76,8 +76,8 @@ fn a_recorded_node_is_described() {
     let commands = start_command::parse(&COLUMNS, &[row]).unwrap();
     assert_eq!(
         draft(&[(1, "127.0.0.1:26257")], &commands, true).to_string(),
-        "# Cluster 3f2c, as its nodes described it on 2026-12-22 12:00 UTC.\n\
-         # A line that begins with # is something to look at: it could not be found out.\n\
+        "# Cluster 3f2c, as its nodes reported it on 2026-12-22 12:00 UTC.\n\
+         # Review the lines that begin with #: those values could not be determined.\n\
          \n[cluster]\nlabel = \"orders\"\nsecure = false\n\
          \n[[host]]\nname = \"n1\"\ntransport = \"local\"\nprogram = \"kwbase\"\nstores = [\"/data/n1\"]\n\
          listen_addr = \"127.0.0.1:26257\"\nhttp_addr = \"127.0.0.1:8080\"\nbrpc_addr = \"127.0.0.1:27257\"\n\

@@ -80,7 +80,7 @@ impl CertificatesSpec {
         let (ca_key, ca_crt) = (place(spec.ca_key), place(ca_crt));
         if let Some(path) = [&ca_key, &ca_crt].into_iter().find(|p| !p.is_absolute()) {
             return Err(format!(
-                "[certificates]: '{}' is a path on host {}; write it absolute",
+                "[certificates]: '{}' is a path on host {}; use an absolute path",
                 path.display(),
                 spec.ca_host.as_ref().map_or("", HostName::as_str)
             ));
@@ -97,7 +97,7 @@ impl CertificatesSpec {
             if !owner.split_once(':').is_some_and(|(user, group)| word(user) && word(group)) {
                 let shown = owner.escape_debug();
                 return Err(format!(
-                    "[certificates]: owner = '{shown}' is not user:group; write such as kaiwudb:kaiwudb"
+                    "[certificates]: owner = '{shown}' is not user:group; write, for example, kaiwudb:kaiwudb"
                 ));
             }
         }
@@ -122,8 +122,8 @@ impl Certificates {
         }
         std::fs::File::open(&self.ca_key).map(drop).map_err(|e| {
             format!(
-                "ca_key {} cannot be read on this machine: {e}; name the authority's private key, and ca_host where it lies \
-                 on another",
+                "ca_key {} cannot be read on this machine: {e}; name the CA's private key, and set ca_host if \
+                 it is on another machine",
                 self.ca_key.display()
             )
         })

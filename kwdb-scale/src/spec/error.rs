@@ -69,7 +69,7 @@ impl fmt::Display for SpecError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.file {
             Some(file) => write!(f, "{}", file.display())?,
-            None => f.write_str("the description of the cluster")?,
+            None => f.write_str("the cluster configuration")?,
         }
         if let Some(line) = self.line {
             write!(f, ", line {line}")?;

@@ -13,13 +13,13 @@ pub(super) fn plain(message: &str, line: &str) -> String {
     if let Some(sign) =
         unquoted.chars().find(|c| matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'))
     {
-        return format!("U+{:04X} cannot be seen: type the line anew", u32::from(sign));
+        return format!("U+{:04X} is an invisible character: retype the line", u32::from(sign));
     }
     if unquoted.contains(" //") || unquoted.contains(" ;") {
         return "a comment begins with `#`".to_owned();
     }
     if let Some(space) = unquoted.chars().find(|c| c.is_whitespace() && !c.is_ascii()) {
-        return format!("U+{:04X} only looks like a space: put a plain one in its place", u32::from(space));
+        return format!("U+{:04X} only looks like a space: replace it with a plain space", u32::from(space));
     }
     let line = line.trim();
     let said = names(message, line).or_else(|| match line.split_once('=') {
@@ -39,7 +39,7 @@ fn names(message: &str, line: &str) -> Option<String> {
     let (unknown, known) = quoted.split_first()?;
     if message.starts_with("unknown variant ") {
         let known = known.iter().map(|name| format!("\"{name}\"")).collect::<Vec<_>>().join(", ");
-        return Some(format!("\"{unknown}\" is none of {known}"));
+        return Some(format!("\"{unknown}\" is not one of {known}"));
     }
     if !message.starts_with("unknown field ") {
         return None;
@@ -48,7 +48,7 @@ fn names(message: &str, line: &str) -> Option<String> {
     let is_above = known.contains(&"cluster") && !line.starts_with('[');
     Some(match table_of(unknown) {
         _ if is_above => {
-            format!("`{unknown}` stands above all tables: put it below its own, such as `[cluster]`")
+            format!("`{unknown}` is outside any table: put it below its table, such as `[cluster]`")
         }
         Some(table) if !line.starts_with('[') => format!("`{unknown}` belongs below `{table}`"),
         _ if *unknown == "insecure" => {
@@ -89,7 +89,7 @@ fn header(message: &str, line: &str) -> Option<String> {
     (message == "duplicate key").then(|| match (table, is_list) {
         ("host", false) => "each `[host]` must be `[[host]]`".to_owned(),
         ("host", true) => "a table above it is written `[host]`, and must be `[[host]]`".to_owned(),
-        _ => format!("`[{table}]` is there twice: put its keys below the first"),
+        _ => format!("`[{table}]` appears twice: put its keys below the first"),
     })
 }
 
@@ -100,7 +100,7 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     let bare = value.trim_matches(QUOTES);
     if message == "duplicate key" {
         let or = if key == "name" { ", or begin the next host with `[[host]]`" } else { "" };
-        return Some(format!("`{key}` is there twice: keep one{or}"));
+        return Some(format!("`{key}` appears twice: keep one{or}"));
     }
     if key.is_empty() {
         return Some("the key before `=` is missing".to_owned());
@@ -109,7 +109,7 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
         return Some(format!("`{key} =` has no value"));
     }
     if says(&["key with no value"]) {
-        return Some(format!("`{key}` is no key: a key is one word"));
+        return Some(format!("`{key}` is not a valid key: a key is one word"));
     }
     if says(&["expected a boolean", "invalid boolean"])
         || ["yes", "no", "on", "off"].contains(&value)
@@ -122,11 +122,11 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     }
     if says(&["duration"]) {
         let length = if value.parse::<u32>().is_ok() { value } else { "30" };
-        return Some(format!("`{key}` is a length of time: write such as `{key} = \"{length}s\"`"));
+        return Some(format!("`{key}` is a duration: write, for example, `{key} = \"{length}s\"`"));
     }
     if says(&["missing escaped value", "unicode value"]) {
         return Some(format!(
-            "write `{key} = '{bare}'`: between double quotes `\\` has a meaning of its own"
+            "write `{key} = '{bare}'`: inside double quotes `\\` starts an escape sequence"
         ));
     }
     let is_list = message.ends_with(", expected a sequence")
@@ -135,7 +135,7 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
         // An address has no comma; a path or a flag may.
         let seeds = value.split(',').map(|seed| format!("\"{}\"", seed.trim().trim_matches(QUOTES)));
         let value = if key == "seeds" { &seeds.collect::<Vec<_>>().join(", ") } else { value };
-        return Some(format!("a list is wanted here: write `{key} = [{value}]`"));
+        return Some(format!("expected a list: write `{key} = [{value}]`"));
     }
     let is_text = says(&["expected a string", "expected path string", "string values must be quoted"])
         || says(&["invalid float", "invalid integer", "invalid basic string", "invalid literal string"])
@@ -174,7 +174,7 @@ fn neither(message: &str, line: &str) -> Option<String> {
         (true, "") if line.ends_with(':') => format!("write `[{key}]`"),
         (true, "") => format!("`{key}` has no value: write `{key} = …`"),
         (true, _) => format!("write `{key} = {value}`"),
-        (false, _) => "this is no TOML: a line is `key = value`, `[table]` or `# comment`".to_owned(),
+        (false, _) => "invalid TOML: a line is `key = value`, `[table]` or `# comment`".to_owned(),
     })
 }
 

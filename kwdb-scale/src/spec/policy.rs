@@ -47,19 +47,19 @@ pub(super) fn policy_of(table: &BTreeMap<String, toml::Value>) -> Result<Policy,
                 // What serde and jiff say of types helps nobody.
                 let is_type = ["invalid type", "failed to parse"].iter().any(|words| why.starts_with(words));
                 let why = if is_type { String::new() } else { format!(": {why}") };
-                return fail(format!("cannot be used{why}; write such as {}", example(name)));
+                return fail(format!("cannot be used{why}; expected a value such as {}", example(name)));
             }
             Ok(policy) if !(2..=1000).contains(&policy.samples) => {
-                return fail("proves nothing, or never comes to an end; write 2 to 1000".to_owned());
+                return fail("is out of range; expected 2 to 1000".to_owned());
             }
             Ok(policy) => {
                 let duration = serde_json::to_value(&policy).ok();
                 let duration = duration.as_ref().and_then(|p| p.get(name)?.as_str()?.parse().ok());
                 if duration.is_some_and(|d: SignedDuration| d > LONGEST) {
-                    return fail("is longer than a year; write such as \"30s\"".to_owned());
+                    return fail("is longer than a year; expected a value such as \"30s\"".to_owned());
                 }
                 if duration.is_some_and(|d: SignedDuration| !d.is_positive()) {
-                    return fail(format!("is not positive; write such as {}", example(name)));
+                    return fail(format!("is not positive; expected a value such as {}", example(name)));
                 }
             }
         }
@@ -72,8 +72,8 @@ pub(super) fn policy_of(table: &BTreeMap<String, toml::Value>) -> Result<Policy,
         return Err(wrong(
             changed,
             format!(
-                "[policy]: poll = {poll:#} is longer than stall_after = {stall:#}, within which something has to be seen to move; \
-             change one of them"
+                "[policy]: poll = {poll:#} is longer than stall_after = {stall:#}, within which progress must \
+                 be observed; change one of them"
             ),
         ));
     }

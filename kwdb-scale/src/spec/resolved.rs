@@ -137,7 +137,7 @@ impl Resolved {
     pub(crate) fn name(&self) -> String {
         match &self.file {
             Some(file) => file.display().to_string(),
-            None => format!("the description of cluster '{}'", self.label),
+            None => format!("the configuration of cluster '{}'", self.label),
         }
     }
 
@@ -217,12 +217,12 @@ fn seeds(access: &AccessSpec, hosts: &Hosts) -> Result<Vec<Address>, String> {
         if let Some(odd) = seed.chars().find(|c| !c.is_ascii_graphic() || *c == ',') {
             let seed = seed.escape_debug();
             return Err(format!(
-                "[cluster]: the seed '{seed}' holds {odd:?}; write each as \"host:port\", in quotes of its own"
+                "[cluster]: the seed '{seed}' contains {odd:?}; write each as \"host:port\", in quotes of its own"
             ));
         }
     }
     if let Some(seed) = seeds.iter().find(|s| s.port().is_none_or(|p| p == 0) || s.host().is_empty()) {
-        return Err(format!("[cluster]: the seed '{seed}' is no SQL address; write host:port"));
+        return Err(format!("[cluster]: the seed '{seed}' is not an SQL address; write host:port"));
     }
     match &access.control_host {
         Some(control) if !hosts.reach.contains_key(control) => {
@@ -258,13 +258,13 @@ fn ssh(spec: &ClusterSpec, base: &Path, hosts: &Hosts) -> Result<(Option<PathBuf
 impl Hosts {
     fn add(&mut self, spec: &HostSpec, base: &Path, certs: Option<&Path>) -> Result<(), String> {
         let Some(name) = spec.name.clone() else {
-            return Err("[[host]]: there is no name; write such as name = \"n1\"".to_owned());
+            return Err("[[host]]: the name is missing; write, for example, name = \"n1\"".to_owned());
         };
         if name.as_str().starts_with('-')
             || name.as_str().chars().any(|c| c.is_control() || c.is_whitespace())
         {
             return Err(format!(
-                "[[host]]: the name '{}' cannot be given to a command; write letters, digits, dots and dashes",
+                "[[host]]: the name '{}' cannot be used on a command line; use letters, digits, dots and dashes",
                 name.as_str().escape_debug()
             ));
         }
@@ -273,7 +273,7 @@ impl Hosts {
                 locality.tiers().iter().find(|(key, value)| key.is_empty() || value.is_empty())
         {
             return Err(format!(
-                "[[host]] host {name}: locality = \"{}\": each tier is key=value; write such as {}=north",
+                "[[host]] host {name}: locality = \"{}\": each tier is key=value; write, for example, {}=north",
                 locality.to_string().escape_debug(),
                 if key.is_empty() { "region" } else { key }
             ));
@@ -285,13 +285,11 @@ impl Hosts {
         host.owner = owner;
         host.validate().map_err(|e| format!("[[host]] {e}"))?;
         if self.reach.contains_key(&name) {
-            return Err(format!(
-                "[[host]]: the name '{name}' stands there twice; give each a name of its own"
-            ));
+            return Err(format!("[[host]]: the name '{name}' appears twice; give each a name of its own"));
         }
         if name.as_str().chars().all(|c| c.is_ascii_digit()) {
             return Err(format!(
-                "[[host]]: the name '{name}' is a number, which commands take for a node id; give it another name"
+                "[[host]]: the name '{name}' is a number, which commands treat as a node id; give it another name"
             ));
         }
         let Some(address) = host.rpc_address() else {
@@ -302,12 +300,12 @@ impl Hosts {
         };
         if address.port() == Some(0) {
             return Err(format!(
-                "[[host]] host {name}: {address} has port 0, at which no node is found; write its port"
+                "[[host]] host {name}: {address} has port 0, where no node can be reached; write its port"
             ));
         }
         if let Some(other) = self.kwbase.iter().find(|h| h.rpc_address().as_ref() == Some(&address)) {
             return Err(format!(
-                "[[host]]: hosts {} and {name} have one address; give each its own",
+                "[[host]]: hosts {} and {name} have the same address; give each its own",
                 other.name
             ));
         }

@@ -60,7 +60,9 @@ impl SqlSpec {
     pub(super) fn resolve(&self, base: &Path, secure: bool, has_credentials: bool) -> Result<Sql, String> {
         let user = self.user.clone().unwrap_or_else(|| "root".to_owned());
         if user.is_empty() || user.contains(['/', '\0']) {
-            return Err(format!("[sql]: user = '{user}' is no user name; write root or another admin"));
+            return Err(format!(
+                "[sql]: user = '{user}' is not a valid user name; write root or another admin"
+            ));
         }
         let password =
             password("[sql]", "password", base, self.password_file.clone(), self.password_env.clone())?;
@@ -76,10 +78,9 @@ impl SqlSpec {
         }
         let time = |name: &str, given: Option<SignedDuration>, default: u64| match given {
             None => Ok(Duration::from_secs(default)),
-            Some(d) => Duration::try_from(d)
-                .ok()
-                .filter(|d| !d.is_zero())
-                .ok_or_else(|| format!("[sql]: {name} = {d:#} is no time to wait; write such as \"30s\"")),
+            Some(d) => Duration::try_from(d).ok().filter(|d| !d.is_zero()).ok_or_else(|| {
+                format!("[sql]: {name} = {d:#} is not positive; expected a value such as \"30s\"")
+            }),
         };
         Ok(Sql {
             user,

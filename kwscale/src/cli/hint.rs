@@ -111,7 +111,7 @@ fn of_command(wrong: &str, typed: &[String]) -> Vec<String> {
         "recommission" => {
             let nodes = needed(rest);
             let command = ["recommission"].into_iter().chain(nodes.iter().map(String::as_str));
-            return tip("take the mark back", &Vec::from_iter(command));
+            return tip("recommission a node", &Vec::from_iter(command));
         }
         "undo" | "rollback" | "abort" => return tip("undo an operation", &["resume", "--undo"]),
         "continue" | "retry" => return tip("continue an operation", &["resume"]),
@@ -163,7 +163,7 @@ fn of_change(change: &str, before: &[String], rest: &[String], typed: &[String])
     if takes_change(before) {
         return Some(vec![format!("write: {line}")]);
     }
-    let mut tips = vec![format!("plan the change first, which does nothing yet: {line}")];
+    let mut tips = vec![format!("plan the change first, which changes nothing yet: {line}")];
     // Such a plan needs a consent, and prints the command that has it.
     if !words.iter().any(|word| word.starts_with("--wipe-old-data")) {
         tips.push(format!("then carry it out: {}", accepted(&["apply", &output?], &["--journal"], typed)?.0));
@@ -182,15 +182,15 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
     let is_init = words.iter().any(|word| word == "init");
     let tip = match name {
         "--dry-run" | "--dryrun" if takes_change(words) => "plan and check change nothing: leave it out",
-        "--dry-run" | "--dryrun" => "plan changes nothing, and show tells what apply would do with a plan",
+        "--dry-run" | "--dryrun" => "plan changes nothing, and show prints what apply would do with a plan",
         "--yes" | "-y" if takes_change(words) => {
-            "plan and check ask nothing: leave it out, and give it to apply"
+            "plan and check do not prompt: leave it out, and pass it to apply"
         }
         "-y" => "write: --yes",
-        "--force" | "-f" => "nothing is forced: what is refused is refused with what helps",
+        "--force" | "-f" => "nothing can be forced: each refusal explains how to fix its cause",
         "--json" => "write: --format json",
         "--host" if takes_change(words) => {
-            "the cluster's file names the gateways; name what joins or leaves without an option, such as: scale-in n4 n5"
+            "the configuration names the gateways; name what joins or leaves without an option, such as: scale-in n4 n5"
         }
         "--node" | "--nodes" | "--hosts" if takes_change(words) => {
             "name nodes and hosts without an option, such as: scale-in n4 n5"
@@ -201,7 +201,7 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
         "--host" | "--seed" | "--insecure" | "--certs-dir" | "--certs" | "--user" | "--url" => {
             return vec![of_connection(words)];
         }
-        "--config" | "--file" | "-c" => "the cluster's file is named with --cluster FILE",
+        "--config" | "--file" | "-c" => "the configuration file is set with --cluster FILE",
         _ => return Vec::new(),
     };
     vec![tip.to_owned()]
@@ -209,7 +209,7 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
 
 /// Turns the options by which `kwbase` reaches a node into the command that writes the cluster's file.
 fn of_connection(words: &[String]) -> String {
-    let file = "the cluster's file says how it is reached";
+    let file = "the configuration defines how the cluster is reached";
     let value = |names: &[&str]| without(names, words).1;
     let mut seed = value(&["--host", "--seed"]).unwrap_or_default();
     if Address::new(&seed).port().is_none() {
@@ -284,7 +284,7 @@ mod tests {
             ("scale-in n4 -o x", "kwscale apply x\n"),
             ("apply scale-in n4", "kwscale plan scale-in n4 -o plan.json"),
             ("plan scale-in n4 --dry-run", "leave it out"),
-            ("apply p.json --dry-run", "show tells what apply would do"),
+            ("apply p.json --dry-run", "show prints what apply would do"),
             ("status --json", "--format json"),
             ("status --host a --port 1 --insecure --cluster c", "kwscale init --seed a:1 --cluster c\n"),
             ("status --host a:1 --cluster /dev/null", "leave this option out"),

@@ -211,9 +211,9 @@ impl RequestOptions {
         if given.is_empty() {
             return Ok(());
         }
-        let (means, it) = if given.len() == 1 { ("means", "it") } else { ("mean", "them") };
+        let (has, it) = if given.len() == 1 { ("has", "it") } else { ("have", "them") };
         Err(Failure::usage(format!(
-            "{} {means} nothing for a {kind}, in which {why}: leave {it} out",
+            "{} {has} no effect on a {kind}, in which {why}: leave {it} out",
             given.join(" and ")
         )))
     }

@@ -81,7 +81,7 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
         if json { ui.print(outcome.json(round)) } else { outcome.print(ui) }
     }
     if lost > 0 {
-        ui.say(format_args!("kwscale: no further round on {lost} of {total} hosts"));
+        ui.say(format_args!("kwscale: no further rounds on {lost} of {total} hosts"));
     }
     if !failed.is_empty() {
         ui.say(format_args!("kwscale: failed on {} of {total} hosts", failed.len()));
@@ -91,7 +91,7 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
 
 /// Waits while the transport ends the commands that were dropped, and says if some may still run.
 async fn wait_for_ends(ui: &Ui, fleet: &dyn HostTransport, mut signals: StopSignals) {
-    ui.say("kwscale: interrupted; ending the commands (again to leave at once)");
+    ui.say("kwscale: interrupted; ending the commands (interrupt again to exit at once)");
     let idle = tokio::select! {
         idle = tokio::time::timeout(ENDING, fleet.wait_idle()) => idle.ok(),
         () = signals.next() => None,
@@ -175,23 +175,24 @@ impl Outcome {
             }
             Ok(Some(output)) if cut(output) => (
                 format!("its output was cut at {OUTPUT_MIB} MiB"),
-                "let it print less, or print into a file on the host",
+                "reduce its output, or redirect it to a file on the host",
             ),
             Ok(_) => return None,
             Err(e) => {
                 let why = e.chain();
                 let cure = match e.kind() {
-                    Kind::Unreachable => "see that the host is up and that its SSH server listens there",
+                    Kind::Unreachable => "check that the host is up and that its SSH server listens there",
                     Kind::Config if SshFault::of(e) == Some(SshFault::Passphrase) => {
-                        "an encrypted key is opened with KWSCALE_KEY_PASSPHRASE where --key names it, by an agent elsewhere"
+                        "set KWSCALE_KEY_PASSPHRASE for an encrypted key given with --key; otherwise add the \
+                         key to an agent"
                     }
                     // What was not trusted, not let in or not understood says itself what helps.
                     Kind::Authentication | Kind::Config | Kind::Unsupported => return Some(plain(&why)),
-                    Kind::ConnectionLost => "it may have been done: look at the host before trying again",
-                    Kind::Deadline => "give a longer --deadline, or something that ends",
-                    Kind::NotFound => "make or install it there, or name another",
-                    Kind::Denied => "allow it to that user on the host, or take another user",
-                    _ => "correct what is named",
+                    Kind::ConnectionLost => "it may have completed: check the host before trying again",
+                    Kind::Deadline => "give a longer --deadline, or a command that terminates",
+                    Kind::NotFound => "create or install it there, or name another",
+                    Kind::Denied => "grant that user permission on the host, or use another user",
+                    _ => "fix the reported problem",
                 };
                 (why, cure)
             }
@@ -271,7 +272,7 @@ fn plain(text: &str) -> String {
 /// Reads what is to be done. Everything local is wrong before any host is asked.
 fn work(args: &ExecArgs) -> Result<Work, Failure> {
     let deadline = Duration::try_from(args.deadline)
-        .map_err(|_| Failure::usage(format!("--deadline {:#} is not a time to wait", args.deadline)))?;
+        .map_err(|_| Failure::usage(format!("--deadline {:#} is not a positive duration", args.deadline)))?;
     let command = |argv: &[&str]| {
         let command = Command::new(argv.iter().copied()).deadline(deadline);
         Command { output_cap: OUTPUT_MIB << 20, ..command }
@@ -294,7 +295,7 @@ fn work(args: &ExecArgs) -> Result<Work, Failure> {
         // A relative one would be looked for where the login begins, which is another directory with sudo.
         if !path.starts_with('/') || path.ends_with('/') || path.contains('\0') {
             return Err(Failure::usage(format!(
-                "--to '{}' is not the absolute path of a file: write its full name on the hosts, from / on",
+                "--to '{}' is not the absolute path of a file: write its full path on the hosts, starting with /",
                 path.escape_default()
             )));
         }
@@ -339,7 +340,7 @@ fn read_once(what: &str, path: &Path) -> Result<Vec<u8>, Failure> {
     if size > LARGEST || content.len() as u64 > LARGEST {
         let shown = path.display();
         return Err(Failure::usage(format!(
-            "{what} {shown} has more than {LARGEST} bytes: take one of at most so many"
+            "{what} {shown} has more than {LARGEST} bytes: use a smaller one"
         )));
     }
     Ok(content)

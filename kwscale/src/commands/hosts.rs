@@ -53,7 +53,7 @@ pub(crate) async fn hosts(ui: &Ui, global: &Global, names: &[String]) -> Result<
     if missing.is_empty() {
         return Ok(Exit::Done);
     }
-    ui.say(format_args!("kwscale: not every host could be looked at: {}", missing.join(", ")));
+    ui.say(format_args!("kwscale: not every host could be inspected: {}", missing.join(", ")));
     Ok(Exit::Refused)
 }
 
@@ -78,7 +78,7 @@ fn section(name: &HostName, facts: &Fact<HostFacts>) -> String {
             out.line("kwbase", build.unwrap_or_else(|| facts.build.to_string()));
             match &facts.machine {
                 Some(machine) => of_machine(&mut out, facts, machine),
-                None => out.line("machine", "it was not looked at"),
+                None => out.line("machine", "not inspected"),
             }
         }
     }
@@ -116,8 +116,8 @@ fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
             |p: &&NodeProcess| p.stores.iter().any(|s| facts.stores.iter().any(|own| own.path == *s));
         let own: Vec<String> = list.iter().filter(is_own).map(process).collect();
         match (own.is_empty(), list.len().saturating_sub(own.len())) {
-            (true, 0) => "none runs".to_owned(),
-            (true, others) => format!("none of this host runs, {others} with other stores"),
+            (true, 0) => "none is running".to_owned(),
+            (true, others) => format!("none for this host is running, {others} with other stores"),
             (false, 0) => own.join("\n"),
             (false, others) => format!("{}\nand {others} with other stores", own.join("\n")),
         }
@@ -129,7 +129,7 @@ fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
             Fact::Known(StoreContent::InUse(names)) => format!("holds data ({})", first_names(names)),
             Fact::Unknown(why) => format!("unknown ({why})"),
         };
-        let leads = store.leads_to.as_ref().map(|real| format!("; it leads to {real}"));
+        let leads = store.leads_to.as_ref().map(|real| format!("; it resolves to {real}"));
         let mounts = match &store.mounts {
             Fact::Known(places) if places.is_empty() => None,
             Fact::Known(places) => Some(format!("; mounted there: {}", first_names(places))),
@@ -178,7 +178,7 @@ fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
         });
     }
     shown(out, "left over", &machine.leftovers, |list| {
-        lines(list.iter().map(|l| format!("{} (mode {:03o}, of {})", l.path, l.mode, l.owner)))
+        lines(list.iter().map(|l| format!("{} (mode {:03o}, owner {})", l.path, l.mode, l.owner)))
     });
     out.line("unknown", machine.unknowns().join("\n"));
 }
@@ -227,7 +227,7 @@ fn limits(machine: &Machine) -> String {
 fn certificates(dir: &CertificateDirectory) -> String {
     let mut text = dir.path.clone();
     for file in &dir.files {
-        text.push_str(&format!("\n{} (mode {:03o}, of {})", file.name, file.mode, file.owner));
+        text.push_str(&format!("\n{} (mode {:03o}, owner {})", file.name, file.mode, file.owner));
         match &file.certificate {
             Some(Fact::Unknown(_)) if file.fault.is_some() => {}
             Some(Fact::Known(certificate)) => {

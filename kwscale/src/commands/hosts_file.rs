@@ -35,7 +35,7 @@ impl Target {
     fn parse(text: &str) -> Result<Self, &'static str> {
         let (host, port) = match text.strip_prefix('[').map(|rest| rest.split_once(']')) {
             Some(Some((host, ""))) => (host, None),
-            Some(Some((host, rest))) => (host, Some(rest.strip_prefix(':').ok_or("it has words after ']'")?)),
+            Some(Some((host, rest))) => (host, Some(rest.strip_prefix(':').ok_or("it has text after ']'")?)),
             Some(None) => return Err("its '[' is not closed"),
             None => match text.split_once(':') {
                 // More than one colon: an IPv6 address.
@@ -54,7 +54,7 @@ impl Target {
         let port = match port.map(str::parse) {
             None => None,
             Some(Ok(port)) if port > 0 => Some(port),
-            Some(_) => return Err("its port is not one of 1 to 65535"),
+            Some(_) => return Err("its port is not between 1 and 65535"),
         };
         Ok(Self { host: host.to_owned(), port })
     }
@@ -86,14 +86,14 @@ fn parse(text: &str) -> Result<Vec<Target>, String> {
         })?;
         if let Some(first) = seen.insert(target.address(), number) {
             return Err(format!(
-                ", line {number}: '{}' stands in line {first} already; write each host once",
+                ", line {number}: '{}' already appears on line {first}; write each host once",
                 target.name()
             ));
         }
         targets.push(target);
     }
     match targets.is_empty() {
-        true => Err(" names no host; write one a line".to_owned()),
+        true => Err(" names no host; write one per line".to_owned()),
         false => Ok(targets),
     }
 }
@@ -114,18 +114,18 @@ mod tests {
         for (text, why) in [
             ("", "names no host"),
             ("# none\n", "names no host"),
-            ("a\nb\na", "line 3: 'a' stands in line 1"),
-            ("db1:22\nDB1:22", "line 2: 'DB1:22' stands in line 1"),
-            ("::1\n[0:0::1]", "line 2: '0:0::1' stands in line 1"),
+            ("a\nb\na", "line 3: 'a' already appears on line 1"),
+            ("db1:22\nDB1:22", "line 2: 'DB1:22' already appears on line 1"),
+            ("::1\n[0:0::1]", "line 2: '0:0::1' already appears on line 1"),
             ("a\n-oProxyCommand=x", "line 2"),
             ("$(touch x)", "line 1"),
             ("a;reboot", "line 1"),
             ("a b", "line 1"),
             ("a\u{1b}[2J", "line 1"),
             ("ops@a", "--user"),
-            ("a:0", "1 to 65535"),
-            ("a:99999", "1 to 65535"),
-            ("a:ssh", "1 to 65535"),
+            ("a:0", "between 1 and 65535"),
+            ("a:99999", "between 1 and 65535"),
+            ("a:ssh", "between 1 and 65535"),
             ("[::1", "not closed"),
             ("[::1]22", "after ']'"),
             (":22", "line 1"),

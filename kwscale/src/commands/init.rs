@@ -61,9 +61,7 @@ fn seed(args: &InitArgs, dir: &Path) -> ClusterSpec {
 
 fn exists(file: &Path) -> Failure {
     let shown = file.display();
-    Failure::usage(format!(
-        "{shown} is there already, and is not written over; name another file with --cluster"
-    ))
+    Failure::usage(format!("{shown} already exists and is not overwritten; name another file with --cluster"))
 }
 
 /// Writes a file that is not there yet, whole or not at all.
@@ -101,12 +99,11 @@ fn tell(ui: &Ui, global: &Global, draft: &Draft) -> Result<(), Failure> {
 
 /// Returns the result and the advice. `open` names the hosts of which something is unknown.
 fn texts(global: &Global, hosts: &[&str], open: BTreeSet<&str>) -> [String; 2] {
-    let result =
-        format!("{} describes {} hosts: {}", global.cluster.display(), hosts.len(), hosts.join(", "));
+    let result = format!("{} lists {} hosts: {}", global.cluster.display(), hosts.len(), hosts.join(", "));
     let open = match Vec::from_iter(open).as_slice() {
         [] => String::new(),
         open => {
-            format!("Some things could not be found out: look at the comments for {}.\n", open.join(", "))
+            format!("Some values could not be determined: see the comments for {}.\n", open.join(", "))
         }
     };
     [result, format!("{open}next: {}", command(global, "status"))]

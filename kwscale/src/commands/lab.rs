@@ -50,10 +50,15 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
     if !(args.speed > 0.0 && args.speed <= FASTEST) {
-        return Err(Failure::usage(format!("--speed {} is not above 0 and up to {FASTEST}", args.speed)));
+        return Err(Failure::usage(format!(
+            "--speed {} is out of range: expected more than 0 and at most {FASTEST}",
+            args.speed
+        )));
     }
     if args.kwbase.is_some() && args.speed != 1.0 {
-        return Err(Failure::usage("--speed is for the twin: a real kwbase has no other speed than 1"));
+        return Err(Failure::usage(
+            "--speed is only for simulated nodes: a real kwbase always runs at speed 1",
+        ));
     }
     if let Some(kwbase) = &args.kwbase
         && !kwbase.is_file()
@@ -67,7 +72,7 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
     let deploy = args.method == MethodArg::DeploySh;
     if deploy && args.stores_per_node > 1 {
         return Err(Failure::usage(
-            "--method deploy.sh installs one store a node: leave --stores-per-node out",
+            "--method deploy.sh installs one store per node: leave --stores-per-node out",
         ));
     }
     let hosts = match args.hosts {
@@ -146,7 +151,7 @@ pub(super) async fn make(options: LabOptions, signals: &mut StopSignals) -> Resu
             if let Ok(lab) = Lab::open(&dir) {
                 blocking(move || lab::down(lab)).await?;
             }
-            Err(Failure::other("interrupted: what was started was ended again"))
+            Err(Failure::other("interrupted: everything that was started has been stopped"))
         }
     }
 }
@@ -163,7 +168,7 @@ pub(crate) async fn add(ui: &Ui, args: &LabAdd) -> Result<Exit, Failure> {
     } else {
         ui.print(&host.name);
     }
-    ui.say(format_args!("host {} at {} is described; no node was started", host.name, host.address));
+    ui.say(format_args!("host {} at {} is configured; no node was started", host.name, host.address));
     Ok(Exit::Done)
 }
 

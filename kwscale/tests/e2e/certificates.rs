@@ -225,7 +225,7 @@ pub(crate) fn certificates_are_made(case: &Case) {
     scene
         .kwscale(&["plan", "--certificates", "issue", "scale-out", &shared])
         .exit(2)
-        .says(&["one certificate directory", "certs_dir"]);
+        .says(&["share a certificate directory", "certs_dir"]);
 }
 
 /// A killed operation is not gone on with: what it left is told of, and removed before the next one begins.
@@ -268,9 +268,9 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
     }
     let (dir, key) = (new.display().to_string(), new.join("ca.key").display().to_string());
     scene.kwscale(&["hosts"]).exit(0).says(&[
-        &format!("{dir} (mode 700, of "),
-        &format!("{dir}/client.root.key (mode 600, of "),
-        &format!("{key} (mode 644, of "),
+        &format!("{dir} (mode 700, owner "),
+        &format!("{dir}/client.root.key (mode 600, owner "),
+        &format!("{key} (mode 644, owner "),
     ]);
     scene.kwscale(&["check", "--certificates", "issue", "scale-out", "n7"]).exit(0).says(&[
         "host-leftovers",

@@ -176,7 +176,7 @@ pub(crate) fn exec_tells_what_failed(case: &Case) {
         assert!(out.stderr.contains(&good) && !out.stderr.contains("cure"), "{}", out.stderr);
     }
     fails(&["no-such-program"], &["no-such-program"]);
-    fails(&["sleep", "300"], &["2s", "ended"]);
+    fails(&["sleep", "300"], &["2s", "terminated"]);
     // Not all that it printed is here. Nobody reads what a daemon prints, and it is no failure.
     for (end, words) in [("", good.as_str()), ("; exit 7", "exit code 7")] {
         let flood = format!("yes {} | head -c 5000000{end}", "y".repeat(200));
@@ -204,7 +204,7 @@ pub(crate) fn exec_tells_what_failed(case: &Case) {
         args[key] = key_file;
         fleet.case.kwscale(&args.iter().map(String::as_str).collect::<Vec<_>>())
     };
-    with_key(fleet.path("stranger")).exit(3).says(&["did not let", "stranger", "give a user"]);
+    with_key(fleet.path("stranger")).exit(3).says(&["rejected the login", "stranger", "give a user"]);
     sshd::key(fleet.server.dir.path(), "locked", "ed25519", "secret");
     with_key(fleet.path("locked")).exit(2).says(&["encrypted", "KWSCALE_KEY_PASSPHRASE"]);
     // By what is wrong with it, not by what it is called.
@@ -382,10 +382,10 @@ pub(crate) fn exec_on_the_hosts_of_a_cluster(case: &Case) {
         args.extend(more);
         case.kwscale(&args)
     };
-    let out = exec(&[]).exit(3).says(&["failed on 3 of 5 hosts", "no further round on 3 of 5 hosts"]);
+    let out = exec(&[]).exit(3).says(&["failed on 3 of 5 hosts", "no further rounds on 3 of 5 hosts"]);
     let ran = ["far: over ssh\n", "near: \n"].map(|line| out.stdout.matches(line).count());
     assert_eq!((ran, out.stdout.lines().count()), ([2, 2], 4), "{}", out.stdout);
-    for (name, why) in [("proxied", "ProxyJump"), ("keyless", "IdentityFile"), ("wrong", "in a circle")] {
+    for (name, why) in [("proxied", "ProxyJump"), ("keyless", "IdentityFile"), ("wrong", "form a cycle")] {
         let told = out.stderr.lines().filter(|l| l.starts_with(&format!("kwscale: {name}: ")));
         let told: Vec<&str> = told.collect();
         assert!(told.len() == 1 && told[0].contains(why) && !told[0].contains("SSH server"), "{told:?}");
@@ -401,7 +401,7 @@ pub(crate) fn exec_on_the_hosts_of_a_cluster(case: &Case) {
     );
     // So it does elsewhere.
     let out = case.kwscale(&["--cluster", &cluster, "hosts"]).exit(3).says(&["ProxyJump", "IdentityFile"]);
-    assert!(out.stderr.contains("could be looked at: keyless, proxied, wrong\n"), "{}", out.stderr);
+    assert!(out.stderr.contains("could be inspected: keyless, proxied, wrong\n"), "{}", out.stderr);
     // What is wrong for all of them is told once, and nothing runs.
     fleet.file("ssh_config", format!("Host other\n  NoSuchKeyword x\n{more}"));
     let out = exec(&[]).exit(2).says(&["ssh_config: line 2", "configuration option"]);

@@ -37,7 +37,7 @@ pub(crate) fn a_running_cluster_is_described(case: &Case) {
     }
 
     let before = fs::read_to_string(&file).unwrap();
-    lab.with(&file, &["init", "--seed", &seed]).exit(2).says(&["there already", "--cluster"]);
+    lab.with(&file, &["init", "--seed", &seed]).exit(2).says(&["already exists", "--cluster"]);
     assert_eq!(fs::read_to_string(&file).unwrap(), before);
     let other = lab.path("other.toml");
     lab.with(&other, &["init"]).exit(2).says(&["--seed", "kwscale init --seed"]);
@@ -66,7 +66,7 @@ pub(crate) fn status_is_soon_there(case: &Case) {
     // The liveness of the dead ends.
     case.until("nobody answers", 30, || lab.kwscale(&["status"]).code == Some(3));
     let begun = Instant::now();
-    let said = lab.kwscale(&["status"]).exit(3).says(&["said nothing", "more than half of its members"]);
+    let said = lab.kwscale(&["status"]).exit(3).says(&["sent nothing", "more than half of its members"]);
     let took = begun.elapsed();
     assert!(gone.iter().all(|address| said.stderr.contains(address)), "{}", said.stderr);
     // 8.5 s on an idle machine.

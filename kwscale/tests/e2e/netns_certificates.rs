@@ -299,7 +299,7 @@ pub(crate) fn issued_and_carried(case: &Case) {
         .lab
         .with(&file, &["plan", "scale-in", "n1"])
         .exit(3)
-        .says(&["ca-key-last", "there is no such file"]);
+        .says(&["ca-key-last", "the file does not exist"]);
     fs::create_dir(&safe).unwrap();
     let (dir, other) =
         (format!("--certs-dir={}", safe.display()), format!("--ca-key={}/ca.key", safe.display()));

@@ -341,7 +341,7 @@ fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
          tar -czf {ARCHIVE} -C made ./ca.key ./ca.crt"
     );
     for (how, words) in [
-        (format!("echo garbage >{ARCHIVE}"), "no archive of ca.crt and ca.key alone"),
+        (format!("echo garbage >{ARCHIVE}"), "not an archive of only ca.crt and ca.key"),
         (format!("tar -czf {ARCHIVE} -C /etc/kaiwudb/certs ./ca.crt"), "it holds ca.crt"),
         (other, "of another authority"),
     ] {

@@ -103,12 +103,12 @@ fn at_full_speed(lab: &TestLab<'_>) {
     lab.rewrite(|text| text[..text.find("[[host]]").unwrap()].to_owned());
     let plan = lab.path("in.json");
     lab.kwscale(&["plan", "--pace", "full", "-o", &plan, "scale-in", "5"]).exit(0).says(&[
-        "by the admin RPC (control = \"rpc\" of the cluster's file; node 1 at",
+        "by the admin RPC (control = \"rpc\" in the configuration file; node 1 at",
         "asking servers from the start to look at these ranges",
     ]);
     lab.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&[
         "by the admin RPC",
-        "times a server was asked to look at a range",
+        "requests to process a range",
         "node 5 is removed",
     ]);
 }
@@ -143,7 +143,7 @@ pub(crate) fn certificates(case: &Case) {
     };
     for (from, name, words) in [
         (&theirs, "root", "the node refused the client certificate"),
-        (&certs, "alice", "give that of root or node"),
+        (&certs, "alice", "use the certificate of root or node"),
     ] {
         for file in ["crt", "key"] {
             let to = mixed.join(format!("client.root.{file}"));
@@ -152,10 +152,10 @@ pub(crate) fn certificates(case: &Case) {
         }
         let file = as_alice("rpc");
         for command in commands {
-            refused(&lab, &file, command, &["which control = \"rpc\" demands, cannot be had", words]);
+            refused(&lab, &file, command, &["not available, but control = \"rpc\" requires it", words]);
         }
         lab.with(&as_alice("auto"), &["plan", "scale-in", "4", "--verbose"]).exit(3).says(&[
-            "the admin RPC cannot be had: ",
+            "the admin RPC is not available: ",
             words,
             "the very certificate that a member refused",
         ]);

@@ -66,7 +66,7 @@ pub(crate) fn over_ssh(case: &Case) {
     // A login that is not let in is told, and is no reason to think that a host is free.
     lab.with(&file, &["hosts", "n5"]).exit(0).says(&["n5", "holds data", sshd::user().as_str()]);
     fs::write(server.path("authorized_keys"), "").unwrap();
-    lab.with(&file, &["hosts", "n5"]).exit(3).says(&["n5", "could be looked at"]);
+    lab.with(&file, &["hosts", "n5"]).exit(3).says(&["n5", "could be inspected"]);
     fs::remove_dir_all(lab.inside("nodes/n5/store")).unwrap();
     lab.with(&file, &["plan", "scale-out", "n5"]).exit(3).says(&["n5", "cure"]);
 }

@@ -30,14 +30,14 @@ pub(crate) fn usage(case: &Case) {
     for command in ["plan", "check"] {
         case.kwscale(&["--cluster", &cluster, command, "scale-in", "n4", "--certificates", "issue"])
             .exit(2)
-            .says(&["--certificates means nothing for a scale-in", "no host joins"]);
+            .says(&["--certificates has no effect on a scale-in", "no host joins"]);
     }
     case.kwscale(&["--cluster", &cluster, "plan", "scale-in", "n4", "--wipe-old-data"])
         .exit(2)
-        .says(&["--wipe-old-data means nothing for a scale-in"]);
+        .says(&["--wipe-old-data has no effect on a scale-in"]);
     case.kwscale(&["--cluster", &cluster, "plan", "scale-out", "n4", "--drain", "--batch", "1"])
         .exit(2)
-        .says(&["--drain and --batch mean nothing for a scale-out", "no node leaves"]);
+        .says(&["--drain and --batch have no effect on a scale-out", "no node leaves"]);
     case.kwscale(&["plan", "scale-in", "n4", "--batch", "0"]).exit(2).says(&["--batch", "a number of nodes"]);
 
     case.kwscale(&["--cluster", &cluster, "plan", "-o", "/nonexistent/p.json", "scale-in", "4"])
