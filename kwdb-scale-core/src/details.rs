@@ -1,11 +1,12 @@
 //! Facts about a cluster beyond those of an [`Observation`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use crate::fact::Fact;
 use crate::observation::{Observation, Reply};
 use crate::rows::{Query, Rows, StartFlagsRow, StreamRow};
-use crate::topology::NodeId;
+use crate::topology::{Address, HostName, Locality, NodeId};
 use crate::version::Version;
 
 /// The first release that has streams.
@@ -25,6 +26,38 @@ pub struct Details {
     /// Nodes that an operation emptied and then stopped: the [`ended_there`](crate::execute::Ledger::ended_there) of this cluster's
     /// journals. The cluster cannot tell this, so `observe_details` leaves it empty.
     pub stopped: BTreeSet<NodeId>,
+    /// The caller's configuration, which checks compare with the cluster. `observe_details` leaves it empty.
+    pub configuration: Configuration,
+}
+
+/// The parts of a configuration that an [`Inventory`](crate::request::Inventory) has no fields for.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Configuration {
+    /// The settings of each host.
+    pub hosts: BTreeMap<HostName, ConfiguredHost>,
+    /// The seeds, if the configuration lists them explicitly.
+    pub seeds: Vec<Address>,
+    /// The IP addresses of the DNS names of hosts, nodes and seeds. Used only to warn and to refuse.
+    pub resolved: BTreeMap<String, BTreeSet<IpAddr>>,
+}
+
+/// The settings of a host.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct ConfiguredHost {
+    /// `true` if the host is the caller's own machine.
+    pub is_local: bool,
+    /// `true` if `deploy.sh` starts its node.
+    pub uses_deploy_script: bool,
+    /// The address at which its node listens for SQL.
+    pub sql_listen_address: Option<Address>,
+    /// The paths of its stores.
+    pub stores: Vec<String>,
+    /// Its time-series directories.
+    pub ts_stores: Vec<String>,
+    /// The locality of a new node.
+    pub locality: Option<Locality>,
 }
 
 impl Details {
@@ -39,12 +72,12 @@ impl Details {
         });
         let has_no_streams = || observation.version().known().is_some_and(|version| *version < STREAMS_SINCE);
         Self {
-            stopped: BTreeSet::new(),
             streams: streams.or_else(|| has_no_streams().then(|| Fact::Known(Vec::new()))),
             start_flags: find(&replies, &Query::StartFlags, |rows| match rows {
                 Rows::StartFlags(rows) => Some(rows.clone()),
                 _ => None,
             }),
+            ..Self::default()
         }
     }
 }

@@ -345,12 +345,16 @@ pub struct StartFlagsRow {
     pub node_id: NodeId,
     /// The flags of its last start.
     pub flags: Fact<SharedFlags>,
+    /// The value of its first `--store`.
+    pub store: Option<String>,
+    /// The value of its first `--ts-store`.
+    pub ts_store: Option<String>,
 }
 
 impl StartFlagsRow {
     /// Creates a row.
     pub fn new(node_id: NodeId, flags: Fact<SharedFlags>) -> Self {
-        Self { node_id, flags }
+        Self { node_id, flags, store: None, ts_store: None }
     }
 }
 

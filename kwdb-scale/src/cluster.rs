@@ -232,6 +232,7 @@ impl Cluster {
     /// Reads the facts that an observation has no fields for. A query that fails gives an unknown fact.
     pub async fn details(&self, observation: &Observation) -> Details {
         let mut details = observe_details(&*self.ports().facts, observation).await;
+        details.configuration = self.configuration(observation).await;
         let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
         // Without its journal a node counts as one that died, which is the safe side.
         if let Some(cluster) = observation.cluster_id.known().filter(|_| has_removed)
@@ -247,7 +248,7 @@ impl Cluster {
     /// # Errors
     /// [`Error::Refused`] with every reason, and what helps.
     pub async fn plan_for(&self, observation: &Observation, request: &Request) -> Result<Plan, Error> {
-        let added = self.added(observation, request).await;
+        let added = self.findings(observation, request);
         let mut plan = match plan_with(observation, &self.details(observation).await, request, self.policy())
         {
             Ok(plan) => plan,
@@ -274,14 +275,10 @@ impl Cluster {
     pub async fn assess_for(&self, observation: &Observation, request: &Request) -> Assessment {
         let mut assessment =
             assess_with(observation, &self.details(observation).await, request, self.policy());
-        assessment.findings.extend(self.added(observation, request).await);
+        assessment.findings.extend(self.findings(observation, request));
         self.refuse_warnings(&mut assessment.findings);
         assessment.findings.sort_by_key(|finding| Reverse(finding.severity));
         assessment
-    }
-
-    async fn added(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
-        [self.findings(observation, request), self.described(observation, Some(request)).await].concat()
     }
 
     /// What the checks of the caller find.

@@ -66,7 +66,6 @@
 //! | `sim` | no | `Cluster::simulated`, and the simulated KWDB in the `sim` module |
 
 mod access;
-mod aliases;
 mod builder;
 mod change;
 mod cluster;

@@ -10,7 +10,7 @@ use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::execute::{ExecuteError, Operation as CoreOperation, Remains, clean_certificates};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::Step;
+use kwdb_scale_core::plan::{Plan, Step};
 use kwdb_scale_core::ports::{Journal, LockGuard, PortError, PortErrorKind, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{ClusterId, HostName, NodeClass, NodeId};
@@ -88,14 +88,7 @@ impl Cluster {
             _ => None,
         });
         self.0.access.may_certify(certified)?;
-        if !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty() {
-            let observation = self.look(Some(&plan.request)).await?;
-            let mut findings = [plan.findings.clone(), self.findings(&observation, &plan.request)].concat();
-            self.refuse_warnings(&mut findings);
-            if findings.iter().any(|f| f.severity == Severity::Refuse) {
-                return Err(Error::Refused(Refusal::new(findings, &observation, &plan.request)));
-            }
-        }
+        self.check_again(plan, clean).await?;
         // An operation that runs has a journal like one that was cut off, so the lock is held while they are read.
         let _held = self.lock("a look at older operations").await?;
         let history = self.history_of(&plan.cluster_id).await?;
@@ -104,6 +97,31 @@ impl Cluster {
         }
         let left = if clean { self.clean(&history).await } else { Vec::new() };
         Ok(left.iter().map(ToString::to_string).collect())
+    }
+
+    /// Repeats the checks that the preflight cannot run: the caller's own and, with `configuration`, those of the configuration.
+    async fn check_again(&self, plan: &Plan, configuration: bool) -> Result<(), Error> {
+        let request = &plan.request;
+        let (observation, mut findings) =
+            if !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty() {
+                let observation = self.look(Some(request)).await?;
+                let findings = [plan.findings.clone(), self.findings(&observation, request)].concat();
+                (observation, findings)
+            } else if configuration
+                && self.0.access.real().is_some()
+                && let Ok(observation) = self.observe().await
+            {
+                (observation, Vec::new())
+            } else {
+                // The preflight refuses a cluster that cannot be read.
+                return Ok(());
+            };
+        findings.extend(self.described(&observation, Some(request)).await);
+        self.refuse_warnings(&mut findings);
+        if findings.iter().any(|f| f.severity == Severity::Refuse) {
+            return Err(Error::Refused(Refusal::new(findings, &observation, request)));
+        }
+        Ok(())
     }
 
     async fn lock(&self, label: &str) -> Result<Box<dyn LockGuard>, Error> {

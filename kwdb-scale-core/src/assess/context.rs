@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::details::Details;
+use crate::details::{Configuration, Details};
 use crate::fact::Fact;
 use crate::health::{RangeHealth, range_health};
 use crate::observation::{HostMap, Node, Observation};
@@ -70,6 +70,13 @@ impl<'a> Context<'a> {
             staying: obs.of_class(NodeClass::Member).filter(|n| !leaves(n)).collect(),
             at_first: obs.of_class(NodeClass::Member).filter(|n| !first.contains(&n.id)).collect(),
         }
+    }
+
+    /// Returns the caller's configuration, unless it has no hosts and no seeds.
+    pub(crate) fn configuration(&self) -> Option<&'a Configuration> {
+        self.details
+            .map(|details| &details.configuration)
+            .filter(|config| !config.hosts.is_empty() || !config.seeds.is_empty())
     }
 
     /// Whether the cluster is known to run in single-replica mode.

@@ -139,6 +139,14 @@ pub fn assess_with(obs: &Observation, details: &Details, request: &Request, poli
     run_checks(obs, Some(details), request, policy)
 }
 
+/// Runs only the checks that compare [`Details::configuration`] with the cluster. They need no facts about hosts.
+pub fn check_configuration(obs: &Observation, details: &Details, request: &Request) -> Vec<Finding> {
+    let (change, policy) = (resolve(obs, request).0, Policy::default());
+    let context = Context::new(obs, Some(details), request, &policy, &change);
+    let checks = catalogue().iter().filter(|check| checks::CONFIGURATION.contains(&check.name));
+    checks.flat_map(|check| check.run(&context)).collect()
+}
+
 fn run_checks(
     obs: &Observation,
     details: Option<&Details>,

@@ -7,7 +7,7 @@ use crate::rows::{
     ClusterRow, JobRow, LeaseRow, LivenessRow, NodeRow, RangeKind, RangeRow, ReplicaCountRow, SettingRow,
     StartFlagsRow, StoreRow, StreamRow, ZoneRow,
 };
-use crate::start_command::SharedFlags;
+use crate::start_command::{Arguments, SharedFlags};
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
 
 pub(super) fn cluster(c: &Cells<'_>) -> Result<ClusterRow, StatementError> {
@@ -240,14 +240,25 @@ pub(super) fn setting(c: &Cells<'_>) -> Result<SettingRow, StatementError> {
 /// Keeps only the shared flags, because other arguments may be secrets.
 pub(super) fn start_flags(c: &Cells<'_>) -> Result<StartFlagsRow, StatementError> {
     let args = c.text("args").and_then(|json| serde_json::from_str::<Vec<String>>(json).ok());
-    let flags =
-        args.map_or_else(|| Fact::unknown("args is not a list of words"), |args| SharedFlags::parse(&args));
-    Ok(StartFlagsRow::new(NodeId(c.required_number("node_id")?), flags))
+    let node_id = NodeId(c.required_number("node_id")?);
+    let Some(args) = args else {
+        return Ok(StartFlagsRow::new(node_id, Fact::unknown("args is not a list of words")));
+    };
+    let arguments = Arguments::parse(&args);
+    let first = |name| arguments.all(name).next().map(str::to_owned);
+    Ok(StartFlagsRow {
+        node_id,
+        flags: SharedFlags::parse(&args),
+        store: first("store"),
+        ts_store: first("ts-store"),
+    })
 }
 
 pub(super) fn start_flags_cells(r: &StartFlagsRow) -> Vec<Option<String>> {
-    let args = r.flags.known().and_then(|flags| serde_json::to_string(&flags.command()).ok());
-    vec![Some(r.node_id.0.to_string()), args]
+    let stores = [("store", &r.store), ("ts-store", &r.ts_store)];
+    let stores = stores.iter().filter_map(|(name, value)| Some(format!("--{name}={}", value.as_ref()?)));
+    let args = r.flags.known().map(|flags| flags.command().into_iter().chain(stores).collect::<Vec<_>>());
+    vec![Some(r.node_id.0.to_string()), args.and_then(|args| serde_json::to_string(&args).ok())]
 }
 
 pub(super) fn stream(c: &Cells<'_>) -> Result<StreamRow, StatementError> {

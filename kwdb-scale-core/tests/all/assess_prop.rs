@@ -218,7 +218,7 @@ fn need(factor: u32, members: u32) -> u32 {
 }
 
 /// Checks whose findings the generated clusters cannot bring about, or that the request alone decides.
-const OTHERS: [&str; 33] = [
+const OTHERS: [&str; 35] = [
     "targets-known",
     "hosts-known",
     "cluster-readable",
@@ -254,6 +254,9 @@ const OTHERS: [&str; 33] = [
     // `assess` has its cases.
     "gone-down",
     "settings-writable",
+    // `configuration` has their cases.
+    "host-alias",
+    "host-ts-store",
 ];
 
 fn judge(spec: &Spec) -> Result<Option<bool>, TestCaseError> {

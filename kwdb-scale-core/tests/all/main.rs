@@ -13,6 +13,7 @@ mod assess_docs;
 mod assess_health;
 mod assess_hosts;
 mod assess_prop;
+mod configuration;
 mod deploy_adapter;
 mod docs_links;
 mod imports;

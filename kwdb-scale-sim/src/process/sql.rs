@@ -104,6 +104,18 @@ impl Front {
             // Without the role these tables leave out what others own.
             Rows::Zones(rows) if !admin => rows.clear(),
             Rows::Jobs(rows) if !admin => rows.clear(),
+            // The model has no directories.
+            Rows::StartFlags(rows) => {
+                for command in self.hub().start_commands() {
+                    let Some(row) = rows.iter_mut().find(|row| row.node_id == command.node_id) else {
+                        continue;
+                    };
+                    let first = |name| {
+                        command.flags().into_iter().find(|(flag, _)| flag == name).map(|(_, value)| value)
+                    };
+                    (row.store, row.ts_store) = (first("store"), first("ts-store"));
+                }
+            }
             _ => {}
         }
         let (columns, mut rows) = statement::encode(query, &answer.rows, answer.server_time);

@@ -1,10 +1,12 @@
 //! The catalogue. Each row is a check: its name, its severity for each kind of change, what must hold, and where
 //! the rule comes from. `docs/checks.md` repeats the table; a test keeps the two equal.
 
+mod addresses;
 mod authority;
 mod capacity;
 mod certificates;
 mod cluster;
+mod configuration;
 mod flags;
 mod gone;
 mod holders;
@@ -61,13 +63,10 @@ impl Check {
         let Some(severity) = self.severity(context.change.kind) else { return Vec::new() };
         (self.run)(context)
             .into_iter()
-            .map(|problem| Finding {
-                check: self.name.to_owned(),
-                severity,
-                message: problem.message,
-                evidence: problem.evidence,
-                cure: problem.cure,
-                retry: (severity == Severity::Refuse).then_some(problem.retry),
+            .map(|Problem { message, evidence, cure, retry, only_warns }| {
+                let severity = if only_warns { severity.min(Severity::Warn) } else { severity };
+                let retry = (severity == Severity::Refuse).then_some(retry);
+                Finding { check: self.name.to_owned(), severity, message, evidence, cure, retry }
             })
             .collect()
     }
@@ -79,11 +78,19 @@ struct Problem {
     evidence: Vec<String>,
     cure: Option<String>,
     retry: Retry,
+    /// `true` for a mild case of a check that can refuse.
+    only_warns: bool,
 }
 
 impl Problem {
     fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), evidence: Vec::new(), cure: None, retry: Retry::NeedsPerson }
+        Self {
+            message: message.into(),
+            evidence: Vec::new(),
+            cure: None,
+            retry: Retry::NeedsPerson,
+            only_warns: false,
+        }
     }
 
     /// An unknown fact: it weighs what a failed check weighs, for it is no pass.
@@ -348,6 +355,19 @@ static CATALOGUE: &[Check] = table! {
     "replica-moves", [NO INFO INFO NO], notes::moves,
         "how many replicas will move, together or in batches",
         "measured on a real V3.2.1 (docs/performance.md)";
+    // The configuration.
+    "host-alias", [REFUSE REFUSE REFUSE REFUSE], addresses::alias,
+        "no host's address is [another name](cluster-toml.md#addresses) of a member's; only a warning if neither is part of the change", "hosts and nodes are matched by the advertised address";
+    "host-ts-store", [REFUSE NO REFUSE NO], configuration::series_stores,
+        "a new host has one `ts_store` for each store, or none", "server/config.go";
+    "host-undescribed", [NO WARN WARN NO], configuration::missing_hosts,
+        "a host is configured for every leaving node", "a service may start a stopped node again";
+    "ts-store-undescribed", [NO WARN WARN NO], configuration::unseen_series_disks,
+        "members keep their time-series data where the configuration says", "kv_node_status.args";
+    "seeds", [WARN WARN WARN WARN], addresses::seeds,
+        "every seed is a member", "the caller's configuration";
+    "locality-tiers", [WARN NO WARN NO], configuration::other_tiers,
+        "a new host has the same locality tiers as most members, in the same order", "DiversityScore (roachpb/metadata.go)";
     // The notes of the page.
     "note-queries", [INFO INFO INFO NO], notes::queries, "queries may be incomplete meanwhile, by release", PAGE;
     "note-ts-ddl", [INFO INFO INFO NO], notes::ts_ddl, "DDL of time-series indexes may time out meanwhile", PAGE;
@@ -383,6 +403,10 @@ const HEALTH: [&str; 18] = [
     "jobs",
     "plan-facts",
 ];
+
+/// Checks that compare the caller's configuration with the cluster.
+pub(super) const CONFIGURATION: [&str; 6] =
+    ["host-alias", "host-ts-store", "host-undescribed", "ts-store-undescribed", "seeds", "locality-tiers"];
 
 /// Checks that refuse when too few live members remain.
 pub(super) const COUNT_MEMBERS: [&str; 3] = ["members-remain", "zone-need", "constraints-block"];
@@ -423,7 +447,7 @@ mod tests {
 
     #[test]
     fn listed_checks_are_in_the_catalogue() {
-        for name in HEALTH.into_iter().chain(COUNT_MEMBERS) {
+        for name in HEALTH.into_iter().chain(COUNT_MEMBERS).chain(CONFIGURATION) {
             assert!(CATALOGUE.iter().any(|c| c.name == name) || name == "plan-facts", "{name}");
         }
     }

@@ -282,6 +282,7 @@ fn objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Pro
         evidence: o.evidence,
         cure: o.cure,
         retry: o.retry.unwrap_or(Retry::NeedsPerson),
+        only_warns: false,
     };
     may_be_wiped(cx, host, old).objections.into_iter().map(problem).collect()
 }

@@ -155,16 +155,9 @@ pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
 
 /// Programs match on `Finding::check` and pass the names to `ClusterBuilder::refuse`.
 pub(crate) fn every_check_keeps_its_name(_: &Case) {
-    // These files create the findings that are not in the catalogue.
-    let sources =
-        ["kwdb-scale/src/described.rs", "kwdb-scale/src/aliases.rs", "kwdb-scale-core/src/plan/planner.rs"];
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let sources = sources.map(|file| fs::read_to_string(root.join(file)).unwrap()).concat();
     for name in sample("eec158e/checks.txt").lines() {
         let is_listed = catalogue().iter().any(|check| check.name == name);
-        assert!(
-            is_listed || sources.contains(&format!("Finding::new(\"{name}\"")),
-            "no check is named {name}"
-        );
+        // The planner, not a check, reports `plan-facts`.
+        assert!(is_listed || name == "plan-facts", "no check is named {name}");
     }
 }

@@ -1,0 +1,119 @@
+//! Compares the configured hosts with the nodes of the cluster.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::Problem;
+use super::addresses::{Alias, aliases};
+use crate::assess::Context;
+use crate::details::ConfiguredHost;
+use crate::fact::Fact;
+use crate::observation::Node;
+use crate::rows::StartFlagsRow;
+use crate::start_command::store_field;
+use crate::topology::{HostName, Locality, NodeClass};
+
+fn joining<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a HostName, &'a ConfiguredHost)> {
+    let config = cx.configuration();
+    cx.change.add.iter().filter_map(move |name| Some((name, config?.hosts.get(name)?)))
+}
+
+/// Finds leaving nodes without a host.
+pub(super) fn missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
+    if cx.details.is_none() || cx.is_gone() || cx.request.inventory.hosts.is_empty() {
+        return Vec::new();
+    }
+    let aliases = aliases(cx);
+    let has_alias = |n: &Node| {
+        aliases.iter().any(|(.., alias)| matches!(alias, Alias::Of { node, .. } if node.id == n.id))
+    };
+    let problem = |node: &&Node| {
+        let (id, address) = (node.id, node.address.known()?);
+        let message =
+            format!("no host is configured for {id} at {address}, so it is unknown if a service restarts it");
+        Some(Problem::new(message).cure("configure its host with the address that the node advertises"))
+    };
+    cx.leaving
+        .iter()
+        .filter(|node| cx.hosts.host_of(node).is_none() && !has_alias(node))
+        .filter_map(problem)
+        .collect()
+}
+
+pub(super) fn series_stores(cx: &Context<'_>) -> Vec<Problem> {
+    let counts = joining(cx).map(|(name, host)| (name, host.ts_stores.len(), host.stores.len()));
+    let problem = |(name, series, stores)| {
+        let message = format!(
+            "host {name} has {series} time-series directories for {stores} stores, so kwbase would not start"
+        );
+        Problem::new(message).cure("configure one ts_store for each store, or none")
+    };
+    counts.filter(|(_, series, stores)| *series > 0 && series != stores).map(problem).collect()
+}
+
+/// Finds members that keep time-series data elsewhere than configured. No check has measured those disks.
+pub(super) fn unseen_series_disks(cx: &Context<'_>) -> Vec<Problem> {
+    let (config, rows) =
+        match (cx.configuration(), cx.details.and_then(|details| details.start_flags.as_ref())) {
+            (Some(config), Some(Fact::Known(rows))) => (config, rows),
+            (Some(_), Some(Fact::Unknown(why))) => {
+                return vec![Problem::unknown("where members keep their time-series data is", why)];
+            }
+            _ => return Vec::new(),
+        };
+    let unseen = |row: &StartFlagsRow| {
+        let node = cx.obs.nodes.get(&row.node_id).filter(|node| node.class == NodeClass::Member)?;
+        let name = cx.hosts.host_of(node)?;
+        Some(format!("host {name} runs with {}", other_series_flag(config.hosts.get(name)?, row)?))
+    };
+    let lines: Vec<String> = rows.iter().filter_map(unseen).collect();
+    let problem = Problem::new(
+        "some time-series disks were not measured, because the configuration does not name them",
+    )
+    .cure("give each of these hosts the stores and the ts_store that its node runs with");
+    Vec::from_iter((!lines.is_empty()).then(|| problem.evidence(lines)))
+}
+
+/// Returns the flag of a node that puts its time-series data elsewhere than the configuration of its host does.
+fn other_series_flag(host: &ConfiguredHost, row: &StartFlagsRow) -> Option<String> {
+    // A relative path cannot be compared.
+    let differs =
+        |runs: &str, configured: &str| runs.starts_with('/') && Path::new(runs) != Path::new(configured);
+    match (&row.ts_store, host.ts_stores.first()) {
+        (Some(runs), Some(configured)) if !differs(runs, configured) => None,
+        (Some(runs), _) => Some(format!("--ts-store={runs}")),
+        (None, Some(_)) => Some("no --ts-store".to_owned()),
+        (None, None) => {
+            let runs = store_field(row.store.as_ref()?, "path")?;
+            differs(runs, host.stores.first()?).then(|| format!("--store={runs}"))
+        }
+    }
+}
+
+/// Finds new hosts whose locality has other tiers than most members'. KWDB spreads replicas by the tiers in their order.
+pub(super) fn other_tiers(cx: &Context<'_>) -> Vec<Problem> {
+    let tiers = |locality: &Locality| {
+        locality.tiers().iter().map(|(key, _)| key.clone()).collect::<Vec<_>>().join(", ")
+    };
+    let mut members: BTreeMap<String, usize> = BTreeMap::new();
+    for node in cx.obs.of_class(NodeClass::Member) {
+        let Some(locality) = node.locality.known() else { continue };
+        // KWDB generates this locality if none is given.
+        let is_given = locality.to_string() != format!("region=NODE{}", node.id.0);
+        *members.entry(if is_given { tiers(locality) } else { String::new() }).or_default() += 1;
+    }
+    let Some((usual, _)) = members.iter().max_by_key(|(_, count)| **count) else { return Vec::new() };
+    let whose = if members.len() == 1 { "the members" } else { "most members" };
+    let show = |tiers: &str| {
+        if tiers.is_empty() { "no locality".to_owned() } else { format!("the locality tiers {tiers}") }
+    };
+    let problem = |(name, host): (&HostName, &ConfiguredHost)| {
+        let own = host.locality.as_ref().map(tiers).unwrap_or_default();
+        let is_usual = own == *usual || usual.is_empty() && own == "region";
+        (!is_usual && !host.uses_deploy_script).then(|| {
+            Problem::new(format!("host {name} has {}, but {whose} have {}", show(&own), show(usual)))
+                .cure("give it the same tiers in the same order, because KWDB spreads replicas by them")
+        })
+    };
+    joining(cx).filter_map(problem).collect()
+}

@@ -1,0 +1,81 @@
+//! The check that finds a host whose address is another name of a member's.
+
+use kwdb_scale_core::assess::check_configuration;
+use kwdb_scale_core::details::{ConfiguredHost, Details};
+use kwdb_scale_core::request::InventoryHost;
+use kwdb_scale_core::topology::Address;
+
+use crate::support::{Cluster, scale_in};
+
+const TWO: [&str; 2] = ["10.0.0.1:1", "10.0.0.2:1"];
+
+/// Returns the findings on host h at `address`, for a scale-in of node 1. Other hosts have the addresses of `others`.
+fn findings(address: &str, is_local: bool, nodes: &[&str], others: &[&str]) -> Vec<String> {
+    let mut cluster = Cluster::new(3);
+    for (id, at) in (1..).zip(nodes) {
+        cluster.node_row(id).address = Some(Address::new(*at));
+    }
+    let mut request = cluster.request(scale_in(&[1]));
+    let host = |at: &str| InventoryHost { address: Address::new(at), sql_address: None, brpc_address: None };
+    request.inventory.hosts =
+        others.iter().map(|at| ((*at).into(), host(at))).chain([("h".into(), host(address))]).collect();
+    let (mut details, mut configured) = (Details::default(), ConfiguredHost::default());
+    configured.is_local = is_local;
+    details.configuration.hosts.insert("h".into(), configured);
+    let names = [
+        ("localhost", "127.0.0.1 ::1"),
+        ("db1", "10.0.0.1"),
+        ("pool", "10.0.0.1 10.0.0.2"),
+        ("bastion", "127.0.1.1"),
+    ];
+    let resolved =
+        names.map(|(name, ips)| (name.to_owned(), ips.split(' ').map(|ip| ip.parse().unwrap()).collect()));
+    details.configuration.resolved = resolved.into();
+    let found = check_configuration(&cluster.observe(), &details, &request);
+    found
+        .iter()
+        .filter(|f| f.check == "host-alias")
+        .map(|f| format!("{}: {}", f.severity, f.message))
+        .collect()
+}
+
+#[test]
+fn a_name_with_one_address_is_that_node() {
+    let expected = "refused: host h has the address db1:1, which is another name of node 1 (10.0.0.1:1)";
+    assert_eq!(findings("db1:1", false, &TWO, &[]), [expected]);
+    assert!(
+        findings("10.0.0.1:1", false, &["db1:1"], &[])
+            .concat()
+            .ends_with("is another name of node 1 (db1:1)")
+    );
+    for other in ["db1:2", "10.0.0.3:1", "nameless:1"] {
+        assert_eq!(findings(other, false, &TWO, &[]), [""; 0], "{other}");
+    }
+}
+
+#[test]
+fn a_name_with_several_addresses_refuses_only_for_the_leaving_node() {
+    let expected = [("refused", 1), ("warning", 2)].map(|(severity, id)| {
+        format!(
+            "{severity}: host h has the address pool:1, which may be another name of node {id} (10.0.0.{id}:1): a name has several \
+             IP addresses"
+        )
+    });
+    assert_eq!(findings("pool:1", false, &TWO, &[]), expected);
+}
+
+#[test]
+fn a_loopback_address_identifies_only_this_machine() {
+    let local = ["127.0.0.1:1"];
+    assert!(findings("localhost:1", true, &local, &[]).concat().contains("which is another name of node 1"));
+    assert!(
+        findings("localhost:1", false, &local, &[]).concat().contains("which may be another name of node 1")
+    );
+    let hidden = |others: &[&str]| findings("bastion:1", false, &TWO, others).concat();
+    assert!(hidden(&TWO[1..]).starts_with("refused: "), "the host of node 1 may have an owner");
+    assert!(
+        hidden(&TWO[..1])
+            .starts_with("warning: host h has the address bastion:1, which may be that of a member")
+    );
+    assert_eq!(hidden(&TWO), "", "each node has its host");
+}
