@@ -13,7 +13,7 @@ use kwdb_scale_core::execute::{ObserveOptions, Ports, observe, observe_details};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::{Plan as CorePlan, check as check_plan, gateways, plan_with};
+use kwdb_scale_core::plan::{Plan as CorePlan, check as check_plan, gateways, plan_assessed};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind};
 use kwdb_scale_core::request::{Inventory, Request};
@@ -22,7 +22,8 @@ use kwdb_scale_core::topology::{ClusterId, NodeClass};
 
 use crate::access::{Access, no_journal};
 use crate::change::Change;
-use crate::error::Error;
+use crate::cure::Cure;
+use crate::error::{Error, Refusal};
 use crate::operation::Last;
 use crate::plan::Plan;
 use crate::text;
@@ -248,27 +249,26 @@ impl Cluster {
     /// # Errors
     /// [`Error::Refused`] with every reason, and what helps.
     pub async fn plan_for(&self, observation: &Observation, request: &Request) -> Result<Plan, Error> {
-        let added = self.findings(observation, request);
-        let mut plan = match plan_with(observation, &self.details(observation).await, request, self.policy())
-        {
-            Ok(plan) => plan,
+        self.plan_assessed(observation, request, &self.assess_for(observation, request).await).await
+    }
+
+    /// Like [`plan_for`](Self::plan_for), but reuses the result of [`assess_for`](Self::assess_for).
+    ///
+    /// # Errors
+    /// As [`plan_for`](Self::plan_for).
+    pub async fn plan_assessed(
+        &self,
+        observation: &Observation,
+        request: &Request,
+        assessment: &Assessment,
+    ) -> Result<Plan, Error> {
+        match plan_assessed(observation, assessment.clone(), request, self.policy()) {
+            Ok(plan) => sound(&plan, Some(observation)).map(|()| Plan(plan)),
             Err(refusal) => {
-                let findings = [refusal.findings, added].concat();
-                return Err(self.refusal(findings, observation, request).await);
-            }
-        };
-        if !added.is_empty() || !self.0.extras.refuse.is_empty() {
-            plan.findings.extend(added);
-            self.refuse_warnings(&mut plan.findings);
-            if plan.findings.iter().any(|f| f.severity == Severity::Refuse) {
-                return Err(self.refusal(plan.findings, observation, request).await);
-            }
-            if let Ok(id) = plan.content_id() {
-                plan.id = id;
+                let cures = |finding: &Finding| Cure::of_assessed(assessment, finding, observation, request);
+                Err(self.refusal(Refusal::new(refusal.findings, cures), observation, request).await)
             }
         }
-        sound(&plan, Some(observation))?;
-        Ok(Plan(plan))
     }
 
     /// Runs every check on what was observed for a request: those of core, those on the description, and those of the caller.

@@ -62,16 +62,20 @@ impl Cluster {
                 observation.nodes.values().flat_map(|node| [node.address.known(), node.sql_address.known()]);
             let names = hosts.chain(nodes).flatten().chain(&config.seeds).map(Address::host);
             let names: BTreeSet<&str> = names.filter(|name| name.parse::<IpAddr>().is_err()).collect();
-            config.resolved = join_all(names.into_iter().map(resolve)).await.into_iter().collect();
+            config.resolved =
+                join_all(names.into_iter().map(async |name| (name.to_owned(), resolve(name).await)))
+                    .await
+                    .into_iter()
+                    .collect();
         }
         config
     }
 }
 
-/// Returns a name with its IP addresses, or with none if it cannot be resolved.
-async fn resolve(name: &str) -> (String, BTreeSet<IpAddr>) {
+/// Returns the IP addresses of a name, or none if it cannot be resolved.
+pub(crate) async fn resolve(name: &str) -> BTreeSet<IpAddr> {
     let found = tokio::time::timeout(RESOLVE, tokio::net::lookup_host((name, 0))).await;
-    (name.to_owned(), found.into_iter().flatten().flatten().map(|at| at.ip().to_canonical()).collect())
+    found.into_iter().flatten().flatten().map(|at| at.ip().to_canonical()).collect()
 }
 
 #[cfg(test)]

@@ -18,7 +18,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::cluster::Cluster;
-use crate::error::{Cure, Error};
+use crate::cure::Cure;
+use crate::error::Error;
 use crate::event::{Event, Events, Snapshot};
 use crate::live;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::assess::Severity;
 use kwdb_scale_core::execute::{ExecuteError, Operation as CoreOperation, Remains, clean_certificates};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
@@ -18,7 +18,8 @@ use kwdb_scale_local::operator;
 
 use crate::access::no_journal;
 use crate::cluster::{Cluster, sound};
-use crate::error::{Cure, Error, Refusal};
+use crate::cure::Cure;
+use crate::error::{Error, Refusal};
 use crate::event::{Events, Snapshot};
 use crate::history::{self, Damaged, History, Past, Why};
 use crate::live::Reader;
@@ -119,7 +120,9 @@ impl Cluster {
         findings.extend(self.described(&observation, Some(request)).await);
         self.refuse_warnings(&mut findings);
         if findings.iter().any(|f| f.severity == Severity::Refuse) {
-            return Err(Error::Refused(Refusal::new(findings, &observation, request)));
+            return Err(Error::Refused(Refusal::new(findings, |finding| {
+                Cure::of(finding, &observation, request)
+            })));
         }
         Ok(())
     }
@@ -365,11 +368,10 @@ impl Cluster {
     /// Why a change is refused. While an operation runs, its marks are not to be taken back; one that was cut off can be resumed.
     pub(crate) async fn refusal(
         &self,
-        findings: Vec<Finding>,
+        mut refusal: Refusal,
         observation: &Observation,
         request: &Request,
     ) -> Error {
-        let mut refusal = Refusal::new(findings, observation, request);
         let is_back = |cure: &Cure| matches!(cure, Cure::Recommission(_));
         let takes_back = refusal.cures.iter().any(is_back);
         match self.comes_first(observation).await {

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use futures_util::future::join_all;
 use kwdb_scale::{Change, Cluster, Cure, Error};
-use kwdb_scale_core::assess::{Choice, Finding, Retry, Severity};
+use kwdb_scale_core::assess::{Assessment, Choice, Finding, Remedy, Retry, Severity};
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::request::{Certificates, OldData, Options, Request};
-use kwdb_scale_core::topology::{HostName, NodeId};
+use kwdb_scale_core::topology::NodeId;
 
 use crate::cli::{Global, change_line, fitting};
 use crate::screen::quoted;
@@ -46,17 +46,17 @@ pub(crate) async fn commands(
     cluster: &Cluster,
     observation: &Observation,
     request: &Request,
-    findings: &[Finding],
+    assessment: &Assessment,
     output: Option<&Path>,
 ) -> Vec<String> {
-    let refused = findings.iter().any(|f| f.severity == Severity::Refuse);
+    let refused = assessment.refused();
     // What helps with a warning would pass for the cure of the refusal.
     let is_aside = |f: &Finding| refused && f.severity != Severity::Refuse;
-    let same = mended(request.options, findings)
+    let same = with_required_options(request.options, assessment)
         .map(|options| Change::from(request.operation.clone()).options(options));
     let (mut changes, mut others) = (Vec::from_iter(same), Vec::new());
-    for finding in findings.iter().filter(|f| !is_aside(f)) {
-        for cure in Cure::of(finding, observation, request) {
+    for finding in assessment.findings.iter().filter(|f| !is_aside(f)) {
+        for cure in Cure::of_assessed(assessment, finding, observation, request) {
             match cure {
                 Cure::Plan(change) | Cure::PlanIfGone(change) if !changes.contains(&change) => {
                     changes.push(change)
@@ -65,7 +65,10 @@ pub(crate) async fn commands(
                 _ => {}
             }
         }
-        others.extend(host_of(finding, request).map(|host| format!("hosts {}", quote(host.as_str()))));
+        others.extend(assessment.remedies(finding).iter().filter_map(|remedy| match remedy {
+            Remedy::InspectHost(host) => Some(format!("hosts {}", quote(host.as_str()))),
+            _ => None,
+        }));
     }
     let plans = join_all(changes.into_iter().map(|change| plan(global, cluster, change, output))).await;
     let mut found = Vec::new();
@@ -95,7 +98,8 @@ async fn tried(cluster: &Cluster, change: Change) -> Option<String> {
     loop {
         let request = cluster.request(Change::from(goal.clone()).options(options)).ok()?;
         let observation = cluster.observe_for(&request).await.ok()?;
-        let refusal = match cluster.plan_for(&observation, &request).await {
+        let assessment = cluster.assess_for(&observation, &request).await;
+        let refusal = match cluster.plan_assessed(&observation, &request, &assessment).await {
             Ok(_) => return Some(change_line(&goal, options)),
             Err(Error::Refused(refusal)) => refusal,
             Err(_) => return None,
@@ -103,18 +107,16 @@ async fn tried(cluster: &Cluster, change: Change) -> Option<String> {
         if refusal.reasons().all(|f| matches!(f.retry, Some(Retry::After(_)))) {
             return Some(change_line(&goal, options) + WAIT);
         }
-        options = mended(options, &refusal.findings)?;
+        options = with_required_options(options, &assessment)?;
     }
 }
 
 /// Adds the options that refusals name as their cure. Returns `None` if there is none to add.
 ///
 /// An option that was given is never changed, and old data is never deleted unasked.
-fn mended(before: Options, findings: &[Finding]) -> Option<Options> {
-    let asks = |choice: Choice| {
-        let refusals = findings.iter().filter(|f| f.severity == Severity::Refuse);
-        refusals.filter_map(|f| f.cure.as_ref()).any(|cure| cure.contains(choice.words()))
-    };
+fn with_required_options(before: Options, assessment: &Assessment) -> Option<Options> {
+    let asks =
+        |choice| assessment.refusals().any(|f| assessment.remedies(f).contains(&Remedy::Choose(choice)));
     let mut options = before;
     if options.old_data == OldData::Refuse && asks(Choice::MoveOldData) {
         options.old_data = OldData::MoveAside;
@@ -127,11 +129,4 @@ fn mended(before: Options, findings: &[Finding]) -> Option<Options> {
         }
     }
     (options != before).then_some(options)
-}
-
-/// The host that a finding asks to look at again.
-fn host_of<'a>(finding: &Finding, request: &'a Request) -> Option<&'a HostName> {
-    let Some(Retry::WhenFactChanges(fact)) = &finding.retry else { return None };
-    let name = HostName::new(fact.strip_prefix("host ")?);
-    request.inventory.hosts.get_key_value(&name).map(|(host, _)| host)
 }

@@ -1,28 +1,37 @@
-//! The options of `kwscale` for the choices that findings and errors name.
+//! The options of `kwscale` for the choices that findings suggest.
 
-use std::fmt::Display;
+use kwdb_scale_core::assess::{Assessment, Choice, Finding, Remedy};
 
-use kwdb_scale_core::assess::Choice;
-
-/// The option, or the key of `cluster.toml`, for each choice.
-const OPTIONS: [(Choice, &str); 9] = [
-    (Choice::MoveOldData, "--wipe-old-data"),
-    (Choice::DeleteOldData, "--wipe-old-data=delete"),
-    (Choice::IssueCertificates, "--certificates issue"),
-    (Choice::ArchiveCertificates, "--certificates archive"),
-    (Choice::LeaveDrained, "--finish leave-drained"),
-    (Choice::IssuingProgram, "program in [certificates]"),
-    (Choice::AuthorityKey, "ca_key in [certificates], and ca_host where that is a host"),
-    (Choice::ControlHost, "control_host in [cluster]"),
-    (Choice::DescribeHost, "a [[host]] table in the cluster's file"),
-];
-
-/// Adds the options of `kwscale` to a text with findings.
-pub(crate) fn with_options(text: impl Display) -> String {
-    OPTIONS.iter().fold(text.to_string(), |text, (choice, option)| {
-        let words = choice.words();
-        text.replace(words, &format!("{words} ({option})"))
+/// Returns the option, or the key of `cluster.toml`, for a choice.
+fn option(choice: Choice) -> Option<&'static str> {
+    Some(match choice {
+        Choice::MoveOldData => "--wipe-old-data",
+        Choice::DeleteOldData => "--wipe-old-data=delete",
+        Choice::IssueCertificates => "--certificates issue",
+        Choice::ArchiveCertificates => "--certificates archive",
+        Choice::LeaveDrained => "--finish leave-drained",
+        Choice::IssuingProgram => "program in [certificates]",
+        Choice::AuthorityKey => "ca_key and ca_host in [certificates]",
+        Choice::ControlHost => "control_host in [cluster]",
+        Choice::DescribeHost => "a [[host]] table in cluster.toml",
+        _ => return None,
     })
+}
+
+/// Returns the findings, with the options for their choices at the end of each cure.
+pub(crate) fn with_options(findings: &[Finding], assessment: &Assessment) -> Vec<Finding> {
+    let mut findings = findings.to_vec();
+    for finding in &mut findings {
+        let options = assessment.remedies(finding).iter().filter_map(|remedy| match remedy {
+            Remedy::Choose(choice) => option(*choice),
+            _ => None,
+        });
+        let options: Vec<&str> = options.collect();
+        if let Some(cure) = finding.cure.as_mut().filter(|_| !options.is_empty()) {
+            cure.push_str(&format!(" ({})", options.join("; ")));
+        }
+    }
+    findings
 }
 
 #[cfg(test)]
@@ -31,9 +40,6 @@ mod tests {
 
     #[test]
     fn every_choice_has_an_option() {
-        for choice in Choice::ALL {
-            let text = with_options(format!("{}, or not", choice.words()));
-            assert!(text.contains(" (") && text.ends_with("), or not"), "{text}");
-        }
+        assert!(Choice::ALL.into_iter().all(|choice| option(choice).is_some()));
     }
 }

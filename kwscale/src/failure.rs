@@ -7,8 +7,6 @@ use std::path::Path;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use serde_json::Value;
 
-use crate::choices::with_options;
-
 /// The exit codes of `kwscale`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Exit {
@@ -125,7 +123,7 @@ impl From<kwdb_scale::Error> for Failure {
             Error::Busy(e) | Error::Port { error: e, .. } => exit_of(e.kind()),
             _ => Exit::Refused,
         };
-        let mut failure = Self::new(exit, with_options(&error));
+        let mut failure = Self::new(exit, error.to_string());
         match &error {
             Error::Spec(e) if e.is_unreadable() => {
                 failure.message.push_str("; name the cluster's file with --cluster or KWSCALE_CLUSTER");

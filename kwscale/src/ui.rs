@@ -6,12 +6,10 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use clap::ValueEnum;
 use indicatif::ProgressBar;
-use kwdb_scale_core::assess::Finding;
 use rustix::fd::AsFd;
 use rustix::termios::{QueueSelector, tcflush, tcgetwinsize};
 use serde::Serialize;
 
-use crate::choices::with_options;
 use crate::failure::Failure;
 use crate::screen::{Size, safe, width, wrap};
 
@@ -132,11 +130,6 @@ impl Ui {
             .map_err(|e| Failure::other(format!("the result cannot be written as JSON: {e}")))?;
         self.print(text);
         Ok(())
-    }
-
-    /// A finding with the options of this program.
-    pub(crate) fn finding(&self, finding: &Finding) -> String {
-        with_options(finding)
     }
 
     /// Asks for a yes on the terminal.

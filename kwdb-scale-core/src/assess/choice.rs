@@ -2,10 +2,7 @@
 
 use std::fmt;
 
-/// Something that a caller can ask for or describe, as cures name it.
-///
-/// [`Finding::cure`](super::Finding::cure) is a sentence without options and file names. A program that has some finds the
-/// [`words`](Self::words) of each choice in the sentence, and adds its own behind them.
+/// An option or a setting that a cure suggests. See [`Remedy::Choose`](super::Remedy::Choose).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Choice {
@@ -63,25 +60,5 @@ impl Choice {
 impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.words())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Words that a cure has as a literal would be missed when they change here.
-    #[test]
-    fn no_check_writes_the_words_itself() {
-        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/assess/checks");
-        for entry in std::fs::read_dir(directory).unwrap() {
-            let path = entry.unwrap().path();
-            let text = std::fs::read_to_string(&path).unwrap();
-            // The control host is also spoken of where it is nothing to choose.
-            for choice in Choice::ALL.into_iter().filter(|choice| *choice != Choice::ControlHost) {
-                let words = choice.words();
-                assert!(!text.contains(words), "{}: write Choice::{choice:?} for '{words}'", path.display());
-            }
-        }
     }
 }

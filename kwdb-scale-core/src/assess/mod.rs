@@ -8,6 +8,7 @@ mod choice;
 mod context;
 mod disks;
 mod finding;
+mod remedy;
 mod resolve;
 mod rounds;
 pub mod safety;
@@ -25,6 +26,7 @@ pub use choice::Choice;
 pub(crate) use context::Context;
 pub(crate) use disks::{Disks, SeriesDisk};
 pub use finding::{Finding, Retry, Severity};
+pub use remedy::Remedy;
 pub use resolve::resolve;
 pub(crate) use rounds::{Round, leaving_first, rounds};
 
@@ -105,9 +107,19 @@ pub struct Assessment {
     /// Refusals first (those for good before all others), then warnings, then information; within each in the order
     /// of the catalogue.
     pub findings: Vec<Finding>,
+    #[serde(skip)]
+    remedies: Vec<(Finding, Vec<Remedy>)>,
 }
 
 impl Assessment {
+    /// Returns the remedies for one of the findings. Empty if only a person can resolve it.
+    ///
+    /// Remedies are not serialized.
+    pub fn remedies(&self, finding: &Finding) -> &[Remedy] {
+        let is_it = |found: &Finding| found.check == finding.check && found.message == finding.message;
+        self.remedies.iter().find(|(found, _)| is_it(found)).map_or(&[], |(_, remedies)| remedies)
+    }
+
     /// Whether any check refuses.
     pub fn refused(&self) -> bool {
         self.refusals().next().is_some()
@@ -144,7 +156,7 @@ pub fn check_configuration(obs: &Observation, details: &Details, request: &Reque
     let (change, policy) = (resolve(obs, request).0, Policy::default());
     let context = Context::new(obs, Some(details), request, &policy, &change);
     let checks = catalogue().iter().filter(|check| checks::CONFIGURATION.contains(&check.name));
-    checks.flat_map(|check| check.run(&context)).collect()
+    checks.flat_map(|check| check.run(&context)).map(|(finding, _)| finding).collect()
 }
 
 fn run_checks(
@@ -153,20 +165,23 @@ fn run_checks(
     request: &Request,
     policy: &Policy,
 ) -> Assessment {
-    let (change, mut findings) = resolve(obs, request);
+    let (change, mut all) = resolve::with_remedies(obs, request);
     let context = Context::new(obs, details, request, policy, &change);
     for check in catalogue() {
         let mut found = check.run(&context);
         if !found.is_empty() && passes_with_all_members(check, &context) {
-            for finding in &mut found {
+            for (finding, remedies) in &mut found {
+                remedies.clear();
                 finding.cure = Some("start the members that are down".to_owned());
                 finding.retry = Some(Retry::WhenFactChanges(finding::MEMBERS_DOWN.to_owned()));
             }
         }
-        findings.extend(found);
+        all.extend(found);
     }
+    let mut findings: Vec<Finding> = all.iter().map(|(finding, _)| finding.clone()).collect();
+    all.retain(|(_, remedies)| !remedies.is_empty());
     findings.sort_by_key(|f| (std::cmp::Reverse(f.severity), f.retry != Some(Retry::Never)));
-    Assessment { change, findings }
+    Assessment { change, findings, remedies: all }
 }
 
 /// Returns `true` if a check needs enough remaining members, and would have them if those that are down came back.

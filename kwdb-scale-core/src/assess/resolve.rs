@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Change, Choice, Finding, Retry, Severity};
+use super::{Change, Choice, Finding, Remedy, Retry, Severity};
 use crate::fact::Fact;
 use crate::gone::is_down;
 use crate::observation::{HostMap, Node, Observation};
@@ -20,6 +20,11 @@ pub(super) const ALREADY: &str = "already-so";
 /// `targets-known`, `hosts-known` (refusals) and `already-so` (information); a change that comes with a refusal
 /// must not be acted on.
 pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
+    let (change, findings) = with_remedies(obs, request);
+    (change, findings.into_iter().map(|(finding, _)| finding).collect())
+}
+
+pub(super) fn with_remedies(obs: &Observation, request: &Request) -> (Change, Vec<(Finding, Vec<Remedy>)>) {
     let mut r = Resolver {
         obs,
         inventory: &request.inventory,
@@ -72,7 +77,7 @@ struct Resolver<'a> {
     is_one_by_one: bool,
     /// Dead nodes whose addresses are free for others.
     gone: Vec<NodeId>,
-    findings: Vec<Finding>,
+    findings: Vec<(Finding, Vec<Remedy>)>,
 }
 
 enum Occupant<'a> {
@@ -86,11 +91,18 @@ impl<'a> Resolver<'a> {
     fn refuse(&mut self, check: &str, message: String, cure: Option<String>, retry: Retry) {
         let mut finding = Finding::new(check, Severity::Refuse, message).retry(retry);
         finding.cure = cure;
-        self.findings.push(finding);
+        self.findings.push((finding, Vec::new()));
+    }
+
+    /// Gives the last finding its remedies.
+    fn suggest(&mut self, remedies: Vec<Remedy>) {
+        if let Some((_, last)) = self.findings.last_mut() {
+            *last = remedies;
+        }
     }
 
     fn inform(&mut self, message: String) {
-        self.findings.push(Finding::new(ALREADY, Severity::Info, message));
+        self.findings.push((Finding::new(ALREADY, Severity::Info, message), Vec::new()));
     }
 
     fn address(&mut self, host: &HostName) -> Option<&'a Address> {
@@ -106,6 +118,7 @@ impl<'a> Resolver<'a> {
             let cure = format!("{}, or name one of: {}", Choice::DescribeHost, list(&known));
             let message = format!("{host} is not described{}", meant.unwrap_or_default());
             self.refuse(HOSTS, message, Some(cure), Retry::NeedsPerson);
+            self.suggest(vec![Remedy::Choose(Choice::DescribeHost)]);
             return None;
         };
         let same: Vec<_> = inventory
@@ -185,6 +198,9 @@ impl<'a> Resolver<'a> {
         };
         let message = format!("host {host}: {address} belongs to {id}, which is {what}");
         self.refuse(HOSTS, message, Some(cure), Retry::WhenFactChanges(format!("class of {id}")));
+        if first.is_drained() {
+            self.suggest(Remedy::for_empty(self.obs, vec![id]));
+        }
         Occupant::Refused
     }
 
@@ -327,7 +343,7 @@ impl<'a> Resolver<'a> {
     fn reach(&mut self, members: &[HostName]) -> Change {
         let add = self.joining(members, true);
         // Who is there already needs no word here.
-        self.findings.retain(|f| f.check != ALREADY);
+        self.findings.retain(|(f, _)| f.check != ALREADY);
         let wanted: BTreeSet<&Address> =
             members.iter().filter_map(|h| self.inventory.hosts.get(h)).map(|h| &h.address).collect();
         let mut remove = Vec::new();

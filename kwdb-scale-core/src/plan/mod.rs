@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub use check::{Rule, Violation, check, rules};
 pub use diff::diff;
 pub use fingerprint::{Drift, Fingerprint, NodePrint, ZonePrint};
-pub use planner::{Refusal, gateways, plan, plan_with};
+pub use planner::{Refusal, gateways, plan, plan_assessed, plan_with};
 
 use crate::assess::{Change, Finding, OperationKind};
 use crate::canonical;

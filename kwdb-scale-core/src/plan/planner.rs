@@ -61,7 +61,7 @@ impl std::error::Error for Refusal {}
 /// # Errors
 /// As [`plan_with`].
 pub fn plan(observation: &Observation, request: &Request, policy: &Policy) -> Result<Plan, Refusal> {
-    of_assessment(observation, assess(observation, request, policy), request, policy)
+    plan_assessed(observation, assess(observation, request, policy), request, policy)
 }
 
 /// Makes a plan, or says why there can be none.
@@ -76,10 +76,14 @@ pub fn plan_with(
     request: &Request,
     policy: &Policy,
 ) -> Result<Plan, Refusal> {
-    of_assessment(observation, assess_with(observation, details, request, policy), request, policy)
+    plan_assessed(observation, assess_with(observation, details, request, policy), request, policy)
 }
 
-fn of_assessment(
+/// Makes a plan from the assessment of a request, to which the caller may have added findings.
+///
+/// # Errors
+/// As [`plan_with`].
+pub fn plan_assessed(
     observation: &Observation,
     assessment: Assessment,
     request: &Request,

@@ -87,9 +87,13 @@ impl SharedFlags {
     }
 
     pub(crate) fn max_offset_flag(&self) -> String {
+        format!("--max-offset={}", self.max_offset_value())
+    }
+
+    pub(crate) fn max_offset_value(&self) -> String {
         match self.max_offset.as_nanos() {
-            nanos if nanos % 1_000_000 == 0 => format!("--max-offset={}ms", nanos / 1_000_000),
-            nanos => format!("--max-offset={nanos}ns"),
+            nanos if nanos % 1_000_000 == 0 => format!("{}ms", nanos / 1_000_000),
+            nanos => format!("{nanos}ns"),
         }
     }
 

@@ -16,8 +16,8 @@ use kwdb_scale_core::start_command::StartCommand;
 use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 use toml::Table;
 
-use crate::aliases::numbers;
 use crate::builder::ClusterBuilder;
+use crate::described::resolve;
 use crate::error::Error;
 use crate::spec::{ClusterSpec, HostSpec};
 use host::Found;
@@ -69,7 +69,7 @@ impl ClusterBuilder {
         };
         let mut here = BTreeSet::new();
         for address in observation.nodes.values().filter_map(|node| node.address.known()) {
-            if numbers(address).await.into_iter().any(is_of_this_machine) {
+            if resolve(address.host()).await.into_iter().any(is_of_this_machine) {
                 here.insert(address.clone());
             }
         }

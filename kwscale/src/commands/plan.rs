@@ -5,7 +5,7 @@ use std::path::Path;
 use kwdb_scale::{Change, Cluster, Cure, Error, Forecast, Plan};
 use kwdb_scale_core::assess::{Assessment, Change as Resolved, Finding, OperationKind, Severity};
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::PlanError;
+use kwdb_scale_core::plan::{Plan as CorePlan, PlanError};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::schema::ReadError;
 use kwdb_scale_local::read_text;
@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::history::{Record, running};
 use super::status::{must_have_directory, write};
 use crate::advice::{self, command, commands};
+use crate::choices::with_options;
 use crate::cli::{ChangeCommand, Global, RequestOptions, change_line};
 use crate::failure::{Exit, Failure};
 use crate::open::open;
@@ -45,13 +46,12 @@ pub(crate) async fn check(
         return Err(Failure::usage("check writes no plan: leave -o out, or use plan"));
     }
     let (cluster, request, observation, assessment) = look(ui, global, options, change).await?;
-    let forecast = match cluster.plan_for(&observation, &request).await {
+    let forecast = match cluster.plan_assessed(&observation, &request, &assessment).await {
         Ok(plan) if !plan.is_empty() => Some(cluster.forecast(&observation, &plan).await),
         _ => None,
     };
-    let (change, findings) = (&assessment.change, &assessment.findings);
-    let commands = what_helps(global, &cluster, &observation, &request, findings, None).await;
-    report(ui, &observation, &request, change, findings, &commands, forecast.as_ref())?;
+    let commands = what_helps(global, &cluster, &observation, &request, &assessment, None).await;
+    report(ui, &observation, &request, &assessment, &assessment.findings, &commands, forecast.as_ref())?;
     if forecast.is_some() && !ui.json() {
         let plan = format!("plan {} -o plan.json", change_line(&request.operation, request.options));
         ui.say(format_args!("plan it with: {}", command(global, plan)));
@@ -87,13 +87,12 @@ async fn make(
 ) -> Result<Exit, Failure> {
     options.output.as_deref().map(must_have_directory).transpose()?;
     let (cluster, request, observation, assessment) = look(ui, global, options, change).await?;
-    let plan = match cluster.plan_for(&observation, &request).await {
+    let plan = match cluster.plan_assessed(&observation, &request, &assessment).await {
         Err(Error::Refused(refusal)) => {
-            let (change, findings) = (&assessment.change, &refusal.findings);
             let commands =
-                what_helps(global, &cluster, &observation, &request, findings, options.output.as_deref())
+                what_helps(global, &cluster, &observation, &request, &assessment, options.output.as_deref())
                     .await;
-            report(ui, &observation, &request, change, findings, &commands, None)?;
+            report(ui, &observation, &request, &assessment, &refusal.findings, &commands, None)?;
             return Ok(Exit::Refused);
         }
         plan => plan?,
@@ -111,7 +110,9 @@ async fn make(
             false => lines(&cluster.forecast(&observation, &plan).await),
         };
         let taken = if options.output.is_some() { 4 } else { 1 };
-        print(ui, &plan, &called(Some(cluster.label())), &forecast, taken);
+        let shown =
+            CorePlan { findings: with_options(&plan.findings, &assessment), ..CorePlan::clone(&plan) };
+        print(ui, &shown, &called(Some(cluster.label())), &forecast, taken);
     }
     if let (Some(file), true) = (&options.output, plan.is_empty()) {
         ui.say(format_args!("plan {}, which has no steps, written to {}", plan.id, file.display()));
@@ -151,8 +152,7 @@ pub(crate) async fn after_drift(global: &Global, cluster: &Cluster, plan: &Plan,
     let Ok(observation) = cluster.observe_for(&request).await else { return Vec::new() };
     let assessment = cluster.assess_for(&observation, &request).await;
     if assessment.refused() {
-        let cures =
-            what_helps(global, cluster, &observation, &request, &assessment.findings, Some(file)).await;
+        let cures = what_helps(global, cluster, &observation, &request, &assessment, Some(file)).await;
         if !cures.is_empty() {
             return cures;
         }
@@ -171,7 +171,7 @@ pub(crate) fn show(ui: &Ui, file: &Path) -> Result<Exit, Failure> {
 }
 
 /// Shows a plan, below which `taken` lines follow.
-fn print(ui: &Ui, plan: &Plan, cluster: &str, forecast: &[String], taken: usize) {
+fn print(ui: &Ui, plan: &CorePlan, cluster: &str, forecast: &[String], taken: usize) {
     let page = ui.page().filter(|_| !ui.verbose);
     ui.show(with_room(page, taken, |evidence| screen::plan(plan, cluster, forecast, ui.verbose, evidence)));
 }
@@ -250,18 +250,19 @@ async fn what_helps(
     cluster: &Cluster,
     observation: &Observation,
     request: &Request,
-    findings: &[Finding],
+    assessment: &Assessment,
     output: Option<&Path>,
 ) -> Vec<String> {
-    let refused = findings.iter().any(|f| f.severity == Severity::Refuse);
-    if refused && let Some(first) = cluster.comes_first(observation).await {
+    if assessment.refused()
+        && let Some(first) = cluster.comes_first(observation).await
+    {
         let Cure::Resume(id) = first else { return vec![command(global, "watch")] };
         let Ok(mut record) = Record::read(global, None, cluster).await else { return Vec::new() };
         record.survey.see(observation);
         let past = record.survey.history.operations().find(|past| past.id() == id);
         return past.map(|past| record.next(past)).unwrap_or_default();
     }
-    commands(global, cluster, observation, request, findings, output).await
+    commands(global, cluster, observation, request, assessment, output).await
 }
 
 /// Says what the checks found.
@@ -269,11 +270,12 @@ fn report(
     ui: &Ui,
     observation: &Observation,
     request: &Request,
-    change: &Resolved,
+    assessment: &Assessment,
     findings: &[Finding],
     commands: &[String],
     forecast: Option<&Forecast>,
 ) -> Result<(), Failure> {
+    let change = &assessment.change;
     let refused = findings.iter().any(|f| f.severity == Severity::Refuse);
     if ui.json() {
         let schema = "kwscale.check/v1";
@@ -289,7 +291,7 @@ fn report(
     let page = ui.page();
     let names = if page.is_some() { names } else { Names::default() };
     let forecast = &forecast.map(lines).unwrap_or_default();
-    let (title, verbose) = (&title, ui.verbose);
+    let (title, findings, verbose) = (&title, &with_options(findings, assessment), ui.verbose);
     let room = page.filter(|_| !verbose);
     let checked = Checked { title, findings, commands, forecast, names: &names, verbose, room };
     // Behind a forecast follows the command that plans the change.

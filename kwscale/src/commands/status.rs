@@ -99,7 +99,7 @@ pub(crate) async fn status(
     }
     ui.print(status.text(global, holder.is_some(), ui.verbose));
     for finding in &findings {
-        ui.say(ui.finding(finding));
+        ui.say(finding);
     }
     let leaving =
         observation.of_class(NodeClass::Leaving).filter(|node| !node.is_drained()).map(|node| node.id);

@@ -4,7 +4,6 @@ use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::safety::Answer;
 
 use super::{Names, Size, fits};
-use crate::choices::with_options;
 
 /// What is only good to know has so many lines of evidence, however much room there is.
 const GOOD_TO_KNOW: usize = 2;
@@ -104,15 +103,7 @@ pub(super) fn add_what_fits(
 
 /// The answer to a question about nodes, with its evidence.
 pub(crate) fn answer(answer: &Answer, names: &Names) -> String {
-    let text = names.put_in(&answer.to_string());
-    let nodes: Vec<String> = answer.nodes.iter().map(|id| names.of_node(*id)).collect();
-    match text.split_once('\n') {
-        Some((_, rest)) if !names.is_empty() => {
-            let yes = if answer.is_yes() { "yes" } else { "no" };
-            format!("{} {}: {yes}\n{rest}", answer.question.name(), nodes.join(", "))
-        }
-        _ => text,
-    }
+    names.put_in(&answer.to_string())
 }
 
 /// A finding with at most so many lines of evidence. The name of its check stands with what is only good to know in a
@@ -129,10 +120,11 @@ pub(super) fn one(finding: &Finding, names: &Names, evidence: usize, verbose: bo
     if has_more && evidence > 0 {
         finding.evidence.push(MORE_EVIDENCE.to_owned());
     }
-    let head = format!("{} [{}] ", finding.severity, finding.check);
-    let text = with_options(finding);
-    let text = text.strip_prefix(&head).filter(|_| is_plain).unwrap_or(&text);
-    format!("{}\n", names.put_in(text))
+    let head = if is_plain { String::new() } else { format!("{} [{}] ", finding.severity, finding.check) };
+    let cure = finding.cure.map(|cure| format!("cure: {cure}"));
+    let lines: Vec<String> =
+        [head + &finding.message].into_iter().chain(finding.evidence).chain(cure).collect();
+    format!("{}\n", names.put_in(&lines.join("\n    ")))
 }
 
 /// One line for notes that are left out.

@@ -24,10 +24,6 @@ impl Names {
         Self(nodes.filter_map(|node| Some((node.id, map.host_of(node)?.to_string()))).collect())
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Takes in the names that a text has, such as `mark n5 (node 6) as decommissioning`.
     pub(crate) fn learn(&mut self, text: &str) {
         for (at, found) in text.match_indices(" (node ") {

@@ -6,7 +6,7 @@ use super::Problem;
 use crate::assess::{Choice, Context, Retry};
 use crate::certificate::{Certificate, EXPIRES_SOON, brief};
 use crate::fact::Fact;
-use crate::host_facts::{AuthorityFacts, KeyMatch};
+use crate::host_facts::{AuthorityFacts, HostFacts, KeyMatch};
 use crate::request::Certificates;
 use crate::topology::HostName;
 
@@ -18,6 +18,11 @@ pub(super) const CA: &str = "ca.crt";
 /// Whether certificates are to be made for a host.
 pub(super) fn wanted(cx: &Context<'_>) -> bool {
     !cx.request.options.certificates.is_present() && !cx.change.add.is_empty()
+}
+
+/// Returns the way in which certificates can be made for a host.
+pub(super) fn method_for(host: &HostFacts) -> Choice {
+    if host.archive_only { Choice::ArchiveCertificates } else { Choice::IssueCertificates }
 }
 
 pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
@@ -52,7 +57,7 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
         );
         let cure =
             format!("ask for {}, or let the host join by the method kwbase", Choice::ArchiveCertificates);
-        return vec![Problem::new(message).cure(cure)];
+        return vec![Problem::new(message).cure(cure).choices([Choice::ArchiveCertificates])];
     }
     let cure =
         format!("{}, or put the certificates on the host yourself and ask for none", Choice::AuthorityKey);
@@ -60,11 +65,11 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
         None => {
             let message =
                 format!("certificates are asked for ({method}), and nothing is configured that issues them");
-            vec![Problem::new(message).cure(cure)]
+            vec![Problem::new(message).cure(cure).choices([Choice::AuthorityKey])]
         }
         Some(Fact::Unknown(why)) => {
             let message = format!("certificates are asked for ({method}), and they cannot be made: {why}");
-            vec![Problem::new(message).cure(cure).retry(retry())]
+            vec![Problem::new(message).cure(cure).choices([Choice::AuthorityKey]).retry(retry())]
         }
         Some(Fact::Known(facts)) => of_authority(cx, facts),
     }
@@ -147,7 +152,7 @@ fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
                 .retry(retry()),
         ),
         Fact::Unknown(why) => {
-            found.push(Problem::unknown(&format!("whether {place} can sign certificates is"), why));
+            found.push(Problem::unknown(&format!("whether {place} can sign certificates"), why));
         }
     }
     found
@@ -181,6 +186,7 @@ fn of_authority(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
                     Choice::IssuingProgram,
                     Choice::ArchiveCertificates
                 ))
+                .choices([Choice::IssuingProgram, Choice::ArchiveCertificates])
                 .retry(retry()),
         );
     }
@@ -213,6 +219,7 @@ pub(super) fn key_travels(cx: &Context<'_>) -> Vec<Problem> {
     vec![
         Problem::new(message)
             .evidence(["who holds it can pass for any node and any user of the cluster".to_owned()])
-            .cure(cure),
+            .cure(cure)
+            .choices([Choice::IssueCertificates]),
     ]
 }

@@ -74,7 +74,13 @@ pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
         };
         if !lines.is_empty() {
             let message = format!("a node cannot start or join with the certificates of host {}", new.host);
-            found.push(Problem::new(message).evidence(lines).cure(cure).retry(retry()));
+            found.push(
+                Problem::new(message)
+                    .evidence(lines)
+                    .cure(cure)
+                    .choices([authority::method_for(new.facts)])
+                    .retry(retry()),
+            );
         }
     }
     found

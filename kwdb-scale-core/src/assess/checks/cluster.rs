@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use super::{Problem, known_or};
-use crate::assess::Context;
+use crate::assess::{Context, Remedy};
 use crate::fact::Fact;
 use crate::observation::View;
 use crate::topology::{NodeClass, NodeId};
 
 pub(super) fn readable(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
-    let mut found = known_or(&obs.membership, "the table of members is", |()| Vec::new());
-    found.extend(known_or(&obs.cluster_id, "the cluster's id is", |_| Vec::new()));
+    let mut found = known_or(&obs.membership, "the table of members", |()| Vec::new());
+    found.extend(known_or(&obs.cluster_id, "the cluster's id", |_| Vec::new()));
     if found.is_empty() && obs.nodes.is_empty() {
         found.push(Problem::new(format!("{} knows no node", obs.gateway)).after_secs(10));
     }
@@ -32,7 +32,7 @@ pub(super) fn admin(cx: &Context<'_>) -> Vec<Problem> {
         }
         Fact::Unknown(why) => {
             vec![
-                Problem::unknown("whether the user has the admin role is", why)
+                Problem::unknown("whether the user has the admin role", why)
                     .cure("run as root: GRANT admin TO <user>"),
             ]
         }
@@ -151,7 +151,11 @@ pub(super) fn two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     if is_whole && cx.at_first.len() < 2 && !cx.leaving.is_empty() {
         let message =
             format!("members that stay: {}; two are needed to prove a node empty", cx.at_first.len());
-        return vec![Problem::new(message).cure("remove fewer nodes at once, or replace them one by one")];
+        return vec![
+            Problem::new(message)
+                .cure("remove fewer nodes at once, or replace them one by one")
+                .remedies([Remedy::OneByOne]),
+        ];
     }
     let message = format!("members that stay and answered: {}; two are needed", answered.len());
     vec![

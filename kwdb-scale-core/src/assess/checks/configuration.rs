@@ -57,7 +57,7 @@ pub(super) fn unseen_series_disks(cx: &Context<'_>) -> Vec<Problem> {
         match (cx.configuration(), cx.details.and_then(|details| details.start_flags.as_ref())) {
             (Some(config), Some(Fact::Known(rows))) => (config, rows),
             (Some(_), Some(Fact::Unknown(why))) => {
-                return vec![Problem::unknown("where members keep their time-series data is", why)];
+                return vec![Problem::unknown("where members keep their time-series data", why)];
             }
             _ => return Vec::new(),
         };

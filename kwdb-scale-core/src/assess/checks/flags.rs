@@ -2,7 +2,7 @@
 
 use super::Problem;
 use super::subjects::joining;
-use crate::assess::{Context, Retry};
+use crate::assess::Context;
 use crate::details::Details;
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
@@ -59,14 +59,15 @@ pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFa
     };
     let mut conflicts = Vec::new();
     if let Some((nodes, theirs)) = differing(&members, |theirs| theirs.max_offset != own.max_offset) {
-        let (own, theirs) = (own.max_offset_flag(), theirs.max_offset_flag());
+        let (own, value, theirs) =
+            (own.max_offset_flag(), theirs.max_offset_value(), theirs.max_offset_flag());
         conflicts.push(FlagConflict::Host {
             message: format!(
                 "host {name} would start with {own}, but {nodes} {theirs}: every member would panic"
             ),
-            cure: match theirs.split_once('=').filter(|_| !host.by_service) {
-                Some((_, value)) => format!("set max_offset = \"{value}\" for host {name}"),
-                None => format!("set {theirs} {}", place("max_offset")),
+            cure: match host.by_service {
+                true => format!("set {theirs} {}", place("max_offset")),
+                false => format!("set max_offset = \"{value}\" for host {name}"),
             },
         });
     }
@@ -105,11 +106,9 @@ pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems: Vec<Problem> = conflicts
         .map(|conflict| match conflict {
             FlagConflict::MembersUnknown(why) => {
-                Problem::unknown("the start flags of the members are", &why).cure("try again").after_secs(10)
+                Problem::unknown("the start command of the members", &why).cure("try again").after_secs(10)
             }
-            FlagConflict::Host { message, cure } => {
-                Problem::new(message).cure(cure).retry(Retry::NeedsPerson)
-            }
+            FlagConflict::Host { message, cure } => Problem::new(message).cure(cure),
         })
         .collect();
     problems.dedup_by(|a, b| a.message == b.message);

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::subjects::name;
 use super::{Problem, some};
-use crate::assess::{Context, Retry};
+use crate::assess::{Context, Remedy, Retry};
 use crate::fact::Fact;
 use crate::gone::{is_down, seen_alive, unaware};
 use crate::observation::Node;
@@ -14,9 +14,29 @@ use crate::policy::{MIN_MEMBERS, SYNC_PERIOD, TIME_UNTIL_DEAD};
 use crate::topology::{NodeClass, NodeId, ids};
 
 /// Dead nodes, and those that leave because their machines are gone: they are removed together.
-fn all<'a>(cx: &Context<'a>) -> Vec<&'a Node> {
-    let dead = |n: &&Node| n.class == NodeClass::Dead || cx.states_gone(n) && is_down(cx.obs, n);
-    cx.obs.nodes.values().filter(dead).collect()
+fn dead(cx: &Context<'_>) -> Vec<NodeId> {
+    let is_marked = |n: &Node| cx.is_gone() && n.class == NodeClass::Leaving && is_down(cx.obs, n);
+    cx.obs.nodes.values().filter(|n| n.class == NodeClass::Dead || is_marked(n)).map(|n| n.id).collect()
+}
+
+/// Returns the remedies for a member that is down.
+pub(super) fn remedies(cx: &Context<'_>) -> Vec<Remedy> {
+    // A range without a quorum needs the data of the dead nodes.
+    if cx.single_replica() || !cx.health.known().is_some_and(|health| health.unavailable.is_empty()) {
+        return Vec::new();
+    }
+    let remove =
+        (cx.obs.of_class(NodeClass::Member).count() >= MIN_MEMBERS).then(|| Remedy::RemoveDead(dead(cx)));
+    [Remedy::ReplaceDead(dead(cx))].into_iter().chain(remove).collect()
+}
+
+/// Returns the remedy for a change that leaves too few members.
+pub(super) fn too_few(cx: &Context<'_>) -> Option<Remedy> {
+    match cx.is_gone() {
+        true => Some(Remedy::ReplaceDead(dead(cx))),
+        // No live node may leave while a member is down.
+        false => cx.obs.of_class(NodeClass::Dead).next().is_none().then_some(Remedy::Replace),
+    }
 }
 
 /// The way out where the machines of dead nodes do not come back: a change that says so.
@@ -30,7 +50,7 @@ pub(super) fn ways_out(cx: &Context<'_>) -> String {
 }
 
 fn way_out(cx: &Context<'_>, may_shrink: bool) -> String {
-    let dead: Vec<NodeId> = all(cx).into_iter().map(|n| n.id).collect();
+    let dead = dead(cx);
     let (by, it, gone) = match dead.len() > 1 {
         true => ("new hosts", "them", "their machines are gone"),
         false => ("a new host", "it", "its machine is gone"),
@@ -57,7 +77,7 @@ pub(super) fn down(cx: &Context<'_>) -> Vec<Problem> {
             if lines.is_empty() {
                 let why = node.expiration.why_unknown().unwrap_or("the server's time is unknown");
                 return Some(
-                    Problem::unknown(&format!("whether {} is down is", name(node)), why).after_secs(10),
+                    Problem::unknown(&format!("whether {} is down", name(node)), why).after_secs(10),
                 );
             }
             Some(
@@ -128,7 +148,7 @@ pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
             until.strftime("%Y-%m-%d %H:%M:%SZ")
         ))
         .evidence([format!("that is {TIME_UNTIL_DEAD} after its start")]),
-        Fact::Unknown(why) => Problem::unknown(&format!("when {node} takes the dead stores for dead is"), &why),
+        Fact::Unknown(why) => Problem::unknown(&format!("when {node} takes the dead stores for dead"), &why),
     }
     };
     unaware(cx.obs, &cx.change.remove).into_iter().map(late).collect()

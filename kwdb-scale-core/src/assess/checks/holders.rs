@@ -170,7 +170,8 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
         .map(|(host, problem)| {
             problem
                 .cure(format!("let the host be looked at, or {}", Choice::AuthorityKey))
-                .retry(Retry::WhenFactChanges(format!("host {host}")))
+                .choices([Choice::AuthorityKey])
+                .inspect(host)
         })
         .collect();
     for host in &leaving {
@@ -201,8 +202,8 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
                     "find the key, and copy it with ca.crt to a host of the description that stays, or to the operator's \
                      machine, and {}. If that cannot be described, or the key is lost, leave it out of the description. Without the \
                      key no certificate can be issued any more",
-                    Choice::AuthorityKey
-                ))
+                    Choice::AuthorityKey))
+.choices([Choice::AuthorityKey])
                 .retry(retry()),
             );
         }
@@ -218,8 +219,8 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
                         "copy ca.key and ca.crt, readable for the login there, to the certificate directory of the host of a member \
                          that stays, or of {} if the description names one, or to where the description says that the key lies; a \
                          copy that lies elsewhere does not count. Without the key no certificate can be issued any more",
-                        Choice::ControlHost
-                    ))
+                        Choice::ControlHost))
+.choices([Choice::ControlHost])
                     .retry(retry()),
                 );
             }

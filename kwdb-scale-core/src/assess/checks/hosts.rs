@@ -20,11 +20,7 @@ pub(super) fn facts(cx: &Context<'_>) -> Vec<Problem> {
                 Some(Fact::Unknown(why)) => why.as_str(),
                 None => "it was not looked at",
             };
-            Some(
-                Problem::new(format!("host {host} is unknown: {why}"))
-                    .cure(look_again(host))
-                    .retry(Retry::WhenFactChanges(format!("host {host}"))),
-            )
+            Some(Problem::new(format!("host {host} is unknown: {why}")).cure(look_again(host)).inspect(host))
         })
         .collect()
 }
@@ -53,8 +49,9 @@ pub(super) fn version(cx: &Context<'_>) -> Vec<Problem> {
     for (host, facts) in joining(cx) {
         let retry = Retry::WhenFactChanges(format!("kwbase of host {host}"));
         match (&facts.build, cluster.first()) {
-            (Fact::Unknown(why), _) => found
-                .push(Problem::unknown(&format!("the kwbase release of host {host} is"), why).retry(retry)),
+            (Fact::Unknown(why), _) => {
+                found.push(Problem::unknown(&format!("the kwbase release of host {host}"), why).retry(retry))
+            }
             (Fact::Known(_), None) => {
                 found.push(Problem::new("the cluster's release is unknown").retry(retry));
             }
@@ -102,7 +99,7 @@ pub(super) fn ports(cx: &Context<'_>) -> Vec<Problem> {
                 );
             }
             Fact::Unknown(why) => found.push(
-                Problem::unknown(&format!("whether something listens on host {host} is"), why)
+                Problem::unknown(&format!("whether something listens on host {host}"), why)
                     .retry(Retry::WhenFactChanges(format!("listeners of host {host}"))),
             ),
         }
@@ -144,7 +141,7 @@ pub(super) fn credentials(cx: &Context<'_>) -> Vec<Problem> {
             match &facts.can_authenticate {
                 Fact::Known(true) if faults.is_empty() => None,
                 Fact::Unknown(why) if faults.is_empty() => Some(Problem::unknown(
-                    &format!("whether commands on host {host} can authenticate is"),
+                    &format!("whether commands on host {host} can authenticate"),
                     why,
                 )),
                 _ => {
@@ -157,7 +154,7 @@ pub(super) fn credentials(cx: &Context<'_>) -> Vec<Problem> {
                         )
                     };
                     let message = format!("root's client certificate and key cannot be used on host {host}");
-                    Some(Problem::new(message).evidence(faults).cure(cure))
+                    Some(Problem::new(message).evidence(faults).cure(cure).choices([super::authority::method_for(facts)]))
                 }
             }
         })

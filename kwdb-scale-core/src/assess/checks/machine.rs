@@ -79,7 +79,7 @@ pub(super) fn mode(cx: &Context<'_>) -> Vec<Problem> {
         if let Fact::Unknown(why) = &new.machine.installed
             && new.machine.program == PROGRAM
         {
-            let what = format!("how KWDB was installed on host {host} ({MODE_FILE}) is");
+            let what = format!("how KWDB was installed on host {host} ({MODE_FILE})");
             found.push(Problem::unknown(&what, why).retry(new.changes("MODE file")));
         }
         let Some(installed) = new.installed() else { continue };

@@ -94,6 +94,7 @@ pub(super) fn stopping(cx: &Context<'_>) -> Vec<Problem> {
         Problem::new(message)
             .evidence([format!("{host}: {why}")])
             .cure(format!("{cure}; or {}", Choice::LeaveDrained))
+            .choices([Choice::LeaveDrained])
             .retry(Retry::WhenFactChanges(format!("kwbase of host {host}")))
     };
     let mut found = Vec::new();

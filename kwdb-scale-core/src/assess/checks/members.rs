@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use super::subjects::name;
 use super::{Problem, gone, known_or};
-use crate::assess::{Context, Retry};
+use crate::assess::{Context, Remedy, Retry};
 use crate::fact::Fact;
 use crate::gone::is_down;
 use crate::observation::Node;
 use crate::policy::MIN_MEMBERS;
-use crate::topology::{NodeClass, StartMode};
+use crate::topology::{NodeClass, NodeId, StartMode};
 use crate::version::Version;
 
 /// Nodes that take part: all but the removed ones.
@@ -64,6 +64,7 @@ pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
                 Problem::new(format!("{} is down", name(node)))
                     .evidence(liveness(node))
                     .cure(format!("start it again on its own store{}", if_gone(cx)))
+                    .remedies(gone::remedies(cx))
                     .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
             ),
             NodeClass::Member if node.upgrading != Fact::Known(true) => match node.is_healthy() {
@@ -74,9 +75,8 @@ pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
                         .cure("look at its process and its network; a flap passes within seconds")
                         .after_secs(10),
                 ),
-                Fact::Unknown(why) => found.push(
-                    Problem::unknown(&format!("whether {} is alive is", name(node)), &why).after_secs(10),
-                ),
+                Fact::Unknown(why) => found
+                    .push(Problem::unknown(&format!("whether {} is alive", name(node)), &why).after_secs(10)),
             },
             _ => {}
         }
@@ -107,6 +107,7 @@ pub(super) fn target_alive(cx: &Context<'_>) -> Vec<Problem> {
             ))
             .evidence(liveness(n))
             .cure(format!("start it again on its own store, then scale in{}", if_gone(cx)))
+.remedies(gone::remedies(cx))
             .retry(Retry::WhenFactChanges(format!("liveness of {}", n.id)))
         })
         .collect()
@@ -125,7 +126,7 @@ pub(super) fn draining(cx: &Context<'_>) -> Vec<Problem> {
                     .retry(Retry::WhenFactChanges(format!("draining of {}", n.id))),
             ),
             Fact::Unknown(why) => {
-                Some(Problem::unknown(&format!("whether {} is draining is", name(n)), why).after_secs(10))
+                Some(Problem::unknown(&format!("whether {} is draining", name(n)), why).after_secs(10))
             }
         })
         .collect()
@@ -140,11 +141,16 @@ pub(super) fn upgrading(cx: &Context<'_>) -> Vec<Problem> {
                     .cure("finish the upgrade first")
                     .retry(Retry::WhenFactChanges(format!("upgrading of {}", n.id))),
             ),
-            Fact::Unknown(why) => Some(
-                Problem::unknown(&format!("whether {} is being upgraded is", name(n)), why).after_secs(10),
-            ),
+            Fact::Unknown(why) => {
+                Some(Problem::unknown(&format!("whether {} is being upgraded", name(n)), why).after_secs(10))
+            }
         })
         .collect()
+}
+
+/// Returns the marked nodes that are empty, or those that are not.
+fn marked(cx: &Context<'_>, is_empty: bool) -> Vec<NodeId> {
+    cx.obs.of_class(NodeClass::Leaving).filter(|n| n.is_drained() == is_empty).map(|n| n.id).collect()
 }
 
 pub(super) fn leaving(cx: &Context<'_>) -> Vec<Problem> {
@@ -156,6 +162,7 @@ pub(super) fn leaving(cx: &Context<'_>) -> Vec<Problem> {
             Problem::new(format!("{} is being decommissioned already", name(n)))
                 .evidence([format!("replicas left: {}", n.replicas)])
                 .cure("resume the operation that marked it, or wait; or take back its mark")
+                .remedies([Remedy::Recommission(marked(cx, false))])
                 .retry(Retry::WhenFactChanges(format!("class of {}", n.id)))
         })
         .collect()
@@ -171,12 +178,13 @@ pub(super) fn drained(cx: &Context<'_>) -> Vec<Problem> {
                 name(n)
             ))
             .cure(format!("stop it by a scale-in of {}; or take back its mark", n.id))
+.remedies(Remedy::for_empty(cx.obs, marked(cx, true)))
         })
         .collect()
 }
 
 pub(super) fn start_mode(cx: &Context<'_>) -> Vec<Problem> {
-    known_or(&cx.mode, "the start mode of the cluster is", |mode| match mode {
+    known_or(&cx.mode, "the start mode of the cluster", |mode| match mode {
         StartMode::MultiReplica | StartMode::SingleReplica => Vec::new(),
         StartMode::SingleNode => vec![
             Problem::new("the cluster runs with start-single-node, which is never scaled")
@@ -298,6 +306,7 @@ pub(super) fn remain(cx: &Context<'_>) -> Vec<Problem> {
                 true => gone::replace(cx),
                 false => format!("scale out by {} first, or replace instead", MIN_MEMBERS - after),
             })
+            .remedies(gone::too_few(cx))
             .retry(Retry::WhenFactChanges("number of live members".to_owned())),
     ]
 }

@@ -30,8 +30,9 @@ pub(crate) use stores::{OldDataOf, is_foreign};
 pub(crate) use streams::{SWITCH_STREAMS_OFF, enabled_streams, ignores_streams};
 
 use super::resolve::{ALREADY, HOSTS, TARGETS};
-use super::{Context, Finding, OperationKind, Retry, Severity};
+use super::{Choice, Context, Finding, OperationKind, Remedy, Retry, Severity};
 use crate::fact::Fact;
+use crate::topology::HostName;
 
 /// A check: one thing that must hold, should hold, or is good to know.
 #[derive(Clone, Copy, Debug)]
@@ -59,14 +60,14 @@ impl Check {
     }
 
     /// Runs it, if it applies to the change.
-    pub(crate) fn run(&self, context: &Context<'_>) -> Vec<Finding> {
+    pub(crate) fn run(&self, context: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
         let Some(severity) = self.severity(context.change.kind) else { return Vec::new() };
         (self.run)(context)
             .into_iter()
-            .map(|Problem { message, evidence, cure, retry, only_warns }| {
+            .map(|Problem { message, evidence, cure, remedies, retry, only_warns }| {
                 let severity = if only_warns { severity.min(Severity::Warn) } else { severity };
                 let retry = (severity == Severity::Refuse).then_some(retry);
-                Finding { check: self.name.to_owned(), severity, message, evidence, cure, retry }
+                (Finding { check: self.name.to_owned(), severity, message, evidence, cure, retry }, remedies)
             })
             .collect()
     }
@@ -77,6 +78,7 @@ struct Problem {
     message: String,
     evidence: Vec<String>,
     cure: Option<String>,
+    remedies: Vec<Remedy>,
     retry: Retry,
     /// `true` for a mild case of a check that can refuse.
     only_warns: bool,
@@ -88,6 +90,7 @@ impl Problem {
             message: message.into(),
             evidence: Vec::new(),
             cure: None,
+            remedies: Vec::new(),
             retry: Retry::NeedsPerson,
             only_warns: false,
         }
@@ -95,8 +98,7 @@ impl Problem {
 
     /// An unknown fact: it weighs what a failed check weighs, for it is no pass.
     fn unknown(what: &str, why: &str) -> Self {
-        Self::new(format!("{what} unknown: {why}"))
-            .retry(Retry::WhenFactChanges(what.trim_end_matches(" is").trim_end_matches(" are").to_owned()))
+        Self::new(format!("{what} is unknown: {why}")).retry(Retry::WhenFactChanges(what.to_owned()))
     }
 
     fn evidence(mut self, lines: impl IntoIterator<Item = String>) -> Self {
@@ -107,6 +109,21 @@ impl Problem {
     fn cure(mut self, cure: impl Into<String>) -> Self {
         self.cure = Some(cure.into());
         self
+    }
+
+    fn remedies(mut self, remedies: impl IntoIterator<Item = Remedy>) -> Self {
+        self.remedies.extend(remedies);
+        self
+    }
+
+    fn choices(self, choices: impl IntoIterator<Item = Choice>) -> Self {
+        self.remedies(choices.into_iter().map(Remedy::Choose))
+    }
+
+    /// The host has to be fixed, and inspected again.
+    fn inspect(self, host: &HostName) -> Self {
+        self.retry(Retry::WhenFactChanges(format!("host {host}")))
+            .remedies([Remedy::InspectHost(host.clone())])
     }
 
     fn retry(mut self, retry: Retry) -> Self {

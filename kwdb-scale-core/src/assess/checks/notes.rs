@@ -104,10 +104,7 @@ pub(super) fn moves(cx: &Context<'_>) -> Vec<Problem> {
         match &node.replicas {
             Fact::Known(n) => counts.push(*n),
             Fact::Unknown(why) => {
-                return vec![Problem::unknown(
-                    &format!("how many replicas leave node {} is", node.id.0),
-                    why,
-                )];
+                return vec![Problem::unknown(&format!("how many replicas leave node {}", node.id.0), why)];
             }
         }
     }

@@ -119,7 +119,7 @@ fn absent(host: &HostName, owned: &Owned<'_>, cure: &str) -> Option<Problem> {
         Fact::Known(Some(_)) => None,
         Fact::Known(None) => Some(Problem::new(format!("host {host} has no {owner}")).cure(cure)),
         Fact::Unknown(why) => {
-            Some(Problem::unknown(&format!("the state of {owner} on host {host} is"), why).cure(format!(
+            Some(Problem::unknown(&format!("the state of {owner} on host {host}"), why).cure(format!(
                 "check the owner of host {host} in its description, and that {keeper} runs there"
             )))
         }
@@ -163,7 +163,7 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
                 if node.is_live != Fact::Known(false) && !cx.obs.owned.contains(host) =>
             {
                 found.push(
-                    Problem::unknown(&format!("what starts node {} on host {host} again after its stop is", node.id.0), why)
+                    Problem::unknown(&format!("what starts node {} on host {host} again after its stop", node.id.0), why)
                         .cure(format!(
                             "let host {host} be reached; or empty the node and leave it running (finish: leave-drained); or take the host \
                              out of the description, and see by hand that nothing starts the node there again"
@@ -230,9 +230,8 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
             );
         }
         if let Some(why) = there.returns {
-            let (why, cure) = why.split_once("; ").unwrap_or((why, "take that away"));
             let message = format!("something would start {owner} of host {host} again after its stop: {why}");
-            found.push(problem(message).cure(cure));
+            found.push(problem(message).cure("make that change, then plan again"));
         }
     }
     found

@@ -38,7 +38,7 @@ impl<'a> Names<'a> {
 pub(super) fn available(cx: &Context<'_>) -> Vec<Problem> {
     let health = match &cx.health {
         Fact::Known(health) => health,
-        Fact::Unknown(why) => return vec![Problem::unknown("the health of ranges is", why).after_secs(10)],
+        Fact::Unknown(why) => return vec![Problem::unknown("the health of ranges", why).after_secs(10)],
     };
     if health.unavailable.is_empty() {
         return Vec::new();
@@ -154,7 +154,7 @@ pub(super) fn page(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     match page_health(cx.obs, cx.policy.max_status_age) {
-        Fact::Unknown(why) => vec![Problem::unknown("what the page's query says is", &why).after_secs(15)],
+        Fact::Unknown(why) => vec![Problem::unknown("what the page's query says", &why).after_secs(15)],
         Fact::Known(sums) => {
             // Nor do the gauges tell what lacks only the replicas of dead nodes.
             let under = if cx.single_replica() || cx.is_gone() { 0 } else { sums.under_replicated };

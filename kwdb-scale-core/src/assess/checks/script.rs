@@ -2,7 +2,7 @@
 
 use super::subjects::{look_again, marks_on_hosts};
 use super::{Problem, authority};
-use crate::assess::{Choice, Context, Retry};
+use crate::assess::{Choice, Context};
 use crate::certificate::brief;
 use crate::fact::Fact;
 use crate::host_facts::ScriptFacts;
@@ -14,7 +14,7 @@ pub(super) fn of<'a>(cx: &Context<'a>, host: &HostName) -> Option<&'a Fact<Scrip
 }
 
 fn problem(message: String, evidence: impl IntoIterator<Item = String>, host: &HostName) -> Problem {
-    Problem::new(message).evidence(evidence).retry(Retry::WhenFactChanges(format!("host {host}")))
+    Problem::new(message).evidence(evidence).inspect(host)
 }
 
 /// Whether `join` makes a new host's certificates itself, of an archive of the cluster's authority that lies there: it deletes
@@ -33,7 +33,7 @@ fn known<'a>(cx: &Context<'a>, host: &HostName, found: &mut Vec<Problem>) -> Opt
     match of(cx, host)? {
         Fact::Known(script) => Some(script),
         Fact::Unknown(why) => {
-            let what = format!("whether deploy.sh can be run on host {host} is");
+            let what = format!("whether deploy.sh can be run on host {host}");
             found.push(Problem::unknown(&what, why).cure(look_again(host)));
             None
         }
@@ -58,7 +58,7 @@ pub(super) fn join(cx: &Context<'_>) -> Vec<Problem> {
                     "ask for {}, or put kaiwudb_certs.tar.gz, with ca.crt and ca.key, where the script looks for it",
                     Choice::ArchiveCertificates
                 ),
-            ));
+            ).choices([Choice::ArchiveCertificates]));
         }
         found.extend(archive(cx, host, script));
     }
@@ -78,9 +78,10 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
             Choice::ArchiveCertificates
         )
     };
+    let choice = (!authority::wanted(cx)).then_some(Choice::ArchiveCertificates);
     if let Some(fault) = &script.archive_fault {
         let message = format!("deploy.sh join cannot make certificates of the archive on host {host}");
-        return Some(problem(message, [fault.clone()], host).cure(cure));
+        return Some(problem(message, [fault.clone()], host).cure(cure).choices(choice));
     }
     let own = match &cx.obs.authority {
         Some(Fact::Known(facts)) if authority::wanted(cx) => Some(facts.fingerprint.as_str()),
@@ -97,11 +98,11 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
                 "the archive of certificates on host {host} is of another authority ({}) than {other}",
                 brief(fingerprint)
             );
-            Some(problem(message, [], host).cure(cure))
+            Some(problem(message, [], host).cure(cure).choices(choice))
         }
         // It would be left alone, unseen.
         Fact::Unknown(why) if authority::wanted(cx) => {
-            let what = format!("whether the archive of certificates on host {host} is the cluster's is");
+            let what = format!("whether the archive of certificates on host {host} is the cluster's");
             Some(Problem::unknown(&what, why).cure(cure))
         }
         Fact::Unknown(_) => None,

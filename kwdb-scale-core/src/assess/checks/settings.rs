@@ -7,7 +7,7 @@ use crate::policy::{READ_ONLY, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::Redistribution;
 
 pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
-    known_or(&cx.obs.jobs, "which jobs run is", |rows| {
+    known_or(&cx.obs.jobs, "which jobs run", |rows| {
         let running: Vec<String> = rows
             .iter()
             .filter(|j| j.hinders())
@@ -31,7 +31,7 @@ pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
-    known_or(&cx.obs.settings, "the cluster settings are", |_| Vec::new())
+    known_or(&cx.obs.settings, "the list of cluster settings", |_| Vec::new())
 }
 
 pub(super) fn is_off(cx: &Context<'_>, name: &str) -> bool {

@@ -32,7 +32,7 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
                 Fact::Known(StoreContent::InUse(files)) => found.push(in_use(cx, host, store, files)),
                 Fact::Unknown(why) => {
                     let problem =
-                        Problem::unknown(&format!("what store {} of host {host} holds is", store.path), why)
+                        Problem::unknown(&format!("what store {} of host {host} holds", store.path), why)
                             .retry(Retry::WhenFactChanges(format!("store of host {host}")));
                     found.push(if is_at_rest(facts) { cure_container_at_rest(problem) } else { problem });
                 }
@@ -101,17 +101,16 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
     // What is offered must not be refused when it is asked for.
     let clears =
         |fate| OldDataOf::there(&cx.hosts, host).is_some_and(|old| refusals(cx, host, &old, fate).is_empty());
-    let how = if clears(OldData::MoveAside) {
-        format!("when its data is needed no more, {}", Choice::MoveOldData)
-    } else if clears(OldData::Delete) {
-        format!("when its data is needed no more, {}", Choice::DeleteOldData)
-    } else {
-        "look whose data it is; clear the directory by hand when it is needed no more, or name an empty one"
-            .to_owned()
+    let ways = [(OldData::MoveAside, Choice::MoveOldData), (OldData::Delete, Choice::DeleteOldData)];
+    let choice = ways.into_iter().find(|(fate, _)| clears(*fate)).map(|(_, choice)| choice);
+    let how = match choice {
+        Some(choice) => format!("when its data is needed no more, {choice}"),
+        None => "look whose data it is; clear the directory by hand when it is needed no more, or name an empty one".to_owned(),
     };
     Problem::new(format!("store {} of host {host} holds a node's files", store.path))
         .evidence(what)
-        .cure(format!("{how}: a node comes back only as a new one"))
+        .cure(format!("a node can only rejoin as a new one: {how}"))
+        .choices(choice)
         .retry(Retry::WhenFactChanges(format!("store of host {host}")))
 }
 
@@ -201,13 +200,13 @@ fn refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldDat
     found.extend(old.in_use.iter().filter_map(|store| odd_names(host, store)).map(retry));
     found.extend(objections(cx, host, old));
     let (other, instead) = match fate {
-        OldData::Delete => (OldData::MoveAside, Choice::MoveOldData.words()),
-        OldData::MoveAside | OldData::Refuse => (OldData::Delete, Choice::DeleteOldData.words()),
+        OldData::Delete => (OldData::MoveAside, Choice::MoveOldData),
+        OldData::MoveAside | OldData::Refuse => (OldData::Delete, Choice::DeleteOldData),
     };
     let is_offered = found.is_empty() && in_the_way(cx, host, old, other).is_empty();
     found.extend(in_the_way(cx, host, old, fate).into_iter().map(|(message, by_hand)| {
         let cure = if is_offered { format!("{by_hand}, or {instead}") } else { by_hand.to_owned() };
-        retry(Problem::new(message).cure(cure))
+        retry(Problem::new(message).cure(cure).choices(is_offered.then_some(instead)))
     }));
     found
 }
@@ -278,11 +277,10 @@ fn odd_names(host: &HostName, store: &StoreFacts) -> Option<Problem> {
 /// What speaks against it that the nodes are removed.
 fn objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
     let problem = |o: Finding| Problem {
-        message: format!("the data on host {host} must not be cleared: {}", o.message),
         evidence: o.evidence,
         cure: o.cure,
         retry: o.retry.unwrap_or(Retry::NeedsPerson),
-        only_warns: false,
+        ..Problem::new(format!("the data on host {host} must not be cleared: {}", o.message))
     };
     may_be_wiped(cx, host, old).objections.into_iter().map(problem).collect()
 }
@@ -364,7 +362,7 @@ fn is_mounted(obs: &Observation, host: &HostName, store: &StoreFacts) -> bool {
 fn mounted_below(host: &HostName, store: &StoreFacts, fate: OldData) -> Option<Problem> {
     let path = &store.path;
     if let Fact::Unknown(why) = &store.mounts {
-        return Some(Problem::unknown(&format!("what is mounted below {path} of host {host} is"), why));
+        return Some(Problem::unknown(&format!("what is mounted below {path} of host {host}"), why));
     }
     let places: Vec<String> = store.mounted_below().map(str::to_owned).collect();
     let why = match fate {

@@ -27,7 +27,7 @@ pub(crate) fn enabled_streams(streams: &[StreamRow]) -> Option<String> {
 
 fn problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
     match streams {
-        Fact::Unknown(why) => Some(Problem::unknown("whether a stream is enabled is", why)),
+        Fact::Unknown(why) => Some(Problem::unknown("whether a stream is enabled", why)),
         Fact::Known(streams) => enabled_streams(streams).map(|message| {
             Problem::new(message).evidence([
                 "a stream does not capture rows that are inserted through a new node, and it ends when a node stops".to_owned(),

@@ -18,13 +18,13 @@ pub(super) fn need(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     let (live, counted) = (cx.live_after(), cx.counted_after());
-    known_or(&cx.zones, "the zones are", |zones| {
+    known_or(&cx.zones, "the list of zones", |zones| {
         let mut found = Vec::new();
         let mut short = Vec::new();
         for zone in zones.iter() {
             match &zone.num_replicas {
                 Fact::Unknown(why) => {
-                    found.push(Problem::unknown(&format!("the factor of {} is", zone.target), why));
+                    found.push(Problem::unknown(&format!("the factor of {}", zone.target), why));
                 }
                 Fact::Known(factor) => {
                     let need = needed(*factor, counted);
@@ -45,6 +45,7 @@ pub(super) fn need(cx: &Context<'_>) -> Vec<Problem> {
                         true => gone::replace(cx),
                         false => "scale out first, or replace instead".to_owned(),
                     })
+                    .remedies(gone::too_few(cx))
                     .retry(Retry::WhenFactChanges("number of live members".to_owned())),
             );
         }
@@ -172,14 +173,14 @@ fn blocked<'a>(cx: &Context<'_>, zones: &'a ZoneSet) -> Vec<Blocked<'a>> {
                 Fact::Known(groups) if groups.is_empty() => return None,
                 Fact::Known(groups) => groups,
                 Fact::Unknown(why) => {
-                    let problem = Problem::unknown("the effect of a constraint is", why);
+                    let problem = Problem::unknown("the effect of a constraint", why);
                     return Some(Blocked { zone, problem });
                 }
             };
             let factor = match &zone.num_replicas {
                 Fact::Known(factor) => *factor,
                 Fact::Unknown(why) => {
-                    let problem = Problem::unknown("the effect of a constraint is", why);
+                    let problem = Problem::unknown("the effect of a constraint", why);
                     return Some(Blocked { zone, problem });
                 }
             };
@@ -219,7 +220,7 @@ fn gives_way(cx: &Context<'_>, zone: &Zone) -> bool {
 }
 
 pub(super) fn blocking(cx: &Context<'_>) -> Vec<Problem> {
-    known_or(&cx.zones, "the zones are", |zones| {
+    known_or(&cx.zones, "the list of zones", |zones| {
         let blocked = blocked(cx, zones).into_iter().filter(|b| !gives_way(cx, b.zone));
         blocked.map(|b| b.problem).collect()
     })
@@ -266,7 +267,7 @@ pub(super) fn leases(cx: &Context<'_>) -> Vec<Problem> {
     zones
         .iter()
         .filter_map(|z| match &z.lease_preferences {
-            Fact::Unknown(why) => Some(Problem::unknown("the effect of a lease preference is", why)),
+            Fact::Unknown(why) => Some(Problem::unknown("the effect of a lease preference", why)),
             known => names(known.known(), &localities).then(|| {
                 let mut problem = Problem::new(format!(
                     "a lease preference of {} names a leaving node: its leases will be held elsewhere",

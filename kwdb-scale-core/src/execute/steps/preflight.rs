@@ -67,7 +67,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
         }
     }
     let assessment = assess_with(ctx.obs, &details, &request, &plan.policy);
-    let now = Fingerprint::of(ctx.obs, &assessment.findings);
+    let now = Fingerprint::of(ctx.obs, &[]);
     let mut drift = plan.fingerprint.drift(&now);
     drift.extend(restarted(&plan, ctx.obs));
     let refusing: Vec<&Finding> = assessment.refusals().collect();
@@ -86,8 +86,6 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
         *polls += 1;
         return Verdict::Wait("the cluster to be as it was when the plan was made".into());
     }
-    // What refuses says more than that its check does.
-    drift.retain(|d| !d.what.starts_with("check "));
     let first = refusing.first().map(|finding| finding.message.clone());
     let why = first.or_else(|| drift.first().map(ToString::to_string));
     let mut evidence = refusals;

@@ -1,0 +1,36 @@
+//! Typed cures of findings.
+
+use super::Choice;
+use crate::observation::Observation;
+use crate::topology::{HostName, NodeClass, NodeId};
+
+/// An action that resolves a finding. [`Finding::cure`](super::Finding::cure) says the same in words.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Remedy {
+    /// Repeat the request with this choice.
+    Choose(Choice),
+    /// Fix this host, and inspect it again.
+    InspectHost(HostName),
+    /// Replace the leaving nodes with new hosts instead of only removing them.
+    Replace,
+    /// Replace the nodes one at a time.
+    OneByOne,
+    /// Replace these dead nodes, if their machines are lost.
+    ReplaceDead(Vec<NodeId>),
+    /// Remove these dead nodes, if their machines are lost.
+    RemoveDead(Vec<NodeId>),
+    /// Stop these nodes, which are decommissioned and empty, with a scale-in.
+    StopEmpty(Vec<NodeId>),
+    /// Recommission these nodes.
+    Recommission(Vec<NodeId>),
+}
+
+impl Remedy {
+    /// Returns the remedies for nodes that are decommissioned and empty, but still run.
+    pub(super) fn for_empty(obs: &Observation, nodes: Vec<NodeId>) -> Vec<Self> {
+        // No live node may leave while a member is down.
+        let stop = obs.of_class(NodeClass::Dead).next().is_none().then(|| Self::StopEmpty(nodes.clone()));
+        stop.into_iter().chain([Self::Recommission(nodes)]).collect()
+    }
+}
