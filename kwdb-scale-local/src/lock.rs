@@ -77,6 +77,13 @@ impl OperationLock for FileLock {
         let label: String = label.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
         blocking(move || take(path, &label)).await.map(|guard| Box::new(guard) as Box<dyn LockGuard>)
     }
+
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        match self.must_be_free().await {
+            Err(error) if error.kind() == PortErrorKind::Denied => Ok(Some(error.chain())),
+            other => other.map(|()| None),
+        }
+    }
 }
 
 /// Gives the lock back when dropped.

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::ports::PortError;
 use kwdb_scale_core::secret::Secret;
 use russh::AgentAuthError;
@@ -69,22 +70,25 @@ fn read_key(file: KeyFile, before: Option<Opened>) -> Result<Opened, PortError> 
     let passphrase = file.passphrase.as_ref();
     let open = |e| with_short_number(text.expose(), passphrase.map(Secret::expose)).ok_or(e);
     let key = russh::keys::decode_secret_key(text.expose(), passphrase.map(Secret::expose));
-    let key =
-        key.or_else(open).map_err(|e| {
-            let cannot = |why: &str| config(format!("the key file '{shown}' cannot be used: {why}"));
-            match (&e, passphrase) {
-                (russh::keys::Error::KeyIsEncrypted, None) => cannot("it is encrypted: give its passphrase")
-                    .with_source(SshFault::Passphrase.caused_by(e)),
-                (_, Some(_)) => cannot("the passphrase is wrong, or it is not a private key: check both")
-                    .with_source(SshFault::Passphrase.caused_by(e)),
-                (_, None) if public(text.expose()).is_some() => {
-                    cannot("it is a public key: name the private key, or add that to an agent (ssh-add)")
-                        .with_source(e)
-                }
-                (_, None) => cannot("it is not a private key, or its type is unknown: name a private key")
-                    .with_source(e),
+    let key = key.or_else(open).map_err(|e| {
+        let cannot = |why: &str| config(format!("the key file '{shown}' cannot be used: {why}"));
+        match (&e, passphrase) {
+            (russh::keys::Error::KeyIsEncrypted, None) => cannot(&format!(
+                "it is encrypted: run ssh-add {}, or give its passphrase",
+                quote(&shown.to_string())
+            ))
+            .with_source(SshFault::Passphrase.caused_by(e)),
+            (_, Some(_)) => cannot("the passphrase is wrong, or it is not a private key: check both")
+                .with_source(SshFault::Passphrase.caused_by(e)),
+            (_, None) if public(text.expose()).is_some() => {
+                cannot("it is a public key: name the private key, or add that to an agent (ssh-add)")
+                    .with_source(e)
             }
-        })?;
+            (_, None) => {
+                cannot("it is not a private key, or its type is unknown: name a private key").with_source(e)
+            }
+        }
+    })?;
     Ok(Opened { key: Arc::new(key), text, file })
 }
 

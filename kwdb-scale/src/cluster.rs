@@ -28,6 +28,9 @@ use crate::operation::Last;
 use crate::plan::Plan;
 use crate::text;
 
+/// The deadline for a read that only improves advice.
+pub(crate) const OPTIONAL: Duration = Duration::from_secs(5);
+
 type WrapPorts = Arc<dyn Fn(Ports) -> Ports + Send + Sync>;
 type Check = Arc<dyn Fn(&Observation, &Request) -> Vec<Finding> + Send + Sync>;
 
@@ -123,6 +126,11 @@ impl Cluster {
     /// [`Error::Unreadable`]: nobody answers, or the user lacks the admin role. Anything less is an unknown in the observation.
     pub async fn observe(&self) -> Result<Observation, Error> {
         self.look(None).await
+    }
+
+    /// Observes the cluster, or returns `None` if that fails or is slow.
+    pub(crate) async fn observe_briefly(&self) -> Option<Observation> {
+        tokio::time::timeout(OPTIONAL, self.observe()).await.ok()?.ok()
     }
 
     /// The ports for acts, with the members that stay.

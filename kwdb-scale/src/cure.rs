@@ -35,6 +35,9 @@ pub enum Cure {
 }
 
 impl Cure {
+    /// The cure while another operation is running.
+    pub(crate) const WHILE_ONE_RUNS: Self = Self::Wait(Duration::from_secs(60));
+
     /// Returns the cures for a finding. Runs the checks again, so prefer [`of_assessed`](Self::of_assessed).
     pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
         let assessment = assess(observation, request, &Policy::default());

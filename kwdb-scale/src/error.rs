@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::time::Duration;
 
 use kwdb_scale_core::assess::Finding;
 use kwdb_scale_core::plan::{Refusal as CoreRefusal, Violation};
@@ -110,7 +109,7 @@ impl Error {
     pub fn cures(&self) -> Vec<Cure> {
         match self {
             Self::Refused(refusal) => refusal.cures.clone(),
-            Self::Busy(_) => vec![Cure::Wait(Duration::from_secs(60))],
+            Self::Busy(_) => vec![Cure::WHILE_ONE_RUNS],
             Self::Unfinished { id, .. } => vec![Cure::Resume(id.clone()), Cure::Undo(id.clone())],
             _ => Vec::new(),
         }

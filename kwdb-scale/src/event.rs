@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use futures_util::Stream;
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::execute::{End, Progress};
+use kwdb_scale_core::execute::{End, Progress, WaitReason};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::words::about;
 use serde::{Deserialize, Serialize};
@@ -48,6 +48,9 @@ pub struct Snapshot {
     pub eta: Option<SignedDuration>,
     /// What it waits for.
     pub waiting_for: Option<String>,
+    /// The reason for the current wait, if data moves as expected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait_reason: Option<WaitReason>,
     /// How it ended.
     pub end: Option<End>,
 }
@@ -70,6 +73,7 @@ impl Snapshot {
             replicas: None,
             eta: None,
             waiting_for: None,
+            wait_reason: None,
             end: None,
         }
     }
@@ -95,8 +99,12 @@ impl Snapshot {
                 self.waiting_for = None;
                 (self.end, self.ended) = (Some(end.clone()), Some(at));
             }
+            Progress::WaitReason { reason } => {
+                (self.waiting_for, self.wait_reason) = (Some(reason.to_string()), Some(reason.clone()));
+            }
             _ => {}
         }
+        self.wait_reason.take_if(|reason| self.waiting_for != Some(reason.to_string()));
     }
 }
 
@@ -126,8 +134,7 @@ impl fmt::Display for Snapshot {
             (None, None) => {}
         }
         // The figures say that already.
-        let is_told = |what: &&String| self.replicas.is_some() && Progress::is_count(what);
-        match self.waiting_for.as_ref().filter(|what| !is_told(what)) {
+        match self.waiting_for.as_ref().filter(|_| self.replicas.is_none() || self.wait_reason.is_none()) {
             Some(what) => write!(f, ", waiting: {what}"),
             None => Ok(()),
         }
@@ -137,6 +144,7 @@ impl fmt::Display for Snapshot {
 /// What a subscriber receives.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "boxing a variant would break callers")]
 pub enum Event {
     /// Where the operation stands. Always the first event.
     Snapshot(Snapshot),
@@ -236,6 +244,7 @@ mod tests {
             replicas: None,
             eta: None,
             waiting_for: None,
+            wait_reason: None,
             end: None,
         }
     }
@@ -248,6 +257,8 @@ mod tests {
         let waits = |what: &str| Progress::Waiting { waiting_for: what.to_owned(), until: at };
         let eta = Some(SignedDuration::from_secs(120));
         snapshot.take(at, &Progress::Replicas { left: 31, of: 58, per_minute: 15.0, eta });
+        let reason = WaitReason::Replicas { nodes: Vec::new(), left: 31 };
+        snapshot.take(at, &Progress::WaitReason { reason });
         snapshot.take(at, &waits("31 replicas to move"));
         let line = "scale-in of n5: step 2 of 4, 31 of 58 replicas left, about 2 min";
         assert_eq!(snapshot.to_string(), line);

@@ -25,6 +25,21 @@ pub enum Why {
     Paused,
     /// It stopped by itself. Look at the reason first.
     Stopped(StopReason),
+    /// It is running, in this process or in another one that shares the lock.
+    Running,
+}
+
+impl Why {
+    /// Returns why an operation that is not running has not ended. `None` if it has ended or was refused.
+    pub(crate) fn of(ledger: &Ledger) -> Option<Self> {
+        match &ledger.ended {
+            None if ledger.cancel == Some(Cancel::Leave) => Some(Self::Paused),
+            None => Some(Self::Interrupted),
+            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Cancelled => Some(Self::Paused),
+            Some(End::Stopped(stopped)) if !stopped.reason.is_final() => Some(Self::Stopped(stopped.reason)),
+            Some(_) => None,
+        }
+    }
 }
 
 /// An operation, as its journal tells it.
@@ -38,6 +53,7 @@ pub struct Past {
     ran: SignedDuration,
     steps: Vec<PastStep>,
     resumed: Vec<Resumption>,
+    is_running: bool,
 }
 
 /// When an operation was taken up again.
@@ -122,7 +138,7 @@ impl Past {
         });
         let resumed = resumed.collect();
         let (id, began, last) = (id.to_owned(), first.at, last.at);
-        Ok(Some(Self { id, ledger, began, last, seen: last, ran, steps, resumed }))
+        Ok(Some(Self { id, ledger, began, last, seen: last, ran, steps, resumed, is_running: false }))
     }
 
     /// The id of its journal.
@@ -183,17 +199,7 @@ impl Past {
 
     /// Why it has not ended. `None` if it has, or was refused.
     pub fn why(&self) -> Option<Why> {
-        match self.standing() {
-            Standing::Unfinished => Some(match &self.ledger.ended {
-                Some(End::Stopped(stopped)) if stopped.reason != StopReason::Cancelled => {
-                    Why::Stopped(stopped.reason)
-                }
-                Some(_) => Why::Paused,
-                None if self.ledger.cancel == Some(Cancel::Leave) => Why::Paused,
-                None => Why::Interrupted,
-            }),
-            Standing::Refused | Standing::Over => None,
-        }
+        if self.is_running { Some(Why::Running) } else { Why::of(&self.ledger) }
     }
 
     fn standing(&self) -> Standing {
@@ -313,6 +319,25 @@ impl History {
         self
     }
 
+    /// Marks the newest operation without an end for which `is_running` returns `true`.
+    pub(crate) fn with_running(mut self, is_running: impl Fn(&Past) -> bool) -> Self {
+        for found in &mut self.0 {
+            if let Found::Operation(past) = found
+                && past.ledger.ended.is_none()
+                && is_running(past)
+            {
+                past.is_running = true;
+                break;
+            }
+        }
+        self
+    }
+
+    /// Returns the operation with this id.
+    pub fn get(&self, id: &str) -> Option<&Past> {
+        self.operations().find(|past| past.id == id)
+    }
+
     /// Leaves out the operations of other clusters.
     pub fn only(mut self, cluster: &ClusterId) -> Self {
         self.0.retain(|found| match found {
@@ -361,7 +386,7 @@ impl History {
     pub fn unfinished(&self) -> Vec<&Past> {
         let mut list = self.left();
         list.retain(|past| {
-            !self.newer(past).any(|found| match found {
+            !self.newer(&past.id).any(|found| match found {
                 Found::Operation(newer) => {
                     newer.ledger.plan.id == past.ledger.plan.id
                         && matches!(newer.ledger.ended, Some(End::Done(_)))
@@ -388,8 +413,10 @@ impl History {
     }
 
     /// Those that were begun after this one, the newest first.
-    fn newer<'a>(&'a self, than: &'a Past) -> impl Iterator<Item = &'a Found> {
-        self.0.iter().take_while(|found| !matches!(found, Found::Operation(past) if past.id == than.id))
+    fn newer<'a>(&'a self, id: &str) -> impl Iterator<Item = &'a Found> + use<'a> {
+        let position =
+            self.0.iter().position(|found| matches!(found, Found::Operation(past) if past.id == id));
+        self.0.iter().take(position.unwrap_or(0))
     }
 
     /// What newer operations have changed that an undo of this one would take back, the newest first. Empty if it may be undone.
@@ -397,13 +424,18 @@ impl History {
     /// # Errors
     /// [`Damaged`]: what a newer one has changed is not known.
     pub fn undo_overlaps<'a>(&'a self, of: &'a Past) -> Result<Vec<Overlap>, &'a Damaged> {
+        let unknown = self.damaged().find(|journal| journal.id == of.id);
+        unknown.map_or_else(|| self.overlaps(&of.id, &of.ledger), Err)
+    }
+
+    pub(crate) fn overlaps(&self, id: &str, ledger: &Ledger) -> Result<Vec<Overlap>, &Damaged> {
         let mut overlaps = Vec::new();
-        for found in self.newer(of) {
+        for found in self.newer(id) {
             let newer = match found {
                 Found::Damaged(damaged) => return Err(damaged),
                 Found::Operation(past) => past,
             };
-            let changed: Vec<Changed> = of.ledger.undo_overlap(&newer.ledger).into_iter().collect();
+            let changed: Vec<Changed> = ledger.undo_overlap(&newer.ledger).into_iter().collect();
             if !changed.is_empty() {
                 overlaps.push(Overlap { by: (**newer).clone(), changed });
             }

@@ -76,8 +76,10 @@ mod error;
 mod event;
 mod forecast;
 mod history;
+mod legacy;
 mod live;
 mod operation;
+mod outlook;
 mod patience;
 mod plan;
 mod run;
@@ -106,6 +108,7 @@ pub use kwdb_scale_core::forecast::Forecast;
 pub use kwdb_scale_core::request::Streams;
 pub use kwdb_scale_core::words::in_words;
 pub use operation::{Operation, Proof, Stopped};
+pub use outlook::{Obstacle, Outlook};
 pub use plan::{Plan, Start};
 pub use run::{Leftover, Unfinished};
 pub use spec::{

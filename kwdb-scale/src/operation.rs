@@ -14,14 +14,16 @@ use kwdb_scale_core::execute::{
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Clock, Means};
 use serde_json::{Value, json};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::task::JoinHandle;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, OPTIONAL};
 use crate::cure::Cure;
 use crate::error::Error;
 use crate::event::{Event, Events, Snapshot};
+use crate::history::Why;
 use crate::live;
+use crate::outlook::Outlook;
 
 /// How long core works at a time before others of the runtime have their turn.
 const SLICE: Duration = Duration::from_millis(200);
@@ -62,6 +64,7 @@ impl fmt::Display for Proof {
 pub struct Stopped {
     id: String,
     end: End,
+    outlook: Arc<Outlook>,
     /// Why an undo could not begin.
     cause: Option<Arc<Error>>,
 }
@@ -85,23 +88,14 @@ impl Stopped {
         }
     }
 
-    /// What helps.
+    /// Returns the possible actions. If a person has to act before the operation can continue, that comes first.
     pub fn cures(&self) -> Vec<Cure> {
-        if let Some(cause) = &self.cause {
-            return cause.cures();
-        }
-        match &self.end {
-            End::Stopped(stopped) if !stopped.reason.is_final() => {
-                let both = [Cure::Resume(self.id.clone()), Cure::Undo(self.id.clone())];
-                // Core says these two in words.
-                let is_other =
-                    |line: &&String| !["resume ", "recommission "].iter().any(|verb| line.starts_with(verb));
-                both.into_iter()
-                    .chain(stopped.next.iter().filter(is_other).cloned().map(Cure::Person))
-                    .collect()
-            }
-            _ => Vec::new(),
-        }
+        self.cause.as_ref().map_or_else(|| self.outlook.cures.clone(), |cause| cause.cures())
+    }
+
+    /// Returns the state of the operation and the possible actions, as of the time when it stopped.
+    pub fn outlook(&self) -> &Outlook {
+        &self.outlook
     }
 
     /// A JSON object with `id`, `message`, `cures` and `end`.
@@ -157,6 +151,7 @@ struct Shared {
     canceller: Canceller,
     means: Option<Means>,
     ended: watch::Receiver<Option<End>>,
+    outlook: OnceCell<Arc<Outlook>>,
     /// It was taken up to be undone.
     is_undo: bool,
 }
@@ -265,6 +260,7 @@ impl Operation {
             canceller: operation.canceller(),
             means,
             ended,
+            outlook: OnceCell::new(),
             is_undo,
         });
         tokio::spawn(drive(operation, clock, shared.clone(), end, notes, recording));
@@ -292,6 +288,7 @@ impl Operation {
             canceller: Canceller::default(),
             means: None,
             ended,
+            outlook: OnceCell::new(),
             is_undo: false,
         }))
     }
@@ -341,7 +338,7 @@ impl Operation {
         match self.ended().await {
             End::Done(lines) => Ok(Proof { lines, is_undo: false }),
             End::Undone(lines) if self.0.is_undo => Ok(Proof { lines, is_undo: true }),
-            end => Err(self.stopped(end)),
+            end => Err(self.stopped(end).await),
         }
     }
 
@@ -375,10 +372,10 @@ impl Operation {
             End::Stopped(ref stopped) if !has_begun && !stopped.reason.is_final() => {
                 match self.take_up_to_undo().await {
                     Ok(undo) => undo.wait().await,
-                    Err(e) => Err(Stopped { cause: Some(Arc::new(e)), ..self.stopped(end) }),
+                    Err(e) => Err(Stopped { cause: Some(Arc::new(e)), ..self.stopped(end).await }),
                 }
             }
-            end => Err(self.stopped(end)),
+            end => Err(self.stopped(end).await),
         }
     }
 
@@ -398,15 +395,27 @@ impl Operation {
 
     async fn take_up_to_undo(&self) -> Result<Self, Error> {
         let (history, id) = (self.0.cluster.journalled().await?, self.id());
-        let past = history.operations().find(|past| past.id() == id);
-        let past = past.ok_or_else(|| {
+        let past = history.get(&id).ok_or_else(|| {
             Error::Ended(format!("the journal {id} is gone or damaged; recommission its nodes"))
         })?;
         self.0.cluster.undo(past).await
     }
 
-    fn stopped(&self, end: End) -> Stopped {
-        Stopped { id: self.id(), end, cause: None }
+    async fn stopped(&self, end: End) -> Stopped {
+        let (id, cluster) = (self.id(), &self.0.cluster);
+        let outlook = self.0.outlook.get_or_init(|| async {
+            let mut ledger = Ledger::clone(&self.ledger());
+            ledger.ended = Some(end.clone());
+            let why = Why::of(&ledger);
+            let history = tokio::time::timeout(OPTIONAL, cluster.history_of(&ledger.plan.cluster_id)).await;
+            let history = history.ok().and_then(Result::ok).unwrap_or_default();
+            // A pause before any mark depends on nothing in the cluster.
+            let depends = why.is_some_and(|why| why != Why::Paused || !ledger.marked.is_empty());
+            let observation = if depends { cluster.observe_briefly().await } else { None };
+            Arc::new(history.outlook_of(&id, &ledger, why, observation.as_ref()))
+        });
+        let outlook = outlook.await.clone();
+        Stopped { id, end, outlook, cause: None }
     }
 
     async fn ended(&self) -> End {

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::assess::Severity;
@@ -25,9 +24,6 @@ use crate::history::{self, Damaged, History, Past, Why};
 use crate::live::Reader;
 use crate::operation::{Operation, Run};
 use crate::plan::Start;
-
-/// How soon to plan again while an operation runs.
-const WHILE_ONE_RUNS: Duration = Duration::from_secs(60);
 
 impl Cluster {
     /// Starts a plan as a task. An empty plan is done at once.
@@ -143,7 +139,7 @@ impl Cluster {
         }
         let _held = self.lock("what older operations have left").await?;
         // Once more under the lock: until now another process may have been at it.
-        let history = self.history().await?;
+        let history = self.history_of(&self.id().await?).await?;
         Ok(self.clean(&history).await)
     }
 
@@ -231,7 +227,7 @@ impl Cluster {
     /// # Errors
     /// [`Error::Port`]: the journals cannot be listed.
     pub async fn journalled(&self) -> Result<History, Error> {
-        self.read_history(None).await
+        Ok(self.with_running(self.read_history(None).await?).await)
     }
 
     /// Reads the operations of this cluster.
@@ -239,8 +235,20 @@ impl Cluster {
     /// # Errors
     /// [`Error::Unreadable`], or the journals cannot be listed.
     pub async fn history(&self) -> Result<History, Error> {
-        let cluster = self.id().await?;
-        self.history_of(&cluster).await
+        Ok(self.with_running(self.history_of(&self.id().await?).await?).await)
+    }
+
+    /// Marks the running operation, whose journal looks like that of an interrupted one.
+    async fn with_running(&self, history: History) -> History {
+        if history.operations().all(|past| past.ledger().ended.is_some()) {
+            return history;
+        }
+        if let Ok(Some(running)) = self.running() {
+            return history.with_running(|past| past.id() == running.id);
+        }
+        // The label of the lock contains the id of the plan.
+        let holder = self.ports().lock.holder().await.ok().flatten().unwrap_or_default();
+        history.with_running(|past| holder.contains(&past.ledger().plan.id))
     }
 
     pub(crate) async fn history_of(&self, cluster: &ClusterId) -> Result<History, Error> {
@@ -301,13 +309,19 @@ impl Cluster {
         if let Some(journal) = history.damaged().next() {
             return Err(damaged(journal));
         }
-        // The journal of one that runs reads like that of one that was cut off.
-        let running = self.running()?.map(|snapshot| snapshot.id);
-        let list = history.unfinished().into_iter().filter(|past| running.as_deref() != Some(past.id()));
-        let list = list.filter_map(|past| {
-            Some(Unfinished { why: past.why()?, past: past.clone(), cluster: self.clone() })
-        });
-        Ok(list.collect())
+        let mut list = history.unfinished();
+        list.retain(|past| past.why() != Some(Why::Running));
+        let observation = if list.is_empty() { None } else { self.observe_briefly().await };
+        let unfinished = |past: &Past| {
+            let outlook = history.outlook(past, observation.as_ref());
+            Some(Unfinished {
+                why: outlook.why?,
+                cures: outlook.cures,
+                past: past.clone(),
+                cluster: self.clone(),
+            })
+        };
+        Ok(list.into_iter().filter_map(unfinished).collect())
     }
 
     /// Goes on with an operation, as a task. One whose undo was begun goes on with that.
@@ -374,22 +388,19 @@ impl Cluster {
     ) -> Error {
         let is_back = |cure: &Cure| matches!(cure, Cure::Recommission(_));
         let takes_back = refusal.cures.iter().any(is_back);
-        match self.comes_first(observation).await {
-            Some(Cure::Wait(wait)) if takes_back => {
+        match self.first_cure(observation).await {
+            Some((wait @ Cure::Wait(_), _)) if takes_back => {
                 refusal.cures.retain(|cure| !is_back(cure));
-                refusal.cures.push(Cure::Wait(wait));
+                refusal.cures.push(wait);
             }
-            Some(Cure::Resume(id)) => {
-                let past = self.half_done(observation).await;
-                let joins = past.is_some_and(|past| {
-                    half_joined(&past).any(|host| request.operation.joining().contains(host))
-                });
+            Some((first @ (Cure::Resume(_) | Cure::Undo(_)), starting)) => {
+                let joins = starting.iter().any(|host| request.operation.joining().contains(host));
                 if joins {
-                    // What a person would be told to clear or to end there is that operation's.
+                    // The files or the process that a person would be told to remove belong to that operation.
                     refusal.cures.retain(|cure| !matches!(cure, Cure::Person(_)));
                 }
                 if joins || takes_back {
-                    refusal.cures.insert(0, Cure::Resume(id));
+                    refusal.cures.insert(0, first);
                 }
             }
             _ => {}
@@ -397,23 +408,31 @@ impl Cluster {
         Error::Refused(refusal)
     }
 
-    /// What comes before any other change: to [wait](Cure::Wait) for the operation that runs, or to [resume](Cure::Resume) the newest one
-    /// whose nodes are still marked, or which was starting a node.
+    /// Returns what must happen before any other change, if anything.
+    ///
+    /// That is to [wait](Cure::Wait) for a running operation, or to [resume](Cure::Resume) the newest one if its nodes are still marked or it
+    /// was starting a node. If that one cannot be resumed, it is to [undo](Cure::Undo) it.
     pub async fn comes_first(&self, observation: &Observation) -> Option<Cure> {
-        if matches!(self.running(), Ok(Some(_))) {
-            return Some(Cure::Wait(WHILE_ONE_RUNS));
-        }
-        self.half_done(observation).await.map(|past| Cure::Resume(past.id().to_owned()))
+        self.first_cure(observation).await.map(|(cure, _)| cure)
     }
 
-    /// The newest operation, if it has left nodes marked, or a host on which it was starting one.
-    async fn half_done(&self, observation: &Observation) -> Option<Past> {
-        let history = self.history_of(observation.cluster_id.known()?).await.ok()?;
+    /// Also returns the hosts on which that operation may have started a node that has not joined.
+    async fn first_cure(&self, observation: &Observation) -> Option<(Cure, Vec<HostName>)> {
+        if matches!(self.running(), Ok(Some(_))) {
+            return Some((Cure::WHILE_ONE_RUNS, Vec::new()));
+        }
+        let history = self.with_running(self.history_of(observation.cluster_id.known()?).await.ok()?).await;
         let past = history.newest_unfinished().ok()??;
+        let ledger = past.ledger();
         let is_leaving =
             |id: &NodeId| observation.nodes.get(id).is_some_and(|n| n.class == NodeClass::Leaving);
-        let is_half = past.ledger().marked.iter().any(is_leaving) || half_joined(past).next().is_some();
-        is_half.then(|| past.clone())
+        let starting: Vec<HostName> =
+            ledger.started.iter().filter(|host| !ledger.joined.contains_key(*host)).cloned().collect();
+        if past.why() != Some(Why::Running) && starting.is_empty() && !ledger.marked.iter().any(is_leaving) {
+            return None;
+        }
+        let mut cures = history.outlook(past, Some(observation)).cures.into_iter();
+        Some((cures.find(|cure| matches!(cure, Cure::Wait(_) | Cure::Resume(_) | Cure::Undo(_)))?, starting))
     }
 
     fn reader(&self) -> Result<Option<Reader>, Error> {
@@ -511,6 +530,7 @@ impl fmt::Display for Leftover {
 pub struct Unfinished {
     past: Past,
     why: Why,
+    cures: Vec<Cure>,
     cluster: Cluster,
 }
 
@@ -524,6 +544,11 @@ impl Unfinished {
     /// Why it has not ended.
     pub fn why(&self) -> Why {
         self.why
+    }
+
+    /// Returns the possible actions, as [`History::outlook`] lists them.
+    pub fn cures(&self) -> &[Cure] {
+        &self.cures
     }
 
     /// The operation, as its journal tells it.
@@ -564,10 +589,4 @@ fn damaged(journal: &Damaged) -> Error {
 fn unreadable(error: io::Error) -> Error {
     let error = PortError::new(PortErrorKind::Other, error.to_string());
     Error::port("the events of the operation that runs cannot be read", error)
-}
-
-/// Hosts on which an operation may have started a node that it has not seen join.
-fn half_joined(past: &Past) -> impl Iterator<Item = &HostName> {
-    let ledger = past.ledger();
-    ledger.started.iter().filter(|host| !ledger.joined.contains_key(*host))
 }

@@ -75,23 +75,23 @@ impl Hosts {
 #[async_trait]
 impl HostTransport for Hosts {
     async fn connect(&self, host: &HostName) -> Result<(), PortError> {
-        self.to(host)?.connect(host).await.map_err(readable)
+        self.to(host)?.connect(host).await
     }
 
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
-        self.to(host)?.run(host, command).await.map_err(readable)
+        self.to(host)?.run(host, command).await
     }
 
     async fn spawn(&self, host: &HostName, detached: &Detached) -> Result<Spawned, PortError> {
-        self.to(host)?.spawn(host, detached).await.map_err(readable)
+        self.to(host)?.spawn(host, detached).await
     }
 
     async fn put(&self, host: &HostName, path: &str, content: &[u8], mode: u32) -> Result<(), PortError> {
-        self.to(host)?.put(host, path, content, mode).await.map_err(readable)
+        self.to(host)?.put(host, path, content, mode).await
     }
 
     async fn get(&self, host: &HostName, path: &str, max: usize) -> Result<Vec<u8>, PortError> {
-        self.to(host)?.get(host, path, max).await.map_err(readable)
+        self.to(host)?.get(host, path, max).await
     }
 
     async fn probe(
@@ -100,7 +100,7 @@ impl HostTransport for Hosts {
         address: &Address,
         deadline: Duration,
     ) -> Result<PortState, PortError> {
-        self.to(host)?.probe(host, address, deadline).await.map_err(readable)
+        self.to(host)?.probe(host, address, deadline).await
     }
 
     async fn wait_idle(&self) -> Result<(), PortError> {
@@ -116,20 +116,11 @@ impl HostTransport for Hosts {
     }
 }
 
-#[cfg(not(feature = "ssh"))]
-fn readable(error: PortError) -> PortError {
-    error
-}
-
-#[cfg(feature = "ssh")]
-use ssh::readable;
-
 #[cfg(feature = "ssh")]
 mod ssh {
     use std::collections::BTreeMap;
 
     use futures_util::stream::{self, StreamExt as _};
-    use kwdb_scale_core::kwbase::quote::quote;
     use kwdb_scale_core::ports::{HostTransport, PortError, PortErrorKind};
     use kwdb_scale_core::topology::HostName;
     use kwdb_scale_ssh::{Privilege, SshConfig, SshFault, SshHost, SshTransport};
@@ -199,18 +190,5 @@ mod ssh {
         let host = read.host(destination).await?.privilege(privilege);
         SshTransport::new([(name.clone(), host.clone())])?;
         Ok(host)
-    }
-
-    /// Nobody is asked for a passphrase here: an agent opens an encrypted key.
-    pub(super) fn readable(error: PortError) -> PortError {
-        if SshFault::of(&error) != Some(SshFault::Passphrase) {
-            return error;
-        }
-        let text = error.chain();
-        let file = text.split_once("the key file '").and_then(|(_, rest)| rest.split_once('\''));
-        let file = file.map_or("FILE", |(file, _)| file);
-        let why =
-            format!("the key file '{file}' is encrypted: give it to an SSH agent by ssh-add {}", quote(file));
-        PortError::new(error.kind(), why)
     }
 }

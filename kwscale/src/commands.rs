@@ -13,6 +13,6 @@ pub(crate) mod plan;
 pub(crate) mod recommission;
 pub(crate) mod safety;
 pub(crate) mod status;
-mod unfinished;
+pub(crate) mod unfinished;
 mod unwatched;
 pub(crate) mod watch;

@@ -4,14 +4,13 @@ use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{Operation, Plan, Snapshot, in_words};
-use kwdb_scale_core::execute::{End, Ledger, StopReason};
-use kwdb_scale_core::request::Finish;
+use kwdb_scale_core::execute::{End, Ledger, StopReason, Stopped};
 use serde::Serialize;
 
 use crate::failure::{Exit, Failure};
 use crate::screen::{MORE_EVIDENCE, Names, with_room};
 use crate::ui::Ui;
-use crate::ways::goes_on;
+use crate::ways::Ways;
 
 /// What `apply --format json` and `resume --format json` print.
 #[derive(Debug, Serialize)]
@@ -41,19 +40,19 @@ struct Outcome<'a> {
     next: Vec<String>,
 }
 
-/// Says what became of an operation. `next` are the commands that go on from here.
+/// Says what became of an operation.
 pub(crate) fn show(
     ui: &Ui,
     operation: &Operation,
     end: &End,
     journal: &Path,
-    next: Vec<String>,
+    ways: &Ways,
 ) -> Result<(), Failure> {
     let ledger = &*operation.ledger();
     let exit = exit_of(end);
     let snapshot = operation.snapshot();
     if !ui.json() {
-        tell(ui, ledger, end, &next, &snapshot);
+        tell(ui, ledger, end, ways, &snapshot);
         return Ok(());
     }
     ui.print_json(&Outcome {
@@ -71,22 +70,14 @@ pub(crate) fn show(
         joined: ledger.joined.iter().map(|(h, n)| (h.to_string(), n.0)).collect(),
         marked: marked(ledger, end),
         stopped: ledger.stopped.iter().map(|n| n.0).collect(),
-        next,
+        next: ways.commands(),
     })
 }
 
 /// Says how an operation ended, to people.
-pub(crate) fn tell(ui: &Ui, ledger: &Ledger, end: &End, next: &[String], snapshot: &Snapshot) {
+pub(crate) fn tell(ui: &Ui, ledger: &Ledger, end: &End, ways: &Ways, snapshot: &Snapshot) {
     let (page, verbose) = (ui.page(), ui.verbose);
-    let ending = Ending {
-        end,
-        ledger,
-        next,
-        goal: &snapshot.goal,
-        took: snapshot.duration(),
-        verbose,
-        brief: page.is_some(),
-    };
+    let ending = Ending { end, ledger, ways, goal: &snapshot.goal, took: snapshot.duration(), verbose };
     // Names of hosts stand where a person reads; what goes to a program keeps its words.
     let names = page.map(|_| Names::of_plan(&ledger.plan)).unwrap_or_default();
     ui.show(with_room(page.filter(|_| !verbose), 1, |evidence| names.put_in(&ending.text(evidence))));
@@ -139,14 +130,12 @@ pub(crate) fn exit_of(end: &End) -> Exit {
 struct Ending<'a> {
     end: &'a End,
     ledger: &'a Ledger,
-    next: &'a [String],
+    ways: &'a Ways,
     goal: &'a str,
     /// `None` if that is not known.
     took: Option<SignedDuration>,
     /// With the whole proof.
     verbose: bool,
-    /// On a terminal, the proof does not repeat the first line.
-    brief: bool,
 }
 
 impl Ending<'_> {
@@ -163,132 +152,68 @@ impl Ending<'_> {
             End::Done(_) => format!("done{}: {}, {members}\n", took("in"), self.goal),
             End::Undone(_) => format!("undone{}: {}\n", took("in"), self.goal),
             End::Stopped(stopped) => {
-                let why = stopped.message.strip_prefix("stopped ").unwrap_or(&stopped.message);
                 let took = if stopped.reason == StopReason::Refused { String::new() } else { took("after") };
-                format!("stopped{took}: {why}\n")
+                format!("stopped{took}: {}\n", stopped.message)
             }
         };
-        let mut list = |head: &str, lines: &[&String]| {
-            if lines.is_empty() {
-                return;
-            }
+        let mut list = |head: &str, lines: &[String]| {
             let indent = if head.is_empty() { "" } else { "  " };
-            text.push_str(head);
+            text.push_str(if lines.is_empty() { "" } else { head });
             for line in lines {
                 text.push_str(&format!("{indent}{}\n", line.replace('\n', &format!("\n{indent}"))));
             }
         };
         match self.end {
-            End::Done(proof) if self.verbose => list("what proves it:\n", &proof.iter().collect::<Vec<_>>()),
+            End::Done(proof) if self.verbose => list("proof:\n", proof),
+            // The note of the last step, and the warnings that follow the notes.
             End::Done(proof) => {
-                // Behind the notes of the steps stands what must never be started again.
-                let last = self.ledger.notes.len().saturating_sub(1);
-                let mut lines: Vec<String> = proof.iter().skip(last).cloned().collect();
-                // Of a node that is left running, only the proof tells.
-                if self.brief
-                    && plan.request.options.finish == Finish::Stop
-                    && let Some(verified) = lines.first_mut()
-                    && let Some((_, ranges)) = verified.rsplit_once("; ")
-                {
-                    *verified = format!("verified: {ranges}");
-                }
-                list("", &lines.iter().collect::<Vec<_>>());
+                list("", proof.get(self.ledger.notes.len().saturating_sub(1)..).unwrap_or_default())
             }
-            End::Undone(what) => list("what was put back:\n", &what.iter().collect::<Vec<_>>()),
+            End::Undone(what) => list("result of the undo:\n", what),
             End::Stopped(stopped) => {
-                // The rest is told below, and as commands.
-                let is_told = |line: &str| {
-                    line.contains(" steps are done; ") || line.starts_with("marked as decommissioning: ")
-                };
-                let why: Vec<&String> = stopped.evidence.iter().filter(|line| !is_told(line)).collect();
-                let more = MORE_EVIDENCE.to_owned();
-                let mut shown: Vec<&String> = why.iter().copied().take(evidence).collect();
-                if shown.len() < why.len() {
-                    shown.push(&more);
+                let mut why: Vec<String> = causes(stopped, self.ledger).cloned().collect();
+                if why.len() > evidence {
+                    why.splice(evidence.., [MORE_EVIDENCE.to_owned()]);
                 }
-                list("why:\n", &shown);
+                list("why:\n", &why);
                 if !stopped.reason.is_final() {
-                    list(
-                        "where it stands:\n",
-                        &standing(self.ledger, stopped.reason).iter().collect::<Vec<_>>(),
-                    );
+                    list("current state:\n", &self.ledger.standing(stopped.reason));
                 }
-                let is_command = |line: &str| !self.next.is_empty() && names_a_command(line);
-                let advice: Vec<&String> = stopped.next.iter().filter(|line| !is_command(line)).collect();
-                list("what can be done:\n", &advice);
+                list("what to do:\n", &self.ways.advice);
             }
         }
-        let (on, back): (Vec<&String>, Vec<&String>) = self.next.iter().partition(|line| goes_on(line));
-        list("go on with:\n", &on);
-        list("take it back with:\n", &back);
+        list("continue with:\n", self.ways.resume.as_slice());
+        list("undo with:\n", self.ways.undo.as_slice());
         text
     }
 }
 
-/// `true` for advice of the library that `kwscale` replaces by a command to paste.
-pub(crate) fn names_a_command(advice: &str) -> bool {
-    ["resume ", "recommission "].iter().any(|verb| advice.starts_with(verb))
-}
-
-/// What was done so far, one a line.
-fn standing(ledger: &Ledger, reason: StopReason) -> Vec<String> {
-    let steps = ledger.plan.steps.len();
-    let mut lines = vec![format!("{} of {steps} steps done", ledger.cursor.min(steps))];
-    if ledger.cursor < steps {
-        lines.push(format!("at hand: {}", ledger.plan.describe(ledger.cursor)));
-    }
-    for certification in ledger.left_archives() {
-        lines.push(format!(
-            "the archive with the authority's private key may lie on host {}: an undo removes it",
-            certification.host
-        ));
-    }
-    for (host, node) in &ledger.joined {
-        lines.push(format!("node {} of host {host} has joined", node.0));
-    }
-    for node in ledger.marked.iter().filter(|n| !ledger.stopped.contains(n)) {
-        lines.push(match reason {
-            StopReason::Recommissioned => format!("node {} had been marked by this operation", node.0),
-            _ if ledger.mark_failed(*node) => {
-                format!(
-                    "the mark of node {} failed; the status of the cluster tells whether it is set all the same",
-                    node.0
-                )
-            }
-            _ if ledger.withdrawn.contains(node) => {
-                format!("the mark of node {} was taken back while a member was down", node.0)
-            }
-            _ if ledger.plan.gone().contains(node) => {
-                format!(
-                    "node {} stays marked as decommissioning: its replicas are replaced by the others",
-                    node.0
-                )
-            }
-            _ => format!("node {} stays marked as decommissioning: its replicas go on moving off", node.0),
-        });
-    }
-    for node in &ledger.stopped {
-        lines.push(format!("the stop of node {} was begun", node.0));
-    }
-    for (name, saved) in &ledger.saved {
-        lines.push(format!("{name} was set to {}", saved.ours));
-    }
-    lines
+/// Returns the evidence of a stop without the lines that only describe the state of the operation.
+pub(crate) fn causes<'a>(
+    stopped: &'a Stopped,
+    ledger: &Ledger,
+) -> impl Iterator<Item = &'a String> + use<'a> {
+    let standing = ledger.standing(stopped.reason);
+    stopped.evidence.iter().filter(move |line| !standing.contains(line))
 }
 
 #[cfg(test)]
 mod tests {
-    use kwdb_scale_core::execute::Stopped;
+    use kwdb_scale::{Cure, Outlook};
 
     use super::*;
     use crate::screen::tests::{a_ledger, global, keep};
-    use crate::ways::{Marks, next_commands};
 
     fn ending(ledger: &Ledger, end: &End, evidence: usize) -> String {
-        let next = next_commands(&global(), None, ledger, &Marks::default(), true);
+        let mut outlook = Outlook::default();
+        if matches!(end, End::Stopped(_)) {
+            outlook.cures = vec![Cure::Resume(String::new()), Cure::Undo(String::new())];
+            outlook.marked = ledger.marked.iter().copied().collect();
+        }
+        let ways = Ways::new(&global(), None, &ledger.plan, &outlook);
         let took = Some(SignedDuration::from_secs(192));
         let goal = if ledger.plan.leaving.is_empty() { "scale-out by n5" } else { "scale-in of n6" };
-        let ending = Ending { end, ledger, next: &next, goal, took, verbose: false, brief: true };
+        let ending = Ending { end, ledger, ways: &ways, goal, took, verbose: false };
         Names::of_plan(&ledger.plan).put_in(&ending.text(evidence))
     }
 
@@ -301,28 +226,18 @@ mod tests {
         assert!(text.starts_with("done in 3 min 12 s: ") && text.lines().count() == 2, "{text}");
 
         let cut = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", usize::MAX);
-        let stopped = |reason, message: &str, evidence: &[&str], next: &[&str]| {
-            let all = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect();
-            End::Stopped(Stopped {
-                reason,
-                message: message.to_owned(),
-                evidence: all(evidence),
-                next: all(next),
-            })
+        let stopped = |reason, message: &str, why: Vec<String>| {
+            let evidence = [why, cut.standing(reason)].concat();
+            End::Stopped(Stopped { reason, message: message.to_owned(), evidence, next: Vec::new() })
         };
-        let resume = "resume the operation: it looks again and goes on from here";
-        let back = "recommission 6: takes the mark back, replicas may return";
-        let evidence = ["1 of 4 steps are done; the next one: wait", "marked as decommissioning: node 6"];
-        let asked = "stopped on request; nothing was taken back";
-        let end = stopped(StopReason::Cancelled, asked, &evidence, &[resume, back]);
+        let end = stopped(StopReason::Cancelled, "on request; nothing was undone", Vec::new());
         keep("stop_on_request", |_| ending(&cut, &end, usize::MAX));
 
         let ranges: Vec<String> = (60..90)
             .map(|range| format!("r{range} at /Table/{range} of shop.orders on s1, s2, s6"))
             .collect();
-        let ranges: Vec<&str> = ranges.iter().map(String::as_str).collect();
         let message = "30 replicas on node 6 have not moved for 10m; no other store takes them";
-        let end = stopped(StopReason::Stalled, message, &ranges, &[resume, back]);
+        let end = stopped(StopReason::Stalled, message, ranges);
         keep("stop_stalled", |size| with_room(Some(size), 1, |evidence| ending(&cut, &end, evidence)));
     }
 

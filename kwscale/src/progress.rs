@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kwdb_scale::{Event, Events};
 use kwdb_scale_core::execute::{Act, Progress};
 
-use crate::screen::{Names, cut, safe, width, wrap};
+use crate::screen::{cut, safe, width, wrap};
 use crate::ui::Ui;
 
 /// Plain lines of one wait are no closer than this.
@@ -23,14 +23,14 @@ pub(crate) async fn follow(ui: Ui, mut events: Events) {
         on_terminal(ui, events).await;
         return;
     }
-    let mut plain = Plain { ui, last: BTreeMap::new() };
+    let mut plain = Plain { ui, last: BTreeMap::new(), counted: String::new() };
     while let Some(event) = events.next().await {
         plain.event(&event);
     }
 }
 
 async fn on_terminal(ui: Ui, mut events: Events) {
-    let mut screen = Screen::new(ProgressDrawTarget::stderr(), ui.colour());
+    let mut screen = Screen::new(ProgressDrawTarget::stderr(), ui.colour(), ui.verbose);
     ui.keep_below(Some(screen.bar.clone()));
     while let Some(event) = events.next().await {
         screen.event(&event, ui.talk_page().map_or(80, |size| size.columns));
@@ -54,18 +54,27 @@ struct Screen {
     told: String,
     /// How many steps there are.
     steps: usize,
-    /// What the steps call their nodes.
-    names: Names,
+    /// The text of the last typed wait, which the bar already shows.
+    counted: String,
+    verbose: bool,
 }
 
 impl Screen {
-    fn new(target: ProgressDrawTarget, colour: bool) -> Self {
+    fn new(target: ProgressDrawTarget, colour: bool, verbose: bool) -> Self {
         let bar = ProgressBar::with_draw_target(None, target);
         let template = if colour { "{spinner:.cyan} {wide_msg}" } else { "{spinner} {wide_msg}" };
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
-        Self { bar, replicas: None, waits: None, told: String::new(), steps: 0, names: Names::default() }
+        Self {
+            bar,
+            replicas: None,
+            waits: None,
+            told: String::new(),
+            steps: 0,
+            counted: String::new(),
+            verbose,
+        }
     }
 
     fn above(&self, text: &str, columns: usize) {
@@ -76,23 +85,18 @@ impl Screen {
         // The snapshot at the beginning says nothing that the steps do not.
         let Event::Progress { progress, .. } = event else { return };
         let text = event.to_string();
-        let text = self.names.put_in(&text);
         match progress {
             Progress::StepStarted { of, .. } => {
                 (self.steps, self.replicas, self.waits) = (*of, None, None);
-                self.names.learn(&text);
                 self.above(&text, columns);
             }
             Progress::Replicas { left, of, .. } => {
                 self.replicas = Some((of.saturating_sub(*left), *of, text));
             }
             Progress::Spread { ranges, of } => self.replicas = Some((*ranges, *of, text)),
-            // The bar says that.
-            Progress::Waiting { waiting_for, .. }
-                if self.replicas.is_some() && Progress::is_count(waiting_for) =>
-            {
-                self.waits = None;
-            }
+            Progress::WaitReason { .. } => (self.counted, self.waits) = (text, None),
+            Progress::Waiting { .. } if self.replicas.is_some() && text == self.counted => self.waits = None,
+            Progress::Detail { .. } if !self.verbose => {}
             // Its step says that.
             Progress::Acting { act: Act::Mark { .. } | Act::MarkGone { .. } } => {}
             Progress::Acting { .. } | Progress::Waiting { .. } => {
@@ -131,6 +135,8 @@ impl Screen {
 struct Plain {
     ui: Ui,
     last: BTreeMap<String, (String, Instant)>,
+    /// The text of the last typed wait, which the counts already show.
+    counted: String,
 }
 
 impl Plain {
@@ -144,7 +150,9 @@ impl Plain {
             }
             Progress::Replicas { left, .. } => self.passing(&text, *left == 0),
             Progress::Spread { .. } => self.passing(&text, false),
-            Progress::Waiting { waiting_for, .. } if Progress::is_count(waiting_for) => {}
+            Progress::WaitReason { .. } => self.counted = text,
+            Progress::Waiting { .. } if text == self.counted => {}
+            Progress::Detail { .. } if !self.ui.verbose => {}
             Progress::Waiting { .. } => self.passing(&text, false),
             Progress::Ended { .. } => {}
             _ => self.ui.say(format_args!("      {text}")),
@@ -167,7 +175,7 @@ impl Plain {
 mod tests {
     use indicatif::InMemoryTerm;
     use jiff::{SignedDuration, Timestamp};
-    use kwdb_scale_core::execute::End;
+    use kwdb_scale_core::execute::{End, WaitReason};
     use kwdb_scale_core::topology::NodeId;
 
     use super::*;
@@ -183,12 +191,15 @@ mod tests {
             per_minute,
             eta: eta.map(SignedDuration::from_secs),
         };
+        let counted =
+            |left| Progress::WaitReason { reason: WaitReason::Replicas { nodes: vec![NodeId(5)], left } };
         vec![
             step(1, "mark n5 (node 5) as decommissioning"),
             Progress::Acting { act: Act::Mark { nodes: vec![NodeId(5)] } },
             done(1, "node 5 marked, seen through 2 members"),
             step(2, "wait until n5 holds no data"),
             replicas(1358, 0.0, None),
+            counted(1358),
             waits("1358 replicas to move"),
             replicas(731, 1213.0, Some(9130)),
             waits("731 replicas to move; r77 is being copied"),
@@ -196,6 +207,7 @@ mod tests {
                 "the cluster to recover, to mark node 5 again (node 1 at 10.0.0.1:26257 has not been heard of for 12 s)",
             ),
             replicas(1, 1213.0, Some(37)),
+            counted(1),
             waits("1 replica to move"),
             replicas(0, 1213.0, Some(0)),
             waits("3 samples that agree on zero (1 so far)"),
@@ -224,7 +236,8 @@ mod tests {
                 what: "wait until the data is spread evenly, or stops moving".to_owned(),
             },
             Progress::Spread { ranges: 7, of: 43 },
-            waits("an even spread: 7 of 43 ranges are on node 6"),
+            Progress::WaitReason { reason: WaitReason::Spread { nodes: [("n6".into(), NodeId(6))].into() } },
+            waits("an even spread: ranges and leases move to n6"),
             Progress::Spread { ranges: 41, of: 43 },
             waits("r77 to be copied to s16, for an even spread: node 1: 44 ranges 10 leases"),
         ]
@@ -233,7 +246,7 @@ mod tests {
     /// The screen after each event.
     fn screens(progress: Vec<Progress>, columns: u16) -> String {
         let term = InMemoryTerm::new(24, columns);
-        let mut screen = Screen::new(ProgressDrawTarget::term_like(Box::new(term.clone())), false);
+        let mut screen = Screen::new(ProgressDrawTarget::term_like(Box::new(term.clone())), false, false);
         let (mut shown, mut last) = (String::new(), String::new());
         for progress in progress {
             screen.event(&Event::Progress { at: Timestamp::UNIX_EPOCH, progress }, columns.into());

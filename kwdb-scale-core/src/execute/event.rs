@@ -167,8 +167,26 @@ pub struct Looked {
     pub begun: Vec<(Act, Fact<Option<String>>)>,
 }
 
-/// How waits for what [`Progress::Spread`] counts begin.
-pub(super) const EVEN_SPREAD: &str = "an even spread: ";
+/// The reason for a wait during which data moves as expected.
+///
+/// Its `Display` form is the text of the [`Progress::Waiting`] events that it explains.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case", tag = "kind")]
+#[non_exhaustive]
+pub enum WaitReason {
+    /// Replicas have yet to move off these nodes.
+    Replicas {
+        /// The leaving nodes.
+        nodes: Vec<NodeId>,
+        /// Number of replicas on them.
+        left: u64,
+    },
+    /// Ranges and leases have yet to move to these nodes.
+    Spread {
+        /// The new nodes, by host.
+        nodes: BTreeMap<HostName, NodeId>,
+    },
+}
 
 /// What the caller is told while an operation runs.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -231,13 +249,24 @@ pub enum Progress {
         /// Ranges that they have once the spread is even.
         of: u64,
     },
+    /// The typed reason for the [`Waiting`](Self::Waiting) events that follow with the same text. Sent when it changes.
+    WaitReason {
+        /// The reason.
+        reason: WaitReason,
+    },
+    /// A fact for verbose displays and logs.
+    Detail {
+        /// One line.
+        text: String,
+    },
 }
 
 impl Progress {
-    /// Whether a wait is only for what [`Progress::Replicas`] or [`Progress::Spread`] counts, such as `31 replicas to move`.
+    /// Returns `true` if a wait is only for what [`Progress::Replicas`] or [`Progress::Spread`] counts, such as `31 replicas to move`.
+    #[deprecated(note = "use `Progress::WaitReason`")]
     pub fn is_count(waiting_for: &str) -> bool {
         let words = waiting_for.trim_start_matches(|c: char| c.is_ascii_digit() || c == ' ');
-        ["replicas to ", "replica to ", EVEN_SPREAD].iter().any(|count| words.starts_with(count))
+        ["replicas to ", "replica to ", "an even spread: "].iter().any(|count| words.starts_with(count))
     }
 
     /// One line of JSON without a newline, in canonical form, with its schema ([`EVENT_SCHEMA`]).

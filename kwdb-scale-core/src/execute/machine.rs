@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 
 use super::event::{Effect, Event, Looked, Order, Progress};
+use super::standing;
 use super::state::{Stage, State, scan_pause};
 use super::steps::verdict::{self, Ctx, Verdict};
 use super::steps::{self, limits};
@@ -92,14 +93,21 @@ fn cancel(state: &mut State, at: Timestamp, how: Cancel, effects: &mut Vec<Effec
     state.record(Record::CancelAsked { how }, effects);
     match how {
         Cancel::Leave => {
-            let stopped = verdict::cancelled(state);
-            end(state, End::Stopped(stopped), effects);
+            stop(state, Stopped::new(StopReason::Cancelled, "on request; nothing was undone"), effects)
         }
         Cancel::Undo => {
             state.enter(Stage::Undo, at);
             look(state, at, effects);
         }
     }
+}
+
+/// Ends the run. The evidence of a stop that can be resumed includes what the operation has changed.
+fn stop(state: &mut State, mut stopped: Stopped, effects: &mut Vec<Effect>) {
+    if !stopped.reason.is_final() {
+        stopped.evidence.extend(standing::certificates(state).chain(state.ledger.standing(stopped.reason)));
+    }
+    end(state, End::Stopped(stopped), effects);
 }
 
 fn end(state: &mut State, end: End, effects: &mut Vec<Effect>) {
@@ -129,7 +137,7 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
     match sight(state, at, looked) {
         Sight::Enough => {}
         Sight::AskOthers => return look(state, at, effects),
-        Sight::Blind(stopped) => return end(state, End::Stopped(stopped), effects),
+        Sight::Blind(stopped) => return stop(state, stopped, effects),
     }
     let primary = answered(looked)
         .or_else(|| looked.replies.first().map(|r| r.gateway.clone()))
@@ -155,7 +163,16 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
     }
     match verdict {
         Verdict::Again => look(state, at, effects),
-        Verdict::Wait(waiting_for) => wait(state, at, waiting_for, effects),
+        Verdict::Wait(waiting_for) => {
+            state.pacing.reason = None;
+            wait(state, at, waiting_for, effects);
+        }
+        Verdict::Moving(reason) => {
+            if state.pacing.reason.replace(reason.clone()).as_ref() != Some(&reason) {
+                effects.push(Effect::Notify(Progress::WaitReason { reason: reason.clone() }));
+            }
+            wait(state, at, reason.to_string(), effects);
+        }
         Verdict::Unfit(why) => unfit(state, at, why, effects),
         Verdict::Act(act) => order(state, at, act, effects),
         Verdict::Yield(to) => {
@@ -163,7 +180,7 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
             state.enter(Stage::Undo, at);
             look(state, at, effects);
         }
-        Verdict::Stop(stopped) => end(state, End::Stopped(stopped), effects),
+        Verdict::Stop(stopped) => stop(state, stopped, effects),
         Verdict::Done(note) => done(state, at, note, effects),
     }
 }
@@ -211,7 +228,7 @@ fn sight(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
         reason: StopReason::GateClosed,
         message: format!("fewer than {needed} of the members that stay have answered for {limit:#}"),
         evidence,
-        next: verdict::next_moves(state),
+        next: Vec::new(),
     })
 }
 
@@ -246,8 +263,8 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
     // What was begun before has its own time to end.
     let limit = limit.saturating_add(steps::begun::patience(state));
     if at >= later(entered, limit) {
-        let stopped = verdict::deadline_reached(state, limit, &waiting_for);
-        return end(state, End::Stopped(stopped), effects);
+        let message = format!("timed out after {limit:#} while waiting for {waiting_for}");
+        return stop(state, Stopped::new(StopReason::Deadline, message), effects);
     }
     // Scans of the meta ranges take at most a tenth of the time. A drain spaces its scans by itself, so that its
     // cheap questions are asked more often; and when it ends soon that is noticed soon.
@@ -283,7 +300,7 @@ fn unfit(state: &mut State, at: Timestamp, why: Vec<String>, effects: &mut Vec<E
             evidence: why,
             next: vec!["mend what is listed, then make the plan again".to_owned()],
         };
-        return end(state, End::Stopped(stopped), effects);
+        return stop(state, stopped, effects);
     }
     state.enter(Stage::Preflight, at);
     wait(state, at, format!("the cluster to be well before anything is begun: {first}"), effects);
@@ -292,8 +309,9 @@ fn unfit(state: &mut State, at: Timestamp, why: Vec<String>, effects: &mut Vec<E
 fn order(state: &mut State, at: Timestamp, act: Act, effects: &mut Vec<Effect>) {
     let mut gateways = state.gateways(at).into_iter().cloned();
     let Some(via) = gateways.next() else {
-        let stopped = verdict::no_gateway();
-        return end(state, End::Stopped(stopped), effects);
+        let stopped =
+            Stopped::new(StopReason::GateClosed, "the plan has no remaining member to work through");
+        return stop(state, stopped, effects);
     };
     let also = gateways.next().filter(|_| matches!(act, Act::Confirm { .. }));
     let deadline = limits::act_deadline(state, &act);
@@ -312,6 +330,7 @@ fn order(state: &mut State, at: Timestamp, act: Act, effects: &mut Vec<Effect>) 
     if state.ledger.ended.is_some() {
         return;
     }
+    state.pacing.reason = None;
     state.pacing.acted_via = Some(via.sql_address.clone());
     effects.push(Effect::Notify(Progress::Acting { act: act.clone() }));
     effects.push(Effect::Act(Box::new(Order { act, via, also, target, certify, deadline })));

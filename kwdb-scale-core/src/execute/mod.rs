@@ -15,6 +15,7 @@ mod overlap;
 mod perform;
 mod reach;
 mod remains;
+mod standing;
 mod state;
 mod steps;
 mod text;
@@ -29,7 +30,9 @@ pub use crate::journal::{
 pub use crate::ports::Ports;
 pub use awaited::Awaited;
 pub use driver::{Advance, Canceller, EventStream, ExecuteError, Operation};
-pub use event::{Begun, EVENT_SCHEMA, Effect, Event, Look, Looked, Nudge, Nudged, Order, Progress, Statuses};
+pub use event::{
+    Begun, EVENT_SCHEMA, Effect, Event, Look, Looked, Nudge, Nudged, Order, Progress, Statuses, WaitReason,
+};
 pub use machine::step;
 pub use observe::{ObserveError, ObserveOptions, observe, observe_details};
 pub use overlap::Changed;

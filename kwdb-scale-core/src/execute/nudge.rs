@@ -182,13 +182,10 @@ impl Nudges {
     }
 
     /// What was asked for, to be put behind what a step proved; empty when nothing was.
-    pub(super) fn summary(&self) -> String {
-        if self.asked == 0 {
-            return String::new();
-        }
+    pub(super) fn summary(&self) -> Option<String> {
         let kinds: Vec<String> = self.errors.iter().map(|(kind, n)| format!("{n} {kind}")).collect();
         let of_them = if kinds.is_empty() { String::new() } else { format!(" ({})", kinds.join(", ")) };
-        format!("; {} requests to process a range{of_them}", self.asked)
+        (self.asked > 0).then(|| format!("{} requests to process a range{of_them}", self.asked))
     }
 
     fn answers(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::event::Effect;
+use super::event::{Effect, WaitReason};
 use super::work::{Undoing, Work};
 use crate::journal::{Act, Cancel, End, Ledger, Record, StopReason, Stopped};
 use crate::plan::{Plan, Step};
@@ -85,6 +85,8 @@ pub(super) struct Pacing {
     pub acted_via: Option<Address>,
     /// Notes that were already reported.
     pub said: BTreeSet<String>,
+    /// The reason for the last wait, if it has a type.
+    pub reason: Option<WaitReason>,
     /// The next poll is due at this time, or sooner.
     pub wake: Option<Timestamp>,
     /// Interrupted actions that show no activity, and since when.
@@ -167,13 +169,7 @@ impl State {
     pub(super) fn record(&mut self, record: Record, effects: &mut Vec<Effect>) {
         // The machine makes its own records in order, so none is refused; a bug shows as a stopped operation.
         if let Err(e) = self.ledger.apply(&record) {
-            let end = End::Stopped(Stopped {
-                reason: StopReason::Journal,
-                message: e.to_string(),
-                evidence: Vec::new(),
-                next: Vec::new(),
-            });
-            self.ledger.ended = Some(end);
+            self.ledger.ended = Some(End::Stopped(Stopped::new(StopReason::Journal, e.to_string())));
             return;
         }
         effects.push(Effect::Record(record));

@@ -4,14 +4,27 @@ use std::fmt;
 
 use jiff::SignedDuration;
 
-use super::event::Progress;
+use super::event::{Progress, WaitReason};
 use crate::journal::{Act, End, Stopped};
-use crate::topology::NodeId;
+use crate::topology::{HostName, ids};
 use crate::words::about;
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&progress(self))
+    }
+}
+
+impl fmt::Display for WaitReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Replicas { left: 1, .. } => f.write_str("1 replica to move"),
+            Self::Replicas { left, .. } => write!(f, "{left} replicas to move"),
+            Self::Spread { nodes } => {
+                let hosts: Vec<&str> = nodes.keys().map(HostName::as_str).collect();
+                write!(f, "an even spread: ranges and leases move to {}", hosts.join(", "))
+            }
+        }
     }
 }
 
@@ -29,7 +42,7 @@ impl fmt::Display for End {
 
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "stopped: {}", self.message.strip_prefix("stopped ").unwrap_or(&self.message))?;
+        write!(f, "stopped: {}", self.message)?;
         for line in &self.evidence {
             write!(f, "; {line}")?;
         }
@@ -38,10 +51,6 @@ impl fmt::Display for Stopped {
             next => write!(f, " (what can be done: {})", next.join("; ")),
         }
     }
-}
-
-fn ids(nodes: &[NodeId]) -> String {
-    nodes.iter().map(|n| n.0.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// What an act does, such as `drain node 4`.
@@ -68,8 +77,8 @@ fn act(act: &Act) -> String {
         }
         Act::Mark { nodes } => format!("mark {}", ids(nodes)),
         Act::MarkGone { nodes } => format!("mark {}, to be removed as dead", ids(nodes)),
-        Act::Confirm { nodes } => format!("count the replicas on node {} once more", ids(nodes)),
-        Act::Recommission { nodes } => format!("take back the mark of node {}", ids(nodes)),
+        Act::Confirm { nodes } => format!("count the replicas on {} again", ids(nodes)),
+        Act::Recommission { nodes } => format!("recommission {}", ids(nodes)),
         Act::Drain { node } => format!("drain node {}", node.0),
         Act::Stop { node } => format!("stop node {}", node.0),
     }
@@ -102,7 +111,8 @@ fn progress(progress: &Progress) -> String {
         Progress::Replicas { left, of, per_minute, eta } => replicas(*left, *of, *per_minute, *eta),
         Progress::Spread { ranges, of } => format!("{ranges} of {of} ranges on the new nodes"),
         Progress::Waiting { waiting_for, .. } => format!("waiting: {waiting_for}"),
-        Progress::Note { text } => text.clone(),
+        Progress::WaitReason { reason } => format!("waiting: {reason}"),
+        Progress::Note { text } | Progress::Detail { text } => text.clone(),
         Progress::StepDone { note, .. } => format!("done: {note}"),
         Progress::Ended { end: End::Done(_) } => "done".to_owned(),
         Progress::Ended { end: End::Undone(_) } => "undone".to_owned(),
@@ -113,7 +123,6 @@ fn progress(progress: &Progress) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::HostName;
 
     #[test]
     fn what_is_cleared_is_told() {

@@ -221,8 +221,14 @@ pub struct Stopped {
     pub message: String,
     /// The facts, one a line.
     pub evidence: Vec<String>,
-    /// What can be done now, one a line.
+    /// What a person should do before resuming or undoing the operation, one action a line.
     pub next: Vec<String>,
+}
+
+impl Stopped {
+    pub(crate) fn new(reason: StopReason, message: impl Into<String>) -> Self {
+        Self { reason, message: message.into(), evidence: Vec::new(), next: Vec::new() }
+    }
 }
 
 /// One entry of the journal.

@@ -1,4 +1,4 @@
-//! Where the record of an operation is kept, and the lock that lets one operation run at a time.
+//! Storage for journals, and the lock that allows one operation at a time.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -6,17 +6,17 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use jiff::Timestamp;
 
-use super::PortError;
+use super::{PortError, PortErrorKind};
 use crate::journal::JournalRecord;
 
 /// An append-only record of one operation.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait Journal: Debug + Send + Sync {
-    /// Appends a record. Durable when it returns `Ok`; after an error the record may or may not be there.
+    /// Appends a record. The record is durable if this returns `Ok`. After an error it may or may not be stored.
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError>;
 
-    /// All records in order. A torn last record is dropped; damage before the last is an error (`Malformed`).
+    /// Returns all records in order, without an incomplete last one. Fails with `Malformed` if an earlier record is damaged.
     async fn records(&self) -> Result<Vec<JournalRecord>, PortError>;
 }
 
@@ -36,17 +36,42 @@ pub trait Journals: Debug + Send + Sync {
     }
 }
 
-/// Lets at most one membership operation run.
-#[cfg_attr(feature = "mock", mockall::automock)]
+/// Allows at most one membership operation at a time.
 #[async_trait]
 pub trait OperationLock: Debug + Send + Sync {
-    /// Takes the lock for an operation described by `label`, or fails at once with `Denied` naming the holder.
+    /// Takes the lock for the operation that `label` describes.
+    ///
+    /// Fails at once with `Denied` if the lock is held. The error must contain the holder's label.
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError>;
+
+    /// Returns a text that contains the label of the current holder, or `None` if the lock is free.
+    ///
+    /// The default acquires the lock and releases it at once, which can make a concurrent `acquire` fail. Override it if you can read the
+    /// holder directly.
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        match self.acquire("a check for a running operation").await {
+            Ok(_) => Ok(None),
+            Err(error) if error.kind() == PortErrorKind::Denied => Ok(Some(error.chain())),
+            Err(error) => Err(error),
+        }
+    }
 }
 
-/// A held lock; dropping it gives it back.
+#[cfg(feature = "mock")]
+mockall::mock! {
+    /// A mock of [`OperationLock`]. It keeps the default of `holder`, so only `acquire` needs expectations.
+    #[derive(Debug)]
+    pub OperationLock {}
+
+    #[async_trait]
+    impl OperationLock for OperationLock {
+        async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError>;
+    }
+}
+
+/// A held lock. Dropping it releases the lock.
 pub trait LockGuard: Debug + Send + Sync {
-    /// Until when the lock is surely held; `None` for a lock without a lease (a file lock of this machine). An act
-    /// starts only if the lease outlasts the act's deadline.
+    /// Returns the end of the lease, or `None` for a lock without one, such as a file lock. An action starts only if the lease outlasts
+    /// its deadline.
     fn held_until(&self) -> Option<Timestamp>;
 }

@@ -14,7 +14,8 @@ use jiff::{SignedDuration, Timestamp};
 use jsonschema::{Registry, Validator};
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::execute::{
-    Act, ActResult, Cancel, Certification, End, JournalRecord, Progress, Record, StopReason, Stopped, journal,
+    Act, ActResult, Cancel, Certification, End, JournalRecord, Progress, Record, StopReason, Stopped,
+    WaitReason, journal,
 };
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser, KeyMatch, ScriptFacts};
@@ -426,7 +427,10 @@ fn events() -> Vec<Progress> {
         Progress::Replicas { left: 55, of: 55, per_minute: 0.0, eta: None },
         Progress::Spread { ranges: 21, of: 43 },
         Progress::Waiting { waiting_for: "w".into(), until: now() },
+        Progress::WaitReason { reason: WaitReason::Replicas { nodes: vec![NodeId(5)], left: 40 } },
+        Progress::WaitReason { reason: WaitReason::Spread { nodes: [("n6".into(), NodeId(6))].into() } },
         Progress::Note { text: "t".into() },
+        Progress::Detail { text: "t".into() },
         Progress::StepDone { step: 1, note: "n".into() },
     ];
     events.extend(acts().into_iter().map(|act| Progress::Acting { act }));

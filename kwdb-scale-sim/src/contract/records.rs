@@ -60,7 +60,13 @@ pub async fn operation_lock(first: &dyn OperationLock, second: &dyn OperationLoc
             assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
             assert!(error.to_string().contains(&label), "it names the holder '{label}': {error}");
         }
+        let holder = must("asking for the holder", second.holder().await);
+        assert!(
+            holder.as_ref().is_some_and(|holder| holder.contains(&label)),
+            "the holder is '{label}': {holder:?}"
+        );
         drop(held);
+        assert_eq!(must("asking for the holder", second.holder().await), None, "the lock is free");
         let theirs = must("taking a lock that was given back", second.acquire("two\nlines").await);
         let error = fails("a lock held by the other handle", first.acquire("mine again").await);
         assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");

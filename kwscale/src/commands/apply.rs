@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use kwdb_scale::{Cluster, Error, History, Operation, Past, Plan};
+use kwdb_scale::{Cluster, Error, History, Operation, Outlook, Past, Plan};
 use kwdb_scale_core::execute::{Cancel, End, Ledger};
 use kwdb_scale_core::plan::Plan as CorePlan;
 use kwdb_scale_core::ports::{Journal as _, Journals as _, Means};
@@ -21,7 +21,7 @@ use crate::open::{directory_of, journal_dir, open_with, own_journals};
 use crate::outcome::{self, exit_of, nothing_to_do};
 use crate::signals::StopSignals;
 use crate::ui::Ui;
-use crate::ways::{Marks, in_a_sentence, next_commands};
+use crate::ways::Ways;
 
 pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<Exit, Failure> {
     if args.run.own_session {
@@ -73,16 +73,10 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     let gone = gone_machines(&cluster, &plan);
     let operation = cluster.start(order).await?;
     let before = survey.newest().ok().flatten();
-    // It is the newest, so that nothing bars its undo.
-    let shown = Shown {
-        given: args.journal.as_deref(),
-        may_undo: true,
-        follows_unfinished: before.is_some(),
-        events: args.run.events,
-    };
-    let exit = drive(ui, global, &cluster, &survey.journals, operation, shown).await?;
+    let exit =
+        drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run.events).await?;
     if let (Exit::Refused, Some(before)) = (exit, before) {
-        ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.ways(before)));
+        ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.explain(before)));
     } else if exit == Exit::Refused && args.plan.is_file() && !ui.json() && args.run.events.is_none() {
         let commands = after_drift(global, &cluster, &plan, &args.plan).await;
         if !commands.is_empty() {
@@ -194,7 +188,7 @@ async fn left_by_others(ui: &Ui, global: &Global, cluster: &Cluster, journals: &
         for leftover in leftovers {
             match leftover.why {
                 None => ui.say(&leftover),
-                Some(_) => ui.say(format_args!("{leftover}{}", survey.ways(&leftover.by))),
+                Some(_) => ui.say(format_args!("{leftover}{}", survey.explain(&leftover.by))),
             }
         }
         Ok::<_, Error>(())
@@ -234,11 +228,9 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         plan.steps.len(),
         survey.path(&past).display()
     ));
-    let barred = survey.bars_undo(&past);
-    let may_undo = barred.is_none();
     let is_undone = ledger.cancel == Some(Cancel::Undo);
     if (args.undo || is_undone)
-        && let Some(why) = barred
+        && let Some(why) = survey.bars_undo(&past)
     {
         return Err(Failure::new(Exit::Refused, format!("plan {} is not undone: {why}", plan.id)));
     }
@@ -277,13 +269,8 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         (false, Some(_)) => cluster.resume_ignoring_streams(&past).await?,
         (false, None) => cluster.resume(&past).await?,
     };
-    let shown = Shown {
-        given: args.journal.as_deref(),
-        may_undo,
-        follows_unfinished: false,
-        events: args.run.events,
-    };
-    let exit = drive(ui, global, &cluster, &survey.journals, operation, shown).await?;
+    let exit =
+        drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run.events).await?;
     if !args.undo && !is_undone {
         say_gone(ui, exit, &gone_machines(&cluster, plan));
     }
@@ -312,7 +299,7 @@ async fn survey<'a>(
 async fn to_resume(survey: &Survey<'_>, named: Option<&Path>) -> Result<Past, Failure> {
     if let Some(file) = named {
         let id = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-        if let Some(past) = survey.history.operations().find(|past| past.id() == id) {
+        if let Some(past) = survey.history.get(id) {
             return Ok(past.clone());
         }
         if let Some(journal) = survey.history.damaged().find(|journal| journal.id == id) {
@@ -355,73 +342,50 @@ pub(crate) async fn undo(
     journal: Option<&Path>,
 ) -> Result<Vec<String>, Failure> {
     let operation = cluster.undo(past).await?;
-    let end = run(ui, &operation, None).await?;
+    let (end, outlook) = run(ui, &operation, None).await?;
     let exit = exit_of(&end);
     match end {
         End::Done(what) | End::Undone(what) => Ok(what),
         End::Stopped(stopped) => {
-            let advice = stopped.next.into_iter().filter(|line| !outcome::names_a_command(line));
-            let next = next_commands(global, journal, &operation.ledger(), &Marks::default(), true);
-            let lines: String = advice
-                .chain(next.iter().map(|line| in_a_sentence(line)))
-                .map(|line| format!("\n  {line}"))
-                .collect();
+            let lines = Ways::new(global, journal, &past.ledger().plan, &outlook).lines();
             Err(Failure::new(exit, format!("the undo stopped: {}{lines}", stopped.message)))
         }
     }
 }
 
 /// Shows an operation to its end, and gives up on Ctrl-C.
-async fn run(ui: &Ui, operation: &Operation, events: Option<EventsArg>) -> Result<End, Failure> {
-    if let Some(means) = operation.means() {
+async fn run(ui: &Ui, operation: &Operation, events: Option<EventsArg>) -> Result<(End, Outlook), Failure> {
+    if let Some(means) = operation.means().filter(|_| ui.verbose) {
         ui.say(with_what(&operation.ledger().plan, means));
     }
     watch_signals(*ui, operation.clone())?;
     watch::show(ui, operation.events(), events).await;
-    let ended = operation.wait().await;
-    let end = operation.snapshot().end;
-    Ok(match (end, ended) {
-        (Some(end), _) => end,
-        (None, Ok(proof)) => End::Done(proof.lines().to_vec()),
-        (None, Err(stopped)) => stopped.end().clone(),
+    Ok(match operation.wait().await {
+        Ok(proof) => (
+            operation.snapshot().end.unwrap_or_else(|| End::Done(proof.lines().to_vec())),
+            Outlook::default(),
+        ),
+        Err(stopped) => (stopped.end().clone(), stopped.outlook().clone()),
     })
 }
 
-/// How an operation is shown.
-struct Shown<'a> {
-    /// The journal, or its directory, that the command line names.
-    given: Option<&'a Path>,
-    may_undo: bool,
-    /// `true` if an older operation has not ended, which would refuse a new plan too.
-    follows_unfinished: bool,
-    events: Option<EventsArg>,
-}
-
-/// Runs the operation and says what became of it.
+/// Runs the operation and reports its result. `given` is the journal or directory that the command line names.
 async fn drive(
     ui: &Ui,
     global: &Global,
-    cluster: &Cluster,
     journals: &FileJournals,
     operation: Operation,
-    shown: Shown<'_>,
+    given: Option<&Path>,
+    events: Option<EventsArg>,
 ) -> Result<Exit, Failure> {
-    let mut end = run(ui, &operation, shown.events).await?;
+    let (end, outlook) = run(ui, &operation, events).await?;
     let exit = exit_of(&end);
-    if let (End::Stopped(stopped), Exit::Refused, true) = (&mut end, exit, shown.follows_unfinished) {
-        stopped.next = vec!["go on with the operation that has not ended, or take it back".to_owned()];
-    }
-    if shown.events.is_some() {
+    if events.is_some() {
         watch::last_event(ui, exit, Some(&operation.snapshot()));
         return Ok(exit);
     }
-    let mut next = Vec::new();
-    if matches!(exit, Exit::Stopped | Exit::NeedsPerson) {
-        let ledger = operation.ledger();
-        let marks = if ledger.marked.is_empty() { Marks::default() } else { Marks::read(cluster).await };
-        next = next_commands(global, shown.given, &ledger, &marks, shown.may_undo);
-    }
-    outcome::show(ui, &operation, &end, &journals.path(&operation.id()), next)?;
+    let ways = Ways::new(global, given, &operation.ledger().plan, &outlook);
+    outcome::show(ui, &operation, &end, &journals.path(&operation.id()), &ways)?;
     Ok(exit)
 }
 

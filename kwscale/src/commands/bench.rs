@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
 use kwdb_scale::Cluster;
+use kwdb_scale_core::execute::Progress;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::range_health;
 use kwdb_scale_core::observation::Observation;
@@ -385,7 +386,7 @@ async fn documented(info: &LabInfo, cluster: &Cluster) -> Result<Way, Failure> {
 }
 
 /// Runs a program until it has succeeded; it ends with the one who waits for it. What it comes back with is when it
-/// ended, and when it first said on standard error that no replica is left.
+/// ended, and when it first reported that no replica is left.
 async fn finished(program: &Path, arguments: &[&str]) -> Result<Told, Failure> {
     let said = || format!("{} {}", program.display(), arguments.join(" "));
     let failed = |e: std::io::Error| Failure::other(format!("{} cannot be run: {e}", said()));
@@ -399,21 +400,21 @@ async fn finished(program: &Path, arguments: &[&str]) -> Result<Told, Failure> {
     let mut child = command.spawn().map_err(failed)?;
     let (mut noticed, mut printed, mut told) = (None, String::new(), String::new());
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-    let printing = async {
-        match stdout {
-            Some(mut stdout) => stdout.read_to_string(&mut printed).await,
+    let telling = async {
+        match stderr {
+            Some(mut stderr) => stderr.read_to_string(&mut told).await,
             None => Ok(0),
         }
     };
-    let telling = async {
-        let Some(stderr) = stderr else { return Ok(()) };
-        let mut lines = BufReader::new(stderr).lines();
+    let printing = async {
+        let Some(stdout) = stdout else { return Ok(()) };
+        let mut lines = BufReader::new(stdout).lines();
         while let Some(line) = lines.next_line().await? {
-            if line.trim_start().starts_with("0 of ") && line.contains("replicas left") {
+            if let Ok(Progress::Replicas { left: 0, .. }) = serde_json::from_str(&line) {
                 noticed.get_or_insert_with(Instant::now);
             }
-            told.push_str(&line);
-            told.push('\n');
+            printed.push_str(&line);
+            printed.push('\n');
         }
         Ok(())
     };
@@ -451,7 +452,7 @@ async fn ours(args: &ScaleInArgs, info: &LabInfo, cluster: &Cluster) -> Result<W
     let (id, plan) = (NODES.to_string(), plan_file(info).display().to_string());
     let work = async {
         kwscale(info, &["plan", "--pace", &pace(args.pace), "scale-in", &id, "-o", &plan]).await?;
-        kwscale(info, &["apply", "--yes", &plan]).await
+        kwscale(info, &["apply", "--yes", "--events", "json", &plan]).await
     };
     watched(info, cluster, work).await
 }

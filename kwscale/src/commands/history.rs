@@ -1,10 +1,10 @@
 //! `history`: the operations of a cluster. Also how one of them is told, for `status` and `watch`.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale::{Cluster, History, Past, PastStep, Resumption, Snapshot, in_words};
+use kwdb_scale::{Cluster, History, Past, PastStep, Resumption, Snapshot, Why, in_words};
 use kwdb_scale_core::execute::{End, StopReason, StreamGap};
 use kwdb_scale_core::topology::{ClusterId, HostName};
 use kwdb_scale_local::FileJournals;
@@ -15,10 +15,10 @@ use crate::advice::command_in;
 use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{open_with, own_journals};
-use crate::outcome::exit_of;
+use crate::outcome::{causes, exit_of};
 use crate::screen::{Size, cut, width};
 use crate::ui::{Ui, table};
-use crate::ways::PATIENCE;
+use crate::ways::{PATIENCE, Ways};
 use crate::when::{clock, date_and_time};
 
 /// An operation in JSON.
@@ -116,7 +116,7 @@ impl<'a> Record<'a> {
     }
 
     fn runs(&self, past: &Past) -> bool {
-        self.running.as_ref().is_some_and(|running| running.id == past.id())
+        past.why() == Some(Why::Running)
     }
 
     /// How long an operation took, or has been running.
@@ -128,15 +128,14 @@ impl<'a> Record<'a> {
         past.duration().saturating_add(more)
     }
 
-    /// The commands that go on with an operation, and take it back.
-    pub(crate) fn next(&self, past: &Past) -> Vec<String> {
-        if past.why().is_none() || self.runs(past) {
-            return Vec::new();
-        }
+    /// Returns the journal that commands must name, unless they find the operation without it.
+    fn journal(&self, past: &Past) -> Option<PathBuf> {
         let newest = self.survey.history.newest_unfinished().ok().flatten();
-        let is_found = self.is_own && newest.is_some_and(|newest| newest.id() == past.id());
-        let path = self.survey.path(past);
-        self.survey.next(past, (!is_found).then_some(path.as_path()))
+        (!self.is_own || newest.is_none_or(|newest| newest.id() != past.id())).then(|| self.survey.path(past))
+    }
+
+    pub(crate) fn ways(&self, past: &Past) -> Ways {
+        self.survey.ways(past, self.journal(past).as_deref())
     }
 
     pub(crate) fn entry(&self, past: &Past) -> Entry {
@@ -161,7 +160,7 @@ impl<'a> Record<'a> {
             steps_done: ledger.cursor.min(ledger.plan.steps.len()),
             steps: ledger.plan.steps.len(),
             journal: self.survey.path(past).display().to_string(),
-            next: self.next(past),
+            next: self.ways(past).commands(),
         }
     }
 
@@ -179,11 +178,10 @@ impl<'a> Record<'a> {
         }
         if let Some(End::Stopped(stopped)) = &past.ledger().ended {
             text.push_str(&format!("\n  {}", stopped.message));
-            // Who asked it to stop knows what stands there: how far it came.
-            let evidence = stopped.evidence.iter().filter(|_| stopped.reason != StopReason::Cancelled);
-            evidence.for_each(|line| text.push_str(&format!("\n    {}", line.replace('\n', "\n    "))));
+            causes(stopped, past.ledger())
+                .for_each(|line| text.push_str(&format!("\n    {}", line.replace('\n', "\n    "))));
         }
-        text + &self.survey.told(past, &entry.next)
+        text + &past.why().map(|_| self.survey.lines(past, self.journal(past).as_deref())).unwrap_or_default()
     }
 }
 

@@ -256,11 +256,10 @@ async fn what_helps(
     if assessment.refused()
         && let Some(first) = cluster.comes_first(observation).await
     {
-        let Cure::Resume(id) = first else { return vec![command(global, "watch")] };
+        let (Cure::Resume(id) | Cure::Undo(id)) = first else { return vec![command(global, "watch")] };
         let Ok(mut record) = Record::read(global, None, cluster).await else { return Vec::new() };
         record.survey.see(observation);
-        let past = record.survey.history.operations().find(|past| past.id() == id);
-        return past.map(|past| record.next(past)).unwrap_or_default();
+        return record.survey.history.get(&id).map(|past| record.ways(past).commands()).unwrap_or_default();
     }
     commands(global, cluster, observation, request, assessment, output).await
 }

@@ -9,9 +9,7 @@ use std::path::Path;
 
 use kwdb_scale_core::assess::Finding;
 use kwdb_scale_core::kwbase::parse::StatusRow;
-use kwdb_scale_core::ports::PortErrorKind;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
-use kwdb_scale_local::FileLock;
 use serde::Serialize;
 
 use kwdb_scale::{Cluster, Snapshot};
@@ -21,7 +19,7 @@ use super::unwatched::Unwatched;
 use crate::advice::{command, recommission};
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
-use crate::open::{open, open_with, own_journals};
+use crate::open::{open, open_with};
 use crate::report::{Status, ids};
 use crate::ui::Ui;
 
@@ -89,8 +87,7 @@ pub(crate) async fn status(
         })?;
         return Ok(Exit::Done);
     }
-    let free = FileLock::in_dir(own_journals(&cluster)).must_be_free().await;
-    let holder = free.err().filter(|e| e.kind() == PortErrorKind::Denied);
+    let holder = cluster.ports().lock.holder().await.ok().flatten();
     match (&record.running, &holder) {
         (Some(_), _) => {}
         // It has just begun, or an older version runs it.

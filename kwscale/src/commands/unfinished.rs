@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kwdb_scale::{Cluster, Damaged, Error, History, Past};
+use kwdb_scale::{Cluster, Damaged, Error, History, Obstacle, Outlook, Past};
 use kwdb_scale_core::execute::{Cancel, End};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_local::FileJournals;
@@ -11,7 +11,7 @@ use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::Failure;
 use crate::ui::Ui;
-use crate::ways::{Marks, goes_on, in_a_sentence, next_commands};
+use crate::ways::{PATIENCE, Ways};
 
 /// A journal that cannot be read, with its path.
 pub(crate) fn damage(journal: &Damaged) -> Failure {
@@ -27,7 +27,7 @@ fn describe(past: &Past) -> String {
     let plan = &ledger.plan;
     let done = ledger.cursor.min(plan.steps.len());
     let stands = match &ledger.ended {
-        Some(End::Stopped(stopped)) => format!("stopped: {}", stopped.message.trim_start_matches("stopped ")),
+        Some(End::Stopped(stopped)) => format!("stopped: {}", stopped.message),
         _ if ledger.cancel == Some(Cancel::Undo) => "it was being undone".to_owned(),
         _ if done < plan.steps.len() => format!("at hand: {}", plan.describe(done)),
         _ => "all but its end".to_owned(),
@@ -46,13 +46,14 @@ pub(crate) struct Survey<'a> {
     pub(crate) global: &'a Global,
     pub(crate) journals: FileJournals,
     pub(crate) history: History,
-    pub(crate) marks: Marks,
+    /// `None` if the cluster was not read.
+    observation: Option<Observation>,
 }
 
 impl<'a> Survey<'a> {
     /// Knows the journals alone.
     pub(crate) fn new(global: &'a Global, journals: FileJournals, history: History) -> Self {
-        Self { global, journals, history, marks: Marks::default() }
+        Self { global, journals, history, observation: None }
     }
 
     /// Reads the journals of this cluster, and what has become of their marks.
@@ -69,7 +70,8 @@ impl<'a> Survey<'a> {
     /// Asks the cluster what has become of the marks of unfinished operations.
     pub(crate) async fn ask(&mut self, cluster: &Cluster) {
         if !self.history.unfinished().is_empty() {
-            self.marks = Marks::read(cluster).await;
+            self.observation =
+                tokio::time::timeout(PATIENCE, cluster.observe()).await.ok().and_then(Result::ok);
         }
     }
 
@@ -78,7 +80,7 @@ impl<'a> Survey<'a> {
         if let Some(id) = observation.cluster_id.known() {
             self.history = std::mem::take(&mut self.history).only(id);
         }
-        self.marks = Marks::of(observation);
+        self.observation = (!self.history.unfinished().is_empty()).then(|| observation.clone());
     }
 
     pub(crate) fn path(&self, past: &Past) -> PathBuf {
@@ -93,85 +95,73 @@ impl<'a> Survey<'a> {
         self.history.newest_unfinished().map_err(damage)
     }
 
-    /// Why an operation must not be undone: newer ones have changed what it would take back, or what they did is not known;
-    /// with the commands that take the newer ones back first, where they can be.
+    pub(crate) fn outlook(&self, of: &Past) -> Outlook {
+        self.history.outlook(of, self.observation.as_ref())
+    }
+
+    /// Returns why an operation must not be undone, with the commands that undo the newer ones first, if there are such commands.
     pub(crate) fn bars_undo(&self, of: &Past) -> Option<String> {
-        let overlaps = match self.history.undo_overlaps(of) {
-            Ok(overlaps) => overlaps,
-            Err(journal) => {
-                return Some(format!("what a newer one has changed is not known: {}", journal.why));
-            }
-        };
         let (mut reasons, mut cures) = (Vec::new(), Vec::new());
-        for overlap in &overlaps {
-            let (by, plan) = (&overlap.by, &overlap.by.ledger().plan);
+        for obstacle in self.outlook(of).obstacles {
+            let overlap = match obstacle {
+                Obstacle::Overlap(overlap) => overlap,
+                Obstacle::Damaged(journal) => {
+                    return Some(format!("the changes of a newer operation are unknown: {}", journal.why));
+                }
+                _ => continue,
+            };
+            let (path, plan) = (self.path(&overlap.by), &overlap.by.ledger().plan);
             let changed: Vec<String> = overlap.changed.iter().map(ToString::to_string).collect();
             reasons.push(format!(
-                "{} of plan {} has changed {} since, and an undo would take that back ({})",
+                "the {} of plan {} has changed {} since, and an undo would revert that ({})",
                 plan.kind(),
                 plan.id,
                 changed.join(", "),
-                self.path(by).display()
+                path.display()
             ));
-            // What has ended well is not taken back.
-            cures.push(by.why().map(|_| command_in(self.global, Some(&self.path(by)), "resume --undo")));
+            // A finished operation cannot be undone.
+            cures.push(overlap.by.why().map(|_| command_in(self.global, Some(&path), "resume --undo")));
         }
         let why = (!reasons.is_empty()).then(|| reasons.join("; "))?;
-        // The newest first, as they were found.
         Some(match cures.into_iter().collect::<Option<Vec<String>>>() {
-            Some(cures) => format!("{why}; take the newer back first, by {}", cures.join("\n  and then by ")),
+            Some(cures) => {
+                format!("{why}; undo the newer one first, with {}", cures.join("\n  and then with "))
+            }
             None => why,
         })
     }
 
-    /// `true` if a newer operation has carried out its plan, or has removed the node of a host that it adds.
-    fn is_overtaken(&self, of: &Past) -> bool {
-        let newer = self.history.operations().take_while(|past| past.id() != of.id()).map(Past::ledger);
-        let mut left =
-            newer.flat_map(|ledger| ledger.marked.iter().filter_map(|node| ledger.plan.leaving(*node)));
-        left.any(|left| {
-            self.marks.is_removed(left.node)
-                && left.host.as_ref().is_some_and(|host| of.ledger().plan.change.add.contains(host))
-        }) || self.history.unfinished().iter().all(|past| past.id() != of.id())
+    /// Returns the possible actions. The commands name `journal` if it is given.
+    pub(crate) fn ways(&self, of: &Past, journal: Option<&Path>) -> Ways {
+        Ways::new(self.global, journal, &of.ledger().plan, &self.outlook(of))
     }
 
-    /// The commands that go on with an operation, and take it back. `journal` is named where they would not find it.
-    pub(crate) fn next(&self, of: &Past, journal: Option<&Path>) -> Vec<String> {
-        let mut next =
-            next_commands(self.global, journal, of.ledger(), &self.marks, self.bars_undo(of).is_none());
-        if self.is_overtaken(of) && of.ledger().cancel != Some(Cancel::Undo) {
-            next.retain(|line| !goes_on(line));
-        }
-        next
-    }
-
-    /// Says how to go on with an operation and how to take it back, each on a new, indented line.
-    pub(crate) fn ways(&self, of: &Past) -> String {
-        let barred = self.bars_undo(of).map(|why| format!("\n  it cannot be taken back as it stands: {why}"));
-        self.told(of, &self.next(of, Some(&self.path(of)))) + &barred.unwrap_or_default()
-    }
-
-    /// Puts each of an operation's commands on a new, indented line, behind the reason why it cannot go on.
-    pub(crate) fn told(&self, of: &Past, next: &[String]) -> String {
-        let why = match self.marks.taken_back(of.ledger()) {
-            _ if of.why().is_none() || next.iter().any(|line| goes_on(line)) => None,
-            _ if self.is_overtaken(of) => Some("a newer operation has overtaken it".to_owned()),
-            node => {
-                node.map(|node| format!("the mark of {} has been taken back", of.ledger().plan.name_of(node)))
+    /// Returns the possible actions on new, indented lines, after the reason why the operation cannot be resumed.
+    pub(crate) fn lines(&self, of: &Past, journal: Option<&Path>) -> String {
+        let why = self.outlook(of).obstacles.into_iter().find_map(|obstacle| match obstacle {
+            Obstacle::Superseded => Some("a newer operation has superseded it".to_owned()),
+            Obstacle::Recommissioned(node) => {
+                Some(format!("{} has been recommissioned", of.ledger().plan.name_of(node)))
             }
-        };
-        let lines = why.map(|why| format!("it cannot go on: {why}")).into_iter();
-        lines.chain(next.iter().map(|line| in_a_sentence(line))).map(|line| format!("\n  {line}")).collect()
+            _ => None,
+        });
+        why.map(|why| format!("\n  it cannot be resumed: {why}")).unwrap_or_default()
+            + &self.ways(of, journal).lines()
+    }
+
+    /// Like [`lines`](Self::lines), but names the journal, and adds why the operation cannot be undone.
+    pub(crate) fn explain(&self, of: &Past) -> String {
+        let barred = self.bars_undo(of).map(|why| format!("\n  it cannot be undone now: {why}"));
+        self.lines(of, Some(&self.path(of))) + &barred.unwrap_or_default()
     }
 
     /// Says that the operation of this id has settings to put back, which bars any other.
     pub(crate) fn left_settings(&self, id: &str, settings: &[String]) -> String {
-        let past = self.history.operations().find(|past| past.id() == id);
         format!(
             "an operation was stopped before its end ({}): {}{}",
             self.journals.path(id).display(),
             settings.join(", "),
-            past.map(|past| self.ways(past)).unwrap_or_default()
+            self.history.get(id).map(|past| self.explain(past)).unwrap_or_default()
         )
     }
 
@@ -182,7 +172,7 @@ impl<'a> Survey<'a> {
 
     fn texts_but(&self, told: Option<&Past>) -> Vec<String> {
         let text = |past: &&Past| {
-            let ways = self.ways(past);
+            let ways = self.explain(past);
             format!("{}\n  its journal is {}{ways}", describe(past), self.path(past).display())
         };
         let is_new = |past: &&&Past| told.is_none_or(|told| told.id() != past.id());

@@ -3,20 +3,16 @@
 
 use std::path::Path;
 
-use kwdb_scale::Cluster;
+use kwdb_scale::{Cluster, Cure, Past};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::ports::PortErrorKind;
 use kwdb_scale_core::shrinking::shrinking;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
-use kwdb_scale_local::FileLock;
 use serde::Serialize;
 
 use crate::advice::{command_in, recommission};
 use crate::cli::Global;
-use crate::open::own_journals;
 use crate::report::ids;
-use crate::ways::Marks;
 
 /// What `status` says of it.
 #[derive(Debug, Serialize)]
@@ -38,18 +34,16 @@ impl Unwatched {
             return None;
         }
         // An operation holds the lock to its end; another fault is no proof that one runs.
-        if FileLock::in_dir(own_journals(cluster))
-            .must_be_free()
-            .await
-            .is_err_and(|e| e.kind() == PortErrorKind::Denied)
-        {
+        if matches!(cluster.ports().lock.holder().await, Ok(Some(_))) {
             return None;
         }
         let nodes: Vec<NodeId> = observation.of_class(NodeClass::Leaving).map(|n| n.id).collect();
         let history = cluster.history().await.unwrap_or_default();
         let newest = history.newest_unfinished().ok().flatten();
-        let marks = Marks::of(observation);
-        let newest = newest.filter(|past| marks.taken_back(past.ledger()).is_none());
+        let resumes = |past: &&Past| {
+            history.outlook(past, Some(observation)).cures.contains(&Cure::Resume(past.id().to_owned()))
+        };
+        let newest = newest.filter(resumes);
         let is_ours = newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id)));
         Some(Self { nodes, ranges: found.ranges.len(), is_ours })
     }

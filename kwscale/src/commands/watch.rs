@@ -58,7 +58,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
         record.survey.ask(&cluster).await;
     }
     let past = match &last {
-        Some(last) => record.survey.history.operations().find(|past| past.id() == last.id),
+        Some(last) => record.survey.history.get(&last.id),
         None => record.last(),
     };
     if last.is_none() && past.is_some() && args.events.is_none() {
@@ -79,7 +79,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
         _ if args.events.is_some() => last_event(ui, exit, last.as_ref()),
         (Some(past), _) if ui.json() => ui.print_json(&record.entry(past))?,
         (Some(past), Some(last)) if let Some(end) = end => {
-            outcome::tell(ui, past.ledger(), end, &record.next(past), last);
+            outcome::tell(ui, past.ledger(), end, &record.ways(past), last);
         }
         (Some(past), _) => {
             ui.show(record.text(past));

@@ -24,18 +24,6 @@ impl Names {
         Self(nodes.filter_map(|node| Some((node.id, map.host_of(node)?.to_string()))).collect())
     }
 
-    /// Takes in the names that a text has, such as `mark n5 (node 6) as decommissioning`.
-    pub(crate) fn learn(&mut self, text: &str) {
-        for (at, found) in text.match_indices(" (node ") {
-            let (before, after) = text.split_at(at);
-            let host = before.rsplit(' ').next().filter(|host| !host.is_empty());
-            let number = after.strip_prefix(found).and_then(|after| after.split_once(')')?.0.parse().ok());
-            if let (Some(host), Some(number)) = (host, number) {
-                self.0.insert(NodeId(number), host.to_owned());
-            }
-        }
-    }
-
     /// `n5 (node 6)`, or `node 6`.
     pub(crate) fn of_node(&self, node: NodeId) -> String {
         self.0.get(&node).map_or_else(|| node.to_string(), |host| format!("{host} ({node})"))
@@ -65,8 +53,7 @@ mod tests {
 
     #[test]
     fn a_node_gets_the_name_of_its_host_once() {
-        let mut names = Names::default();
-        names.learn("mark n5 (node 6) as decommissioning");
+        let names = Names([(NodeId(6), "n5".to_owned())].into());
         let text =
             "node 6 at 10.0.0.5:26257 is down, node 61 is not; n5 (node 6) was marked; node decommission";
         assert_eq!(

@@ -7,7 +7,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::{EVEN_SPREAD, Look, Progress};
+use super::super::event::{Look, Progress, WaitReason};
 use super::super::state::State;
 use super::super::work::Balancing;
 use super::names::name;
@@ -159,12 +159,12 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
             policy.balance_deadline
         ));
     }
-    Verdict::Wait(format!("{EVEN_SPREAD}{}", on_new(ctx, &counts).unwrap_or(figures)))
+    on_new(ctx, &counts).map_or_else(|| Verdict::Wait(format!("an even spread ({figures})")), Verdict::Moving)
 }
 
 /// Tells how many ranges the new nodes have, and how many they get.
 #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
-fn on_new(ctx: &mut Ctx<'_>, counts: &[Count]) -> Option<String> {
+fn on_new(ctx: &mut Ctx<'_>, counts: &[Count]) -> Option<WaitReason> {
     let joined: Vec<NodeId> = ctx.state.ledger.joined.values().copied().collect();
     let new: Vec<&Count> = counts.iter().filter(|count| joined.contains(&count.node)).collect();
     let ranges: u64 = new.iter().map(|count| count.ranges).sum();
@@ -173,9 +173,7 @@ fn on_new(ctx: &mut Ctx<'_>, counts: &[Count]) -> Option<String> {
         return None;
     }
     ctx.notify.push(Progress::Spread { ranges, of });
-    let names: Vec<String> = joined.iter().map(|node| name(&ctx.state.ledger, *node)).collect();
-    let leases = if ranges < of { "" } else { "; leases still move" };
-    Some(format!("{ranges} of {of} ranges are on {}{leases}", names.join(", ")))
+    Some(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() })
 }
 
 /// Counts of every store of live members, or why they cannot be had.

@@ -12,7 +12,7 @@ use super::super::state::{Stage, State};
 use super::join::candidate;
 use super::limits;
 use super::names::{name, names};
-use super::verdict::{self, Ctx, Verdict};
+use super::verdict::{Ctx, Verdict};
 use super::view::seen;
 use crate::fact::Fact;
 use crate::journal::{Act, Record, StopReason};
@@ -142,10 +142,8 @@ fn still(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
         Fact::Known(Some(what)) if is_late && !is_forward_start(ctx, act) => Err(Verdict::stop_with(
             StopReason::Deadline,
             format!("{what} still goes on after {limit:#}; until it is over nothing is repeated or undone"),
-            verdict::standing(ctx.state),
-            std::iter::once("let it end, or end it on its host".to_owned())
-                .chain(verdict::next_moves(ctx.state))
-                .collect(),
+            Vec::new(),
+            vec!["let it end, or end it on its host".to_owned()],
         )),
         Fact::Known(Some(what)) => Err(Verdict::Wait(match act {
             Act::Start { .. } => format!("{what} to join or to end"),

@@ -129,7 +129,7 @@ pub(super) fn judge(
             StopReason::ActFailed,
             format!("certificates were installed on host {host}, and a node could not run with them"),
             facts.faults,
-            verdict::next_moves(ctx.state),
+            Vec::new(),
         );
     }
     // Certificates must not change under a node that runs.
@@ -143,12 +143,7 @@ pub(super) fn judge(
             Fact::Known(list) => {
                 let list: Vec<String> = list.iter().map(|a| format!("something listens at {a}")).collect();
                 let message = format!("host {host} is not fresh any more; its certificates were not touched");
-                return Verdict::stop_with(
-                    StopReason::GateClosed,
-                    message,
-                    list,
-                    verdict::next_moves(ctx.state),
-                );
+                return Verdict::stop_with(StopReason::GateClosed, message, list, Vec::new());
             }
             Fact::Unknown(why) => {
                 return verdict::gate(ctx, vec![format!("ports of host {host} are unknown: {why}")]);
@@ -209,7 +204,7 @@ pub(super) fn judge_end(ctx: &mut Ctx<'_>) -> Option<Verdict> {
                 StopReason::ActFailed,
                 format!("what the join left on host {host} is there all the same"),
                 remains,
-                verdict::next_moves(ctx.state),
+                Vec::new(),
             ));
         }
         return Some(verdict::attempt(ctx, act, &format!("tidying up after the join on host {host}")));
@@ -285,7 +280,7 @@ pub(super) fn judge_undo(ctx: &mut Ctx<'_>) -> Option<Verdict> {
                 StopReason::ActFailed,
                 format!("certificates of host {host} were put back, and this is there all the same"),
                 left.cloned().collect(),
-                verdict::next_moves(ctx.state),
+                Vec::new(),
             ));
         }
         let what = format!("putting back the certificates of host {host}");

@@ -83,7 +83,10 @@ pub(super) fn recommissioned(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
         StopReason::Recommissioned,
         format!("{} was recommissioned by someone else while it was leaving", name(&ctx.state.ledger, node)),
         vec!["the mark that this operation had set is cleared".to_owned()],
-        vec!["ask who did it; then make a new plan, or leave the node in".to_owned()],
+        vec![
+            "find out who did it; undo this operation, then make a new plan if the node should still leave"
+                .to_owned(),
+        ],
     )
 }
 

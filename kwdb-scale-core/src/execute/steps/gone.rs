@@ -227,7 +227,8 @@ pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeI
     send(ctx, &mut work.moves, &ranges, counts.left(), counts.was_asked, hindered.is_some());
     let server_time = match counts.judge(ctx, work, nodes) {
         Count::Skipped => {
-            return go_on(ctx, &work.moves, hindered.unwrap_or_else(|| "replicas to be replaced".into()));
+            let waiting = stall::waiting(ctx, &work.moves, nodes, work.moves.watch.left());
+            return go_on(ctx, &work.moves, hindered.map_or(waiting, Verdict::Wait));
         }
         Count::Failed(verdict) => return verdict,
         Count::Left(left) => return moving(ctx, &mut work.moves, left, nodes, &ranges, hindered),
@@ -238,17 +239,17 @@ pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeI
     if !ranges.surplus.is_empty() && !idle {
         work.samples.reset();
         let what = format!("{} ranges to drop replicas that they no longer need", ranges.surplus.len());
-        return go_on(ctx, &work.moves, hindered.unwrap_or(what));
+        return go_on(ctx, &work.moves, Verdict::Wait(hindered.unwrap_or(what)));
     }
-    match counts.confirm(ctx, work, nodes, server_time) {
-        Ok(samples) => Verdict::Done(format!(
-            "every replica of {} has been replaced: {} members counted none {samples} times{}",
-            names(&ctx.state.ledger, nodes),
-            ctx.state.views_needed(),
-            work.moves.nudges.summary(),
-        )),
-        Err(verdict) => verdict,
-    }
+    let samples = match counts.confirm(ctx, work, nodes, server_time) {
+        Ok(samples) => samples,
+        Err(verdict) => return verdict,
+    };
+    ctx.detail(work.moves.nudges.summary());
+    let (list, members) = (names(&ctx.state.ledger, nodes), ctx.state.views_needed());
+    Verdict::Done(format!(
+        "every replica of {list} has been replaced ({members} members confirmed it {samples} times)"
+    ))
 }
 
 /// Ranges of a look that has read them all.
@@ -317,12 +318,12 @@ fn send(
 }
 
 /// Looks again at once while there are ranges to send and time for it, else after a pause.
-fn go_on(ctx: &Ctx<'_>, moves: &Moves, waiting_for: String) -> Verdict {
+fn go_on(ctx: &Ctx<'_>, moves: &Moves, waiting: Verdict) -> Verdict {
     let until = later(ctx.entered(), ctx.state.policy().empty_deadline);
     if !moves.short.is_empty() && moves.nudges.has_work(ctx.at) && ctx.at < until {
         return Verdict::Again;
     }
-    Verdict::Wait(waiting_for)
+    waiting
 }
 
 /// What the repair waits for, where another member is not as it should be or ranges have lost their majority. The mark stays all
@@ -386,10 +387,9 @@ fn moving(
 ) -> Verdict {
     let limit = ctx.state.policy().stall_after;
     moves.watch.copying(ctx.at, &ranges.on_dead);
-    let waiting = stall::waiting(ctx, moves, left, "replace");
     let waiting = match hindered.clone().or_else(|| last_to_know(ctx, nodes)) {
-        Some(why) => format!("{why}; {waiting}"),
-        None => waiting,
+        Some(why) => Verdict::Wait(format!("{why}; replicas left: {left}")),
+        None => stall::waiting(ctx, moves, nodes, left),
     };
     let idle = moves.watch.idle(ctx.at);
     // A member that does not know the dead stores begins when it holds them for dead.

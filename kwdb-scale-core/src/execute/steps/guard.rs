@@ -24,7 +24,7 @@ use super::super::urgent::Wanted;
 use super::super::work::{Emptying, Guard, Work};
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, brief, health_queries, unfit};
+use super::view::{Bit, ask, bit, health_queries, unfit};
 use super::{leave, rivals};
 use crate::fact::Fact;
 use crate::health::range_health;
@@ -112,12 +112,14 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) ->
     }
     let left = guard.left.as_ref().map_or(0, |left| left.ranges.len());
     match verdict {
-        Verdict::Again | Verdict::Wait(_) | Verdict::Done(_) if left > 0 => match guard.urgent.has_work() {
-            true => Verdict::Again,
-            false => Verdict::Wait(format!(
-                "{left} ranges to drop the replicas that a smaller cluster does not need"
-            )),
-        },
+        Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_) | Verdict::Done(_) if left > 0 => {
+            match guard.urgent.has_work() {
+                true => Verdict::Again,
+                false => Verdict::Wait(format!(
+                    "{left} ranges to drop the replicas that a smaller cluster does not need"
+                )),
+            }
+        }
         Verdict::Done(_) => Verdict::Wait("every remaining member to show once more that it is up".into()),
         Verdict::Stop(mut stopped) if left > 0 => {
             stopped.evidence.push(format!(
@@ -334,19 +336,16 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
             false => Verdict::Wait(format!(
                 "the cluster to be well, to mark {} again ({})",
                 names(&ctx.state.ledger, nodes),
-                brief(&first)
+                first
             )),
         };
     }
-    let mut stopped = verdict::stopped(
-        ctx,
+    let message =
+        format!("{list} was recommissioned, and could not be marked again within {limit:#}: {first}");
+    Verdict::stop_with(
         StopReason::GateClosed,
-        format!("the mark of {list} was taken back, and cannot be set again for {limit:#}: {first}"),
-    );
-    if let Verdict::Stop(stopped) = &mut stopped {
-        stopped.evidence.extend(why);
-        let what = "start again what is down, then resume; if its machine will not come back, undo this operation and replace that node";
-        stopped.next.insert(0, what.to_owned());
-    }
-    stopped
+        message,
+        why,
+        vec!["restart the members that are down, then resume".to_owned()],
+    )
 }

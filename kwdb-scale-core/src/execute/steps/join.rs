@@ -14,7 +14,7 @@ use super::super::state::State;
 use super::super::work::{Joining, Moves};
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{ask, brief, counted, health_queries, replicated, seen, trouble_and_short};
+use super::view::{ask, counted, health_queries, replicated, seen, trouble_and_short};
 use crate::assess::{FlagConflict, flag_conflicts};
 use crate::details::Details;
 use crate::fact::Fact;
@@ -209,7 +209,7 @@ fn conflicting_flags(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
             verdict::gate(ctx, vec![format!("the start flags of the members are unknown: {why}")])
         }
         FlagConflict::Host { message, cure } => {
-            let next = [vec![cure], verdict::next_moves(ctx.state)].concat();
+            let next = vec![cure];
             Verdict::stop_with(
                 StopReason::GateClosed,
                 format!("{message}; the node was not started"),
@@ -295,8 +295,8 @@ fn prove(
         None => return not_yet("to answer SQL itself".into()),
     }
     let ready = match ctx.looked.ready.get(address).cloned() {
-        Some(Fact::Known(Some(Readiness::Ready))) => ", ready by its own word",
-        Some(Fact::Known(Some(other))) => return not_yet(format!("to be ready by its own word: {other}")),
+        Some(Fact::Known(Some(Readiness::Ready))) => ", and it reports that it is ready",
+        Some(Fact::Known(Some(other))) => return not_yet(format!("to report that it is ready: {other}")),
         Some(Fact::Unknown(why)) => {
             // The members and its own SQL say enough.
             ctx.note(format!("{name} could not be asked if it is ready: {why}"));
@@ -326,19 +326,21 @@ fn prove(
         let failing = failing.map_or_else(String::new, |(range, times, store)| {
             format!("; the copy of {range} to {store} failed (failures seen: {times})")
         });
-        return Verdict::Wait(format!("every range to have its replicas: {}{failing}{down}", brief(first)));
+        return Verdict::Wait(format!("every range to have its replicas: {}{failing}{down}", first));
     }
     let startable = match startable(ctx, work, host, address, mode, id) {
         Ok(text) => text,
         Err(verdict) => return verdict,
     };
     ctx.records.push(Record::Joined { host: host.clone(), node: id });
-    let asked = work.moves.nudges.summary();
-    Verdict::Done(format!(
-        "{id} joined on host {host} at {address}: live by {agreeing} members, cluster {}{ready}; {}{asked}{startable}",
-        ctx.state.ledger.plan.cluster_id,
-        replicated(ctx),
-    ))
+    let cluster = &ctx.state.ledger.plan.cluster_id;
+    let proof = format!(
+        "{agreeing} members of cluster {cluster} see {name} live at {address}{ready}; {}",
+        replicated(ctx)
+    );
+    ctx.detail(Some(proof));
+    ctx.detail(work.moves.nudges.summary());
+    Verdict::Done(format!("{host} joined as {id}{startable}"))
 }
 
 /// Sees to it that KWDB can start the node again. Returns what is to be said of that.

@@ -120,22 +120,22 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
     }
     let server_time = match counts.judge(ctx, &mut work.removal, nodes) {
         Count::Skipped if goes_on(ctx, &work.removal.moves) => return Verdict::Again,
-        Count::Skipped => return Verdict::Wait("replicas to move".into()),
+        Count::Skipped => {
+            return stall::waiting(ctx, &work.removal.moves, nodes, work.removal.moves.watch.left());
+        }
         Count::Failed(verdict) => return verdict,
         Count::Left(left) => return moving(ctx, work, left, nodes),
         Count::Zero(server_time) => server_time,
     };
     work.lists_ranges = false;
-    match counts.confirm(ctx, &mut work.removal, nodes, server_time) {
-        Ok(samples) => Verdict::Done(format!(
-            "{} {} no data: {} members counted no replica {samples} times{}",
-            names(&ctx.state.ledger, nodes),
-            verb(nodes, "holds", "hold"),
-            ctx.state.views_needed(),
-            work.removal.moves.nudges.summary(),
-        )),
-        Err(verdict) => verdict,
-    }
+    let samples = match counts.confirm(ctx, &mut work.removal, nodes, server_time) {
+        Ok(samples) => samples,
+        Err(verdict) => return verdict,
+    };
+    ctx.detail(work.removal.moves.nudges.summary());
+    let (list, hold, members) =
+        (names(&ctx.state.ledger, nodes), verb(nodes, "holds", "hold"), ctx.state.views_needed());
+    Verdict::Done(format!("{list} {hold} no data ({members} members confirmed it {samples} times)"))
 }
 
 /// Whether there are ranges to ask for at once, and time for it: the deadline is looked at only between waits.
@@ -158,7 +158,7 @@ fn moving(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes: &[NodeId]) -
         if goes_on(ctx, moves) {
             return Verdict::Again;
         }
-        return Verdict::Wait(stall::waiting(ctx, moves, left, "move"));
+        return stall::waiting(ctx, moves, nodes, left);
     }
     let ranges = listed.unwrap_or_else(|| {
         ctx.note("the ranges that are left could not be listed");
@@ -238,10 +238,8 @@ pub(super) fn judge_drain(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
 
 /// An emptied node holds replicas again.
 pub(super) fn refilled(ctx: &Ctx<'_>, node: NodeId, left: u64, not: &str) -> Verdict {
-    Verdict::stop_with(
+    Verdict::stop(
         StopReason::GateClosed,
         format!("{} holds {left} replicas again; it was not {not}", name(&ctx.state.ledger, node)),
-        Vec::new(),
-        verdict::next_moves(ctx.state),
     )
 }

@@ -11,7 +11,7 @@ pub(super) mod guard;
 mod join;
 mod leave;
 pub(super) mod limits;
-mod names;
+pub(super) mod names;
 mod preflight;
 mod rivals;
 mod setting;

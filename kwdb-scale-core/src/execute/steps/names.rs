@@ -9,7 +9,7 @@ fn host(ledger: &Ledger, node: NodeId) -> Option<&HostName> {
 }
 
 /// `n5 (node 6)`, or `node 6` where no host is described for it.
-pub(super) fn name(ledger: &Ledger, node: NodeId) -> String {
+pub(in super::super) fn name(ledger: &Ledger, node: NodeId) -> String {
     host(ledger, node).map_or_else(|| node.to_string(), |host| format!("{host} ({node})"))
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use jiff::SignedDuration;
 
 use super::super::work::Guard;
-use super::names::{names, verb};
+use super::names::names;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, bit, seen};
 use crate::journal::{Act, StopReason};
@@ -78,24 +78,13 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> O
             if guard.is_urgent() {
                 return None;
             }
-            let mut stopped = verdict::stopped(
-                ctx,
-                StopReason::GateClosed,
-                format!(
-                    "somebody else marked {list} while {} {}",
-                    names(&ctx.state.ledger, nodes),
-                    verb(nodes, "leaves", "leave")
-                ),
+            let ours = names(&ctx.state.ledger, nodes);
+            let message =
+                format!("someone else marked {list} while this operation was decommissioning {ours}");
+            let advice = format!(
+                "find out who marked {list}; wait for that decommission or recommission the node, then resume"
             );
-            if let Verdict::Stop(stopped) = &mut stopped {
-                stopped.next.insert(
-                    0,
-                    format!(
-                        "ask who marked {list}; let that end, or take that mark back, then resume this operation"
-                    ),
-                );
-            }
-            Some(stopped)
+            Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]))
         }
     }
 }

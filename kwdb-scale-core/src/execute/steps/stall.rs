@@ -2,9 +2,10 @@
 
 use jiff::SignedDuration;
 
+use super::super::event::WaitReason;
 use super::super::work::Moves;
 use super::names::{names, verb};
-use super::verdict::{self, Ctx, Verdict};
+use super::verdict::{Ctx, Verdict};
 use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::policy::TS_DEAD_REBALANCE;
@@ -20,23 +21,21 @@ pub(super) fn wants_list(ctx: &Ctx<'_>, moves: &Moves) -> bool {
     moves.watch.unchanged(ctx.at) >= patience.min(LISTED_AFTER)
 }
 
-/// What a wait for `left` replicas waits for. `to` is what happens to them: `move` or `replace`.
-pub(super) fn waiting(ctx: &Ctx<'_>, moves: &Moves, left: u64, to: &str) -> String {
-    let copies = moves.watch.copies();
-    let replicas = if left == 1 { "replica" } else { "replicas" };
-    if let Some((range, _, store)) = copies.failing().next() {
-        return format!("{left} {replicas} to {to}; copies fail, such as that of {range} to {store}");
-    }
-    if copies.wait_for_scanner() {
-        return format!(
-            "{left} {replicas} of time-series ranges to {to}: KWDB gets to them by itself, mostly within 10 minutes"
-        );
-    }
-    let long = moves.watch.unchanged(ctx.at) >= ctx.state.policy().stall_after / 5;
-    match copies.under_way().filter(|_| long) {
-        Some((range, store)) => format!("{left} {replicas} to {to}; {range} is being copied to {store}"),
-        None => format!("{left} {replicas} to {to}"),
-    }
+/// Returns the wait for `left` replicas on `nodes`, which explains why they are slow, if they are.
+pub(super) fn waiting(ctx: &Ctx<'_>, moves: &Moves, nodes: &[NodeId], left: u64) -> Verdict {
+    let (copies, reason) = (moves.watch.copies(), WaitReason::Replicas { nodes: nodes.to_vec(), left });
+    let is_slow = moves.watch.unchanged(ctx.at) >= ctx.state.policy().stall_after / 5;
+    Verdict::Wait(if left == u64::MAX {
+        "the first count of replicas".to_owned()
+    } else if let Some((range, _, store)) = copies.failing().next() {
+        format!("{reason}; copies fail, such as that of {range} to {store}")
+    } else if copies.wait_for_scanner() {
+        format!("{reason}; KWDB moves time-series ranges by itself, mostly within 10 minutes")
+    } else if let Some((range, store)) = copies.under_way().filter(|_| is_slow) {
+        format!("{reason}; {range} is being copied to {store}")
+    } else {
+        return Verdict::Moving(reason);
+    })
 }
 
 /// Nothing has moved for the policy's stall time: the ranges that are left, why, and what to do.
@@ -55,7 +54,7 @@ pub(super) fn stalled(
     let down: Vec<NodeId> = ctx.obs.of_class(NodeClass::Dead).map(|n| n.id).collect();
     let mut evidence: Vec<String> = moves.nudges.reasons().take(most).collect();
     let failing: Vec<_> = moves.watch.copies().failing().collect();
-    let mut next = verdict::next_moves(ctx.state);
+    let mut next = Vec::new();
     if !down.is_empty() {
         next.insert(0, format!("start {} again on its own store, then go on", names(ledger, &down)));
     }

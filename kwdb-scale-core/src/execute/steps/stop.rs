@@ -148,11 +148,9 @@ fn act(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict 
         Some((Act::Confirm { .. }, ActResult::Counted(counted))) if confirmation_is_recent(ctx) => {
             match counted.get(&node) {
                 Some(0) => fit_to_stop(ctx, gate, node),
-                Some(left) => Verdict::stop_with(
+                Some(left) => Verdict::stop(
                     StopReason::GateClosed,
                     format!("the server counts {left} replicas on {name}; it was not stopped"),
-                    Vec::new(),
-                    verdict::next_moves(ctx.state),
                 ),
                 None => Verdict::Wait(format!("the server to count the replicas on {name}")),
             }
@@ -216,11 +214,9 @@ fn brought_back(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
         StopReason::GateClosed,
         format!("{name} was stopped and was started again by something else, such as its service manager"),
         vec!["it is empty and marked; nothing is lost while it runs".to_owned()],
-        std::iter::once(format!(
+        vec![format!(
             "describe what starts it (`owner` of its host), or disable that; then resume the operation, which stops {name} again"
-        ))
-        .chain(verdict::next_moves(ctx.state))
-        .collect(),
+        )],
     )
 }
 

@@ -27,9 +27,10 @@ pub(super) fn closed_gate(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         ctx.note(format!("warning: {message}"));
         return None;
     }
-    let cures =
-        [SWITCH_STREAMS_OFF.to_owned(), "or accept missing rows: add --streams ignore to resume".to_owned()];
-    let next = cures.into_iter().chain(verdict::next_moves(ctx.state)).collect();
+    let next = vec![
+        SWITCH_STREAMS_OFF.to_owned(),
+        "or accept missing rows: add --streams ignore to resume".to_owned(),
+    ];
     Some(Verdict::stop_with(StopReason::Streams, message, Vec::new(), next))
 }
 

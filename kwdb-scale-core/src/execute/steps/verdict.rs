@@ -1,19 +1,17 @@
 //! The verdict on fresh facts, and the verdicts that all steps share: try an act again, wait, stop.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::{Looked, Progress};
+use super::super::event::{Looked, Progress, WaitReason};
 use super::super::state::State;
-use super::super::work::Work;
 use super::names::{name, names, short, verb};
 use crate::details::Details;
-use crate::journal::{Act, ActResult, Cancel, Certification, Record, StopReason, Stopped};
+use crate::journal::{Act, ActResult, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step};
-use crate::topology::{HostName, NodeClass, NodeId};
+use crate::topology::{NodeClass, NodeId};
 
 /// An act that fails for a passing reason is tried so often without a pause.
 pub(super) const TRIES: u32 = 3;
@@ -28,6 +26,8 @@ pub(in super::super) enum Verdict {
     Again,
     /// Look again after a pause.
     Wait(String),
+    /// The same, while replicas move as expected.
+    Moving(WaitReason),
     /// Nothing was done yet, and these facts speak against beginning: compare with the plan once more.
     Unfit(Vec<String>),
     /// Change something.
@@ -42,7 +42,7 @@ pub(in super::super) enum Verdict {
 
 impl Verdict {
     pub(in super::super) fn stop(reason: StopReason, message: impl Into<String>) -> Self {
-        Self::Stop(Stopped { reason, message: message.into(), evidence: Vec::new(), next: Vec::new() })
+        Self::Stop(Stopped::new(reason, message))
     }
 
     pub(in super::super) fn stop_with(
@@ -89,6 +89,11 @@ impl Ctx<'_> {
         }
     }
 
+    /// Reports a fact that only a verbose display shows.
+    pub(in super::super) fn detail(&mut self, text: Option<String>) {
+        self.notify.extend(text.map(|text| Progress::Detail { text }));
+    }
+
     /// Has a wait end at `at` already, when something is due.
     pub(in super::super) fn wake(&mut self, at: Timestamp) {
         let wake = &mut self.state.pacing.wake;
@@ -99,94 +104,6 @@ impl Ctx<'_> {
     pub(in super::super) fn gate_open_for(&mut self) -> SignedDuration {
         let since = *self.state.pacing.gate_since.get_or_insert(self.at);
         self.at.duration_since(since)
-    }
-}
-
-/// Lists what a person can do about an operation that stopped here.
-pub(in super::super) fn next_moves(state: &State) -> Vec<String> {
-    let undoing = state.ledger.cancel == Some(Cancel::Undo);
-    let goes_on = if undoing { "goes on undoing" } else { "goes on from here" };
-    let mut next = vec![format!("resume the operation: it looks again and {goes_on}")];
-    let marked = state.ledger.recommissionable();
-    let undo: Vec<String> = marked.difference(&state.ledger.withdrawn).map(|n| n.0.to_string()).collect();
-    if !undo.is_empty() && !state.ledger.plan.gone().is_empty() {
-        next.push(format!("recommission {}: takes the mark back, which stops the repair", undo.join(" ")));
-    } else if !undo.is_empty() {
-        next.push(format!("recommission {}: takes the mark back, replicas may return", undo.join(" ")));
-    }
-    for (name, saved) in &state.ledger.saved {
-        if let (Some(old), false) = (&saved.old, state.ledger.restored.contains(name)) {
-            next.push(format!("{name} is '{}' now and was '{old}' before the operation", saved.ours));
-        }
-    }
-    next
-}
-
-pub(super) fn standing(state: &State) -> Vec<String> {
-    let ledger = &state.ledger;
-    let mut lines = vec![format!(
-        "{} of {} steps are done; the next one: {}",
-        ledger.cursor,
-        ledger.plan.steps.len(),
-        ledger.plan.describe(ledger.cursor)
-    )];
-    if let Some(Step::Join { host, .. }) = state.step_at_hand().filter(|_| ledger.attempted)
-        && ledger.started.contains(host)
-    {
-        lines.push(format!("a node may have been started on host {host}; it then goes on joining by itself"));
-    }
-    if !ledger.withdrawn.is_empty() {
-        let nodes: Vec<NodeId> = ledger.withdrawn.iter().copied().collect();
-        lines.push(format!("the mark of {} was taken back while a member was down", names(ledger, &nodes)));
-    }
-    let (failed, marked): (Vec<NodeId>, Vec<NodeId>) = ledger
-        .marked
-        .iter()
-        .copied()
-        .filter(|n| !ledger.withdrawn.contains(n))
-        .partition(|n| ledger.mark_failed(*n));
-    if !marked.is_empty() {
-        lines.push(format!("marked as decommissioning: {}", names(ledger, &marked)));
-    }
-    if !failed.is_empty() {
-        lines.push(format!(
-            "the mark of {} failed; the cluster tells whether it is set all the same",
-            names(ledger, &failed)
-        ));
-    }
-    let archives: BTreeSet<&HostName> = ledger.left_archives().map(|c| &c.host).collect();
-    for Certification { host, .. } in ledger.restorable_certificates().filter(|c| !archives.contains(&c.host))
-    {
-        let is_unchanged = matches!(&state.work, Work::Certify(work) if work.is_unchanged)
-            && matches!(state.step_at_hand(), Some(Step::Certify { host: current, .. }) if current == host);
-        lines.push(match is_unchanged {
-            true => format!("the certificates of host {host} are those that it had before"),
-            false => {
-                format!(
-                    "certificates of host {host} may have been replaced; an undo puts back what was there"
-                )
-            }
-        });
-    }
-    for certification in ledger.left_archives() {
-        lines.push(format!(
-            "the archive with the private key of the certificates' authority may lie on host {}: a join that succeeds removes \
-             it where it is deploy.sh's, and so does an undo",
-            certification.host
-        ));
-    }
-    for (host, node) in &ledger.joined {
-        lines.push(format!("{node} joined on host {host}"));
-    }
-    lines
-}
-
-pub(in super::super) fn cancelled(state: &State) -> Stopped {
-    Stopped {
-        reason: StopReason::Cancelled,
-        message: "stopped on request; nothing was taken back".into(),
-        evidence: standing(state),
-        next: next_moves(state),
     }
 }
 
@@ -204,24 +121,6 @@ pub(in super::super) fn yielded(state: &State, evidence: Vec<String>) -> Stopped
     }
 }
 
-pub(in super::super) fn deadline_reached(state: &State, limit: SignedDuration, waiting_for: &str) -> Stopped {
-    Stopped {
-        reason: StopReason::Deadline,
-        message: format!("not done within {limit:#}; the last thing to wait for: {waiting_for}"),
-        evidence: standing(state),
-        next: next_moves(state),
-    }
-}
-
-pub(in super::super) fn no_gateway() -> Stopped {
-    Stopped {
-        reason: StopReason::GateClosed,
-        message: "the plan names no member that stays, and nothing can be done without one".into(),
-        evidence: Vec::new(),
-        next: Vec::new(),
-    }
-}
-
 /// An act. One that failed for a passing reason is tried again: at once, through other members where there are some, at most
 /// [`TRIES`] times; then after pauses that grow, for as long as four acts may take. An sshd that is started again, or a network
 /// that is away for a moment, ends no operation. Else it stops.
@@ -233,7 +132,7 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
         return Verdict::Act(act);
     };
     if !kind.is_transient() {
-        return stopped(ctx, StopReason::ActFailed, format!("{what} failed: {message}"));
+        return Verdict::stop(StopReason::ActFailed, format!("{what} failed: {message}"));
     }
     // What is taken up again after a replay begins anew.
     let (Some(since), Some(last)) = (pacing.failing_since, pacing.acted_at) else {
@@ -245,8 +144,7 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
     let patience = ctx.state.policy().act_deadline.saturating_mul(4);
     if ctx.at.duration_since(since) >= patience {
         // What passes by itself is gone on with when it has passed; anything else wants a person.
-        return stopped(
-            ctx,
+        return Verdict::stop(
             StopReason::GateClosed,
             format!("{what} failed, {} times in {patience:#}: {message}", pacing.tries),
         );
@@ -259,17 +157,13 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
     Verdict::Wait(format!("the next try: {what} failed: {message}"))
 }
 
-pub(super) fn stopped(ctx: &Ctx<'_>, reason: StopReason, message: String) -> Verdict {
-    Verdict::stop_with(reason, message, standing(ctx.state), next_moves(ctx.state))
-}
-
 /// Something that must be known is not: wait for it, and stop after the policy's stall time.
 pub(super) fn patience(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
     let limit = ctx.state.policy().stall_after;
     if ctx.gate_open_for() < limit {
         return Verdict::Wait(waiting_for);
     }
-    stopped(ctx, StopReason::GateClosed, format!("waited {limit:#} in vain for {waiting_for}"))
+    Verdict::stop(StopReason::GateClosed, format!("waited {limit:#} in vain for {waiting_for}"))
 }
 
 /// The gate before an act stays closed: wait for it to open, and stop after the policy's stall time. Before the first
@@ -283,7 +177,7 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
     let first = why.first().cloned().unwrap_or_default();
     if open_for >= limit {
         let message = format!("paused for {limit:#}, and still {first}");
-        return Verdict::stop_with(StopReason::GateClosed, message, why, next_moves(ctx.state));
+        return Verdict::stop_with(StopReason::GateClosed, message, why, Vec::new());
     }
     // What is over by the next look is not worth a line.
     if !open_for.is_zero() {

@@ -82,16 +82,17 @@ pub(super) fn judge(
         return verdict;
     }
     super::streams::remember(ctx);
-    let members: Vec<NodeId> = ctx.obs.members().into_iter().collect();
+    let witnesses =
+        ctx.state.ledger.gateways.iter().filter(|g| views.iter().any(|view| *view.gateway == g.sql_address));
     let end = if finish == Finish::Stop { "removed" } else { "empty, still marked and running" };
     let left = match left {
         [] => String::new(),
         _ => format!("{} {} {end}; ", names(&ctx.state.ledger, left), verb(left, "is", "are")),
     };
     Verdict::Done(format!(
-        "{left}the cluster has {} live members ({}), as {needed} of them say; {}",
-        members.len(),
-        members.iter().map(|id| short(&ctx.state.ledger, *id)).collect::<Vec<_>>().join(", "),
+        "{left}{} members are live (confirmed by {}); {}",
+        ctx.obs.members().len(),
+        witnesses.map(|gateway| short(&ctx.state.ledger, gateway.node)).collect::<Vec<_>>().join(" and "),
         replicated(ctx),
     ))
 }

@@ -204,7 +204,8 @@ pub(super) fn trouble_and_short(ctx: &Ctx<'_>, members: usize) -> (Vec<String>, 
             if !health.unavailable.is_empty() {
                 let list: Vec<String> =
                     health.unavailable.iter().take(limit).map(ToString::to_string).collect();
-                lines.push(format!("{} unavailable: {}", ranges(health.unavailable.len()), list.join(", ")));
+                lines.push(format!("{} unavailable", ranges(health.unavailable.len())));
+                lines.push(format!("unavailable: {}", list.join(", ")));
             }
             if ctx.state.ledger.plan.start_mode == StartMode::MultiReplica {
                 if !health.unmapped.is_empty() {
@@ -218,7 +219,8 @@ pub(super) fn trouble_and_short(ctx: &Ctx<'_>, members: usize) -> (Vec<String>, 
                         .take(limit)
                         .map(|u| format!("{} ({} of {})", u.range, u.have, u.need))
                         .collect();
-                    lines.push(format!("{} under-replicated: {}", ranges(short.len()), list.join(", ")));
+                    lines.push(format!("{} under-replicated", ranges(short.len())));
+                    lines.push(format!("under-replicated: {}", list.join(", ")));
                 }
             }
             (lines, ids)
@@ -348,9 +350,4 @@ pub(super) fn not_there(ctx: &Ctx<'_>, node: NodeId) -> Option<String> {
 
 fn ranges(n: usize) -> String {
     if n == 1 { "1 range".to_owned() } else { format!("{n} ranges") }
-}
-
-/// A line without the list after its last colon, for a wait that is told again and again.
-pub(super) fn brief(line: &str) -> &str {
-    line.rsplit_once(": ").map_or(line, |(what, _)| what)
 }

@@ -1,0 +1,70 @@
+//! Describes what an unfinished operation has changed so far.
+
+use super::state::State;
+use super::steps::names::name;
+use super::work::Work;
+use crate::journal::{Ledger, StopReason};
+use crate::plan::Step;
+
+impl Ledger {
+    /// Describes the progress and the changes of an operation that stopped for `reason`, one fact a line.
+    ///
+    /// The [evidence](super::Stopped::evidence) of a stop includes these lines.
+    pub fn standing(&self, reason: StopReason) -> Vec<String> {
+        let steps = self.plan.steps.len();
+        let mut lines = vec![format!("{} of {steps} steps done", self.cursor.min(steps))];
+        if self.cursor < steps {
+            lines.push(format!("current step: {}", self.plan.describe(self.cursor)));
+        }
+        for host in &self.started {
+            lines.push(match self.joined.get(host) {
+                Some(node) => format!("{host} joined as {node}"),
+                None => format!("a node may have been started on host {host}, and may still join"),
+            });
+        }
+        lines.extend(self.left_archives().map(|certification| {
+            format!(
+                "an archive with the CA's private key may be on host {}; an undo removes it",
+                certification.host
+            )
+        }));
+        lines.extend(self.marked.iter().map(|node| {
+            let name = name(self, *node);
+            match reason {
+                _ if self.stopped.contains(node) => format!("{name} was told to stop"),
+                StopReason::Recommissioned => format!("{name} had been marked by this operation"),
+                _ if self.mark_failed(*node) => format!("marking {name} failed, but it may be marked anyway"),
+                _ if self.withdrawn.contains(node) => {
+                    format!("{name} was recommissioned while a member was down")
+                }
+                _ if self.plan.gone().contains(node) => {
+                    format!("{name} stays marked as decommissioning, and KWDB replaces its replicas")
+                }
+                _ => format!("{name} stays marked as decommissioning, and KWDB keeps moving its replicas"),
+            }
+        }));
+        for (name, saved) in self.saved.iter().filter(|(name, _)| !self.restored.contains(*name)) {
+            lines.push(format!(
+                "{name} was changed from {} to {}",
+                saved.old.as_deref().unwrap_or("no value"),
+                saved.ours
+            ));
+        }
+        lines
+    }
+}
+
+/// Describes the certificates that an undo would restore.
+pub(super) fn certificates(state: &State) -> impl Iterator<Item = String> {
+    let unchanged = match (state.step_at_hand(), &state.work) {
+        (Some(Step::Certify { host, .. }), Work::Certify(work)) if work.is_unchanged => Some(host),
+        _ => None,
+    };
+    let hosts = state.ledger.restorable_certificates().map(|certification| &certification.host);
+    hosts.filter(|host| state.ledger.left_archives().all(|left| left.host != **host)).map(move |host| {
+        match unchanged == Some(host) {
+            true => format!("the certificates of host {host} are unchanged"),
+            false => format!("the certificates of host {host} may have been replaced; an undo restores them"),
+        }
+    })
+}

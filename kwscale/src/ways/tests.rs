@@ -1,0 +1,156 @@
+//! Checks that the library and the program offer the same actions, for every reason to stop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kwdb_scale::sim::{MemJournals, MemLock, SimHost, World};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Why};
+use kwdb_scale_core::execute::{self, Cancel, End, JournalRecord, Ports, Record, StopReason, Stopped};
+use kwdb_scale_core::ports::{Journal as _, Journals as _, OperationLock as _};
+use kwdb_scale_core::topology::NodeId;
+use kwdb_scale_local::FileJournals;
+use serde_json::Value;
+
+use crate::commands::unfinished::Survey;
+use crate::screen::tests::global;
+
+/// What has happened after a scale-in of n5 marked its node.
+#[derive(Clone, Copy, Debug)]
+enum Then {
+    Nothing,
+    Recommissioned,
+    NewerOperation,
+    UndoStarted,
+    MemberDied,
+}
+
+/// The actions for each reason, in the order of `Then`: a **p**erson, **r**esume, **u**ndo, or replace a dead node that is **g**one.
+const TABLE: [(Option<StopReason>, [&str; 5]); 11] = [
+    (None, ["ru", "u", "r", "r", "rug"]),
+    (Some(StopReason::Refused), ["", "", "p", "", ""]),
+    (Some(StopReason::Cancelled), ["ru", "u", "r", "r", "rug"]),
+    (Some(StopReason::Deadline), ["ru", "u", "r", "r", "prug"]),
+    (Some(StopReason::Stalled), ["pru", "u", "pr", "pr", "prug"]),
+    (Some(StopReason::Recommissioned), ["u", "u", "", "pr", "ug"]),
+    (Some(StopReason::ActFailed), ["pru", "u", "pr", "pr", "prug"]),
+    (Some(StopReason::GateClosed), ["ru", "u", "r", "r", "prug"]),
+    (Some(StopReason::Journal), ["ru", "u", "r", "r", "prug"]),
+    (Some(StopReason::Yielded), ["", "", "p", "", ""]),
+    (Some(StopReason::Streams), ["ru", "u", "r", "r", "prug"]),
+];
+
+/// Returns a world in which n5 is marked, and the journal of the operation up to that point.
+async fn marked() -> (World, Vec<Record>) {
+    let world = World::started(5);
+    let plan = Cluster::simulated(&world)
+        .plan_within(Change::remove(["n5"]), Duration::from_secs(600))
+        .await
+        .unwrap();
+    let ports = world.ports();
+    let mut operation = execute::Operation::begin((*plan).clone(), ports.clone()).await.unwrap();
+    while operation.ledger().cursor == 0 {
+        operation.advance(Duration::from_millis(1)).await;
+        world.advance(Duration::from_millis(100));
+    }
+    (world, ports.journal.records().await.unwrap().into_iter().map(|record| record.record).collect())
+}
+
+async fn with_journals(world: &World, all: Vec<Vec<Record>>, lock: MemLock) -> Cluster {
+    let journals = MemJournals::default();
+    for (id, records) in all.into_iter().enumerate() {
+        let journal = journals.open(&id.to_string()).await.unwrap();
+        for (seq, record) in (1..).zip(records) {
+            journal.append(&JournalRecord { seq, at: world.now(), record }).await.unwrap();
+        }
+    }
+    let builder = ClusterBuilder::simulated(world).journals(Arc::new(journals));
+    builder.ports(move |ports| Ports { lock: Arc::new(lock.clone()), ..ports }).build().await.unwrap()
+}
+
+fn letters(cures: &[Cure]) -> String {
+    let letter = |cure: &Cure| match cure {
+        Cure::Person(_) => 'p',
+        Cure::Resume(_) => 'r',
+        Cure::Undo(_) => 'u',
+        Cure::ReplaceIfGone(_) => 'g',
+        other => panic!("{other:?}"),
+    };
+    cures.iter().map(letter).collect()
+}
+
+#[tokio::test]
+async fn the_library_and_the_program_offer_the_same_actions() {
+    let (original, records) = marked().await;
+    let cases =
+        [Then::Nothing, Then::Recommissioned, Then::NewerOperation, Then::UndoStarted, Then::MemberDied];
+    for (column, then) in cases.into_iter().enumerate() {
+        let world = original.fork();
+        match then {
+            Then::Recommissioned => Cluster::simulated(&world).recommission(&[NodeId(5)]).await.unwrap(),
+            Then::MemberDied => {
+                assert!(world.cluster().kill_node(&SimHost::numbered(3).address));
+                world.advance(Duration::from_secs(20));
+            }
+            _ => {}
+        }
+        for (reason, expected) in TABLE {
+            let mut ours = records.clone();
+            ours.extend(
+                matches!(then, Then::UndoStarted).then_some(Record::CancelAsked { how: Cancel::Undo }),
+            );
+            // Older versions wrote this line, which asks nothing of a person.
+            let next = vec!["resume the operation: it looks again and goes on from here".to_owned()];
+            let stopped =
+                reason.map(|reason| Stopped { reason, message: String::new(), evidence: Vec::new(), next });
+            ours.extend(stopped.map(|stopped| Record::Ended { end: End::Stopped(stopped) }));
+            let newer = matches!(then, Then::NewerOperation).then(|| records.clone());
+            let cluster =
+                with_journals(&world, [ours].into_iter().chain(newer).collect(), MemLock::default()).await;
+            let (case, expected) = (format!("{reason:?} and {then:?}"), expected[column]);
+
+            let (history, observation) = (cluster.history().await.unwrap(), cluster.observe().await.unwrap());
+            let past = history.get("0").unwrap();
+            assert_eq!(letters(&history.outlook(past, Some(&observation)).cures), expected, "{case}");
+            let unfinished = cluster.unfinished().await.unwrap();
+            let listed = unfinished.iter().find(|it| it.past().id() == "0").map(|it| letters(it.cures()));
+            assert_eq!(listed.as_deref(), past.why().map(|_| expected), "{case}");
+
+            let global = global();
+            let ways =
+                Survey::read(&global, &cluster, FileJournals::in_dir("j")).await.unwrap().ways(past, None);
+            assert_eq!(ways.resume.is_some(), expected.contains('r'), "{case}");
+            assert_eq!(ways.undo.is_some(), expected.contains('u'), "{case}");
+            assert_eq!(ways.advice.len(), expected.matches(['p', 'g']).count(), "{case}");
+        }
+    }
+}
+
+#[test]
+fn the_table_has_every_reason() {
+    fn reasons(schema: &Value) -> Option<&Vec<Value>> {
+        let own = schema["enum"].as_array().filter(|words| words.contains(&"gate_closed".into()));
+        let children = schema.as_object().into_iter().flat_map(|object| object.values());
+        own.or_else(|| children.chain(schema.as_array().into_iter().flatten()).find_map(reasons))
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/schema/journal-v1.schema.json");
+    let schema: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
+    let ours: Vec<Value> =
+        TABLE.iter().filter_map(|(reason, _)| *reason).map(|reason| serde_json::json!(reason)).collect();
+    assert_eq!(reasons(&schema), Some(&ours));
+}
+
+#[tokio::test]
+async fn an_operation_that_another_process_runs_is_not_interrupted() {
+    let (world, records) = marked().await;
+    let Record::Begun { plan } = records[0].clone() else { panic!("a journal starts with its plan") };
+    let lock = MemLock::default();
+    let cluster = with_journals(&world, vec![records], lock.clone()).await;
+    let why = async || cluster.history().await.unwrap().get("0").unwrap().why();
+
+    let held = lock.acquire(&format!("scale-in plan {}", plan.id)).await.unwrap();
+    assert_eq!(why().await, Some(Why::Running));
+    assert!(cluster.unfinished().await.unwrap().is_empty());
+    assert!(matches!(cluster.comes_first(&cluster.observe().await.unwrap()).await, Some(Cure::Wait(_))));
+    drop(held);
+    assert_eq!(why().await, Some(Why::Interrupted));
+}
