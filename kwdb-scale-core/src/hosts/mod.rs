@@ -6,3 +6,4 @@ pub mod deploy;
 pub mod kwbase;
 pub mod owner;
 pub(crate) mod probe;
+mod reply;

@@ -16,6 +16,7 @@ use crate::certificate::Certificate;
 use crate::host_facts::key_damage;
 use crate::hosts::command::KwbaseHost;
 use crate::hosts::probe::{COMMON, LOOKS, pair};
+use crate::hosts::reply::Reply;
 use crate::ports::{CertificateState, HostTransport, PortError, PortErrorKind};
 
 /// Everything that is done there, by a verb. Answers as in [`super::on_host`]; besides `J<state>`, `P<mode> <name>` for a file
@@ -43,12 +44,12 @@ pub(crate) struct Look {
 }
 
 impl Look {
-    fn of(host: &KwbaseHost, dir: &str, items: &[String]) -> Result<Self, PortError> {
-        if items.iter().any(|i| i == "D") {
+    fn of(host: &KwbaseHost, dir: &str, reply: &Reply<'_>) -> Result<Self, PortError> {
+        if reply.has("D") {
             let text = format!("{dir} on host {} is not readable by the user that runs kwbase", host.name);
             return Err(PortError::new(PortErrorKind::Denied, text));
         }
-        let state = items.iter().find_map(|i| i.strip_prefix('J'));
+        let state = reply.one('J');
         let split = |text: &str| text.split_once(' ').map(|(mode, name)| (name.to_owned(), mode.to_owned()));
         Ok(Self {
             state: match state {
@@ -64,17 +65,16 @@ impl Look {
                     return Err(PortError::new(PortErrorKind::Malformed, text));
                 }
             },
-            leftovers: items
-                .iter()
-                .filter_map(|i| i.strip_prefix('L'))
+            leftovers: reply
+                .all('L')
                 .map(|path| format!("{} on host {}", path.escape_debug(), host.name))
                 .collect(),
-            files: items.iter().filter_map(|i| split(i.strip_prefix('P')?)).collect(),
-            ca: content(items, "ca.crt").map(str::to_owned),
-            node: content(items, "node.crt").map(str::to_owned),
-            root: content(items, "client.root.crt").map(str::to_owned),
-            mismatches: mismatches(items),
-            missing: items.iter().find_map(|i| i.strip_prefix('M')).map(str::to_owned),
+            files: reply.all('P').filter_map(split).collect(),
+            ca: content(reply, "ca.crt").map(str::to_owned),
+            node: content(reply, "node.crt").map(str::to_owned),
+            root: content(reply, "client.root.crt").map(str::to_owned),
+            mismatches: mismatches(reply),
+            missing: reply.one('M').map(str::to_owned),
         })
     }
 
@@ -109,8 +109,8 @@ impl Look {
 }
 
 /// What [`LOOKS`] tells surely of keys. One of which it cannot be told is none.
-fn mismatches(items: &[String]) -> Vec<String> {
-    let told = items.windows(2).filter_map(|two| match two {
+fn mismatches(reply: &Reply<'_>) -> Vec<String> {
+    let told = reply.items().windows(2).filter_map(|two| match two {
         [name, told] => Some((name.strip_prefix('Q')?, pair(told.strip_prefix("Kpair ")?))),
         _ => None,
     });
@@ -143,7 +143,7 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         verb: &'static str,
         args: &[&str],
         stdin: Option<Vec<u8>>,
-    ) -> Result<Vec<String>, PortError> {
+    ) -> Result<String, PortError> {
         self.run_script(&[COMMON, LOOKS, SCRIPT].concat(), verb, args, stdin).await
     }
 
@@ -153,7 +153,7 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         verb: &'static str,
         args: &[&str],
         stdin: Option<Vec<u8>>,
-    ) -> Result<Vec<String>, PortError> {
+    ) -> Result<String, PortError> {
         check_tag(self.tag)?;
         let dir = self.dir.trim_end_matches('/');
         if dir.is_empty() {
@@ -184,8 +184,9 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
 
     /// `made`: as in [`CertifyHost`](crate::ports::CertifyHost::made).
     pub(crate) async fn look(&self, made: Option<&str>) -> Result<Look, PortError> {
-        let items = self.run("look", &[made.unwrap_or_default()], None).await?;
-        Look::of(self.host, self.dir, &items)
+        let stdout = self.run("look", &[made.unwrap_or_default()], None).await?;
+        let reply = Reply::read(&stdout);
+        Look::of(self.host, self.dir, &reply)
     }
 
     /// Stages a set that was made elsewhere. Gives back the certificates as they lie there.
@@ -220,9 +221,10 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         self.staged(&self.run("stage", &args, Some(packed)).await?)
     }
 
-    fn staged(&self, items: &[String]) -> Result<Staged, PortError> {
+    fn staged(&self, stdout: &str) -> Result<Staged, PortError> {
+        let reply = &Reply::read(stdout);
         let file = |name: &str| {
-            content(items, name).map(str::to_owned).ok_or_else(|| {
+            content(reply, name).map(str::to_owned).ok_or_else(|| {
                 let text = format!("host {} did not return the {name} that was staged there", self.host.name);
                 PortError::new(PortErrorKind::Malformed, text)
             })
@@ -231,7 +233,7 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
             ca: file("ca.crt")?,
             node: file("node.crt")?,
             root: file("client.root.crt")?,
-            mismatches: mismatches(items),
+            mismatches: mismatches(reply),
         })
     }
 
@@ -308,9 +310,10 @@ pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
 ) -> Result<FoundArchive, PortError> {
     let there = Installation { transport, host, dir, tag, deadline };
     let script = format!("{COMMON}{}{SEEK}", found::function());
-    let items = there.run_script(&script, "seek", &[archive::NAME], None).await?;
+    let stdout = there.run_script(&script, "seek", &[archive::NAME], None).await?;
+    let reply = Reply::read(&stdout);
     let place = format!("{}/{}", dir.trim_end_matches('/'), archive::NAME);
-    let found = Found::read(items.iter().map(String::as_str));
+    let found = Found::read(reply.items().iter().copied());
     let fault = match &found {
         Found::Absent => Some(format!("{place} is not there")),
         Found::Unknown(why) => Some(format!("{place} could not be inspected: {why}")),
@@ -322,7 +325,7 @@ pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
         )),
         Found::Of(_) => None,
     };
-    let leftovers = items.iter().filter_map(|i| i.strip_prefix('L'));
+    let leftovers = reply.all('L');
     let leftovers = leftovers.map(|path| format!("{} on host {}", path.escape_debug(), host.name)).collect();
     Ok(FoundArchive { there: found != Found::Absent, faults: fault.into_iter().collect(), leftovers })
 }

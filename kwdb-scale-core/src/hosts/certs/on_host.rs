@@ -15,6 +15,7 @@ use crate::fact::Fact;
 use crate::hosts::command::{KwbaseHost, error};
 use crate::hosts::probe::read::looks;
 use crate::hosts::probe::{COMMON, LOOKS};
+use crate::hosts::reply::Reply;
 use crate::ports::{CommandOutput, HostTransport, PortError, PortErrorKind};
 use crate::secret::Secret;
 use crate::topology::HostName;
@@ -76,7 +77,7 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
         tag: &str,
         args: &[&str],
         deadline: Duration,
-    ) -> Result<Vec<String>, PortError> {
+    ) -> Result<String, PortError> {
         let script = format!("{COMMON}{LOOKS}{SCRIPT}");
         let fixed = ["sh", "-c", &script, "sh", what, tag, &self.ca_key, &self.ca_crt];
         let argv = fixed.into_iter().chain(args.iter().copied()).map(str::to_owned);
@@ -113,27 +114,26 @@ fn verb_name(what: &'static str) -> &'static str {
     }
 }
 
-/// The items of a script's answer. What a failed script printed is not shown: keys could be in it.
+/// Returns a script's complete reply. What a failed script printed is not shown: keys could be in it.
 pub(super) fn answer(
     host: &KwbaseHost,
     what: &'static str,
     output: CommandOutput,
-) -> Result<Vec<String>, PortError> {
+) -> Result<String, PortError> {
     if !output.end.success() {
         let output = CommandOutput { stdout: String::new(), ..output };
         return Err(error::classify(&host.name, what, &output));
     }
-    let mut items: Vec<String> = output.stdout.split_terminator('\0').map(str::to_owned).collect();
-    if output.truncated || items.pop().as_deref() != Some("E") {
+    if output.truncated || !Reply::read(&output.stdout).is_complete() {
         let text = format!("the answer of host {} to '{what}' was cut off", host.name);
         return Err(PortError::new(PortErrorKind::Malformed, text));
     }
-    Ok(items)
+    Ok(output.stdout)
 }
 
 /// The content of a file among the items.
-pub(super) fn content<'a>(items: &'a [String], name: &str) -> Option<&'a str> {
-    items.iter().find_map(|item| item.strip_prefix('F')?.strip_prefix(name)?.strip_prefix(':'))
+pub(super) fn content<'a>(reply: &Reply<'a>, name: &str) -> Option<&'a str> {
+    reply.all('F').find_map(|file| file.strip_prefix(name)?.strip_prefix(':'))
 }
 
 #[async_trait]
@@ -148,12 +148,13 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
 
     async fn authority(&self, deadline: Duration) -> Result<IssuingAuthority, PortError> {
         let program = &self.host.program;
-        let items = self.run("authority", "none", &[program], deadline).await?;
+        let stdout = self.run("authority", "none", &[program], deadline).await?;
+        let reply = Reply::read(&stdout);
         let fail = |why: String| {
             let text = format!("the CA certificate {} on host {}: {why}", self.ca_crt, self.host.name);
             PortError::new(PortErrorKind::NotFound, text)
         };
-        let pem = content(&items, "ca.crt").ok_or_else(|| {
+        let pem = content(&reply, "ca.crt").ok_or_else(|| {
             fail(
                 "the file does not exist, or the user that runs commands there cannot read it (sudo)"
                     .to_owned(),
@@ -163,9 +164,9 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
         if !certificate.is_ca {
             return Err(fail("it is not a CA certificate".to_owned()));
         }
-        let can_sign = Fact::Known(items.iter().any(|i| i == "+"));
-        let (build, key) = looks(program, &items);
-        let mode = items.iter().find_map(|i| u32::from_str_radix(i.strip_prefix('M')?, 8).ok());
+        let can_sign = Fact::Known(reply.has("+"));
+        let (build, key) = looks(program, reply.items());
+        let mode = reply.one('M').and_then(|mode| u32::from_str_radix(mode, 8).ok());
         Ok(IssuingAuthority { certificate, can_sign, key, build: Some(build), key_mode: mode })
     }
 
@@ -173,9 +174,10 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
         let life = self.ready(order).await?.unwrap_or_else(|| "43920h".to_owned());
         let fixed = [self.host.program.as_str(), life.as_str(), ROOT];
         let args: Vec<&str> = fixed.into_iter().chain(order.names.iter().map(String::as_str)).collect();
-        let items = self.run("issue", &order.tag, &args, order.deadline).await?;
+        let stdout = self.run("issue", &order.tag, &args, order.deadline).await?;
+        let reply = Reply::read(&stdout);
         let file = |name: &str| {
-            content(&items, name).map(str::to_owned).ok_or_else(|| {
+            content(&reply, name).map(str::to_owned).ok_or_else(|| {
                 let text = format!("host {} did not return {name}", self.host.name);
                 PortError::new(PortErrorKind::Malformed, text)
             })
@@ -191,12 +193,13 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
 
     async fn archive(&self, order: &IssueOrder) -> Result<Archive, PortError> {
         self.ready(order).await?;
-        let items = self.run("archive", &order.tag, &[archive::NAME], order.deadline).await?;
+        let stdout = self.run("archive", &order.tag, &[archive::NAME], order.deadline).await?;
+        let reply = Reply::read(&stdout);
         let fail = |why: String| {
             let text = format!("the archive made on host {}: {why}", self.host.name);
             PortError::new(PortErrorKind::Malformed, text)
         };
-        let text = items.iter().find_map(|i| i.strip_prefix('A'));
+        let text = reply.one('A');
         let text: String = text.unwrap_or_default().split_whitespace().collect();
         let packed = Base64::decode_vec(&text).map_err(|e| fail(e.to_string()))?;
         let archive = Archive::open(&packed).map_err(|e| fail(e.to_string()))?;
@@ -208,8 +211,9 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
 
     async fn leftovers(&self, tag: &str, deadline: Duration) -> Result<Vec<String>, PortError> {
         check_tag(tag)?;
-        let items = self.run("left", tag, &[], deadline).await?;
-        let paths = items.iter().filter_map(|i| i.strip_prefix('L'));
+        let stdout = self.run("left", tag, &[], deadline).await?;
+        let reply = Reply::read(&stdout);
+        let paths = reply.all('L');
         Ok(paths.map(|p| format!("{} on host {}", p.escape_debug(), self.host.name)).collect())
     }
 

@@ -19,6 +19,7 @@ use crate::hosts::kwbase::{
     HostError, Kwbase, KwbaseHost, PROGRAM, PROGRAM_IN_CONTAINER, Security, StatusOptions, begun,
     first_found, quote,
 };
+use crate::hosts::reply::{self, Reply};
 use crate::ports::{
     BegunMark, BegunWork, ClearData, Command, CommandEnd, DecommissionControl, DecommissionStatus, Detached,
     Gateway, HostFacts, HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState,
@@ -136,7 +137,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
     ) -> Result<Installation, PortError> {
         let argv = look::also(host, kwbase).alone();
         let output = self.kwbase.script(kwbase, (argv, kwbase.env.clone()), LOOK).await?;
-        look::read(output.stdout.split_terminator('\0')).ok_or_else(|| {
+        look::read(Reply::read(&output.stdout).items().iter().copied()).ok_or_else(|| {
             let message = format!("the inspection of the installation on {} was cut off", host.name);
             PortError::new(PortErrorKind::Malformed, message)
         })
@@ -151,13 +152,12 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         let arguments = [verb, dir, host.root.as_str(), keep].map(str::to_owned);
         let output =
             self.kwbase.script(kwbase, (script(REMAINS, arguments), kwbase.env.clone()), LOOK).await?;
-        let mut items: Vec<&str> = output.stdout.split_terminator('\0').collect();
-        if items.pop() != Some("E") {
+        let reply = Reply::read(&output.stdout);
+        if !reply.is_complete() {
             let message = format!("the search for files left by a join on {} was cut off", host.name);
             return Err(PortError::new(PortErrorKind::Malformed, message));
         }
-        let paths = items.iter().filter_map(|item| item.strip_prefix('L'));
-        Ok(paths.map(|path| format!("{} on host {}", path.escape_debug(), host.name)).collect())
+        Ok(reply.all('L').map(|path| format!("{} on host {}", path.escape_debug(), host.name)).collect())
     }
 
     /// A `deploy.sh join` that goes on on a host, with what ours does after it.
@@ -544,21 +544,20 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
 
 /// Why no node came of a join, on one or more lines.
 fn failed_join(end: CommandEnd, text: &str) -> String {
-    let (mut ours, mut code) = (Vec::new(), None);
+    let (mut code, mut died, mut failed, mut log) = (None, false, Vec::new(), Vec::new());
     // Up to the line with its exit code the script speaks; after that, the commands that put everything back.
     let (mut script, mut after) = (Vec::new(), Vec::new());
     for line in text.lines() {
-        match line.strip_prefix("kwdb-scale ") {
-            Some(line) => {
-                code = code.or_else(|| line.strip_prefix("exit ")?.trim().parse().ok());
-                ours.push(line);
-            }
+        match reply::line(line) {
+            Some(("exit", text)) => code = code.or_else(|| text.trim().parse().ok()),
+            Some(("died", _)) => died = true,
+            Some(("failed", what)) => failed.push(what),
+            Some(("log", text)) => log.push(text),
+            Some(_) => {}
             None if code.is_none() => script.push(line),
             None => after.push(line),
         }
     }
-    let died = ours.contains(&"died");
-    let failed: Vec<&str> = ours.iter().filter_map(|l| l.strip_prefix("failed ")).collect();
     let mut lines = Vec::new();
     if let Some(code) = code {
         let end = CommandEnd::Exit(code);
@@ -585,7 +584,6 @@ fn failed_join(end: CommandEnd, text: &str) -> String {
     } else {
         lines.push(with_reason(&format!("deploy.sh join ended early ({end}); its last output was"), &script));
     }
-    let log: Vec<&str> = ours.iter().filter_map(|l| l.strip_prefix("log ")).collect();
     if !log.is_empty() {
         lines.push(crate::hosts::command::output::last_lines(&log.join("\n"), 12));
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::output::{self, ScriptCommand};
 use crate::hosts::command::output::clean;
 use crate::hosts::command::parse::{self, StatusRow};
+use crate::hosts::reply;
 use crate::ports::CommandEnd;
 
 /// What the script and its helpers say of a host, for a person. Nothing is decided by it.
@@ -23,10 +24,11 @@ pub struct Shown {
 /// Takes the output of `show.sh` apart.
 pub(super) fn shown(stdout: &str) -> Shown {
     let mut parts: BTreeMap<&str, String> = BTreeMap::new();
-    let mut part = "";
+    let (mut part, mut exit) = ("", None);
     for line in stdout.lines() {
-        match line.strip_prefix("kwdb-scale ") {
-            Some(name) => part = name,
+        match reply::line(line) {
+            Some(("exit", code)) => (part, exit) = ("", code.parse().ok()),
+            Some((name, _)) => part = name,
             None => {
                 let text = parts.entry(part).or_default();
                 text.push_str(line);
@@ -41,7 +43,6 @@ pub(super) fn shown(stdout: &str) -> Shown {
         let from = clean.find("id\t").or_else(|| clean.find("id,"));
         from.and_then(|at| parse::node_status(clean.get(at..)?.trim_end()).ok()).unwrap_or_default()
     };
-    let exit = parts.keys().find_map(|k| k.strip_prefix("exit ")).and_then(|c| c.parse().ok());
     let said = output::judge(ScriptCommand::Status, CommandEnd::Exit(exit.unwrap_or(0)), &text("status"));
     Shown {
         running: said.ok().map(|words| !words.contains(" not ")),

@@ -7,6 +7,7 @@
 
 use crate::hosts::command::{CommandLine, KwbaseHost};
 use crate::hosts::probe::SEES_ALL;
+use crate::hosts::reply::Reply;
 use crate::ports::{BegunMark, ClearData, CommandOutput, PortError, PortErrorKind};
 use crate::topology::Address;
 
@@ -39,24 +40,24 @@ pub(crate) fn read(
     accept: impl Fn(&[&str]) -> bool,
 ) -> Result<Vec<u32>, PortError> {
     let fail = |kind, why: String| Err(PortError::new(kind, format!("host {}: {why}", host.name)));
-    let items: Vec<&str> = output.stdout.split_terminator('\0').collect();
-    if items.last() != Some(&"E") || !output.end.success() {
+    let reply = Reply::read(&output.stdout);
+    if !reply.is_complete() || !output.end.success() {
         let words = output.stderr.trim().lines().last().unwrap_or_default();
         return fail(
             PortErrorKind::Malformed,
             format!("the search for processes ended with {} {}", output.end, words.escape_debug()),
         );
     }
-    if items.contains(&"U") {
+    if reply.has("U") {
         let why = "its /proc does not show the processes of all users, or its grep cannot search them";
         return fail(PortErrorKind::Unsupported, why.to_owned());
     }
-    let process = |item: &&str| {
-        let lines: Vec<&str> = item.strip_prefix('P')?.lines().collect();
+    let process = |item: &str| {
+        let lines: Vec<&str> = item.lines().collect();
         let (pid, words) = lines.split_first()?;
         pid.parse().ok().filter(|_| accept(words))
     };
-    Ok(items.iter().filter_map(process).collect())
+    Ok(reply.all('P').filter_map(process).collect())
 }
 
 fn words<const N: usize>(list: [&str; N]) -> Vec<String> {

@@ -10,6 +10,7 @@
 use super::begun;
 use crate::hosts::command::{CommandLine, HostError, KwbaseHost};
 use crate::hosts::probe::{MOUNTS, SEES_ALL, users};
+use crate::hosts::reply::Reply;
 use crate::plan::OldDirectory;
 use crate::ports::{CommandOutput, PortError, PortErrorKind};
 
@@ -50,16 +51,16 @@ pub(super) fn command(host: &KwbaseHost, directories: &[OldDirectory]) -> Result
 
 /// What was done, in one line.
 pub(super) fn read(host: &KwbaseHost, output: &CommandOutput) -> Result<String, PortError> {
-    let items: Vec<&str> = output.stdout.split_terminator('\0').collect();
-    let done: Vec<&str> = items.iter().filter_map(|item| item.strip_prefix('C')).collect();
+    let reply = Reply::read(&output.stdout);
+    let done: Vec<&str> = reply.all('C').collect();
     let before = if done.is_empty() { String::new() } else { format!(" (before that {})", done.join(", ")) };
     let words = output.stderr.trim().lines().last().unwrap_or_default();
-    if let Some(why) = items.iter().find_map(|item| item.strip_prefix('F')) {
+    if let Some(why) = reply.one('F') {
         let words = if words.is_empty() { String::new() } else { format!(": {words}") };
         let message = format!("host {}: {}{words}{before}", host.name, why.escape_debug());
         return Err(PortError::new(PortErrorKind::CommandFailed, message));
     }
-    if items.last() != Some(&"E") || !output.end.success() {
+    if !reply.is_complete() || !output.end.success() {
         let message = format!(
             "host {} did not confirm that it cleared the data ({}: {words}){before}",
             host.name, output.end

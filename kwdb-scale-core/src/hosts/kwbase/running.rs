@@ -10,6 +10,7 @@ use crate::hosts::owner::{self, Owner};
 use crate::hosts::probe::network::listener;
 use crate::hosts::probe::processes::{PROCESSES, command_lines};
 use crate::hosts::probe::{LISTENERS, SEES_ALL, sh, users};
+use crate::hosts::reply::Reply;
 use crate::ports::{PortError, PortErrorKind, StopNode};
 use crate::start_command::Arguments;
 
@@ -32,32 +33,33 @@ pub(super) fn look(host: &KwbaseHost) -> (Vec<String>, BTreeMap<String, String>)
 /// Whether the node runs; `None` where the host cannot tell. No is said only on a look at everything. Where processes are hidden
 /// that is an error: a refused connection would be no proof.
 pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<Option<bool>, PortError> {
-    let items: Vec<&str> = stdout.split_terminator('\0').collect();
-    if !items.contains(&"E") || !stdout.ends_with('\0') {
+    let reply = Reply::read(stdout);
+    if !reply.is_complete() {
         let text = format!("host {}: the check for a running node was cut off", host.name);
         return Err(PortError::new(PortErrorKind::Malformed, text));
     }
-    let asked = items.iter().find_map(|item| item.strip_prefix('O'));
-    let owned = match asked.map(|said| owner::read_start(&host.name, &host.owner, said)) {
+    let owned = match reply.one('O').map(|said| owner::read_start(&host.name, &host.owner, said)) {
         Some(Ok(found)) => found.pid.map(|pid| pid != 0),
         // There is no such unit or container.
         Some(Err(e)) if e.kind() == PortErrorKind::NotFound => Some(false),
         _ => None,
     };
     // The lock tells it, whatever the path. Where the directory may not be looked into, the command line does.
-    let holds = items.iter().any(|item| item.starts_with("Hnode "));
-    if owned == Some(true) || holds || command_lines(&items).values().any(|words| is_node(host, node, words))
+    let holds = reply.all('H').any(|holder| holder.starts_with("node "));
+    if owned == Some(true)
+        || holds
+        || command_lines(reply.items()).values().any(|words| is_node(host, node, words))
     {
         return Ok(Some(true));
     }
     // A container may have a network of its own, which this table is not of.
     let same_network = host.exec_prefix.is_empty() && !matches!(host.owner, Owner::Container { .. });
-    let ports: Vec<Listener> = items.iter().filter_map(|item| listener(item.strip_prefix('L')?)).collect();
+    let ports: Vec<Listener> = reply.all('L').filter_map(listener).collect();
     let own = host.listening_addresses().into_iter().take(1).collect();
     if same_network && !listening(own, &ports).is_empty() {
         return Ok(Some(true));
     }
-    if owned != Some(false) && items.contains(&"Kproc-looked hidden") {
+    if owned != Some(false) && reply.has("Kproc-looked hidden") {
         let text = format!(
             "host {}: cannot determine whether its node is running, because /proc hides the processes of other \
              users; let commands run as root there (sudo)",
@@ -65,7 +67,7 @@ pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<O
         );
         return Err(PortError::new(PortErrorKind::Unsupported, text));
     }
-    if !same_network || !items.contains(&"T") {
+    if !same_network || !reply.has("T") {
         return Ok(None);
     }
     Ok((host.owner.is_quit() || owned == Some(false)).then_some(false))

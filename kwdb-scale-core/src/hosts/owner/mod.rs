@@ -13,6 +13,7 @@ use std::fmt;
 pub use crate::host_facts::{Described, Owner, StartLine};
 use crate::hosts::command::{CommandLine, KwbaseHost, Security, quote};
 use crate::hosts::probe::{RETURNS, SEES_ALL, users};
+use crate::hosts::reply;
 use crate::ports::{PortError, PortErrorKind};
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
@@ -121,18 +122,7 @@ pub(crate) fn start(host: &KwbaseHost, act: bool, settle: u64) -> Vec<String> {
 
 /// One line of an answer.
 fn lines(stdout: &str) -> Vec<(&str, &str)> {
-    let line = |l: &str| -> Option<(usize, usize)> {
-        let rest = l.strip_prefix("kwdb-scale ")?;
-        let word = rest.split(' ').next().unwrap_or_default();
-        Some(("kwdb-scale ".len(), word.len()))
-    };
-    stdout
-        .lines()
-        .filter_map(|l| {
-            let (from, length) = line(l)?;
-            Some((l.get(from..from + length)?, l.get(from + length..)?.trim()))
-        })
-        .collect()
+    stdout.lines().filter_map(reply::line).map(|(word, text)| (word, text.trim())).collect()
 }
 
 /// What a stop through the owner came to.

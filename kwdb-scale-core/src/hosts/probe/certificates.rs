@@ -6,6 +6,7 @@ use super::told::Facts;
 use crate::certificate::Certificate;
 use crate::fact::Fact;
 use crate::host_facts::{AuthorityKey, CertificateDirectory, CertificateFile, KeyMatch, TEXT, text};
+use crate::hosts::reply;
 
 /// Reads what was told of the directory. `items` stand in the order of the files.
 pub(super) fn directory(
@@ -26,10 +27,7 @@ pub(super) fn directory(
         None => return Fact::unknown(missing),
     }
     let mut found: Vec<CertificateFile> = Vec::new();
-    for item in items {
-        let Some((key, value)) = item.strip_prefix('K').and_then(|rest| rest.split_once(' ')) else {
-            continue;
-        };
+    for (key, value) in items.iter().filter_map(|item| reply::keyed(item)) {
         match (key, found.last_mut()) {
             ("cert", _) => found.extend(file(value)),
             ("pem", Some(last)) => match Certificate::from_pem(value) {

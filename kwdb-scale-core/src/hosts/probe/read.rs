@@ -19,6 +19,7 @@ use crate::host_facts::{
     text,
 };
 use crate::hosts::command::output;
+use crate::hosts::reply::{self, Reply};
 use crate::topology::Address;
 
 /// None is seen, and not all would be.
@@ -55,7 +56,7 @@ pub(crate) fn nothing(question: &Question, why: &str) -> Found {
 /// Reads the answer. `stderr` tells why the inner part did not come, where it did not.
 pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option<RoundTrip>) -> Found {
     let (also, items): (Vec<&str>, Vec<&str>) =
-        stdout.split_terminator('\0').partition(|item| item.starts_with('X'));
+        Reply::read(stdout).items().iter().partition(|item| item.starts_with('X'));
     let code = items.last().and_then(|last| last.strip_prefix('Z'));
     let (Some(code), true) = (code, stdout.ends_with('\0')) else {
         return nothing(question, "the answer of the host was cut off");
@@ -63,8 +64,7 @@ pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option
     // The outer part comes first and begins with the clock; the inner one ends with E. What an inner part that was cut
     // off told of itself is left out.
     let end = items.iter().rposition(|item| *item == "E");
-    let begin =
-        items.iter().position(|item| !item.starts_with('K') || INNER.iter().any(|k| key(item) == Some(k)));
+    let begin = items.iter().position(|item| reply::keyed(item).is_none_or(|(key, _)| INNER.contains(&key)));
     let found = match (begin, end) {
         (Some(begin), Some(end)) => {
             let (outer, rest) = items.split_at_checked(begin).unwrap_or((&[], &[]));
@@ -91,10 +91,6 @@ pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option
 
 /// Keys with which the inner part may begin before any other item.
 const INNER: [&str; 1] = ["version-state"];
-
-fn key(item: &str) -> Option<&str> {
-    item.strip_prefix('K').map(|rest| rest.split_once(' ').map_or(rest, |(key, _)| key))
-}
 
 /// `missing` is why an item that is not there is not there.
 fn read_items(
@@ -315,9 +311,8 @@ fn listed(
 }
 
 /// What `probe::LOOKS` told: the release of the program, and whether the key is the certificate's, where there is a key.
-pub(crate) fn looks(program: &str, items: &[String]) -> (Fact<String>, Option<Fact<KeyMatch>>) {
-    let items: Vec<&str> = items.iter().map(String::as_str).collect();
-    let facts = Facts::of(&items);
+pub(crate) fn looks(program: &str, items: &[&str]) -> (Fact<String>, Option<Fact<KeyMatch>>) {
+    let facts = Facts::of(items);
     (build(program, &facts, SILENT), facts.one("pair").map(pair))
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::fact::Fact;
 use crate::host_facts::{Limit, text};
+use crate::hosts::reply;
 
 /// Why an item is not known that did not come.
 pub(super) const SILENT: &str = "the host did not report it";
@@ -14,11 +15,8 @@ pub(super) struct Facts<'a>(BTreeMap<&'a str, Vec<&'a str>>);
 impl<'a> Facts<'a> {
     pub(super) fn of(items: &[&'a str]) -> Self {
         let mut map: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for item in items {
-            if let Some(rest) = item.strip_prefix('K') {
-                let (key, value) = rest.split_once(' ').unwrap_or((rest, ""));
-                map.entry(key).or_default().push(value);
-            }
+        for (key, value) in items.iter().filter_map(|item| reply::keyed(item)) {
+            map.entry(key).or_default().push(value);
         }
         Self(map)
     }

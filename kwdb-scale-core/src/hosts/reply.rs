@@ -1,0 +1,67 @@
+//! Reads the replies of our shell scripts.
+//!
+//! Most scripts print items that end with a NUL byte. The first character of an item is its tag, and the last item is `E`. Scripts whose
+//! output is mixed with that of other programs print lines of the form `kwdb-scale WORD TEXT` instead.
+//!
+//! Both forms are fixed: `resume` reads the output of scripts that older versions started.
+
+/// The items of a reply.
+pub(crate) struct Reply<'a>(Vec<&'a str>);
+
+impl<'a> Reply<'a> {
+    /// Splits the output of a script. Drops an item that was cut off.
+    pub(crate) fn read(stdout: &'a str) -> Self {
+        Self(stdout.split_inclusive('\0').filter_map(|item| item.strip_suffix('\0')).collect())
+    }
+
+    /// Returns `true` if the script ran to its end.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.0.last() == Some(&"E")
+    }
+
+    pub(crate) fn items(&self) -> &[&'a str] {
+        &self.0
+    }
+
+    pub(crate) fn has(&self, item: &str) -> bool {
+        self.0.contains(&item)
+    }
+
+    /// Returns the values of the items with this tag.
+    pub(crate) fn all(&self, tag: char) -> impl Iterator<Item = &'a str> {
+        self.0.iter().filter_map(move |item| item.strip_prefix(tag))
+    }
+
+    /// Returns the value of the first item with this tag.
+    pub(crate) fn one(&self, tag: char) -> Option<&'a str> {
+        self.all(tag).next()
+    }
+}
+
+/// Returns the key and the value of an item of the form `KKEY VALUE`.
+pub(crate) fn keyed(item: &str) -> Option<(&str, &str)> {
+    item.strip_prefix('K').map(first_word)
+}
+
+/// Returns the word and the text of a line of ours, or `None` for a line of another program.
+pub(crate) fn line(line: &str) -> Option<(&str, &str)> {
+    line.strip_prefix("kwdb-scale ").map(first_word)
+}
+
+fn first_word(text: &str) -> (&str, &str) {
+    text.split_once(' ').unwrap_or((text, ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_that_was_cut_off_is_not_complete() {
+        assert!(Reply::read("La\0Lb\0E\0").is_complete());
+        for cut in ["", "La\0", "La\0E"] {
+            assert!(!Reply::read(cut).is_complete(), "{cut:?}");
+        }
+        assert_eq!(Vec::from_iter(Reply::read("La\0Mx\0Lb\0Lc").all('L')), ["a", "b"]);
+    }
+}
