@@ -56,7 +56,7 @@ pub struct Certificate {
 
 /// Why a certificate cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("this is no certificate in PEM form: {0}")]
+#[error("this is not a PEM certificate: {0}")]
 pub struct CertificateError(x509_cert::der::Error);
 
 impl Certificate {

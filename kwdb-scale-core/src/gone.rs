@@ -45,7 +45,7 @@ pub(crate) fn time_until_dead(obs: &Observation) -> Fact<SignedDuration> {
     match obs.setting(TIME_UNTIL_DEAD) {
         Fact::Known(Some(text)) => match text.parse() {
             Ok(time) => Fact::Known(time),
-            Err(_) => Fact::unknown(format!("{TIME_UNTIL_DEAD} is '{text}', which is no time")),
+            Err(_) => Fact::unknown(format!("{TIME_UNTIL_DEAD} is '{text}', which is not a duration")),
         },
         Fact::Known(None) => Fact::unknown(format!("the server does not know the setting {TIME_UNTIL_DEAD}")),
         Fact::Unknown(why) => Fact::Unknown(why),

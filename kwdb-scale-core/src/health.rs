@@ -84,7 +84,7 @@ pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<St
         (_, _, Fact::Unknown(why)) => return Fact::unknown(format!("the server's time: {why}")),
     };
     if ranges.is_empty() {
-        return Fact::unknown("no range was answered, and every cluster has some");
+        return Fact::unknown("the server returned no ranges");
     }
     let replicates = obs.start_mode().known() != Some(&StartMode::SingleReplica);
     let zones = ZoneSet::build(rows);

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 #[non_exhaustive]
 pub enum ReadError {
     /// Not JSON, or not of the right shape.
-    #[error("this is no {schema}: {reason}")]
+    #[error("this is not a {schema}: {reason}")]
     Shape {
         /// The schema that is read here.
         schema: &'static str,

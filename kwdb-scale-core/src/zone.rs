@@ -288,7 +288,7 @@ impl ZoneSet {
             }
             None => {
                 return Fact::unknown(format!(
-                    "the zone of {} cannot be told from its start key {}",
+                    "the zone of {} cannot be derived from its start key {}",
                     range.range_id, range.start_key
                 ));
             }

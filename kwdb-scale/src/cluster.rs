@@ -1,4 +1,4 @@
-//! A cluster within reach, and what can be done with it.
+//! The handle of a cluster: observing and planning.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -43,9 +43,9 @@ pub(crate) struct Extras {
     pub(crate) refuse: Vec<String>,
 }
 
-/// A KWDB cluster: observe it, plan a change, start it, and take up what was interrupted.
+/// A handle of a KWDB cluster, used to observe it, plan changes, and start or resume operations.
 ///
-/// Nothing is connected before something is asked. Clones share everything.
+/// Connections are opened on first use. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Cluster(pub(crate) Arc<Inner>);
 
@@ -63,46 +63,47 @@ impl fmt::Debug for Inner {
 }
 
 impl Cluster {
-    /// The hosts of the description, as planning sees them.
+    /// Returns the configured hosts, in the form that planning uses.
     pub fn inventory(&self) -> Inventory {
         self.0.access.inventory()
     }
 
-    /// Thresholds and waits.
+    /// Returns the thresholds and deadlines.
     pub fn policy(&self) -> &Policy {
         self.0.access.policy()
     }
 
-    /// The name that the description gives the cluster, for people.
+    /// Returns the display name of the cluster from the configuration.
     pub fn label(&self) -> &str {
         self.0.access.label()
     }
 
-    /// The directory of the lock, and of the journals unless the builder was given others. `None` for a simulation.
+    /// Returns the directory of the lock, which also holds the journals by default. Returns `None` for a simulation.
     pub fn journal_directory(&self) -> Option<&Path> {
         self.0.access.real().map(|real| real.resolved.journal.as_path())
     }
 
-    /// How each host runs kwbase. Empty for a simulation.
+    /// Returns the kwbase configuration of each host. Empty for a simulation.
     pub fn hosts(&self) -> &[KwbaseHost] {
         self.0.access.real().map_or(&[], |real| real.resolved.hosts.as_slice())
     }
 
-    /// KWDB's installation script on the hosts that have it, for what it says itself. `None` for a simulation.
+    /// Returns the adapter for KWDB's installation script, and the hosts that have the script. Returns `None` for a simulation.
     pub fn deploy_script(&self) -> Option<(&DeployScript<dyn HostTransport>, &[DeployHost])> {
         self.0.access.real().map(|real| (&*real.commands, real.resolved.deploy.as_slice()))
     }
 
-    /// The ports that read, for questions of your own: facts over SQL, a look at hosts, the lock, the clock. Acts would go by the command
-    /// line on hosts, and there is no journal.
+    /// Returns the ports, for your own queries: SQL, host inspection, the lock and the clock.
+    ///
+    /// Actions through these ports use the command line on hosts, and are not journalled.
     pub fn ports(&self) -> Ports {
         self.0.extras.wrap.iter().fold(self.0.access.reading(), |ports, wrap| wrap(ports))
     }
 
-    /// Asks the cluster for its id.
+    /// Queries the id of the cluster.
     ///
     /// # Errors
-    /// [`Error::Unreadable`]: no seed answers.
+    /// Returns [`Error::Unreadable`] if no seed answers.
     pub async fn id(&self) -> Result<ClusterId, Error> {
         let facts = self.ports().facts;
         let mut tried = Vec::new();
@@ -110,7 +111,7 @@ impl Cluster {
         for seed in facts.seeds() {
             match facts.fetch(&seed, &Query::Cluster).await.map(|answer| answer.rows) {
                 Ok(Rows::Cluster(row)) => return Ok(row.cluster_id),
-                Ok(_) => tried.push(format!("{seed} answered something else")),
+                Ok(_) => tried.push(format!("{seed} returned unexpected rows")),
                 Err(e) => {
                     kind = e.kind();
                     tried.push(e.chain());
@@ -120,10 +121,11 @@ impl Cluster {
         Err(Error::unreadable(kind, format!("the cluster cannot be read: {}", tried.join("; "))))
     }
 
-    /// Observes the cluster. Changes nothing.
+    /// Reads the current state of the cluster.
     ///
     /// # Errors
-    /// [`Error::Unreadable`]: nobody answers, or the user lacks the admin role. Anything less is an unknown in the observation.
+    /// Returns [`Error::Unreadable`] if no node answers or the user lacks the admin role. Other failures become unknown facts in the
+    /// observation.
     pub async fn observe(&self) -> Result<Observation, Error> {
         self.look(None).await
     }
@@ -164,8 +166,8 @@ impl Cluster {
                 let why = match hosts.as_slice() {
                     [] => format!("the cluster cannot be read: no full answer within {within} s"),
                     hosts => format!(
-                        "the cluster answers SQL, and these hosts had not told all after {within} s: {}; look at them, or \
-                         allow more time (observe_deadline in [sql])",
+                        "the cluster answers SQL, but these hosts had not answered after {within} s: {}; check them, or allow more time \
+                         (observe_deadline in [sql])",
                         hosts.join(", ")
                     ),
                 };
@@ -193,34 +195,37 @@ impl Cluster {
         Ok(observation)
     }
 
-    /// Plans a change. Changes nothing. After another change use [`plan_within`](Self::plan_within), which waits until the cluster is fit for
-    /// the next one.
+    /// Plans a change without modifying the cluster.
+    ///
+    /// Right after another change, use [`plan_within`](Self::plan_within), which waits for the cluster to settle.
     ///
     /// # Errors
-    /// [`Error::Refused`] with every reason, and what helps.
+    /// Returns [`Error::Refused`] with all reasons and their cures.
     pub async fn plan(&self, change: impl Into<Change>) -> Result<Plan, Error> {
         let request = self.request(change)?;
         let observation = self.look(Some(&request)).await?;
         self.plan_for(&observation, &request).await
     }
 
-    /// Plans a change, and asks again while everything that refuses passes by itself, but not for longer than `patience`.
+    /// Plans a change, and retries for up to `patience` while all refusals are temporary.
     ///
-    /// A cluster is often not fit for a change just after another one: its nodes report how full they are every 10 seconds, for example.
+    /// Checks often refuse right after another change. For example, nodes report their disk usage only every 10 seconds.
     ///
     /// # Errors
-    /// As [`plan`](Self::plan).
+    /// See [`plan`](Self::plan).
     pub async fn plan_within(&self, change: impl Into<Change>, patience: Duration) -> Result<Plan, Error> {
         let request = self.request(change)?;
         let observation = self.observe_within(&request, patience, |_| {}).await?;
         self.plan_for(&observation, &request).await
     }
 
-    /// What a change asks for, with this cluster's hosts. With [`observe_for`](Self::observe_for) and [`plan_for`](Self::plan_for) it is
-    /// what [`plan`](Self::plan) does, for programs that show more than the plan.
+    /// Builds the request for a change from this cluster's configuration.
+    ///
+    /// [`plan`](Self::plan) is this, [`observe_for`](Self::observe_for) and [`plan_for`](Self::plan_for). Call them separately if you also
+    /// need the observation.
     ///
     /// # Errors
-    /// [`Error::Spec`]: certificates are asked for, and could not be made as the hosts are described.
+    /// Returns [`Error::Spec`] if certificates are requested but the configuration does not allow making them.
     pub fn request(&self, change: impl Into<Change>) -> Result<Request, Error> {
         let Change { goal, options } = change.into();
         let request = Request { operation: goal, inventory: self.inventory(), options };
@@ -230,10 +235,10 @@ impl Cluster {
         Ok(request)
     }
 
-    /// Observes the cluster for a request: also the hosts that join, and how nodes will be marked.
+    /// Observes the cluster for a request, including the hosts that will join and the means of decommissioning.
     ///
     /// # Errors
-    /// As [`observe`](Self::observe).
+    /// See [`observe`](Self::observe).
     pub async fn observe_for(&self, request: &Request) -> Result<Observation, Error> {
         self.look(Some(request)).await
     }
@@ -252,10 +257,10 @@ impl Cluster {
         details
     }
 
-    /// Plans a request on what was observed for it, and on the current [`details`](Self::details).
+    /// Plans a request from its observation and the current [`details`](Self::details).
     ///
     /// # Errors
-    /// [`Error::Refused`] with every reason, and what helps.
+    /// Returns [`Error::Refused`] with all reasons and their cures.
     pub async fn plan_for(&self, observation: &Observation, request: &Request) -> Result<Plan, Error> {
         self.plan_assessed(observation, request, &self.assess_for(observation, request).await).await
     }
@@ -263,7 +268,7 @@ impl Cluster {
     /// Like [`plan_for`](Self::plan_for), but reuses the result of [`assess_for`](Self::assess_for).
     ///
     /// # Errors
-    /// As [`plan_for`](Self::plan_for).
+    /// See [`plan_for`](Self::plan_for).
     pub async fn plan_assessed(
         &self,
         observation: &Observation,
@@ -279,7 +284,7 @@ impl Cluster {
         }
     }
 
-    /// Runs every check on what was observed for a request: those of core, those on the description, and those of the caller.
+    /// Runs all checks for a request, including your [custom checks](crate::ClusterBuilder::check).
     pub async fn assess_for(&self, observation: &Observation, request: &Request) -> Assessment {
         let mut assessment =
             assess_with(observation, &self.details(observation).await, request, self.policy());

@@ -1,4 +1,4 @@
-//! Why something could not be done, and what helps.
+//! Errors and their cures.
 
 use std::fmt;
 use std::ops::Deref;
@@ -12,68 +12,68 @@ use serde_json::{Value, json};
 use crate::cure::Cure;
 use crate::spec::SpecError;
 
-/// Why a call on a cluster failed. Nothing was changed.
+/// An error from a call on a cluster. The cluster was not changed.
 ///
-/// `Display` names the input, the reason and the cure on one line. `Debug` prints the same, because `main` prints it.
+/// `Display` prints the input, the reason and the cure on one line. `Debug` prints the same, because that is what `main` shows.
 #[non_exhaustive]
 pub enum Error {
-    /// The description of the cluster cannot be used, or something that it names.
+    /// The configuration, or a file that it names, cannot be used.
     Spec(SpecError),
-    /// The cluster cannot be read: nobody answers, or the user lacks a right.
+    /// The cluster cannot be read, because no node answers or the user lacks a privilege.
     Unreadable(PortError),
     /// Checks refuse the change.
     Refused(Refusal),
-    /// The plan breaks the rules that every plan must keep: it was changed by hand.
+    /// The plan violates a safety rule, usually because it was edited.
     Unsound {
         /// The id of the plan.
         plan: String,
         /// The broken rules.
         violations: Vec<Violation>,
     },
-    /// The plan or the journal is that of another cluster.
+    /// The plan or journal belongs to another cluster.
     OtherCluster {
         /// The cluster that it was made for.
         wanted: ClusterId,
-        /// The cluster that the description leads to.
+        /// The cluster that the configuration connects to.
         found: ClusterId,
-        /// How messages name the description.
+        /// The name of the configuration, for messages.
         description: String,
     },
-    /// The plan clears old data, and the consent given is not that of this plan.
+    /// The plan clears old data, and was not approved with its own consent token.
     Consent {
         /// The id of the plan.
         plan: String,
-        /// The consent that is wanted.
+        /// The required token.
         wanted: String,
     },
     /// Another operation is running.
     Busy(PortError),
-    /// An operation that was stopped has changed settings, and would put them back. Go on with it or undo it first.
+    /// A stopped operation has changed settings that it must still restore. Resume or undo it first.
     Unfinished {
         /// Its id.
         id: String,
-        /// The settings, each with its value now and before.
+        /// The settings, with their current and former values.
         settings: Vec<String>,
     },
-    /// The operation has ended, so that there is nothing to go on with.
+    /// The operation has ended and cannot be resumed.
     Ended(String),
-    /// Anything else that a port said.
+    /// Another error from a port.
     Port {
-        /// What was tried.
+        /// The action that failed.
         what: String,
-        /// What the port said.
+        /// The error of the port.
         error: PortError,
     },
 }
 
-/// Every finding of the checks, at least one refusal among them.
+/// All findings of the checks, of which at least one is a refusal.
 ///
-/// It derefs to core's [`Refusal`](CoreRefusal), which has the findings.
+/// Dereferences to core's [`Refusal`](CoreRefusal), which holds the findings.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Refusal {
     refusal: CoreRefusal,
-    /// What helps: one or more for each refusal, without repetition.
+    /// One or more cures for each refusal, without duplicates.
     pub cures: Vec<Cure>,
 }
 
@@ -105,7 +105,10 @@ impl fmt::Display for Refusal {
 }
 
 impl Error {
-    /// What helps. Empty where the error names its own cure.
+    /// Returns the possible actions. Empty if the message already names the cure.
+    ///
+    /// For [`Error::Unfinished`] these are resuming and undoing. [`History::outlook`](crate::History::outlook) also considers the cluster's
+    /// state.
     pub fn cures(&self) -> Vec<Cure> {
         match self {
             Self::Refused(refusal) => refusal.cures.clone(),
@@ -115,7 +118,7 @@ impl Error {
         }
     }
 
-    /// A short stable name, such as `refused`.
+    /// Returns a short, stable name, such as `refused`.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Spec(_) => "spec",
@@ -131,7 +134,7 @@ impl Error {
         }
     }
 
-    /// A JSON object with `kind`, `message`, `cures`, and `findings` where checks refuse.
+    /// Returns a JSON object with `kind`, `message` and `cures`, and `findings` for a refusal.
     pub fn to_json(&self) -> Value {
         let mut object = json!({ "kind": self.kind(), "message": self.to_string(), "cures": self.cures() });
         if let (Self::Refused(refusal), Some(map)) = (self, object.as_object_mut()) {
@@ -162,8 +165,8 @@ impl fmt::Display for Error {
             }
             Self::OtherCluster { wanted, found, description } => write!(
                 f,
-                "it is for cluster {wanted}, and {description} leads to cluster {found}; take the description of its cluster, \
-                 or make a plan for this one"
+                "it is for cluster {wanted}, and {description} leads to cluster {found}; use the configuration of its cluster, or make a \
+                 plan for this one"
             ),
             Self::Consent { plan, wanted } => {
                 write!(
@@ -173,7 +176,7 @@ impl fmt::Display for Error {
             }
             Self::Unfinished { id, settings } => write!(
                 f,
-                "an operation was stopped before its end ({id}): {}; go on with it, or undo it",
+                "an operation was stopped before its end ({id}): {}; resume it, or undo it",
                 settings.join(", ")
             ),
             Self::Ended(text) => f.write_str(text),

@@ -28,6 +28,7 @@
 //! 3. [`Cluster::start`] runs the plan as a task and returns an [`Operation`]. Use this handle to read the progress and events, to `stop`
 //!    or `undo` the operation, and to `wait` for the [`Proof`].
 //! 4. Every action is recorded before it runs. When your service starts, [`Cluster::unfinished`] lists the interrupted operations.
+//!    [`Unfinished::cures`] and [`History::outlook`] list what can be done with each.
 //!
 //! At most one operation runs on a cluster at a time. Any process on the machine can find it with [`Cluster::running`] and follow it with
 //! [`Cluster::follow`]. [`Cluster::history`] lists past operations with their initiator, start time, duration and outcome.

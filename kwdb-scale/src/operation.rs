@@ -1,4 +1,4 @@
-//! A running operation, and how it ends.
+//! A running operation and its result.
 
 use std::fmt;
 use std::pin::pin;
@@ -30,7 +30,7 @@ const SLICE: Duration = Duration::from_millis(200);
 /// A disk that hangs holds up the end of an operation for so long at most.
 const LAST_WRITE: Duration = Duration::from_secs(1);
 
-/// What proves that an operation reached its end state: facts, as the remaining members tell them. Of an undo, what was put back.
+/// The evidence that an operation reached its end state, as reported by the remaining members. For an undo, the list of what was restored.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Proof {
     lines: Vec<String>,
@@ -38,12 +38,12 @@ pub struct Proof {
 }
 
 impl Proof {
-    /// The facts, one a line.
+    /// Returns the evidence, one fact per line.
     pub fn lines(&self) -> &[String] {
         &self.lines
     }
 
-    /// A JSON object with `undone` and `lines`.
+    /// Returns a JSON object with `undone` and `lines`.
     pub fn to_json(&self) -> Value {
         json!({ "undone": self.is_undo, "lines": self.lines })
     }
@@ -70,17 +70,17 @@ pub struct Stopped {
 }
 
 impl Stopped {
-    /// The operation, by the id of its journal.
+    /// Returns the id of the operation's journal.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// How it ended.
+    /// Returns how the operation ended.
     pub fn end(&self) -> &End {
         &self.end
     }
 
-    /// Why it stopped. `None` if it was undone, or done before it could be undone.
+    /// Returns the reason for the stop. Returns `None` if the operation was undone, or completed before it could be undone.
     pub fn reason(&self) -> Option<StopReason> {
         match &self.end {
             End::Stopped(stopped) => Some(stopped.reason),
@@ -98,7 +98,7 @@ impl Stopped {
         &self.outlook
     }
 
-    /// A JSON object with `id`, `message`, `cures` and `end`.
+    /// Returns a JSON object with `id`, `message`, `cures` and `end`.
     pub fn to_json(&self) -> Value {
         json!({ "id": self.id, "message": self.to_string(), "cures": self.cures(), "end": self.end })
     }
@@ -156,10 +156,9 @@ struct Shared {
     is_undo: bool,
 }
 
-/// A handle of an operation that runs as a task. Clones are of the same operation, and dropping them stops nothing.
+/// A handle of an operation that runs as a task. Clones refer to the same operation, and dropping them does not stop it.
 ///
-/// When the process ends, the operation ends with it, as after a crash: [`Cluster::unfinished`](crate::Cluster::unfinished) lists
-/// it at the next start.
+/// If the process exits, the operation is interrupted, and [`Cluster::unfinished`](crate::Cluster::unfinished) lists it at the next start.
 #[derive(Clone)]
 pub struct Operation(Arc<Shared>);
 
@@ -293,27 +292,27 @@ impl Operation {
         }))
     }
 
-    /// The id of its journal.
+    /// Returns the id of its journal.
     pub fn id(&self) -> String {
         self.0.live().snapshot.id.clone()
     }
 
-    /// Where it stands.
+    /// Returns its current progress.
     pub fn snapshot(&self) -> Snapshot {
         self.0.live().snapshot.clone()
     }
 
-    /// Everything that is known durably: what was marked, who joined, which settings were changed.
+    /// Returns the state that the journal records: marked nodes, joined hosts and changed settings.
     pub fn ledger(&self) -> Arc<Ledger> {
         self.0.live().ledger.clone()
     }
 
-    /// How nodes are marked, counted and stopped, and why so. `None` if there is nothing to do.
+    /// Returns how nodes are decommissioned and stopped, and why. Returns `None` for an empty plan.
     pub fn means(&self) -> Option<&Means> {
         self.0.means.as_ref()
     }
 
-    /// Subscribes to its events. The first one is a [snapshot](Event::Snapshot), so that a late subscriber knows where it stands.
+    /// Subscribes to its events. The first event is a [snapshot](Event::Snapshot) of the current progress.
     pub fn events(&self) -> Events {
         let (sender, rest) = mpsc::unbounded_channel();
         let mut live = self.0.live();
@@ -330,10 +329,10 @@ impl Operation {
         Events { first: Some(Event::Snapshot(first)), rest }
     }
 
-    /// Waits for its end.
+    /// Waits for the operation to end.
     ///
     /// # Errors
-    /// [`Stopped`]: it stopped on the way, or was undone although it was not started for that.
+    /// Returns [`Stopped`] if it stopped early, or was undone although it was not started as an undo.
     pub async fn wait(&self) -> Result<Proof, Stopped> {
         match self.ended().await {
             End::Done(lines) => Ok(Proof { lines, is_undo: false }),
@@ -342,27 +341,28 @@ impl Operation {
         }
     }
 
-    /// Stops it, and waits until it has. Marks stay as they are, and it can be resumed.
+    /// Stops the operation, and waits until it has stopped. Nodes keep decommissioning, and the operation can be resumed.
     ///
-    /// An act under way is finished first, and so are ranges that give up replicas. A second call stops at once.
+    /// The stop waits for the current action, and for ranges that are dropping replicas. A second call stops at once.
     ///
-    /// This is for a person who wants a pause: [`Cluster::unfinished`](crate::Cluster::unfinished) tells it as
-    /// [`Why::Paused`](crate::Why::Paused), and a service that starts again leaves it alone. A service that only ends need not stop anything:
-    /// what is cut off is [`Why::Interrupted`](crate::Why::Interrupted).
+    /// Use this when a person asks for a pause. [`Cluster::unfinished`](crate::Cluster::unfinished) then reports
+    /// [`Why::Paused`](crate::Why::Paused), so that a restarted service knows not to resume it. A service that merely shuts down need not
+    /// call this; its operation becomes [`Why::Interrupted`](crate::Why::Interrupted).
     ///
     /// # Errors
-    /// [`Stopped`], nearly always. `Ok` if it was done before it could stop.
+    /// Returns [`Stopped`] unless the operation completed first.
     pub async fn stop(&self) -> Result<Proof, Stopped> {
         self.0.canceller.cancel(Cancel::Leave);
         self.wait().await
     }
 
-    /// Takes back what it changed: marks, settings, certificates of hosts that did not join. Nodes that were stopped stay so.
+    /// Undoes the operation: recommissions nodes, and restores settings and the certificates of hosts that did not join. Stopped nodes stay
+    /// stopped.
     ///
-    /// After a stop, this takes the journal up again, as [`Cluster::undo`] does. The snapshot of this handle still shows the stop then.
+    /// If the operation has already stopped, this works like [`Cluster::undo`], and the snapshot of this handle keeps showing the stop.
     ///
     /// # Errors
-    /// [`Stopped`]: it was done before, or the undo could not begin or stopped on the way.
+    /// Returns [`Stopped`] if the operation had completed, or if the undo could not start or finish.
     pub async fn undo(&self) -> Result<Proof, Stopped> {
         let was_running = self.ask_to_undo();
         let end = self.ended().await;
@@ -424,7 +424,7 @@ impl Operation {
         end.unwrap_or_else(|| {
             End::Stopped(CoreStopped {
                 reason: StopReason::Cancelled,
-                message: "the task of the operation was ended from outside; its journal is whole".to_owned(),
+                message: "the task of the operation was aborted; its journal is intact".to_owned(),
                 evidence: Vec::new(),
                 next: Vec::new(),
             })

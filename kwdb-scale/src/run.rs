@@ -1,4 +1,4 @@
-//! Starting operations, and taking up those that were cut off.
+//! Starts, resumes and undoes operations.
 
 use std::fmt;
 use std::io;
@@ -26,15 +26,15 @@ use crate::operation::{Operation, Run};
 use crate::plan::Start;
 
 impl Cluster {
-    /// Starts a plan as a task. An empty plan is done at once.
+    /// Starts a plan as a task. An empty plan completes immediately.
     ///
     /// A plan that clears old data must be [approved](crate::Plan::approve) first. The task compares the cluster with the plan before it
-    /// touches anything. What has changed since then ends the operation: [`Operation::wait`] tells it, with
+    /// changes anything. If they differ, [`Operation::wait`] returns
     /// [`StopReason::Refused`](kwdb_scale_core::execute::StopReason::Refused).
     ///
     /// # Errors
-    /// [`Error::Busy`] while another operation runs, [`Error::Consent`], [`Error::Unfinished`], [`Error::OtherCluster`];
-    /// [`Error::Refused`] by a [check of your own](crate::ClusterBuilder::check), which runs again here.
+    /// Returns [`Error::Busy`] while another operation runs, [`Error::Consent`], [`Error::Unfinished`] or [`Error::OtherCluster`]. Returns
+    /// [`Error::Refused`] if a check of the configuration or a [custom check](crate::ClusterBuilder::check) refuses; both run again here.
     pub async fn start(&self, order: impl Into<Start>) -> Result<Operation, Error> {
         let order = order.into();
         if order.plan.is_empty() {
@@ -63,11 +63,10 @@ impl Cluster {
         operation
     }
 
-    /// Asks whether a plan may be started now, and starts nothing: for programs that ask a person between. [`start`](Self::start)
-    /// asks the same again.
+    /// Checks whether a plan could be started now. Use it before you ask a person for confirmation. [`start`](Self::start) checks again.
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub async fn may_start(&self, order: &Start) -> Result<(), Error> {
         self.prepare(order, false).await.map(drop)
     }
@@ -127,11 +126,11 @@ impl Cluster {
         self.ports().lock.acquire(label).await.map_err(|e| self.busy(e))
     }
 
-    /// Removes what operations that were cut off left of certificates, private keys among it, as far as their hosts can be reached.
-    /// [`start`](Self::start) does it too.
+    /// Removes the certificates and private keys that interrupted operations left on reachable hosts. [`start`](Self::start) also does
+    /// this.
     ///
     /// # Errors
-    /// [`Error::Busy`] while an operation runs.
+    /// Returns [`Error::Busy`] while an operation runs.
     pub async fn tidy(&self) -> Result<Vec<Leftover>, Error> {
         let history = self.history().await?;
         if history.left().iter().all(|past| past.ledger().certified.is_empty()) {
@@ -169,13 +168,14 @@ impl Cluster {
         Err(Error::OtherCluster { wanted: wanted.clone(), found, description: self.0.access.name() })
     }
 
-    /// Takes back the decommissioning mark of nodes, and waits until the cluster shows that.
+    /// Recommissions nodes, and waits until the cluster confirms it.
     ///
-    /// An operation that set the mark would take this for somebody else's doing: [undo](Unfinished::undo) it instead.
+    /// If an operation decommissioned the nodes, [undo](Unfinished::undo) it instead. Otherwise it keeps its changed settings and cannot be
+    /// resumed.
     ///
     /// # Errors
-    /// [`Error::Busy`] while an operation runs; [`Error::Port`]: a node is unknown, or the mark is still seen at the end of the policy's
-    /// deadline for acts.
+    /// Returns [`Error::Busy`] while an operation runs. Returns [`Error::Port`] if a node is unknown, or is still decommissioning at the
+    /// policy's deadline for actions.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
         let ports = self.ports();
         // The way back is not barred by a full disk: an operation that runs stops when it sees it.
@@ -191,7 +191,7 @@ impl Cluster {
             .filter_map(|n| observation.gateway_of(n, &inventory))
             .min_by_key(|g| (g.host.is_none(), g.node))
             .ok_or_else(|| {
-                let why = "no live member that stays is known, so nothing can be done";
+                let why = "no other live member is known";
                 Error::port("recommission", PortError::new(PortErrorKind::Unreachable, why))
             })?;
         let acting = self.acting(std::slice::from_ref(&gateway), no_journal()).await?;
@@ -221,11 +221,11 @@ impl Cluster {
         self.0.journals.open(id).await.map_err(|e| Error::port(format!("the journal {id}"), e))
     }
 
-    /// Reads the operations of all journals, without asking the cluster: also while it cannot be reached. Other clusters' are among
-    /// them where clusters share a place for journals.
+    /// Reads all journals without contacting the cluster. If clusters share a journal location, the result includes the operations of all
+    /// of them.
     ///
     /// # Errors
-    /// [`Error::Port`]: the journals cannot be listed.
+    /// Returns [`Error::Port`] if the journals cannot be listed.
     pub async fn journalled(&self) -> Result<History, Error> {
         Ok(self.with_running(self.read_history(None).await?).await)
     }
@@ -233,7 +233,7 @@ impl Cluster {
     /// Reads the operations of this cluster.
     ///
     /// # Errors
-    /// [`Error::Unreadable`], or the journals cannot be listed.
+    /// Returns [`Error::Unreadable`] if the cluster's id cannot be read, and [`Error::Port`] if the journals cannot be listed.
     pub async fn history(&self) -> Result<History, Error> {
         Ok(self.with_running(self.history_of(&self.id().await?).await?).await)
     }
@@ -276,7 +276,7 @@ impl Cluster {
             // Somebody may have put it back by hand. What is not known is not taken for that.
             if now.is_none_or(|now| now.as_deref() == Some(saved.ours.as_str())) {
                 let old = saved.old.as_deref().unwrap_or("what it was");
-                left.push(format!("{name} is {} and is to be {old} again", saved.ours));
+                left.push(format!("{name} is {} and must be restored to {old}", saved.ours));
             }
         }
         if left.is_empty() {
@@ -285,9 +285,10 @@ impl Cluster {
         Err(Error::Unfinished { id: past.id().to_owned(), settings: left })
     }
 
-    /// Lists the operations that were cut off or stopped, the newest first. Call it when your service starts. One that
-    /// [runs](Self::running) is not among them, nor one that was refused. [`Unfinished::why`] tells those that a person paused from those
-    /// that were interrupted.
+    /// Lists the interrupted and stopped operations, newest first. Call it when your service starts.
+    ///
+    /// [Running](Self::running) and refused operations are not listed. Use [`Unfinished::why`] to distinguish an operation that a person
+    /// paused from one that was interrupted.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -303,7 +304,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Unreadable`], or a journal is damaged.
+    /// Fails if the cluster or a journal cannot be read.
     pub async fn unfinished(&self) -> Result<Vec<Unfinished>, Error> {
         let history = self.history().await?;
         if let Some(journal) = history.damaged().next() {
@@ -324,10 +325,10 @@ impl Cluster {
         Ok(list.into_iter().filter_map(unfinished).collect())
     }
 
-    /// Goes on with an operation, as a task. One whose undo was begun goes on with that.
+    /// Resumes an operation as a task. If an undo has begun, continues the undo.
     ///
     /// # Errors
-    /// [`Error::Busy`] while another operation runs; [`Error::Ended`].
+    /// Returns [`Error::Busy`] while another operation runs, and [`Error::Ended`] if this one has ended.
     pub async fn resume(&self, past: &Past) -> Result<Operation, Error> {
         self.take_up(past, TakeUp::Resume).await
     }
@@ -335,7 +336,7 @@ impl Cluster {
     /// Like [`resume`](Self::resume), but enabled streams no longer stop the operation. Their targets will miss rows.
     ///
     /// # Errors
-    /// As [`resume`](Self::resume).
+    /// See [`resume`](Self::resume).
     pub async fn resume_ignoring_streams(&self, past: &Past) -> Result<Operation, Error> {
         self.take_up(past, TakeUp::IgnoreStreams).await
     }
@@ -358,10 +359,10 @@ impl Cluster {
         Ok(self.run(run))
     }
 
-    /// Returns where the operation stands that runs on this cluster, in this process or another one of this machine. `None` if none runs.
+    /// Returns the progress of the running operation, or `None` if there is none. The operation may run in any process on this machine.
     ///
     /// # Errors
-    /// [`Error::Port`]: the file with its events, beside the operation lock, cannot be read.
+    /// Returns [`Error::Port`] if the event log beside the operation lock cannot be read.
     pub fn running(&self) -> Result<Option<Snapshot>, Error> {
         match self.reader()? {
             Some(mut reader) => reader.snapshot().map_err(unreadable),
@@ -369,11 +370,13 @@ impl Cluster {
         }
     }
 
-    /// Follows the operation that [`running`](Self::running) tells of. The events are those of [`Operation::events`], from the
-    /// beginning. They end with the operation, or with its process: then there is no `Ended` among them.
+    /// Subscribes to the [running](Self::running) operation.
+    ///
+    /// The events are those of [`Operation::events`], from the beginning. If the operation's process dies, they end without an `Ended`
+    /// event.
     ///
     /// # Errors
-    /// As [`running`](Self::running).
+    /// See [`running`](Self::running).
     pub async fn follow(&self) -> Result<Option<Events>, Error> {
         let Some(reader) = self.reader()? else { return Ok(None) };
         reader.follow().map_err(unreadable)
@@ -469,10 +472,10 @@ impl Cluster {
         }
     }
 
-    /// Takes back what an operation changed, as a task. [`Operation::wait`] tells what was put back.
+    /// Undoes an operation as a task. [`Operation::wait`] reports what was restored.
     ///
     /// # Errors
-    /// [`Error::Busy`]; [`Error::Port`] if a newer operation has changed the same, so that an undo would take back its work.
+    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Port`] if the undo would revert changes of a newer operation.
     pub async fn undo(&self, past: &Past) -> Result<Operation, Error> {
         let history = self.history_of(&past.ledger().plan.cluster_id).await?;
         let refuse = |why: String| {
@@ -480,12 +483,12 @@ impl Cluster {
             Error::port(format!("operation {} is not undone", past.id()), error)
         };
         let overlaps = history.undo_overlaps(past).map_err(|damaged| {
-            refuse(format!("what a newer one has changed is not known: {}", damaged.why))
+            refuse(format!("the changes of a newer operation are unknown: {}", damaged.why))
         })?;
         if let Some(overlap) = overlaps.first() {
             let changed: Vec<String> = overlap.changed.iter().map(ToString::to_string).collect();
             return Err(refuse(format!(
-                "operation {} has changed {} since, and an undo would take that back; undo the newer one first",
+                "operation {} has changed {} since, and an undo would revert that; undo the newer one first",
                 overlap.by.id(),
                 changed.join(", ")
             )));
@@ -494,7 +497,7 @@ impl Cluster {
     }
 }
 
-/// What an operation that was cut off left of certificates on a host.
+/// Certificate files that an interrupted operation left on a host.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Leftover {
@@ -502,17 +505,16 @@ pub struct Leftover {
     pub by: Past,
     /// The host that the certificates are for.
     pub host: HostName,
-    /// Paths, each with its place. Empty if it is not known what.
+    /// The paths and their hosts. Empty if they are unknown.
     pub what: Vec<String>,
-    /// Why it is still there. `None` if it was removed.
+    /// The reason why the files remain. `None` if they were removed.
     pub why: Option<String>,
 }
 
 impl fmt::Display for Leftover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (plan, host) = (&self.by.ledger().plan.id, &self.host);
-        let what =
-            if self.what.is_empty() { "it is not known what".to_owned() } else { self.what.join(", ") };
+        let what = if self.what.is_empty() { "unknown files".to_owned() } else { self.what.join(", ") };
         match &self.why {
             None => {
                 write!(f, "removed what plan {plan} had left for the certificates of host {host}: {what}")
@@ -525,7 +527,7 @@ impl fmt::Display for Leftover {
     }
 }
 
-/// An operation that was cut off or stopped.
+/// An operation that was interrupted or has stopped.
 #[derive(Clone)]
 pub struct Unfinished {
     past: Past,
@@ -541,7 +543,7 @@ impl fmt::Debug for Unfinished {
 }
 
 impl Unfinished {
-    /// Why it has not ended.
+    /// Returns the reason why it has not ended.
     pub fn why(&self) -> Why {
         self.why
     }
@@ -551,23 +553,23 @@ impl Unfinished {
         &self.cures
     }
 
-    /// The operation, as its journal tells it.
+    /// Returns its record from the journal.
     pub fn past(&self) -> &Past {
         &self.past
     }
 
-    /// Goes on with it, as a task.
+    /// Resumes it as a task.
     ///
     /// # Errors
-    /// As [`Cluster::resume`].
+    /// See [`Cluster::resume`].
     pub async fn resume(self) -> Result<Operation, Error> {
         self.cluster.resume(&self.past).await
     }
 
-    /// Takes back what it changed, as a task. [`Operation::wait`] tells what was put back.
+    /// Undoes it as a task. [`Operation::wait`] reports what was restored.
     ///
     /// # Errors
-    /// As [`Cluster::undo`].
+    /// See [`Cluster::undo`].
     pub async fn undo(self) -> Result<Operation, Error> {
         self.cluster.undo(&self.past).await
     }
@@ -588,5 +590,5 @@ fn damaged(journal: &Damaged) -> Error {
 
 fn unreadable(error: io::Error) -> Error {
     let error = PortError::new(PortErrorKind::Other, error.to_string());
-    Error::port("the events of the operation that runs cannot be read", error)
+    Error::port("the events of the running operation cannot be read", error)
 }

@@ -305,13 +305,13 @@ mod tests {
                 let name = option.split(' ').next().unwrap();
                 assert_eq!(exit, Exit::Usage);
                 assert!(
-                    message.starts_with(&format!("{name} means nothing")) && message.contains(why),
+                    message.starts_with(&format!("{name} has no effect")) && message.contains(why),
                     "{message}"
                 );
             }
         }
         let (_, message) = refusal("scale-in 4", "--wipe-old-data --certificates issue").unwrap();
-        assert!(message.starts_with("--certificates and --wipe-old-data mean nothing"), "{message}");
+        assert!(message.starts_with("--certificates and --wipe-old-data have no effect"), "{message}");
         // Where they mean something, and their defaults.
         for option in joining.iter().chain(&leaving) {
             assert_eq!(refusal("replace 4 --with n5", option), None);

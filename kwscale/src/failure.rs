@@ -126,7 +126,7 @@ impl From<kwdb_scale::Error> for Failure {
         let mut failure = Self::new(exit, error.to_string());
         match &error {
             Error::Spec(e) if e.is_unreadable() => {
-                failure.message.push_str("; name the cluster's file with --cluster or KWSCALE_CLUSTER");
+                failure.message.push_str("; name the configuration file with --cluster or KWSCALE_CLUSTER");
             }
             Error::Unsound { violations, .. } => failure.details = serde_json::to_value(violations).ok(),
             _ => {}

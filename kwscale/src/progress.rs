@@ -220,7 +220,7 @@ mod tests {
                 3,
                 "node 5 is removed: 2 members hold its liveness for expired, no range names its stores, its process has ended",
             ),
-            step(4, "verify from nodes that stay: 4 live members, n5 removed, all ranges healthy"),
+            step(4, "verify from the remaining nodes: 4 live members, n5 removed, all ranges healthy"),
             done(4, "verified"),
             Progress::Ended { end: End::Done(Vec::new()) },
         ]

@@ -6,9 +6,10 @@ use jiff::SignedDuration;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
-use kwdb_scale_core::policy::MIN_MEMBERS;
+use kwdb_scale_core::policy::{self, MIN_MEMBERS};
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, RangeId, StoreId};
+use kwdb_scale_core::version::{Capabilities, Version};
 use serde::Serialize;
 
 use crate::advice::command;
@@ -123,7 +124,7 @@ impl Status {
             nodes,
             hosts_without_node: hosts.free_hosts().cloned().collect(),
             ranges: unknown.take("range health", health).map(|h| ranges(&h)),
-            page_query: unknown.take("the page's health query", page_health(obs, max_age)),
+            page_query: unknown.take("the health query of KWDB's manual", page_health(obs, max_age)),
             settings: unknown.take("settings", obs.settings.clone()),
             jobs_running: unknown
                 .take("jobs", obs.jobs.clone())
@@ -155,7 +156,7 @@ impl Status {
             label => format!("{label}: "),
         };
         let head = format!(
-            "{label}cluster {}, {}, {}, {} live members, by {}\n\n",
+            "{label}cluster {}, {}, {}, {} live members, via {}\n\n",
             or(&self.cluster_id),
             or(&self.version),
             or(&self.start_mode),
@@ -163,16 +164,11 @@ impl Status {
             self.gateway
         );
         let (table, below) = self.table(columns, verbose);
-        format!(
-            "{}{table}{}\n{}",
-            fit(head),
-            fit(below),
-            fit(self.rest(global, is_busy, verbose || columns.is_none()))
-        )
+        format!("{}{table}{}\n{}", fit(head), fit(below), fit(self.rest(global, is_busy, verbose)))
     }
 
-    /// The table of nodes, and what is said below it because it is too wide. On a terminal removed nodes, which stay for ever, have one
-    /// line together.
+    /// The table of nodes, and what is said below it because it is too wide. Removed nodes, which KWDB lists for ever, are only
+    /// counted unless `verbose`.
     fn table(&self, columns: Option<usize>, verbose: bool) -> (String, String) {
         let or = |value: &Option<String>| value.clone().unwrap_or_else(|| "?".to_owned());
         let flag = |value: Option<bool>| value.map_or("?", |v| if v { "yes" } else { "no" }).to_owned();
@@ -187,14 +183,13 @@ impl Status {
                 flag(n.available),
                 flag(n.draining),
                 count(n.replicas),
-                count(n.leases),
+                if n.class == NodeClass::Removed { "-".to_owned() } else { count(n.leases) },
                 or(&n.build),
                 or(&n.locality),
             ]
         };
         let is_removed = |n: &&NodeStatus| n.class == NodeClass::Removed;
-        let folds = columns.is_some() && !verbose;
-        let nodes: Vec<&NodeStatus> = self.nodes.iter().filter(|n| !(folds && is_removed(n))).collect();
+        let nodes: Vec<&NodeStatus> = self.nodes.iter().filter(|n| verbose || !is_removed(n)).collect();
         let mut rows: Vec<Vec<String>> = nodes.iter().map(|n| row(n)).collect();
         let mut header = COLUMNS.to_vec();
         // Who has which value. What is left of removed nodes is no news.
@@ -231,10 +226,10 @@ impl Status {
         if !alike.is_empty() {
             below.insert_str(0, &format!("on all nodes: {}\n", alike.join(", ")));
         }
-        let removed: Vec<NodeId> = self.nodes.iter().filter(is_removed).map(|n| n.id).collect();
-        if folds && !removed.is_empty() {
-            let who = if removed.len() == 1 { "node" } else { "nodes" };
-            below.push_str(&format!("removed: {who} {}\n", ids(&removed)));
+        match self.nodes.len() - nodes.len() {
+            0 => {}
+            1 => below.push_str("1 removed node (--verbose)\n"),
+            many => below.push_str(&format!("{many} removed nodes (--verbose)\n")),
         }
         (text, below)
     }
@@ -249,11 +244,11 @@ impl Status {
         let (start, remove) = match names.len() {
             0 => return None,
             1 => (
-                "is down: start it again on its own store",
+                "is down: restart it with its existing store",
                 "its machine is gone for good, see how to remove it",
             ),
             _ => (
-                "are down: start each again on its own store",
+                "are down: restart each with its existing store",
                 "their machines are gone for good, see how to remove them",
             ),
         };
@@ -269,8 +264,24 @@ impl Status {
             format!("{names} {start}; no other node can be removed while one is leaving\n")
         } else {
             let check = command(global, format_args!("check scale-in {} --gone", ids.join(" ")));
-            format!("{names} {start}; if {remove} by {check}\n")
+            format!("{names} {start}; if {remove} with {check}\n")
         })
+    }
+
+    /// Returns `true` if a setting has KWDB's default value.
+    fn is_default(&self, name: &str, value: &str) -> bool {
+        let version = self.version.as_deref().and_then(|version| Version::parse(version).ok());
+        match name {
+            policy::TS_REBALANCE | policy::TS_DEAD_REBALANCE => value == "true",
+            policy::READ_ONLY => value == "false",
+            policy::TIME_UNTIL_DEAD => value == "30m0s",
+            policy::SYNC_PERIOD => value == "0s",
+            policy::REBALANCE_THRESHOLD => value == "0.05",
+            policy::RECOVERY_RATE | policy::REBALANCE_RATE => {
+                value == format!("{} MiB", Capabilities::of(version).snapshot_mib_per_s)
+            }
+            _ => false,
+        }
     }
 
     /// `true` if a marked node still holds replicas.
@@ -280,19 +291,19 @@ impl Status {
             .any(|node| node.class == NodeClass::Leaving && !self.removed_running.contains(&node.id))
     }
 
-    fn rest(&self, global: &Global, is_busy: bool, with_settings: bool) -> String {
+    fn rest(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
         let mut text = String::new();
         // An operation that runs sees to these itself.
         if !is_busy {
             let down = self.down(global);
             for node in &self.removed_running {
                 text.push_str(&format!(
-                    "{node} is decommissioned and empty, and runs: end its process for good"
+                    "{node} is decommissioned and empty, but still running: stop its process permanently"
                 ));
                 // Status asks no host, so it leaves the plan to `check`.
                 if down.is_none() && !self.is_removing() {
                     let check = command(global, format_args!("check scale-in {}", node.0));
-                    text.push_str(&format!(", or see how to stop it by {check}"));
+                    text.push_str(&format!(", or see how to stop it with {check}"));
                 }
                 text.push('\n');
             }
@@ -300,7 +311,8 @@ impl Status {
         }
         if !self.hosts_without_node.is_empty() {
             let hosts: Vec<String> = self.hosts_without_node.iter().map(ToString::to_string).collect();
-            text.push_str(&format!("described, and without a node: {}\n", hosts.join(", ")));
+            let (is, runs) = if hosts.len() == 1 { ("is", "runs") } else { ("are", "run") };
+            text.push_str(&format!("{} {is} configured but {runs} no node\n", hosts.join(", ")));
         }
         match &self.ranges {
             Some(r) => text.push_str(&format!(
@@ -318,10 +330,10 @@ impl Status {
             None => text.push_str("ranges: unknown\n"),
         }
         match &self.settings {
-            // On a terminal they would push the nodes off the screen.
-            Some(_) if !with_settings => {}
             Some(settings) => {
-                for (name, value) in settings {
+                for (name, value) in
+                    settings.iter().filter(|(name, value)| verbose || !self.is_default(name, value))
+                {
                     text.push_str(&format!("setting {name} = {value}\n"));
                 }
             }
@@ -329,7 +341,7 @@ impl Status {
         }
         match self.jobs_running {
             Some(0) => {}
-            Some(n) => text.push_str(&format!("jobs running that hinder: {n}\n")),
+            Some(n) => text.push_str(&format!("running jobs that block scaling: {n}\n")),
             None => text.push_str("jobs: unknown\n"),
         }
         for line in &self.unknown {
@@ -366,7 +378,8 @@ fn node_status(node: &Node, hosts: &HostMap<'_>, unknown: &mut Unknowns) -> Node
         decommissioning: unknown.take(&name("decommissioning"), node.decommissioning.clone()),
         draining: unknown.take(&name("draining"), node.draining.clone()),
         replicas: unknown.take(&name("replicas"), node.replicas.clone()),
-        leases: unknown.take(&name("leases"), leases),
+        // The status row of a removed node is stale.
+        leases: unknown.take(&name("leases"), leases).filter(|_| !removed),
         build: unknown.take(&name("build"), node.build.clone()),
         locality: unknown.take(&name("locality"), node.locality.clone()).map(|l| l.to_string()),
         stores: node.stores.keys().copied().collect(),

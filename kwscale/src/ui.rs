@@ -139,7 +139,7 @@ impl Ui {
     pub(crate) fn confirm(&self, question: &str) -> Result<bool, Failure> {
         if !self.can_ask {
             return Err(Failure::usage(format!(
-                "{question} There is no terminal to answer on: give --yes to say so beforehand"
+                "{question} There is no terminal to answer on: pass --yes to confirm"
             )));
         }
         // What was typed before the question was there does not answer it.

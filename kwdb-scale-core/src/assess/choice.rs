@@ -43,15 +43,15 @@ impl Choice {
     /// Returns the words that stand for it in cures.
     pub const fn words(self) -> &'static str {
         match self {
-            Self::MoveOldData => "have the directory moved aside",
-            Self::DeleteOldData => "have its files deleted",
-            Self::IssueCertificates => "certificates of the method issue",
-            Self::ArchiveCertificates => "certificates of the method archive",
+            Self::MoveOldData => "move the directory aside",
+            Self::DeleteOldData => "delete its files",
+            Self::IssueCertificates => "newly issued certificates",
+            Self::ArchiveCertificates => "certificates from the CA archive",
             Self::LeaveDrained => "leave the node running",
-            Self::IssuingProgram => "describe which kwbase issues certificates there",
-            Self::AuthorityKey => "describe where the authority's key lies",
+            Self::IssuingProgram => "configure the kwbase that issues certificates there",
+            Self::AuthorityKey => "configure the location of the CA's key",
             Self::ControlHost => "the control host",
-            Self::DescribeHost => "add it to the description",
+            Self::DescribeHost => "add it to the configuration",
         }
     }
 }

@@ -92,18 +92,18 @@ impl<'a> Disks<'a> {
         let first = facts.stores.first();
         // The disk of a directory that is not the node's says nothing.
         if let Some(store) = first.filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
-            return Err(format!("host {host}: its described store {} does not exist", store.path));
+            return Err(format!("host {host}: its configured store {} does not exist", store.path));
         }
         if let Some(other) =
             first.and_then(|store| node_of(self.obs, store)).filter(|other| other.id != node.id)
         {
-            return Err(format!("host {host}: its described store is that of {}", other.id));
+            return Err(format!("host {host}: its configured store is that of {}", other.id));
         }
         // Only the first directory holds such data (server/config.go).
         let Some(series) = used_for(all, DirectoryUse::TimeSeries).next() else {
             return match first.and_then(StoreFacts::series_mount) {
                 Some(mount) => {
-                    Err(format!("host {host}: {mount} is a disk of its own, whose room was not read"))
+                    Err(format!("host {host}: {mount} is a separate disk, whose free space was not read"))
                 }
                 None => Ok(None),
             };
@@ -128,7 +128,7 @@ impl<'a> Disks<'a> {
         let (_, all) = self.file_systems(host)?;
         let first = used_for(all, DirectoryUse::TimeSeries).chain(used_for(all, DirectoryUse::Store)).next();
         let FileSystem { directory, space, .. } =
-            first.ok_or_else(|| format!("the disks of host {host} were not looked at"))?;
+            first.ok_or_else(|| format!("the disks of host {host} were not inspected"))?;
         let space = match space {
             Fact::Known(space) => space,
             Fact::Unknown(why) => return Err(format!("{directory} of host {host}: {why}")),
@@ -181,7 +181,8 @@ impl<'a> Disks<'a> {
     }
 
     fn host(self, node: &Node) -> Result<(&'a HostName, &'a HostFacts, &'a [FileSystem]), String> {
-        let host = self.hosts.host_of(node).ok_or_else(|| format!("no host is described for {}", node.id))?;
+        let host =
+            self.hosts.host_of(node).ok_or_else(|| format!("no host is configured for {}", node.id))?;
         let (facts, all) = self.file_systems(host)?;
         Ok((host, facts, all))
     }
@@ -190,10 +191,10 @@ impl<'a> Disks<'a> {
         let facts = match self.obs.hosts.get(host) {
             Some(Fact::Known(facts)) => facts,
             Some(Fact::Unknown(why)) => return Err(format!("host {host}: {why}")),
-            None => return Err(format!("host {host} was not looked at")),
+            None => return Err(format!("host {host} was not inspected")),
         };
         let machine = facts.machine.as_deref();
-        let machine = machine.ok_or_else(|| format!("the disks of host {host} were not looked at"))?;
+        let machine = machine.ok_or_else(|| format!("the disks of host {host} were not inspected"))?;
         Ok((facts, &machine.file_systems))
     }
 }

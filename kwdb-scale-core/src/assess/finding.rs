@@ -89,11 +89,10 @@ impl Finding {
         }
     }
 
-    /// Returns `true` if this is said before every change of its kind, whatever the cluster is like: a note of KWDB's manual.
+    /// Returns `true` for a finding that every change of its kind has: a note of KWDB's manual, or the way in which nodes are controlled.
     pub fn is_standing(&self) -> bool {
-        self.severity == Severity::Info
-            && self.check.starts_with("note-")
-            && self.check != "note-single-replica"
+        let is_note = self.check.starts_with("note-") && self.check != "note-single-replica";
+        self.severity == Severity::Info && (is_note || self.check == "means")
     }
 
     /// Adds a line of evidence.

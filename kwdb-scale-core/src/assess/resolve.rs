@@ -116,7 +116,7 @@ impl<'a> Resolver<'a> {
             }
             let meant = near(host.as_str(), &known).map(|near| format!("; did you mean {near}?"));
             let cure = format!("{}, or name one of: {}", Choice::DescribeHost, list(&known));
-            let message = format!("{host} is not described{}", meant.unwrap_or_default());
+            let message = format!("{host} is not in the configuration{}", meant.unwrap_or_default());
             self.refuse(HOSTS, message, Some(cure), Retry::NeedsPerson);
             self.suggest(vec![Remedy::Choose(Choice::DescribeHost)]);
             return None;
@@ -129,7 +129,7 @@ impl<'a> Resolver<'a> {
             .collect();
         if same.len() > 1 {
             let message = format!("hosts {} have one address, {}", list(&same), entry.address);
-            let cure = "give each host its own address in the description".to_owned();
+            let cure = "give each host its own address in the configuration".to_owned();
             self.refuse(HOSTS, message, Some(cure), Retry::NeedsPerson);
             return None;
         }
@@ -156,7 +156,7 @@ impl<'a> Resolver<'a> {
             match self.occupant(host, address, dead_too) {
                 Occupant::Free => add.push(host.clone()),
                 Occupant::Member(node) => {
-                    self.inform(format!("host {host} is a member already: {} at {address}", node.id));
+                    self.inform(format!("host {host} is already a member: {} at {address}", node.id));
                 }
                 Occupant::Refused => {}
             }
@@ -181,17 +181,16 @@ impl<'a> Resolver<'a> {
             NodeClass::Dead if dead_too => return Occupant::Member(first),
             NodeClass::Dead => (
                 "a member that is down",
-                format!("start {id} again on its own store, or give the host another address"),
+                format!("restart {id} with its existing store, or give the host another address"),
             ),
             // A removed node that was started again on its old store, or one that was left running: it never goes by itself.
             NodeClass::Leaving if first.is_drained() => (
-                "decommissioned and empty, but runs",
-                format!("stop it by a scale-in of {id} first; or take back its mark, and it stays"),
+                "decommissioned and empty, but still running",
+                format!("stop it with a scale-in of {id} first, or recommission it"),
             ),
-            NodeClass::Leaving => (
-                "being decommissioned",
-                "wait until it is removed; or take back its mark, and it stays".to_owned(),
-            ),
+            NodeClass::Leaving => {
+                ("being decommissioned", "wait until it is removed, or recommission it".to_owned())
+            }
             NodeClass::Removed | NodeClass::Unknown => {
                 ("of unknown class", "observe again when the cluster can be read".to_owned())
             }
@@ -225,15 +224,15 @@ impl<'a> Resolver<'a> {
         let mut remove = Vec::new();
         for (id, _) in named {
             match self.obs.nodes.get(&id) {
-                Some(n) if n.class == NodeClass::Removed => self.inform(format!("{id} is removed already")),
+                Some(n) if n.class == NodeClass::Removed => self.inform(format!("{id} is already removed")),
                 // A check refuses one that runs.
                 Some(_) if self.is_gone => remove.push(id),
                 Some(n) if n.is_drained() && self.finish == Finish::LeaveDrained => {
-                    self.inform(format!("{id} is emptied and left running already"));
+                    self.inform(format!("{id} is already empty, and was left running"));
                 }
                 Some(n) if n.is_drained() => {
                     self.inform(format!(
-                        "{id} is marked and empty already: that is proven again before it is stopped"
+                        "{id} is already decommissioned and empty; that is checked again before it is stopped"
                     ));
                     remove.push(id);
                 }
@@ -292,7 +291,7 @@ impl<'a> Resolver<'a> {
             message.push_str(&format!("; the address of {} is unknown", list(&unnamed)));
         }
         let cure = format!(
-            "describe the host by the address that its node advertises, or name the node by its id: {}",
+            "configure the host with the address that its node advertises, or name the node by its id: {}",
             self.known_nodes()
         );
         self.refuse(TARGETS, message, Some(cure), Retry::NeedsPerson);
@@ -326,7 +325,7 @@ impl<'a> Resolver<'a> {
         for host in hosts {
             for id in self.hosts.nodes_on(host).into_iter().map(|node| node.id) {
                 if remove.contains(&id) {
-                    let message = format!("{id} is to leave and host {host}, where it runs, is to join");
+                    let message = format!("{id} cannot be replaced by its own host {host}");
                     let cure = match self.is_one_by_one {
                         // Its node writes until it stops, so that nobody could consent to clearing what it leaves.
                         true => format!(
@@ -354,7 +353,7 @@ impl<'a> Resolver<'a> {
                 (_, Some(_)) => remove.push(node.id),
                 (_, None) => {
                     let message = format!(
-                        "the address of {} is unknown: whether it shall stay cannot be told",
+                        "the address of {} is unknown, so it cannot be matched with the listed members",
                         node.id
                     );
                     let cure = "observe again, or ask for a scale-in by node id".to_owned();

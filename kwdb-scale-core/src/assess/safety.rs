@@ -59,14 +59,14 @@ impl Answer {
         let fact = format!("process of {node}");
         match process {
             ProcessState::Running => self.object(
-                format!("{node} runs still, by host {host}"),
-                "end its process there, for good, and ask again",
+                format!("{node} is still running on host {host}"),
+                "stop its process permanently, and try again",
                 Retry::WhenFactChanges(fact),
             ),
-            ProcessState::Stopped => self.evidence.push(format!("{node} does not run, by host {host}")),
+            ProcessState::Stopped => self.evidence.push(format!("{node} is not running on host {host}")),
             ProcessState::Unknown => self.object(
-                format!("whether {node} runs still is unknown: host {host} does not tell"),
-                "let the host be reached; where it is gone for good, ask once it is not described any more",
+                format!("cannot determine if {node} is still running: host {host} does not report it"),
+                "make the host reachable; if it is gone for good, remove it from the configuration and try again",
                 Retry::WhenFactChanges(fact),
             ),
         }
@@ -99,8 +99,8 @@ impl Answer {
 
     fn unknown(&mut self, what: &str, why: &str) {
         self.object(
-            format!("{what} unknown: {why}"),
-            "ask again when the fact can be had",
+            format!("{what} is unknown: {why}"),
+            "try again when that can be read",
             Retry::WhenFactChanges(what.to_owned()),
         );
     }
@@ -108,7 +108,7 @@ impl Answer {
     /// The nodes that are asked about, as far as the cluster knows them.
     fn known<'a>(&mut self, obs: &'a Observation) -> Vec<&'a Node> {
         if let Fact::Unknown(why) = &obs.membership {
-            self.unknown("membership is", why);
+            self.unknown("membership", why);
             return Vec::new();
         }
         if self.nodes.is_empty() {
@@ -119,7 +119,7 @@ impl Answer {
             match obs.nodes.get(&id) {
                 Some(node) => found.push(node),
                 None => self.object(
-                    format!("{id} never was in this cluster"),
+                    format!("{id} was never in this cluster"),
                     &format!(
                         "name one of {}",
                         obs.nodes.keys().map(|id| id.0.to_string()).collect::<Vec<_>>().join(", ")
@@ -145,7 +145,8 @@ impl Question {
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let answer = if self.is_yes() { "yes" } else { "no" };
-        writeln!(f, "{} {}: {answer}", self.question.name(), ids(&self.nodes))?;
+        let nodes: Vec<String> = self.nodes.iter().map(NodeId::to_string).collect();
+        writeln!(f, "{} {}: {answer}", self.question.name(), nodes.join(", "))?;
         for objection in &self.objections {
             writeln!(f, "  {}", objection.to_string().replace('\n', "\n  "))?;
         }
@@ -176,21 +177,21 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
     let mut answer = Answer::new(Question::OkToStop, nodes);
     for node in answer.known(obs) {
         if matches!(node.class, NodeClass::Removed | NodeClass::Dead) {
-            answer.evidence.push(format!("{} is {}: no member hears of it", node.id, class(node)));
+            answer.evidence.push(format!("{} is {}: it sends no heartbeats", node.id, class(node)));
         }
     }
     let (ranges, now) = match (&obs.ranges, &obs.server_time) {
         (Fact::Known(ranges), Fact::Known(now)) if !ranges.is_empty() => (ranges, *now),
         (Fact::Known(_), Fact::Known(_)) => {
-            answer.unknown("the table of ranges is", "no range was answered, and every cluster has some");
+            answer.unknown("the table of ranges", "the server returned no ranges");
             return answer;
         }
         (Fact::Unknown(why), _) => {
-            answer.unknown("the table of ranges is", why);
+            answer.unknown("the table of ranges", why);
             return answer;
         }
         (_, Fact::Unknown(why)) => {
-            answer.unknown("the server's time is", why);
+            answer.unknown("the server's time", why);
             return answer;
         }
     };
@@ -226,7 +227,7 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
                 ranges.len(),
                 list.join(", ")
             ),
-            "start what is down, or stop fewer nodes at once; to take a node out for good, scale it in first",
+            "restart the nodes that are down, or stop fewer nodes at once; to remove a node permanently, scale it in first",
             Retry::WhenFactChanges("replicas of the ranges named".to_owned()),
         );
     }
@@ -292,16 +293,16 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     let members = obs.of_class(NodeClass::Member).count();
     let views = obs.other_views.iter().filter(|v| v.liveness.known().is_some()).count();
     if members > 1 && views == 0 {
-        answer.unknown("what a second member sees is", "only one gateway answered");
+        answer.unknown("what a second member sees", "only one gateway answered");
     }
     // Who has lost a quorum may yet need every old disk.
     match range_health(obs, obs.counted_members(), &BTreeSet::new()) {
-        Fact::Unknown(why) => answer.unknown("range health is", &why),
+        Fact::Unknown(why) => answer.unknown("range health", &why),
         Fact::Known(health) => {
             if !health.unavailable.is_empty() || !health.unmapped.is_empty() {
                 answer.object(
                     format!(
-                        "{} ranges have no live quorum and {} name stores of no known node: an old disk may be the last copy",
+                        "{} ranges have no live quorum and {} have replicas on unknown stores: an old disk may be the last copy",
                         health.unavailable.len(),
                         health.unmapped.len()
                     ),
@@ -310,7 +311,7 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
                 );
             }
             answer.evidence.push(format!(
-                "{} ranges looked at, {} of them under-replicated",
+                "{} ranges checked, {} of them under-replicated",
                 health.total,
                 health.under_replicated.len()
             ));
@@ -325,11 +326,11 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
         let cure = match node.class {
             NodeClass::Member => "scale it in first",
             NodeClass::Leaving if node.is_live == Fact::Known(false) => {
-                "wait until its replicas are replaced, and ask again"
+                "wait until its replicas are replaced, and try again"
             }
-            NodeClass::Leaving => "wait until it is empty, stop it, and ask again",
+            NodeClass::Leaving => "wait until it is empty, stop it, and try again",
             NodeClass::Dead => "start it again and scale it in; a dead node's data may be needed",
-            NodeClass::Removed | NodeClass::Unknown => "ask again when its state is known",
+            NodeClass::Removed | NodeClass::Unknown => "try again when its state is known",
         };
         answer.object(
             format!("{id} is {}, not removed", class(node)),
@@ -345,10 +346,8 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     if node.decommissioning == Fact::Known(true) && expired {
         answer.evidence.push(format!("{id} is marked, and its liveness has expired, by {}", obs.gateway));
     } else {
-        answer.unknown(
-            &format!("whether {id} is removed is"),
-            "its class and its liveness contradict each other",
-        );
+        answer
+            .unknown(&format!("whether {id} is removed"), "its class and its liveness contradict each other");
     }
     no_replica(answer, obs, node);
     for view in &obs.other_views {
@@ -357,11 +356,11 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
         let agrees =
             row.is_some_and(|r| r.decommissioning == Some(true) && r.expiration.is_some_and(|e| e <= *now));
         if agrees {
-            answer.evidence.push(format!("{} says the same of {id}", view.gateway));
+            answer.evidence.push(format!("{} confirms that for {id}", view.gateway));
         } else {
             answer.object(
-                format!("{} does not hold {id} for removed", view.gateway),
-                "ask again when all members agree",
+                format!("{} does not consider {id} removed", view.gateway),
+                "try again when all members agree",
                 Retry::WhenFactChanges(format!("liveness of {id}")),
             );
         }
@@ -369,7 +368,7 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
 }
 
 pub(crate) const LIVED_ON: &str =
-    "leave it alone: that node lives on this data; where it is not wanted, scale it in first";
+    "leave it alone: that node uses this data; if it is not wanted, scale it in first";
 
 /// What speaks against clearing the directories of a host that `nodes` left, by the host itself: each with its cure.
 pub(crate) fn directory_objections(
@@ -396,7 +395,7 @@ pub(crate) fn directory_objections(
             let cure = if user.lives_on_it() {
                 LIVED_ON
             } else {
-                "look what that process does there, end it, and ask again"
+                "find out what that process does, stop it, and try again"
             };
             (format!("{paths} of host {name} is in use by {user}"), cure)
         })),
@@ -407,7 +406,7 @@ pub(crate) fn directory_objections(
             Fact::Known(Some(address)) => address,
             Fact::Known(None) => continue,
             Fact::Unknown(why) => {
-                let what = format!("whose node {path} of host {name} had last is unknown: {why}");
+                let what = format!("it is unknown which node last used {path} of host {name}: {why}");
                 found.push((what, "let commands run as root there (sudo)"));
                 continue;
             }
@@ -417,7 +416,7 @@ pub(crate) fn directory_objections(
         let other = |n: &&Node| !nodes.contains(&n.id) && n.class != NodeClass::Removed;
         let owner = obs.nodes.values().filter(at).find(other);
         if let Some(node) = owner {
-            let message = format!("{path} of host {name} is of {}, which is {}", node.id, class(node));
+            let message = format!("{path} of host {name} belongs to {}, which is {}", node.id, class(node));
             found.push((message, LIVED_ON));
         } else if !obs.nodes.values().filter(at).any(|n| nodes.contains(&n.id)) {
             let others =
@@ -425,14 +424,14 @@ pub(crate) fn directory_objections(
             found.push(match others.is_empty() {
                 true => (
                     format!(
-                        "{path} of host {name} had a node last that advertised {address}, which is none of {}",
+                        "{path} of host {name} was last used by a node that advertised {address}, not by {}",
                         ids(nodes)
                     ),
                     "leave it alone until you know whose it is: it may be a node of another cluster",
                 ),
                 false => (
-                    format!("{path} of host {name} was that of {others} last, at {address}, which is removed, too"),
-                    "describe the host by that address, and ask again: then the data counts as that node's",
+                    format!("{path} of host {name} was last used by {others} at {address}, which is also removed"),
+                    "configure the host with that address and try again, so that the data counts as that node's",
                 ),
             });
         }
@@ -444,7 +443,7 @@ pub(crate) fn directory_objections(
 fn no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.stores.is_empty() {
-        answer.unknown(&format!("which stores {id} had is"), "no status row of it is left");
+        answer.unknown(&format!("which stores {id} had"), "no status row of it is left");
         return;
     }
     let names =
@@ -453,12 +452,14 @@ fn no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
     match (&node.replicas, named) {
         (Fact::Known(0), Fact::Known(0)) => {
             let stores: Vec<String> = node.stores.keys().map(|s| s.0.to_string()).collect();
-            answer.evidence.push(format!("no range names a store of {id} ({})", stores.join(", ")));
+            answer
+                .evidence
+                .push(format!("no range has a replica on a store of {id} ({})", stores.join(", ")));
         }
-        (Fact::Unknown(why), _) => answer.unknown(&format!("how many replicas {id} holds is"), why),
-        (_, Fact::Unknown(why)) => answer.unknown(&format!("how many replicas {id} holds is"), &why),
+        (Fact::Unknown(why), _) => answer.unknown(&format!("how many replicas {id} holds"), why),
+        (_, Fact::Unknown(why)) => answer.unknown(&format!("how many replicas {id} holds"), &why),
         (Fact::Known(counted), Fact::Known(named)) => answer.object(
-            format!("{} ranges name a store of {id}", named.max(*counted)),
+            format!("{} ranges have a replica on {id}", named.max(*counted)),
             "wait until it holds no data",
             Retry::WhenFactChanges(format!("replicas of {id}")),
         ),
@@ -471,6 +472,6 @@ fn class(node: &Node) -> &'static str {
         NodeClass::Leaving => "leaving",
         NodeClass::Removed => "removed",
         NodeClass::Dead => "down",
-        NodeClass::Unknown => "in a state that is not known",
+        NodeClass::Unknown => "in an unknown state",
     }
 }

@@ -64,7 +64,7 @@ pub enum ExecuteError {
         violations: Vec<Violation>,
     },
     /// The plan clears data, and the consent given is not [the plan's](Plan::consent).
-    #[error("the plan clears old data and begins only with the consent {token}, given to this very plan")]
+    #[error("the plan clears old data and begins only with the consent {token} of this plan")]
     Consent {
         /// The consent that is wanted.
         token: String,
@@ -386,7 +386,7 @@ impl Operation {
                         reason: StopReason::Journal,
                         message: format!("the journal failed, so nothing more is done: {}", e.chain()),
                         evidence: Vec::new(),
-                        next: vec!["mend the journal's disk, then resume the operation".into()],
+                        next: vec!["fix the journal's disk, then resume the operation".into()],
                     });
                     self.notify(&Progress::Ended { end: end.clone() });
                     self.state.ledger.ended = Some(end);
@@ -426,7 +426,7 @@ impl Operation {
         if needs_lock && self.lock.held_until().is_some_and(|until| until < limit) {
             return ActResult::Failed {
                 kind: PortErrorKind::Denied,
-                message: "the lease of the operation lock does not outlast the act's deadline".into(),
+                message: "the lease of the operation lock does not outlast the action's deadline".into(),
             };
         }
         let acting = pin!(perform_act(&self.ports, order));
@@ -434,7 +434,7 @@ impl Operation {
             Either::Left((result, _)) => result,
             Either::Right(_) => Err(PortError::new(
                 PortErrorKind::Deadline,
-                format!("the port did not end the act by its deadline of {:#}", order.deadline),
+                format!("the port did not finish the action by its deadline of {:#}", order.deadline),
             )),
         };
         result.unwrap_or_else(|e| ActResult::Failed { kind: e.kind(), message: e.chain() })

@@ -226,7 +226,7 @@ fn sight(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
     let evidence = looked.replies.iter().filter_map(|r| r.result.as_ref().err().cloned()).collect();
     Sight::Blind(Stopped {
         reason: StopReason::GateClosed,
-        message: format!("fewer than {needed} of the members that stay have answered for {limit:#}"),
+        message: format!("fewer than {needed} remaining members have answered for {limit:#}"),
         evidence,
         next: Vec::new(),
     })
@@ -296,14 +296,14 @@ fn unfit(state: &mut State, at: Timestamp, why: Vec<String>, effects: &mut Vec<E
     if at.duration_since(since) >= limit {
         let stopped = Stopped {
             reason: StopReason::Refused,
-            message: format!("waited {limit:#} to begin, and still {first}; nothing was done"),
+            message: format!("could not start within {limit:#}: {first}; nothing was done"),
             evidence: why,
-            next: vec!["mend what is listed, then make the plan again".to_owned()],
+            next: vec!["fix the listed problems, then make a new plan".to_owned()],
         };
         return stop(state, stopped, effects);
     }
     state.enter(Stage::Preflight, at);
-    wait(state, at, format!("the cluster to be well before anything is begun: {first}"), effects);
+    wait(state, at, format!("the cluster to be healthy before the start: {first}"), effects);
 }
 
 fn order(state: &mut State, at: Timestamp, act: Act, effects: &mut Vec<Effect>) {

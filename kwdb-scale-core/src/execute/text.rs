@@ -69,11 +69,11 @@ fn act(act: &Act) -> String {
             format!("on host {host} {}", all.join(", "))
         }
         Act::Certify { job } => format!("make certificates for host {} ({})", job.host, job.method),
-        Act::RestoreCertificates { job } => format!("put back the certificates of host {}", job.host),
+        Act::RestoreCertificates { job } => format!("restore the certificates of host {}", job.host),
         Act::CleanCertificates { job } => format!("remove temporary files of {}'s certificates", job.host),
         Act::Start { host, .. } => format!("start a node on {host}"),
         Act::WriteStartMode { host, .. } => {
-            format!("write down the start mode on {host}, so that its node can start again")
+            format!("record the start mode on {host}, so that its node can start again")
         }
         Act::Mark { nodes } => format!("mark {}", ids(nodes)),
         Act::MarkGone { nodes } => format!("mark {}, to be removed as dead", ids(nodes)),

@@ -256,13 +256,13 @@ fn name(plan: &Plan, node: &Node) -> String {
 fn stores(plan: &Plan, node: &Node) -> Fact<u64> {
     let name = || name(plan, node);
     if node.stores.is_empty() {
-        return Fact::unknown(format!("{} has told nothing of its stores", name()));
+        return Fact::unknown(format!("{} has not reported its stores", name()));
     }
     total(node.stores.values().map(|store| match (store.status.used, &store.replicas) {
         (Some(0), Fact::Known(0)) => Fact::Known(0),
-        (Some(0), _) => Fact::unknown(format!("{} tells its bytes a minute after its start", name())),
+        (Some(0), _) => Fact::unknown(format!("{} started less than a minute ago", name())),
         (Some(used), _) => Fact::Known(used),
-        (None, _) => Fact::unknown(format!("{} does not tell its bytes", name())),
+        (None, _) => Fact::unknown(format!("{} does not report its size", name())),
     }))
 }
 
@@ -281,7 +281,7 @@ fn series(obs: &Observation, plan: &Plan, node: &Node) -> Fact<u64> {
     let disks = Disks::new(&hosts);
     match disks.of_series(node) {
         Ok(Some(series)) if series.is_own => Fact::Known(disks.series_bytes(node, &series)),
-        Ok(_) => Fact::unknown(format!("{} tells one figure for both", name(plan, node))),
+        Ok(_) => Fact::unknown(format!("{} reports one size for both", name(plan, node))),
         Err(why) => Fact::Unknown(why),
     }
 }
@@ -331,7 +331,7 @@ pub(super) fn fullest(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fa
     for node in &staying {
         for (_, disk) in disks.of_stores(node) {
             let Some(disk) = disk else {
-                return Fact::unknown(format!("{} does not tell how full its disk is", name(plan, node)));
+                return Fact::unknown(format!("{} does not report its disk usage", name(plan, node)));
             };
             add(node, None, (disk.used as f64 * eased + coming / takers.max(1) as f64) / disk.room as f64);
         }
@@ -343,5 +343,5 @@ pub(super) fn fullest(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fa
             add(node, Some(own.directory), (disk.used as f64 * eased + share) / disk.room.max(1) as f64);
         }
     }
-    Fact::from_option(found.map(|(_, fullest)| fullest), "no member that stays has told of its disks")
+    Fact::from_option(found.map(|(_, fullest)| fullest), "no remaining member has reported its disks")
 }

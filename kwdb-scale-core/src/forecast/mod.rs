@@ -106,11 +106,11 @@ impl fmt::Display for Forecast {
         match &self.fullest {
             Fact::Known(fullest) => writeln!(f, "; the fullest disk is then {fullest}")?,
             Fact::Unknown(why) if self.bytes.why_unknown() == Some(why) => writeln!(f)?,
-            Fact::Unknown(why) => writeln!(f, "; how full the disks are then is unknown, because {why}")?,
+            Fact::Unknown(why) => writeln!(f, "; the disk usage afterwards is unknown, because {why}")?,
         }
         match &self.duration {
             Fact::Known(duration) => {
-                writeln!(f, "takes {}, judging by {}", about(*duration), self.basis)
+                writeln!(f, "takes {}, based on {}", about(*duration), self.basis)
             }
             Fact::Unknown(why) if self.bytes.why_unknown() == Some(why) => {
                 writeln!(f, "takes an unknown time")

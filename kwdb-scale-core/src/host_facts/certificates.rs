@@ -52,7 +52,7 @@ impl CertificateDirectory {
                 && !certificate.is_for(ROOT)
             {
                 let found = certificate.common_name.as_deref().unwrap_or("nobody").escape_debug();
-                lines.push(format!("{}/{stem}.crt is of '{found}', not of '{ROOT}'", self.path));
+                lines.push(format!("{}/{stem}.crt is for '{found}', not for '{ROOT}'", self.path));
             }
             // A node does not read the authority's key.
             if *stem != "ca" {
@@ -72,9 +72,9 @@ impl CertificateDirectory {
 /// What surely is damaged of the key `STEM.key`, in one line that begins with its name.
 pub(crate) fn key_damage(stem: &str, told: &Fact<KeyMatch>) -> Option<String> {
     match told {
-        Fact::Known(KeyMatch::NoKey) => Some(format!(
-            "{stem}.key: this is no private key in PEM form, or it is cut off or has a passphrase"
-        )),
+        Fact::Known(KeyMatch::NoKey) => {
+            Some(format!("{stem}.key: this is not a PEM private key, or is truncated or encrypted"))
+        }
         Fact::Known(KeyMatch::Differs) => Some(format!("{stem}.key is not the key of {stem}.crt")),
         Fact::Known(KeyMatch::Fits) | Fact::Unknown(_) => None,
     }

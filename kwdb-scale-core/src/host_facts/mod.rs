@@ -56,7 +56,7 @@ impl StoreContent {
 }
 
 /// Why a fact is unknown that nobody asked for, or that an older version did not know.
-const NOT_LOOKED_AT: &str = "it was not looked at";
+const NOT_LOOKED_AT: &str = "it was not inspected";
 
 /// How many names are shown where not every one matters.
 const SHOWN: usize = 10;

@@ -56,7 +56,7 @@ impl Owner {
         for (field, text) in names {
             let plain = |c: char| c.is_ascii_alphanumeric() || "._-@:/".contains(c);
             if text.is_empty() || text.starts_with('-') || !text.chars().all(plain) {
-                let reason = format!("'{}' is no name of one", text.escape_debug());
+                let reason = format!("'{}' is not a valid name", text.escape_debug());
                 return Err([(*field).to_owned(), reason, "write its name".to_owned()]);
             }
         }
@@ -178,9 +178,10 @@ impl StartLine {
             Some(line) => {
                 line.differs(described, secure, mode).or_else(|| line.joins_nobody(described, nobody))
             }
-            None => {
-                Some(("does not tell its command line".to_owned(), "name the unit or container of the node"))
-            }
+            None => Some((
+                "does not report its command line".to_owned(),
+                "name the unit or container of the node",
+            )),
         }
     }
 
@@ -192,7 +193,7 @@ impl StartLine {
         secure: bool,
         mode: Option<&StartMode>,
     ) -> Option<(String, &'static str)> {
-        const SAME: &str = "correct its command line, or the description of the host";
+        const SAME: &str = "correct its command line, or the configuration of the host";
         if let Some(mode) = mode
             && self.start_mode.as_ref() != Some(mode)
         {
@@ -201,7 +202,10 @@ impl StartLine {
         }
         if self.insecure == secure {
             let (runs, is) = if self.insecure { ("with", "secure") } else { ("without", "insecure") };
-            return Some((format!("runs kwbase {runs} --insecure, and the host is described as {is}"), SAME));
+            return Some((
+                format!("runs kwbase {runs} --insecure, but the host is configured as {is}"),
+                SAME,
+            ));
         }
         let known = &described.stores;
         if !known.is_empty() {
@@ -212,18 +216,18 @@ impl StartLine {
                 None => self.stores.is_empty().then(|| "has no --store".to_owned()),
             };
             if let Some(told) = told {
-                return Some((format!("{told}, and the host is described with {}", known.join(", ")), SAME));
+                return Some((format!("{told}, but the host is configured with {}", known.join(", ")), SAME));
             }
         }
         if let (Some(own), Some(known)) = (&self.certs_dir, &described.certs_dir)
             && !same_path(own, known)
         {
-            return Some((format!("has --certs-dir={own}, and the host is described with {known}"), SAME));
+            return Some((format!("has --certs-dir={own}, but the host is configured with {known}"), SAME));
         }
         if let (Some(own), Some(known)) = (&self.address, &described.address)
             && differ(own, known)
         {
-            return Some((format!("advertises {own}, and the host is described at {known}"), SAME));
+            return Some((format!("advertises {own}, but the host is configured with {known}"), SAME));
         }
         if let Some(known) = &described.locality
             && self.locality.as_ref() != Some(known)
@@ -233,7 +237,7 @@ impl StartLine {
                 .locality
                 .as_ref()
                 .map_or_else(|| "no --locality".to_owned(), |l| format!("--locality={l}"));
-            return Some((format!("has {told}, and the host is described with {known}"), SAME));
+            return Some((format!("has {told}, but the host is configured with {known}"), SAME));
         }
         None
     }
@@ -244,17 +248,14 @@ impl StartLine {
         described: &Described,
         nobody: impl Fn(&Address) -> bool,
     ) -> Option<(String, &'static str)> {
-        const JOIN: &str = "let its command line join live members";
+        const JOIN: &str = "list live members in its --join";
         if self.join.is_empty() {
-            return Some((
-                "has no --join, so that its node would found a cluster of its own".to_owned(),
-                JOIN,
-            ));
+            return Some(("has no --join, so its node would create a new cluster".to_owned(), JOIN));
         }
         let all = self.join.iter().map(Address::as_str).collect::<Vec<_>>().join(",");
         let alone = |address: &Address| described.is_own(address) || nobody(address);
         self.join.iter().all(alone).then(|| {
-            (format!("has --join={all}, where no member lives: its node would wait for one for ever"), JOIN)
+            (format!("has --join={all}, where no member is alive, so its node would never join"), JOIN)
         })
     }
 }

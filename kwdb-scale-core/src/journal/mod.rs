@@ -36,7 +36,7 @@ pub struct JournalRecord {
 pub enum CodecError {
     /// A line before the last is damaged; nothing after it can be trusted.
     #[error(
-        "journal line {line} is damaged ({reason}); restore the file from a copy or look at the cluster by hand"
+        "journal line {line} is damaged ({reason}); restore the file from a copy or check the cluster manually"
     )]
     Damaged {
         /// Line number from 1.

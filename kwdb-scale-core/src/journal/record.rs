@@ -379,7 +379,7 @@ pub struct Ledger {
 
 /// A record that cannot follow the ones before it.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("the journal makes no sense: {0}; look at the cluster by hand")]
+#[error("the journal is inconsistent: {0}; check the cluster manually")]
 pub struct OutOfOrder(pub String);
 
 impl Ledger {
@@ -454,7 +454,7 @@ impl Ledger {
             Record::Intent { step, act } => {
                 self.at(*step)?;
                 if !self.admitted {
-                    return Err(OutOfOrder("an act before the preflight".into()));
+                    return Err(OutOfOrder("an action before the preflight".into()));
                 }
                 self.intend(act);
             }
@@ -591,7 +591,7 @@ impl Ledger {
         if step == self.cursor {
             return Ok(());
         }
-        Err(OutOfOrder(format!("step {} where step {} is at hand", step + 1, self.cursor + 1)))
+        Err(OutOfOrder(format!("step {} where step {} is expected", step + 1, self.cursor + 1)))
     }
 
     fn intend(&mut self, act: &Act) {

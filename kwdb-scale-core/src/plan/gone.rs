@@ -53,8 +53,8 @@ impl Plan {
             None => format!("the machine that had {}", leaving.address),
         };
         format!(
-            "never start {} again on its old store ({}): should {place} ever run again, disable the unit or container of its node \
-             before it has a network",
+            "never start {} again on its old store ({}): if {place} ever boots again, disable the unit or container of its node before \
+             connecting it to the network",
             ids(&[leaving.node]),
             stores.join(", ")
         )

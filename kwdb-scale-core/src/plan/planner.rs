@@ -113,7 +113,7 @@ pub fn plan_assessed(
 
 fn missing(what: &str) -> Finding {
     Finding::new("plan-facts", Severity::Refuse, format!("a fact that the plan needs is unknown: {what}"))
-        .cure("observe again when the fact can be had")
+        .cure("try again when that can be read")
         .retry(Retry::WhenFactChanges(what.to_owned()))
 }
 
@@ -326,8 +326,8 @@ fn steps(
     }
     let authority = match &observation.authority {
         _ if options.certificates.is_present() || change.add.is_empty() => None,
-        Some(facts) => Some(need(facts, "the authority that issues certificates")?.fingerprint),
-        None => return Err("the authority that issues certificates: it was not looked at".to_owned()),
+        Some(facts) => Some(need(facts, "the CA that issues certificates")?.fingerprint),
+        None => return Err("the CA that issues certificates: it was not inspected".to_owned()),
     };
     let mut members = Members::new(gateways, change);
     for Round { join, leave } in rounds(request, change) {

@@ -15,7 +15,7 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "plan {} ({}) for cluster {}", self.id, self.kind(), self.cluster_id)?;
         if self.is_empty() {
-            writeln!(f, "nothing to do: the request is true already")?;
+            writeln!(f, "nothing to do: the cluster is already as requested")?;
         } else {
             writeln!(f, "  {}", self.purpose("the cluster"))?;
             writeln!(f, "steps")?;
@@ -165,7 +165,7 @@ fn listing(directory: &OldDirectory) -> Vec<String> {
     }
     let mut lines = vec![format!("{} holds {}", directory.path, names.join(", "))];
     if !foreign.is_empty() {
-        lines.push(format!("and what no store of KWDB has: {}", foreign.join(", ")));
+        lines.push(format!("and files that are not KWDB's: {}", foreign.join(", ")));
     }
     lines
 }
@@ -202,12 +202,12 @@ impl fmt::Display for Line<'_> {
             Step::Certify { host, method, authority } => {
                 let (how, there) = match method {
                     Certificates::Archive => {
-                        ("carry the authority's key and certificate to", " and make certificates there")
+                        ("copy the CA's key and certificate to", " and make certificates there")
                     }
                     _ => ("issue certificates for", ""),
                 };
                 let authority = brief(authority);
-                write!(f, "{how} host {host}{there}, authority {authority}, keeping older ones aside")
+                write!(f, "{how} host {host}{there}, CA {authority}, and keep the old ones")
             }
             Step::Join { host, address, .. } => {
                 write!(f, "start a node on {host} ({address}), and wait until it is a healthy member")
@@ -216,11 +216,9 @@ impl fmt::Display for Line<'_> {
             Step::Mark { nodes } => write!(f, "mark {} as decommissioning", self.names(nodes)),
             Step::AwaitEmpty { nodes } => {
                 let pace = match self.plan.request.options.pace {
-                    Pace::Server => ", at the servers' own pace",
+                    Pace::Server => ", at KWDB's own pace",
                     Pace::Tail => "",
-                    Pace::Full => {
-                        ", asking servers from the start to look at these ranges, where the admin RPC can be had"
-                    }
+                    Pace::Full => ", asking KWDB to move these ranges at once if the admin RPC is available",
                 };
                 let hold = if nodes.len() == 1 { "holds" } else { "hold" };
                 write!(f, "wait until {} {hold} no data{pace}", self.short(nodes))
@@ -243,7 +241,7 @@ impl fmt::Display for Line<'_> {
             Step::RestoreSetting { name } => write!(f, "restore {name}, if it still has our value"),
             Step::Verify { members, joined, left, finish } => {
                 let live = members.len() + joined.len();
-                write!(f, "verify from nodes that stay: {live} members live")?;
+                write!(f, "verify from the remaining nodes: {live} members live")?;
                 if !left.is_empty() {
                     let end = match finish {
                         Finish::Stop => "removed",

@@ -394,11 +394,11 @@ async fn nothing_is_quit_unless_a_survivor_agrees() {
     let cleared = empty.replace("0,true", "0,false");
     for (status, count, kind, words) in [
         (Some(&*back), &empty, PortErrorKind::Denied, "node 4 is not marked as decommissioning ('false')"),
-        (Some(&*moved), &empty, PortErrorKind::Denied, "a survivor knows node 4 at 'n5:26257'"),
-        (Some(MARKED), &refilled, PortErrorKind::Denied, "a survivor counts '3' replicas on node 4"),
+        (Some(&*moved), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at 'n5:26257'"),
+        (Some(MARKED), &refilled, PortErrorKind::Denied, "a remaining member counts '3' replicas on node 4"),
         (Some(MARKED), &cleared, PortErrorKind::Denied, "by the count node 4 is not marked"),
-        (Some(""), &empty, PortErrorKind::Denied, "a survivor knows node 4 at ''"),
-        (None, &empty, PortErrorKind::Unreachable, "a survivor did not tell the status of node 4"),
+        (Some(""), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at ''"),
+        (None, &empty, PortErrorKind::Unreachable, "a remaining member did not report the status of node 4"),
     ] {
         let error = stop(status, count).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{}", error.chain());

@@ -12,7 +12,7 @@ use kwdb_scale_core::topology::NodeId;
 use support::*;
 
 const GONE: NodeId = NodeId(5);
-const EMPTY: &str = "no range names a store of node 5";
+const EMPTY: &str = "no range has a replica on a store of node 5";
 const MARKED: &str = "node 5 is marked, and its liveness has expired";
 
 fn asked(change: impl FnOnce(&mut Observation)) -> Answer {
@@ -41,7 +41,7 @@ fn a_removed_node_is_told_by_what_was_seen() {
     assert!(answer.is_yes(), "{answer}");
     assert!(has(&answer, EMPTY) && has(&answer, MARKED), "{answer}");
     assert_eq!(
-        answer.evidence.iter().filter(|l| l.contains("says the same of node 5")).count(),
+        answer.evidence.iter().filter(|l| l.contains("confirms that for node 5")).count(),
         2,
         "{answer}"
     );
@@ -50,7 +50,7 @@ fn a_removed_node_is_told_by_what_was_seen() {
 #[test]
 fn what_speaks_against_it_is_no_evidence_for_it() {
     let count = asked(|o| o.nodes.get_mut(&GONE).unwrap().replicas = Fact::Known(3));
-    refused(&count, "3 ranges name a store of node 5");
+    refused(&count, "3 ranges have a replica on node 5");
     let unknown = asked(|o| o.nodes.get_mut(&GONE).unwrap().replicas = Fact::unknown("nobody counted"));
     refused(&unknown, "nobody counted");
     let stores = asked(|o| o.nodes.get_mut(&GONE).unwrap().stores.clear());
@@ -63,7 +63,7 @@ fn what_speaks_against_it_is_no_evidence_for_it() {
         let Fact::Known(ranges) = &mut o.ranges else { return };
         ranges[0].learners.push(store);
     });
-    refused(&named, "1 ranges name a store of node 5");
+    refused(&named, "1 ranges have a replica on node 5");
     for answer in [count, unknown, stores, ranges, named] {
         assert!(!has(&answer, EMPTY), "{answer}");
     }
@@ -90,16 +90,16 @@ fn a_view_that_disagrees_or_none_at_all_refuses() {
         let Fact::Known(rows) = &mut o.other_views[0].liveness else { return };
         rows.iter_mut().find(|r| r.node_id == GONE).unwrap().decommissioning = Some(false);
     });
-    refused(&disagrees, "does not hold node 5 for removed");
-    assert_eq!(disagrees.evidence.iter().filter(|l| l.contains("says the same")).count(), 1, "{disagrees}");
+    refused(&disagrees, "does not consider node 5 removed");
+    assert_eq!(disagrees.evidence.iter().filter(|l| l.contains("confirms that")).count(), 1, "{disagrees}");
     let absent = asked(|o| {
         let Fact::Known(rows) = &mut o.other_views[0].liveness else { return };
         rows.retain(|r| r.node_id != GONE);
     });
-    refused(&absent, "does not hold node 5 for removed");
+    refused(&absent, "does not consider node 5 removed");
     let alone = asked(|o| o.other_views.clear());
     refused(&alone, "only one gateway answered");
-    assert!(!has(&alone, "says the same"), "{alone}");
+    assert!(!has(&alone, "confirms that"), "{alone}");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn a_directory_that_is_in_use_is_not_wiped() {
     refused(&used(DirectoryHold::File), "which has a file open there");
     let unseen = with_host(|h| h.users = Fact::unknown("a network file system"));
     refused(&unseen, "whether a process uses /data/n5 of host h5 is unknown: a network file system");
-    refused(&with_host(|h| h.users = HostFacts::new("h5", false).users), "it was not looked at");
+    refused(&with_host(|h| h.users = HostFacts::new("h5", false).users), "it was not inspected");
     // Where nothing lies nothing can be lost.
     let empty = with_host(|h| {
         h.stores[0].content = Fact::Known(StoreContent::Empty);
@@ -163,11 +163,14 @@ fn a_directory_that_is_in_use_is_not_wiped() {
 fn the_last_node_of_a_directory_must_be_the_removed_one() {
     let by = |address: &str| with_host(|h| h.stores[0].advertised = Fact::Known(Some(address.into())));
     let members = by(address(4).as_str());
-    refused(&members, "/data/n5 of host h5 is of node 4, which is a live member");
+    refused(&members, "/data/n5 of host h5 belongs to node 4, which is a live member");
     let cures = |answer: &Answer| answer.objections.iter().filter_map(|o| o.cure.clone()).collect::<String>();
-    assert!(cures(&members).starts_with("leave it alone: that node lives on this data"), "{members}");
-    refused(&by("10.9.9.9:26257"), "advertised 10.9.9.9:26257, which is none of node 5");
-    refused(&with_host(|h| h.stores[0].advertised = Fact::unknown("denied")), "is unknown: denied");
+    assert!(cures(&members).starts_with("leave it alone: that node uses this data"), "{members}");
+    refused(&by("10.9.9.9:26257"), "advertised 10.9.9.9:26257, not by node 5");
+    refused(
+        &with_host(|h| h.stores[0].advertised = Fact::unknown("denied")),
+        "last used /data/n5 of host h5: denied",
+    );
     assert!(with_host(|h| h.stores[0].advertised = Fact::Known(None)).is_yes());
 }
 
@@ -195,7 +198,7 @@ fn what_is_down_or_goes_down_counts_as_gone() {
     refused(&stopping(&[5], |c| c.live_row(4).expiration = None), "would have no quorum");
     // Nothing is lost by a stop of what is down already.
     let dead = stopping(&[5], |c| c.kill(5));
-    assert!(dead.is_yes() && has(&dead, "no member hears of it"), "{dead}");
+    assert!(dead.is_yes() && has(&dead, "it sends no heartbeats"), "{dead}");
     let removed = stopping(&[5], |c| c.remove(5));
     assert!(removed.is_yes() && has(&removed, "; 0 of them"), "{removed}");
 }
@@ -203,8 +206,8 @@ fn what_is_down_or_goes_down_counts_as_gone() {
 #[test]
 fn what_is_not_known_is_no_leave_to_stop() {
     refused(&stopping(&[], |_| {}), "no node was named");
-    refused(&stopping(&[9], |_| {}), "never was in this cluster");
-    refused(&stopping(&[5], |c| c.ranges.clear()), "every cluster has some");
+    refused(&stopping(&[9], |_| {}), "was never in this cluster");
+    refused(&stopping(&[5], |c| c.ranges.clear()), "returned no ranges");
     refused(&stopping(&[5], |c| c.failing.push(("Ranges", "timed out"))), "timed out");
     refused(&stopping(&[5], |c| c.failing.push(("Liveness", "timed out"))), "timed out");
 }

@@ -205,9 +205,10 @@ async fn it_tells_bytes_time_and_the_fullest_disk_in_two_lines() {
     store(&mut observation, 4, &|row| row.used = Some(0));
     let young = forecast(&observation, &plan, None);
     for why in [young.bytes.why_unknown(), young.duration.why_unknown(), young.fullest.why_unknown()] {
-        assert_eq!(why, Some("n4 tells its bytes a minute after its start"));
+        assert_eq!(why, Some("n4 started less than a minute ago"));
     }
-    let said = "moves data of unknown size, because n4 tells its bytes a minute after its start\ntakes an unknown time\n";
+    let said =
+        "moves data of unknown size, because n4 started less than a minute ago\ntakes an unknown time\n";
     assert_eq!(young.to_string(), said);
 }
 

@@ -222,23 +222,28 @@ async fn what_cannot_be_done_is_refused_with_its_reason() {
     let ports = world.ports();
     let text = reasons(planned(&world, &ports, scale_in(&[6])).await);
     assert!(
-        text.contains("node 5 at") && text.contains("replace nodes 5, 6 by new hosts, or scale them in"),
+        text.contains("node 5 at") && text.contains("replace nodes 5, 6 with new hosts, or scale them in"),
         "{text}"
     );
     // Three would not remain.
     let world = with_dead(3, 1);
     let ports = world.ports();
     let text = reasons(planned(&world, &ports, scale_in(&[3])).await);
-    assert!(text.contains("replace node 3 by a new host and state"), "{text}");
+    assert!(text.contains("replace node 3 with a new host and state"), "{text}");
     // Without the statement a dead node is refused, and the way is named.
     let text = reasons(planned(&world, &ports, Goal::ScaleIn { nodes: refs(&[3]) }).await);
     assert!(
-        text.contains("replace node 3 by a new host and state") && !text.contains("or scale it in"),
+        text.contains("replace node 3 with a new host and state") && !text.contains("or scale it in"),
         "{text}"
     );
     // It lives.
     let text = reasons(planned(&world, &ports, replace(&world, 2, 4)).await);
-    assert!(text.contains("node 2 at 127.0.0.1:26258 is said to be gone, and runs"), "{text}");
+    assert!(
+        text.contains(
+            "node 2 at 127.0.0.1:26258 is still running, although its machine is stated to be gone"
+        ),
+        "{text}"
+    );
     // Two of three replicas of some ranges are gone.
     let world = World::started(5);
     world.cluster().create_table(TableSpec::new("app", "kv", 60)).unwrap();
@@ -333,7 +338,7 @@ async fn a_dead_node_that_returns_half_way_is_emptied_and_left_to_a_person() {
     let ports = world.ports();
     let journal = Arc::clone(&ports.journal);
     let stop = stopped(run(&world, ports, goal).await);
-    assert!(stop.message.contains("was said to be gone, is removed, and runs again"), "{stop:?}");
+    assert!(stop.message.contains("is removed, but running again"), "{stop:?}");
     assert!(stop.reason.is_resumable());
     repaired(&world, 4);
     assert!(world.cluster().listening(&address(4)), "it is not stopped from here");
@@ -361,7 +366,7 @@ async fn a_dead_node_that_returns_before_the_mark_stays() {
     let mut operation = begun(&world, world.ports(), goal).await;
     let stop = stopped(operation.run().await);
     assert!(operation.ledger().marked.is_empty(), "{stop:?}");
-    assert!(stop.message.contains("was said to be gone, and still runs"), "{stop:?}");
+    assert!(stop.message.contains("was stated to be gone, but still runs"), "{stop:?}");
 }
 
 /// The mark stays, and the repair ends when the member is back.
@@ -418,7 +423,7 @@ async fn an_undo_takes_the_mark_back_and_says_so() {
     world.when(move |c| c.replica_count(NodeId(5)) < half, move |_| canceller.cancel(Cancel::Undo));
     match operation.run().await {
         End::Undone(lines) => {
-            assert!(lines.join("\n").contains("the mark of n5 (node 5) is taken back"), "{lines:?}")
+            assert!(lines.join("\n").contains("recommissioned n5 (node 5)"), "{lines:?}")
         }
         other => panic!("{other:?}"),
     }

@@ -95,7 +95,7 @@ async fn out_with_a_member_down_does_not_wait_for_its_repair() {
     let began = world.now();
     let proof = applied(&world, scale_out(&["n5"])).await.join("\n");
     assert!(world.now().duration_since(began) < SignedDuration::from_mins(20), "{proof}");
-    assert!(proof.contains("node 4") && proof.contains("is down: start it again"), "{proof}");
+    assert!(proof.contains("node 4") && proof.contains("is down: restart it"), "{proof}");
     assert!(world.cluster().under_replicated() > 0, "repaired already: this shows nothing");
     // Once it is, nothing is left to tell.
     world.add_host(SimHost::numbered(6));
@@ -227,10 +227,13 @@ async fn ranges_that_take_longer_than_a_request_are_left_to_the_servers() {
         let ports = world.ports();
         let options = Options { pace, ..Options::default() };
         let plan = planned_with(&world, &ports, scale_in(&[5]), options).await.unwrap();
-        let proof = match Operation::begin(plan, ports).await.unwrap().run().await {
-            End::Done(proof) => proof.join("\n"),
-            other => panic!("{pace:?}: {other:?}"),
-        };
+        let mut operation = Operation::begin(plan, ports).await.unwrap();
+        let events = operation.events();
+        let end = operation.run().await;
+        drop(operation);
+        assert!(matches!(end, End::Done(_)), "{pace:?}: {end:?}");
+        let detail = async |event| if let Progress::Detail { text } = event { Some(text) } else { None };
+        let proof = events.filter_map(detail).collect::<Vec<_>>().await.join("\n");
         let (before, _) = proof.split_once(" too long").unwrap_or_else(|| panic!("{pace:?}: {proof}"));
         let long: usize = before.rsplit([' ', '(']).next().unwrap().parse().unwrap();
         assert!(long <= 10, "{pace:?}: each is asked for once: {proof}");
@@ -542,7 +545,7 @@ async fn emptiness_is_the_servers_own_word_through_two_members_and_nothing_is_ma
         match (end, more) {
             (End::Done(_), None) => {}
             (End::Stopped(stopped), Some((node, _))) => {
-                let words = format!("1 through {}", address(u16::try_from(node.0).unwrap()));
+                let words = format!("{} reports 1", address(u16::try_from(node.0).unwrap()));
                 assert!(stopped.message.contains(&words), "{stopped:?}");
             }
             (end, more) => panic!("{more:?}: {end:?}"),

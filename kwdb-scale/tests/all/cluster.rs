@@ -57,7 +57,7 @@ async fn a_cluster_grows_and_shrinks() {
     let Some(Event::Snapshot(first)) = events.next().await else { panic!("the snapshot comes first") };
     assert_eq!((first.goal.as_str(), first.step, first.end), ("scale-out by n6", 0, None));
     let proof = operation.wait().await.unwrap();
-    assert!(proof.to_string().starts_with("done:\n  node 6 joined on host n6"), "{proof}");
+    assert!(proof.to_string().starts_with("done:\n  n6 joined as node 6"), "{proof}");
     // Whoever comes late is told where it stands, and no more.
     let mut late = operation.events();
     let Some(Event::Snapshot(last)) = late.next().await else { panic!("the snapshot comes first") };
@@ -119,7 +119,7 @@ fn what_was_cut_off_is_interrupted_and_can_be_undone() {
     drop(first);
     runtime().block_on(async {
         let stopped = operation.wait().await.unwrap_err();
-        assert!(stopped.to_string().contains("its journal is whole"), "{stopped}");
+        assert!(stopped.to_string().contains("its journal is intact"), "{stopped}");
         let [cut_off] = cluster.unfinished().await.unwrap().try_into().unwrap();
         assert_eq!(cut_off.why(), Why::Interrupted);
         let undone = cut_off.undo().await.unwrap().wait().await.unwrap();
@@ -315,7 +315,7 @@ async fn a_dead_node_is_replaced_after_a_stop_that_kept_the_quorums() {
     world.cluster().kill_node(&"127.0.0.1:26258".into());
     let stopped = operation.wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed), "{stopped}");
-    assert!(stopped.to_string().contains("start again what is down"), "{stopped}");
+    assert!(stopped.to_string().contains("restart the members that are down"), "{stopped}");
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     paused.undo().await.unwrap().wait().await.unwrap();
     for change in [Change::replace(["n2"], ["n6"]).gone(), Change::remove(["n5"])] {
@@ -466,6 +466,6 @@ async fn an_undo_after_a_failed_stop_reports_the_mark_that_it_takes_back() {
     let operation = cluster.start(plan(&cluster, Change::remove(["n5"])).await).await.unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::ActFailed));
     let undone = operation.undo().await.unwrap().to_string();
-    assert!(undone.contains("the mark of n5 (node 5) is taken back"), "{undone}");
+    assert!(undone.contains("recommissioned n5 (node 5)"), "{undone}");
     assert_eq!(cluster.observe().await.unwrap().nodes[&NodeId(5)].class, NodeClass::Member);
 }

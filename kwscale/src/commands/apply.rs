@@ -31,7 +31,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     let wanted = plan.consent();
     if wanted.is_none() && args.consent.is_some() {
         return Err(Failure::usage(format!(
-            "--consent means nothing for plan {}, which clears no old data: leave it out",
+            "--consent has no effect on plan {}, which clears no old data: leave it out",
             plan.id
         )));
     }
@@ -97,7 +97,7 @@ fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
     Err(Failure::new(
         Exit::Refused,
         format!(
-            "another operation is running: {}; follow it by {}",
+            "another operation is running: {}; follow it with {}",
             history::running(&running),
             command(global, "watch")
         ),
@@ -118,7 +118,7 @@ fn refused(ui: &Ui, global: &Global, plan: &Plan, args: &ApplyArgs, error: Error
             shown_again(ui, plan, &args.plan);
             let other = args.consent.as_ref().map(|given| format!("--consent {given} is not this plan's: "));
             format!(
-                "{}plan {} clears old data, as shown above; nothing was done; if that is wanted, say --consent {wanted}",
+                "{}plan {} clears old data, as shown above; nothing was done; if that is wanted, pass --consent {wanted}",
                 other.unwrap_or_default(),
                 plan.id
             )
@@ -156,7 +156,7 @@ fn gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
 /// Names what must never run again, once its nodes are removed.
 fn say_gone(ui: &Ui, exit: Exit, machines: &[String]) {
     if exit == Exit::Done {
-        machines.iter().for_each(|line| ui.say(format_args!("never to be started again: {line}")));
+        machines.iter().for_each(|line| ui.say(format_args!("never start again: {line}")));
     }
 }
 
@@ -164,7 +164,7 @@ fn say_gone(ui: &Ui, exit: Exit, machines: &[String]) {
 fn with_what(plan: &CorePlan, means: &Means) -> String {
     match means {
         Means::AdminRpc { .. } if plan.leaving.is_empty() => {
-            format!("new nodes are asked whether they are ready by {means}")
+            format!("new nodes report their readiness through {means}")
         }
         Means::CommandLine { why, .. } if plan.leaving.is_empty() => {
             format!("whether new nodes are ready is judged by SQL ({why})")
@@ -194,7 +194,7 @@ async fn left_by_others(ui: &Ui, global: &Global, cluster: &Cluster, journals: &
         Ok::<_, Error>(())
     };
     if let Err(e) = told.await {
-        ui.say(format_args!("warning: what older operations have left of certificates is not known: {e}"));
+        ui.say(format_args!("warning: cannot check for certificate files that older operations left: {e}"));
     }
 }
 
@@ -237,20 +237,20 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     journal_dir(&cluster, global, dir)?;
     if args.undo && !ledger.stopped.is_empty() {
         let stopped: Vec<String> = ledger.stopped.iter().map(|node| plan.name_of(*node)).collect();
-        ui.say(format_args!("was told to stop already, and cannot be taken back: {}", stopped.join(", ")));
+        ui.say(format_args!("already told to stop, which cannot be undone: {}", stopped.join(", ")));
     }
     if !args.yes {
         let question = if is_undone {
-            "It is being undone. Go on taking back its mark and its settings?"
+            "It is being undone. Continue recommissioning its nodes and restoring its settings?"
         } else if args.undo && ledger.marked.is_empty() {
-            "Take back its settings? Nodes that have joined stay."
+            "Restore its settings? Nodes that have joined stay."
         } else if args.undo {
-            "Take back its mark and its settings?"
+            "Recommission its nodes and restore its settings?"
         } else {
             for (index, _) in plan.steps.iter().enumerate().skip(done) {
                 ui.say(format_args!("  {}. {}", index + 1, plan.describe(index)));
             }
-            "Go on with these steps?"
+            "Continue with these steps?"
         };
         if !ui.confirm(question)? {
             return Err(Failure::other("not confirmed: nothing was done"));
@@ -312,7 +312,7 @@ async fn to_resume(survey: &Survey<'_>, named: Option<&Path>) -> Result<Past, Fa
             }
             Err(e) => format!("{}: {e}", file.display()),
             Ok(ledger) => format!(
-                "{}: it is of cluster {}, and {} leads to another one; name the file of its cluster with --cluster",
+                "{}: it belongs to cluster {}, and {} leads to another one; name the file of its cluster with --cluster",
                 file.display(),
                 ledger.plan.cluster_id,
                 survey.global.cluster.display()
@@ -395,8 +395,8 @@ fn watch_signals(ui: Ui, operation: Operation) -> Result<(), Failure> {
     tokio::spawn(async move {
         signals.next().await;
         ui.say(
-            "stopping: an act under way is finished first, and so are ranges that give up replicas; marks are left as they \
-             are (again to leave at once)",
+            "stopping after the current action, and once no range is dropping replicas; nodes stay marked (press Ctrl-C again to exit at \
+             once)",
         );
         tokio::spawn(async move { operation.stop().await });
         signals.next().await;

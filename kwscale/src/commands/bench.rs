@@ -352,7 +352,7 @@ async fn watched(
     let leaving = observation.nodes.values().next_back();
     let store = leaving.and_then(|n| n.stores.keys().next().copied());
     let (Some(store), Some(first)) = (store, info.hosts.first()) else {
-        return Err(Failure::other("the cluster does not tell the store of the leaving node"));
+        return Err(Failure::other("the cluster does not report the store of the leaving node"));
     };
     let mut watch = Watch { begun: Instant::now(), empty: None, fewest: None, replicas: None };
     let told = tokio::select! {
@@ -437,7 +437,7 @@ async fn finished(program: &Path, arguments: &[&str]) -> Result<Told, Failure> {
 /// This program, on the cluster.
 async fn kwscale(info: &LabInfo, arguments: &[&str]) -> Result<Told, Failure> {
     let program = std::env::current_exe()
-        .map_err(|e| Failure::other(format!("this program does not know where it lies: {e}")))?;
+        .map_err(|e| Failure::other(format!("cannot find the path of this program: {e}")))?;
     let file = control_file(info).display().to_string();
     finished(&program, &[&["--cluster", file.as_str()], arguments].concat()).await
 }

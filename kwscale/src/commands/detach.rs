@@ -68,7 +68,7 @@ pub(crate) async fn detach(
             (None, Some(running)) => return begun(ui, global, journal, &running, &log),
             (None, None) if Instant::now() > until => {
                 return Err(Failure::other(format!(
-                    "the operation has not begun yet, and process {} goes on trying; see {}",
+                    "the operation has not begun yet, and process {} is still trying; see {}",
                     child.id(),
                     log.display()
                 )));
@@ -118,7 +118,7 @@ fn begun(
 fn begun_text(running: &Snapshot, watch: &str, log: &Path) -> String {
     let (goal, pid, log) = (&running.goal, running.pid, log.display());
     format!(
-        "{goal} has begun and goes on without this terminal\n  follow it by {watch}\n  it runs as process {pid}, and logs to {log}"
+        "{goal} has started, and continues in the background\n  follow it with {watch}\n  it runs as process {pid}, and logs to {log}"
     )
 }
 

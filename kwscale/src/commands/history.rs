@@ -250,7 +250,7 @@ async fn of_one(ui: &Ui, cluster: &Cluster, history: History) -> History {
         Ok(Ok(id)) => history.only(&id),
         _ => {
             ui.say(
-                "warning: the cluster does not tell its id, so operations of other clusters are listed too",
+                "warning: the cluster's id cannot be read, so operations of other clusters are listed too",
             );
             history
         }

@@ -229,7 +229,7 @@ async fn look(
     let patience = options.wait_healthy.and_then(|wait| wait.try_into().ok()).unwrap_or_default();
     if let Ok(Some(snapshot)) = cluster.running() {
         let watch = command(global, "watch");
-        ui.say(format_args!("another operation is running: {}; follow it by {watch}", running(&snapshot)));
+        ui.say(format_args!("another operation is running: {}; follow it with {watch}", running(&snapshot)));
     }
     let mut said = String::new();
     let waiting = |refusals: &[Finding]| {

@@ -19,7 +19,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     let cluster = open_with(global, args.journal.as_deref()).await?;
     // The way back is not barred by a full or a missing disk: an operation that runs stops when it sees it.
     if let Err(e) = journal_dir(&cluster, global, args.journal.as_deref()) {
-        ui.say(format_args!("warning: {e}; the mark is taken back without the lock"));
+        ui.say(format_args!("warning: {e}; recommissioning without the lock"));
     }
     let observation = cluster.observe().await?;
     let inventory = cluster.inventory();
@@ -53,8 +53,8 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
         } else if !ours.is_disjoint(&named) {
             let others: Vec<NodeId> = ours.difference(&named).copied().collect();
             ui.say(format_args!(
-                "warning: the operation that set the mark has marked node {} too, so it is not undone: it can be resumed, and will \
-                 stop because somebody took a mark back; name them all here, or undo it with {}",
+                "warning: the operation that marked it also marked node {}, so that operation is not undone, and cannot continue; name \
+                 all its nodes here, or undo it with {}",
                 crate::report::ids(&others),
                 command_in(global, args.journal.as_deref(), "resume --undo")
             ));
@@ -72,13 +72,12 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
         (recommissioned, going) = recommissioned.into_iter().partition(is_back);
     }
     for id in &going {
-        ui.say(format_args!("node {} was told to stop already: it stays marked, and goes", id.0));
+        ui.say(format_args!("node {} was already told to stop, so it stays marked and leaves", id.0));
     }
     let drained = |id: &&NodeId| observation.nodes.get(*id).is_some_and(|n| n.draining == Fact::Known(true));
     for id in recommissioned.iter().filter(drained) {
         ui.say(format_args!(
-            "warning: node {} is drained: it refuses clients, and no other node may leave, until its process is ended \
-             and started again on its own store",
+            "warning: node {} is drained: it refuses clients, and no other node may leave, until it is restarted with its existing store",
             id.0
         ));
     }
@@ -126,12 +125,12 @@ async fn can_come_back(
             if let Some(host) = HostMap::new(observation, &cluster.inventory()).host_of(node).cloned()
                 && let Some(plan) = plan(global, cluster, Change::add([host]), None).await
             {
-                why.push_str(&format!(", by {plan}"));
+                why.push_str(&format!(", with {plan}"));
             }
             refuse(why)
         }
         (_, Fact::Unknown(why)) => refuse(format!(
-            "whether node {} is marked is unknown: {why}; cure: ask again when its liveness can be read",
+            "whether node {} is marked is unknown: {why}; cure: try again when its liveness can be read",
             node.id.0
         )),
         _ => Ok(()),
@@ -147,7 +146,7 @@ async fn marked_by(ui: &Ui, cluster: &Cluster) -> Option<Past> {
         },
         Err(e) => Failure::from(e),
     };
-    ui.say(format_args!("warning: {found}; the mark is taken back, and no operation is undone"));
+    ui.say(format_args!("warning: {found}; the node is recommissioned, but no operation is undone"));
     None
 }
 

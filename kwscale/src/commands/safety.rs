@@ -90,7 +90,7 @@ async fn asked_of_members(cluster: &Cluster, observation: &Observation, mut answ
     let silent = join_all(others.map(ask)).await.into_iter().filter_map(|(id, why)| Some((id, why?)));
     for (id, why) in silent {
         let finding = Finding::new("ok-to-stop", Severity::Refuse, format!("{id} does not answer: {why}"))
-            .cure("wait 15 s, after which the cluster knows whether it is down, and ask again")
+            .cure("wait 15 s, after which the cluster knows whether it is down, and try again")
             .retry(Retry::After(SignedDuration::from_secs(15)));
         answer.objections.push(finding);
     }
@@ -114,9 +114,9 @@ async fn asked_of_hosts(
     for id in answer.nodes.clone() {
         let host = observation.nodes.get(&id).and_then(|node| node.address.known().zip(map.host_of(node)));
         let Some((address, host)) = host else {
-            answer
-                .evidence
-                .push(format!("no host is described for {id}: what runs on its disks was not looked at"));
+            answer.evidence.push(format!(
+                "no host is configured for {id}: its disks were not checked for running processes"
+            ));
             continue;
         };
         let facts = match hosts.inspect(host).await {

@@ -65,7 +65,7 @@ pub(crate) async fn status(
             }
             let removed = record.removed();
             if !ui.json() && !removed.is_empty() {
-                ui.show(format_args!("removed, and never to be started again: {}\n\n", removed.join(", ")));
+                ui.show(format_args!("removed, and never start again: {}\n\n", removed.join(", ")));
             }
             return Err(e.into());
         }
@@ -104,7 +104,8 @@ pub(crate) async fn status(
     let unexplained: Vec<NodeId> = leaving.filter(|id| !is_known(id)).collect();
     if let ([first, ..], None, None) = (unexplained.as_slice(), &holder, &unwatched) {
         ui.say(format_args!(
-            "{first} is being removed, and not by an operation that is recorded here: ask who began it, or take it back by {}",
+            "{first} is being decommissioned, but not by an operation recorded here; find out who started that, or recommission it with \
+             {}",
             command(global, recommission(&unexplained))
         ));
     }
@@ -115,10 +116,10 @@ pub(crate) async fn status(
         None => {}
     }
     for (host, said) in said.iter().flatten() {
-        ui.print(format_args!("\n{host} by its deploy.sh (nothing is decided by it)\n{said}"));
+        ui.print(format_args!("\n{host} according to its deploy.sh (for information only)\n{said}"));
     }
     if said.is_some_and(|said| said.is_empty()) {
-        ui.say("kwscale: no host of the file has method = \"deploy.sh\"");
+        ui.say("kwscale: no configured host has method = \"deploy.sh\"");
     }
     Ok(Exit::Done)
 }

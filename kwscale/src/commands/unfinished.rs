@@ -16,7 +16,7 @@ use crate::ways::{PATIENCE, Ways};
 /// A journal that cannot be read, with its path.
 pub(crate) fn damage(journal: &Damaged) -> Failure {
     Failure::usage(format!(
-        "{}; moved elsewhere it bars nothing, but its operation cannot be gone on with or undone then",
+        "{}; if you move it elsewhere it blocks nothing, but its operation can no longer be resumed or undone",
         journal.why
     ))
 }
@@ -29,8 +29,8 @@ fn describe(past: &Past) -> String {
     let stands = match &ledger.ended {
         Some(End::Stopped(stopped)) => format!("stopped: {}", stopped.message),
         _ if ledger.cancel == Some(Cancel::Undo) => "it was being undone".to_owned(),
-        _ if done < plan.steps.len() => format!("at hand: {}", plan.describe(done)),
-        _ => "all but its end".to_owned(),
+        _ if done < plan.steps.len() => format!("current step: {}", plan.describe(done)),
+        _ => "only its end is not recorded".to_owned(),
     };
     format!(
         "{} of plan {}, begun {}, has not ended: {done} of {} steps done, {stands}",
@@ -193,7 +193,7 @@ impl<'a> Survey<'a> {
             }
         }
         for text in self.texts_but(told) {
-            ui.say(format_args!("warning: {text}\n  to hear no more of it, move its journal elsewhere"));
+            ui.say(format_args!("warning: {text}\n  to silence this warning, move its journal elsewhere"));
         }
     }
 }

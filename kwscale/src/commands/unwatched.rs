@@ -50,16 +50,14 @@ impl Unwatched {
 
     pub(crate) fn text(&self, global: &Global, journal: Option<&Path>) -> String {
         format!(
-            "warning: nobody watches the removal of node {}: {} ranges still have more replicas than they will need, and no \
-             operation runs here. If a member goes down now, KWDB removes live replicas\n  \
-             go on with it {}\n  \
-             or take the mark back by {}",
+            "warning: no operation is guarding the decommission of node {}: {} ranges still have more replicas than they will need. If a \
+             member goes down now, KWDB removes live replicas\n  continue {}\n  or recommission with {}",
             ids(&self.nodes),
             self.ranges,
             match self.is_ours {
-                true => format!("by {}", command_in(global, journal, "resume")),
+                true => format!("with {}", command_in(global, journal, "resume")),
                 // A new plan is refused until the nodes are empty.
-                false => "where it was begun: no operation in these journals can".to_owned(),
+                false => "where it was started, because these journals do not record it".to_owned(),
             },
             command_in(global, journal, recommission(&self.nodes))
         )

@@ -62,7 +62,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
         None => record.last(),
     };
     if last.is_none() && past.is_some() && args.events.is_none() {
-        ui.say("no operation runs; the last one:");
+        ui.say("no operation is running; the last one:");
     }
     let end = last.as_ref().and_then(|last| last.end.as_ref());
     let exit = match (end.or(past.and_then(|past| past.ledger().ended.as_ref())), past) {
@@ -72,7 +72,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
         (None, None) if last.is_some() => Exit::Stopped,
         (None, None) => {
             let dir = record.directory().display();
-            return Err(Failure::usage(format!("no operation runs, and none is recorded in {dir}")));
+            return Err(Failure::usage(format!("no operation is running, and none is recorded in {dir}")));
         }
     };
     match (past, &last) {

@@ -30,7 +30,7 @@ pub(crate) fn plan(
     evidence: usize,
 ) -> String {
     let what = if plan.is_empty() {
-        "nothing to do: the request is true already".to_owned()
+        "nothing to do: the cluster is already as requested".to_owned()
     } else {
         plan.purpose(cluster)
     };
@@ -51,10 +51,6 @@ pub(crate) fn question(
     verbose: bool,
     size: Option<Size>,
 ) -> (String, String) {
-    // The operation says itself with what nodes are marked and stopped.
-    let mut plan = plan.clone();
-    plan.findings.retain(|finding| finding.check != "means" || verbose);
-    let plan = &plan;
     let purpose = plan.purpose(cluster);
     let mut letters = purpose.chars();
     let first = letters.next().map(|c| c.to_uppercase().to_string()).unwrap_or_default();

@@ -32,7 +32,7 @@ impl Checked<'_> {
         let refused = self.is_refused();
         let mut text = match refused {
             true => format!("refused: {}\n", self.title),
-            false => format!("{}: nothing refuses\n", self.title),
+            false => format!("{}: all checks pass\n", self.title),
         };
         let help = match self.commands {
             [] => String::new(),

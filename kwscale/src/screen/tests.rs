@@ -148,17 +148,17 @@ fn a_refusal() {
         finding(
             "marking-host",
             Severity::Refuse,
-            "no host of a member that stays, nor a control host, can run kwbase node decommission as root",
-            &["n1: it was not looked at", "n2: it was not looked at"],
+            "neither the host of a remaining member nor a control host can run kwbase node decommission as root",
+            &["n1: it was not inspected", "n2: it was not inspected"],
             "name a staying member's host in the inventory, with kwbase and, on a secure cluster, client.root.crt and \
              client.root.key",
         ),
         finding(
             "disk-unknown",
             Severity::Warn,
-            "how much of the disk is used is unknown: s13 of node 3, s14 of node 4, s15 of node 5",
+            "the disk usage is unknown: s13 of node 3, s14 of node 4, s15 of node 5",
             &[],
-            "ask again a minute after the node's start, when it has measured its disk",
+            "try again a minute after the node's start, when it has measured its disk",
         ),
     ];
     findings.extend((0..7).map(|_| Finding::new("note-disk", Severity::Info, "disk usage may rise")));

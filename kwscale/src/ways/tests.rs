@@ -6,7 +6,7 @@ use std::time::Duration;
 use kwdb_scale::sim::{MemJournals, MemLock, SimHost, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Why};
 use kwdb_scale_core::execute::{self, Cancel, End, JournalRecord, Ports, Record, StopReason, Stopped};
-use kwdb_scale_core::ports::{Journal as _, Journals as _, OperationLock as _};
+use kwdb_scale_core::ports::{Journals as _, OperationLock as _};
 use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_local::FileJournals;
 use serde_json::Value;

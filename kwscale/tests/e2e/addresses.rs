@@ -14,7 +14,7 @@ fn with_seeds(text: &str, seeds: &[&str]) -> String {
 /// A member is found through a leaving seed, else through a host of the file, else through the plan in the journal.
 pub(crate) fn seeds_that_are_gone(case: &Case) {
     const GONE: &str = "127.0.0.1:1";
-    const NAMED: &str = "no member is at 127.0.0.1:1";
+    const NAMED: &str = "no member runs at seed 127.0.0.1:1";
     let lab = case.lab(4, 40, &["--ranges", "10"]);
     lab.control("rpc");
     lab.slow_the_stop();
@@ -26,7 +26,7 @@ pub(crate) fn seeds_that_are_gone(case: &Case) {
     let gone = lab.edited("gone.toml", |text| format!("\u{feff}{}", with_seeds(&text, &[GONE])));
     lab.with(&gone, &["status"]).exit(0).says(&[NAMED]);
     let nameless = lab.edited("nameless.toml", |text| with_seeds(&text, &["gone.invalid:26257", &last]));
-    lab.with(&nameless, &["status"]).exit(0).says(&["cannot be looked up here of gone.invalid:26257"]);
+    lab.with(&nameless, &["status"]).exit(0).says(&["cannot resolve seed gone.invalid:26257"]);
 
     let bare = lab.edited("bare.toml", |text| with_seeds(text.split("[[host]]").next().unwrap(), &[GONE]));
     lab.with(&bare, &["status"]).exit(3).says(&["cannot be read"]);
@@ -44,7 +44,7 @@ pub(crate) fn seeds_that_are_gone(case: &Case) {
     let [removed, member] = [last, lab.listen_addr("n2")].map(|at| at.replace("127.0.0.1", "localhost"));
     let named =
         lab.edited("named.toml", |text| with_seeds(&text, &[&removed, &lab.listen_addr("n1"), &member]));
-    lab.with(&named, &["status"]).exit(0).says(&[&format!("no member is at {removed} (host n4), which")]);
+    lab.with(&named, &["status"]).exit(0).says(&[&format!("no member runs at seed {removed} (host n4)")]);
 }
 
 pub(crate) fn other_spellings(case: &Case) {
@@ -75,8 +75,8 @@ pub(crate) fn other_spellings(case: &Case) {
         let text = text.replace(&format!("listen_addr = \"{first}\""), &format!("listen_addr = \"{named}\""));
         with_line(text, "n1", "owner = \"systemd\"")
     });
-    let words = [&*format!("host n1 is described at {named}"), "that is node 1 of this cluster", &first];
-    lab.with(&alias, &["status"]).exit(0).says(&words).says(&["without a node: n1"]);
+    let words = [&*format!("host n1 has the address {named}"), "that is node 1 of this cluster", &first];
+    lab.with(&alias, &["status"]).exit(0).says(&words).says(&["n1 is configured but runs no node"]);
     lab.with(&alias, &["status", "--format", "json"]).exit(0).says(&words);
     for change in
         [&["scale-out", "n1"][..], &["scale-in", "n1"], &["scale-in", "1"], &["reach", "n2", "n3", "n4"]]

@@ -111,7 +111,7 @@ impl<'a> Scene<'a> {
         for name in names(dir.parent().unwrap()).iter().filter(|n| n.starts_with(own)) {
             assert!(name == own || name.contains(".old-"), "{name} is left");
         }
-        assert!(!dir.join("ca.key").exists(), "the authority's key was left on the new host");
+        assert!(!dir.join("ca.key").exists(), "the CA's key was left on the new host");
     }
 
     fn installed(&self, dir: &Path) {
@@ -155,7 +155,7 @@ pub(crate) fn certificates_are_made(case: &Case) {
         scene
             .kwscale(&["check", "--certificates", "issue", "scale-out", "n4"])
             .exit(3)
-            .says(&["certificates-authority", "its key is not that of its certificate"]);
+            .says(&["certificates-authority", "its key does not match its certificate"]);
     }
     fs::remove_file(scene.lab.inside("certs/other.key")).unwrap();
     let file = scene.issuing();
@@ -275,7 +275,7 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
     scene.kwscale(&["check", "--certificates", "issue", "scale-out", "n7"]).exit(0).says(&[
         "host-leftovers",
         &dir,
-        "goes on or was cut off",
+        "running or interrupted",
         "ca-key-open",
         &format!("{key} (mode 644"),
     ]);
@@ -283,7 +283,7 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
     let plan = scene.plan(&["--certificates", "issue", "scale-out", "n7", "--no-await-balance"]);
     scene.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&[
         "has not ended",
-        "at hand: ",
+        "current step: ",
         &format!("--journal {killed}"),
         "--undo",
         "removed what plan",
@@ -298,7 +298,7 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
         "no operation to resume",
         "an older one has not",
         &format!("--journal {killed}"),
-        "cannot be taken back",
+        "cannot be undone",
     ]);
     let out = scene.kwscale(&["resume", "--undo", "--yes", "--journal", &killed]).exit(3);
     out.says(&["is not undone", "host n7"]);

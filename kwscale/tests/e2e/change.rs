@@ -40,8 +40,8 @@ pub(crate) fn out_in_out_in(case: &Case) {
     lab.kwscale(&["safe-to-wipe", "n5"]).exit(0).says(&[
         "safe-to-wipe node 5: yes",
         "its liveness has expired",
-        "no range names a store of node 5",
-        "node 5 does not run, by host n5",
+        "no range has a replica on a store of node 5",
+        "node 5 is not running on host n5",
     ]);
     lab.kwscale(&["ok-to-stop", "n4"]).exit(0).says(&["ok-to-stop node 4: yes"]);
     let no = lab.kwscale(&["ok-to-stop", "3", "4", "--format", "json"]).exit(3).json();
@@ -49,13 +49,13 @@ pub(crate) fn out_in_out_in(case: &Case) {
     // The old data is moved aside, by a plan that shows it and with the consent to just that.
     let store = lab.inside("nodes/n5/store");
     std::fs::write(store.join("precious.doc"), "mine").unwrap();
-    let foreign = "what no store of KWDB has, and would be deleted: precious.doc";
+    let foreign = "files that are not KWDB's, which would be deleted: precious.doc";
     lab.kwscale(&["plan", "scale-out", "n5", "--wipe-old-data=delete"]).exit(3).says(&[foreign]);
     let plan = lab.plan(&["scale-out", "n5", "--no-await-balance", "--wipe-old-data"]);
     let aside = store.with_file_name("store.node-5");
     let shown = lab.kwscale(&["show", &plan]).exit(0);
     let shown = shown.says(&["move", &store.display().to_string(), &aside.display().to_string(), "clear-"]);
-    let shown = shown.says(&["kwbase.start_mode", "and what no store of KWDB has: precious.doc"]);
+    let shown = shown.says(&["kwbase.start_mode", "and files that are not KWDB's: precious.doc"]);
     let token = shown.stdout.split_whitespace().find(|w| w.starts_with("clear-")).unwrap().to_owned();
     let refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
     refused.says(&["--consent", &token]);

@@ -37,7 +37,7 @@ pub(crate) fn replaced_then_removed(case: &Case) {
     printed_commands_work(case, &lab, &["scale-in", "n4"], 2);
     lab.kwscale(&["plan", "scale-in", "n3", "n4", "--gone"])
         .exit(3)
-        .says(&["node 3", "is said to be gone, and runs"]);
+        .says(&["node 3", "is still running, although its machine is stated to be gone"]);
     lab.kwscale(&["plan", "scale-in", "n4", "--gone", "--drain"]).exit(2).says(&["--drain means nothing"]);
     let plan = lab.plan(&["replace", "n4", "--with", "n5", "--gone", "--no-await-balance"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["is dead, then mark it", "replaced every replica of n4"]);
@@ -49,7 +49,7 @@ pub(crate) fn replaced_then_removed(case: &Case) {
     // It comes back all the same: everybody sees it, and it holds nothing.
     lab.lab("restart", &["n4"]);
     case.until("it runs again", 60, || lab.status().class(4) == "leaving");
-    lab.kwscale(&["status"]).exit(0).says(&["node 4 is decommissioned and empty, and runs"]);
+    lab.kwscale(&["status"]).exit(0).says(&["node 4 is decommissioned and empty, but still running"]);
     lab.lab("kill", &["n4"]);
     case.until("it is gone", 60, || lab.status().class(4) == "removed");
 

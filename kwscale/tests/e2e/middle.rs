@@ -37,7 +37,9 @@ pub(crate) fn ctrl_c_then_resume(case: &Case) {
     let out = running.end(case).exit(4).says(&["kwscale resume", "kwscale recommission", "marked"]);
     assert!(out.stdout.contains(&lab.cluster_file()), "the commands can be copied as they are");
     assert!(lab.status().marked(5), "the mark is left");
-    lab.kwscale(&["status"]).exit(0).says(&["stopped on request", "go on with it by kwscale resume"]);
+    lab.kwscale(&["status"])
+        .exit(0)
+        .says(&["on request; nothing was undone", "continue with kwscale resume"]);
     // To begin another operation now is refused: a node is leaving. On a busy machine it may be empty by now.
     let other = lab.kwscale(&["plan", "scale-in", "4"]);
     let is_empty = other.code == Some(0) && other.stdout.contains("[drained-still-running]");
@@ -89,7 +91,7 @@ pub(crate) fn the_mark_is_taken_back(case: &Case) {
         let out = lab.kwscale(&["resume", "--yes"]).exit(2).says(&[
             "no operation to resume",
             "an older one has not",
-            "cannot be taken back",
+            "cannot be undone",
         ]);
         // Its undo would take back the mark of a node that is gone.
         let older = out.stderr.split("its journal is ").nth(1).unwrap().lines().next().unwrap().trim();

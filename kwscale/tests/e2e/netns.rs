@@ -152,7 +152,7 @@ pub(crate) fn out_and_in_killed_in_every_act(case: &Case) {
         lab.edited("other.toml", |text| text.replace("name = \"n5\"\n", "name = \"n5\"\nssh = \"n4\"\n"));
     lab.with(&other, &["check", "scale-out", "n5"]).exit(3).says(&[
         "host-listen-address",
-        "the machine on which it would be started has no such address",
+        "that machine has no such address",
         "how the host is reached",
     ]);
     fs::remove_file(other).unwrap();
@@ -233,12 +233,12 @@ fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
     lab.kwscale(&["resume", "--yes"])
         .exit(4)
         .says(&["proof that the process of n4 (node 4) has ended", "host n4"]);
-    let unknown = "whether node 4 runs still is unknown: host n4 does not tell";
+    let unknown = "cannot determine if node 4 is still running: host n4 does not report it";
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(3).says(&[unknown]);
     on(lab, "n3", &["ip", "addr", "del", &network, "dev", "eth0"]);
     lab.lab("heal", &["n4"]);
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["(node 4) is removed"]);
-    lab.kwscale(&["safe-to-wipe", "n4"]).exit(0).says(&["node 4 does not run, by host n4"]);
+    lab.kwscale(&["safe-to-wipe", "n4"]).exit(0).says(&["node 4 is not running on host n4"]);
 }
 
 pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {

@@ -234,7 +234,7 @@ pub(crate) fn issued_and_carried(case: &Case) {
     on(&scene.lab, "n5", &["touch", "/var/lib/kaiwudb/precious"]);
     scene.kwscale(&["apply", &plan, "--yes", "--consent", token]).exit(3).says(&[
         "nothing was done",
-        "host n5: /var/lib/kaiwudb holds what was not there when the consent was given: precious",
+        "host n5: /var/lib/kaiwudb has files that were not there when you consented: precious",
     ]);
     on(&scene.lab, "n5", &["rm", "/var/lib/kaiwudb/precious"]);
     let old = ["/var/lib/kaiwudb.node-5".to_owned(), START_LOG.to_owned()];
@@ -288,7 +288,7 @@ pub(crate) fn issued_and_carried(case: &Case) {
     let said = scene.lab.with(&file, &leave).exit(0);
     assert!(!format!("{}{}", said.stdout, said.stderr).contains("ca-key-last"));
     fs::remove_file(key("n2")).unwrap();
-    let words = ["ca-key-last", "whether it holds the only private key", "[certificates]"];
+    let words = ["ca-key-last", "whether it has the only private key", "[certificates]"];
     scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&words);
 
     // That it lies on the operator's machine is looked at, not believed.
@@ -306,7 +306,7 @@ pub(crate) fn issued_and_carried(case: &Case) {
     case.run(&scene.lab.kwbase(), &["cert", "create-ca", &dir, &other]).exit(0);
     scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&["ca-key-last", "trusts"]);
     fs::copy(scene.lab.inside(&format!("hosts/n2/root{CERTS}/ca.crt")), safe.join("ca.crt")).unwrap();
-    let words = ["ca-key-last", "its key is not that of its certificate"];
+    let words = ["ca-key-last", "its key does not match its certificate"];
     scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&words);
     fs::write(safe.join("ca.key"), holder).unwrap();
     let said = scene.lab.with(&file, &leave).exit(0);
@@ -369,7 +369,7 @@ pub(crate) fn killed_in_every_phase(case: &Case) {
     let plan = scene.lab.plan(&["scale-in", "n5"]);
     scene.killed(&["apply", &plan, "--yes"], "{\"act\":{\"mark\"");
     // Replicas are waited for.
-    scene.killed(&["resume", "--yes"], "marked, seen through");
+    scene.killed(&["resume", "--yes"], "marked (confirmed by");
     scene.killed(&["resume", "--yes"], "{\"act\":{\"stop\"");
     // The proof of the end has to wait for a member that cannot be reached.
     let mut cut = false;
@@ -379,7 +379,8 @@ pub(crate) fn killed_in_every_phase(case: &Case) {
             scene.lab.lab("cut", &["n4"]);
             cut = true;
         }
-        said.split_once("] verify from nodes").is_some_and(|(_, after)| after.contains("waiting: "))
+        said.split_once("] verify from the remaining nodes")
+            .is_some_and(|(_, after)| after.contains("waiting: "))
     });
     assert!(cut);
     scene.lab.lab("heal", &["n4"]);

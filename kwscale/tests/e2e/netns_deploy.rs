@@ -97,7 +97,7 @@ pub(crate) fn out_and_in_killed(case: &Case) {
     let user = on(&lab, "n5", &["ps", "-C", "kwbase", "-o", "user="]);
     assert_eq!(user, ["kaiwudb"]);
     lab.kwscale(&["status", "--deploy"]).exit(0).says(&[
-        "n5 by its deploy.sh",
+        "n5 according to its deploy.sh",
         "KWDB runs",
         "lists nodes 1, 2, 3, 4, 5",
         "decommission_progress",
@@ -250,7 +250,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     let good = fs::read_to_string(&environment).unwrap();
     fs::write(&environment, good.replace("--cache", "--no-such-flag=1 --cache")).unwrap();
     let plan = planned("fails.json");
-    lab.kwscale(&["apply", &plan, "--yes"]).exit(5).says(&["may lie on host n5", "--undo"]);
+    lab.kwscale(&["apply", &plan, "--yes"]).exit(5).says(&["may be on host n5", "--undo"]);
     assert_eq!(keys(&lab, "n5"), [ARCHIVE]);
     assert_eq!(on(&lab, "n5", &["stat", "-c", "%a %U", ARCHIVE]), ["600 root"]);
     // The next one takes the archive that lies there for somebody's. Its undo names it, with the command that removes it.
@@ -264,7 +264,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     let [older, newer]: [String; 2] = journals.try_into().unwrap();
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older]).exit(3).says(&[
         "is not undone",
-        "take the newer back first, by",
+        "undo the newer one first, with",
         &format!("--undo --journal {newer}"),
     ]);
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&[
@@ -274,7 +274,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     assert_eq!(keys(&lab, "n5"), [ARCHIVE]);
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older])
         .exit(0)
-        .says(&["no archive with the authority's private key"]);
+        .says(&["no archive with the CA's private key"]);
     only_its_holder_has_the_key(&lab);
     assert_eq!(on(&lab, "n5", &["ls", "/etc/kaiwudb/certs"]), [""; 0]);
     fs::write(&environment, good).unwrap();
@@ -287,7 +287,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
         ["/etc/kaiwudb/certs/ca.key", ARCHIVE, "/opt/kwdb_install/kwdb-scale.join.out"]
     );
     lab.kwscale(&["hosts", "n5"]).exit(0).says(&["/etc/kaiwudb/before-join"]);
-    lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&["nor anything that its join had kept aside"]);
+    lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&["and no temporary file of its join"]);
     only_its_holder_has_the_key(&lab);
     assert_eq!(on(&lab, "n5", &["ls", "/etc/kaiwudb/certs"]), ["old.txt"]);
     assert_eq!(on(&lab, "n5", &["find", "/etc/kaiwudb", "-name", "before-join"]), [""; 0]);
@@ -343,7 +343,7 @@ fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
     for (how, words) in [
         (format!("echo garbage >{ARCHIVE}"), "not an archive of only ca.crt and ca.key"),
         (format!("tar -czf {ARCHIVE} -C /etc/kaiwudb/certs ./ca.crt"), "it holds ca.crt"),
-        (other, "of another authority"),
+        (other, "to another CA"),
     ] {
         made(&how);
         let before = on(lab, "n5", &["sh", "-c", SUMS]);

@@ -20,7 +20,9 @@ pub(crate) fn all_of_three(case: &Case) {
     lab.kwscale(&["plan", "replace", "n1", "n2", "--with", "n4", "n1", "--one-by-one"])
         .exit(3)
         .says(&["n1 can be named in the next plan"]);
-    lab.kwscale(&["plan", "scale-in", "N3"]).exit(3).says(&["N3 is not described; did you mean n3?"]);
+    lab.kwscale(&["plan", "scale-in", "N3"])
+        .exit(3)
+        .says(&["N3 is not in the configuration; did you mean n3?"]);
 
     let plan = lab.plan(&[&all[..], &["--one-by-one"]].concat());
     let mut running = lab.start(&["apply", &plan, "--yes"]);

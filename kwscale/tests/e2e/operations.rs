@@ -46,7 +46,7 @@ fn last_line(text: &str) -> Value {
 pub(crate) fn seen_from_everywhere(case: &Case) {
     let lab = case.lab(5, SPEED, &["--ranges", "80"]);
     begins(&lab, &["no operation is recorded"]);
-    lab.kwscale(&["watch"]).exit(2).says(&["no operation runs"]);
+    lab.kwscale(&["watch"]).exit(2).says(&["no operation is running"]);
     lab.kwscale(&["history"]).exit(0).says(&["no operation is recorded"]);
     let plan = lab.plan(&["scale-in", "5"]);
 
@@ -71,7 +71,13 @@ pub(crate) fn seen_from_everywhere(case: &Case) {
     read().lines().for_each(|line| drop(serde_json::from_str::<Value>(line).unwrap()));
     begins(
         &lab,
-        &["stopped ", "of 4 steps done", "stopped on request", "kwscale resume", "kwscale recommission"],
+        &[
+            "stopped ",
+            "of 4 steps done",
+            "on request; nothing was undone",
+            "kwscale resume",
+            "kwscale recommission",
+        ],
     );
 
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0);
@@ -95,7 +101,7 @@ pub(crate) fn seen_from_everywhere(case: &Case) {
     watch.end(case).exit(4).says(&["cut off", "kwscale resume"]);
     assert!(stands().is_null(), "nothing looks alive");
     begins(&lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
-    lab.kwscale(&["watch"]).exit(4).says(&["no operation runs", "cut off"]);
+    lab.kwscale(&["watch"]).exit(4).says(&["no operation is running", "cut off"]);
     // The same plan does not fit any more, and its refusal hides nothing.
     let again = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
     again.says(&["has not ended, and comes first", "kwscale resume"]);
@@ -103,11 +109,11 @@ pub(crate) fn seen_from_everywhere(case: &Case) {
 
     // One that outlives its terminal, to its end.
     let begun = on_terminal(case, &lab, "resume --yes --detach").end(case).exit(0);
-    begun.says(&["has begun", "kwscale watch", "operation.log"]);
+    begun.says(&["has started", "kwscale watch", "operation.log"]);
     lab.kwscale(&["watch", "--format", "json"]).exit(0).says(&["\"result\": \"done\""]);
     assert_eq!(lab.status().class(5), "removed");
     begins(&lab, &["done ", " after "]);
-    lab.kwscale(&["watch"]).exit(0).says(&["no operation runs", "done"]);
+    lab.kwscale(&["watch"]).exit(0).says(&["no operation is running", "done"]);
 
     // Refused, and detached no less.
     let refused = lab.kwscale(&["apply", &plan, "--yes", "--detach", "--format", "json"]).exit(3);

@@ -81,7 +81,7 @@ pub(crate) fn beside_a_stopped_operation(case: &Case) {
     let (journal, id) = (last["journal"].as_str().unwrap(), last["id"].as_str().unwrap());
     let begun = fs::read_to_string(journal).unwrap().lines().next().unwrap().to_owned();
     fs::write(journal.replace(id, &format!("2020{}", &id[4..])), begun + "\n").unwrap();
-    let overtaken = operator.lab.kwscale(&["history", "2020"]).exit(0).says(&["has overtaken it"]);
+    let overtaken = operator.lab.kwscale(&["history", "2020"]).exit(0).says(&["has superseded it"]);
     assert_eq!(forms(&overtaken), ["resume --journal --undo"]);
     operator.pastes(&overtaken, "resume --undo");
 
@@ -207,7 +207,7 @@ impl Operator<'_> {
         self.lab
             .kwscale(&[&["status"], journal].concat())
             .exit(0)
-            .says(&["stopped on request", "take it back"]);
+            .says(&["on request; nothing was undone", "undo with"]);
         self.pastes(&self.slips(&["undo"], journal), "resume --undo").says(&["undone"]);
         assert_eq!(self.lab.status().members(), members);
 
@@ -247,7 +247,7 @@ impl Operator<'_> {
         let journal = ["--journal", &self.lab.path("of a colleague")];
         self.pastes(&self.slips(&["node", "recommission", &node, "--host=n1"], &journal), "recommission");
         self.journals_offer("resume --undo");
-        let status = self.lab.kwscale(&["status"]).exit(0).says(&["it cannot go on"]);
+        let status = self.lab.kwscale(&["status"]).exit(0).says(&["it cannot be resumed"]);
         self.pastes(&status, "resume --undo").says(&["undone"]);
 
         let tips = self.slips(&["decommission", &node, "--insecure", "--host=n1"], &journal);
@@ -307,7 +307,8 @@ impl Operator<'_> {
         self.case
             .until("the node is marked", 60, || fs::read_to_string(log.trim()).unwrap().contains(MARKED));
         kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::TERM).unwrap();
-        self.case
-            .until("it has stopped", 60, || fs::read_to_string(log.trim()).unwrap().contains("go on with:"));
+        self.case.until("it has stopped", 60, || {
+            fs::read_to_string(log.trim()).unwrap().contains("continue with:")
+        });
     }
 }

@@ -22,7 +22,7 @@ fn scaled_in(lab: &TestLab<'_>) {
 /// Begins to scale node 5 in at the servers' own pace, and comes back when replicas move.
 fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
     let plan = lab.plan(&["--pace", "server", "scale-in", "5"]);
-    let mut running = lab.start(&["apply", &plan, "--yes"]);
+    let mut running = lab.start(&["apply", &plan, "--yes", "--verbose"]);
     case.until("replicas move", 60, || {
         running.goes_on();
         running.stderr().contains("replicas left")
@@ -94,7 +94,7 @@ fn stopped_on_the_way(case: &Case, lab: &TestLab<'_>) {
     let running = begin(case, lab);
     running.signal(Signal::KILL);
     running.end(case);
-    lab.kwscale(&["resume", "--yes"]).exit(0).says(&["by the admin RPC", "(node 5) is removed"]);
+    lab.kwscale(&["resume", "--yes", "--verbose"]).exit(0).says(&["by the admin RPC", "(node 5) is removed"]);
 }
 
 fn at_full_speed(lab: &TestLab<'_>) {
@@ -102,11 +102,11 @@ fn at_full_speed(lab: &TestLab<'_>) {
     // A file that knows of no host at all: nodes have ids.
     lab.rewrite(|text| text[..text.find("[[host]]").unwrap()].to_owned());
     let plan = lab.path("in.json");
-    lab.kwscale(&["plan", "--pace", "full", "-o", &plan, "scale-in", "5"]).exit(0).says(&[
+    lab.kwscale(&["plan", "--verbose", "--pace", "full", "-o", &plan, "scale-in", "5"]).exit(0).says(&[
         "by the admin RPC (control = \"rpc\" in the configuration file; node 1 at",
-        "asking servers from the start to look at these ranges",
+        "asking KWDB to move these ranges at once",
     ]);
-    lab.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&[
+    lab.kwscale(&["apply", &plan, "--yes", "--verbose"]).exit(0).says(&[
         "by the admin RPC",
         "requests to process a range",
         "node 5 is removed",
@@ -157,7 +157,7 @@ pub(crate) fn certificates(case: &Case) {
         lab.with(&as_alice("auto"), &["plan", "scale-in", "4", "--verbose"]).exit(3).says(&[
             "the admin RPC is not available: ",
             words,
-            "the very certificate that a member refused",
+            "the same certificate that a member refused",
         ]);
     }
     let edits: [(_, _, &dyn Fn(String) -> String); 3] = [
@@ -196,7 +196,7 @@ pub(crate) fn in_the_middle(case: &Case) {
     let host = format!("--host={address}");
     case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", &host]).exit(0);
     let out = running.end(case).exit(5).says(&["was recommissioned by someone else"]);
-    assert!(!out.stdout.contains("the stop of node 5 was begun"), "{}", out.stdout);
+    assert!(!out.stdout.contains("(node 5) was told to stop"), "{}", out.stdout);
     let status = lab.status();
     assert_eq!((status.class(5), status.marked(5)), ("member", false));
 

@@ -86,7 +86,7 @@ pub(crate) fn usage(case: &Case) {
     let plan = lab.plan(&["scale-out", "n4"]);
     lab.kwscale(&["apply", &plan, "--yes", "--consent", "clear-1"])
         .exit(2)
-        .says(&["--consent means nothing"]);
+        .says(&["--consent has no effect"]);
     // Nobody is there to ask.
     lab.kwscale(&["apply", &plan]).exit(2).says(&["--yes"]);
     // A plan that was edited by hand.

@@ -39,10 +39,10 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
         .collect();
     if !insecure.is_empty() {
         let message = format!(
-            "certificates are asked for ({method}), and {} is configured for an insecure cluster",
+            "certificates were requested ({method}), but {} is configured for an insecure cluster",
             insecure.join(", ")
         );
-        return vec![Problem::new(message).cure("ask for no certificates, or configure the hosts as secure")];
+        return vec![Problem::new(message).cure("request no certificates, or configure the hosts as secure")];
     }
     let own = match &cx.obs.authority {
         Some(Fact::Known(facts)) if method == Certificates::Issue => &facts.archive_only,
@@ -52,23 +52,22 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
         cx.change.add.iter().filter(|h| own.contains(*h)).map(ToString::to_string).collect();
     if !own.is_empty() {
         let message = format!(
-            "certificates cannot be issued for {}: deploy.sh join makes them itself, of the authority's private key",
+            "certificates cannot be issued for {}: deploy.sh join makes them itself from the CA's private key",
             own.join(", ")
         );
         let cure =
-            format!("ask for {}, or let the host join by the method kwbase", Choice::ArchiveCertificates);
+            format!("request {}, or use method = \"kwbase\" for the host", Choice::ArchiveCertificates);
         return vec![Problem::new(message).cure(cure).choices([Choice::ArchiveCertificates])];
     }
     let cure =
-        format!("{}, or put the certificates on the host yourself and ask for none", Choice::AuthorityKey);
+        format!("{}, or put the certificates on the host yourself and request none", Choice::AuthorityKey);
     match &cx.obs.authority {
         None => {
-            let message =
-                format!("certificates are asked for ({method}), and nothing is configured that issues them");
+            let message = format!("certificates were requested ({method}), but no CA is configured");
             vec![Problem::new(message).cure(cure).choices([Choice::AuthorityKey])]
         }
         Some(Fact::Unknown(why)) => {
-            let message = format!("certificates are asked for ({method}), and they cannot be made: {why}");
+            let message = format!("certificates were requested ({method}), but cannot be made: {why}");
             vec![Problem::new(message).cure(cure).choices([Choice::AuthorityKey]).retry(retry())]
         }
         Some(Fact::Known(facts)) => of_authority(cx, facts),
@@ -97,9 +96,9 @@ pub(super) fn foreign<'a>(cx: &Context<'a>, fingerprint: &str) -> Option<(&'a Ho
 /// What surely is wrong with its key.
 fn key_damage(facts: &AuthorityFacts) -> Option<&'static str> {
     match facts.key {
-        Some(Fact::Known(KeyMatch::Differs)) => Some("its key is not that of its certificate"),
+        Some(Fact::Known(KeyMatch::Differs)) => Some("its key does not match its certificate"),
         Some(Fact::Known(KeyMatch::NoKey)) => {
-            Some("its key is no private key in PEM form, or it is cut off or has a passphrase")
+            Some("its key is not a PEM private key, or is truncated or encrypted")
         }
         Some(Fact::Known(KeyMatch::Fits) | Fact::Unknown(_)) | None => None,
     }
@@ -119,27 +118,27 @@ fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
     }
     if !others.is_empty() {
         let message = format!(
-            "the authority on {place} ({}) is not the one that the cluster trusts",
+            "the CA on {place} ({}) is not the one that the cluster trusts",
             brief(&facts.fingerprint)
         );
         found.push(
             Problem::new(message)
                 .evidence(others)
-                .cure("name the place where the key of the cluster's own authority lies")
+                .cure("configure the location of the key of the cluster's own CA")
                 .retry(retry()),
         );
     } else if !same {
-        let message = format!("whether the authority on {place} is the cluster's is unknown");
+        let message = format!("whether the CA on {place} is the cluster's is unknown");
         found.push(
             Problem::new(message)
                 .evidence(unknown)
-                .cure("describe the host of a member, or name the operator's ca.crt, so that the two can be compared")
+                .cure("configure the host of a member, or your own ca.crt, so that the two can be compared")
                 .retry(retry()),
         );
     }
     if let Some(damage) = key_damage(facts) {
         found.push(
-            Problem::new(format!("the authority on {place} cannot sign certificates: {damage}"))
+            Problem::new(format!("the CA on {place} cannot sign certificates: {damage}"))
                 .cure("name the file that holds the private key of the cluster's ca.crt")
                 .retry(retry()),
         );
@@ -147,7 +146,7 @@ fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
     match &facts.can_sign {
         Fact::Known(true) => {}
         Fact::Known(false) => found.push(
-            Problem::new(format!("the authority's private key cannot be read on {place}"))
+            Problem::new(format!("the CA's private key cannot be read on {place}"))
                 .cure("name the file that holds ca.key, and reach the host as a user that may read it")
                 .retry(retry()),
         ),
@@ -170,7 +169,7 @@ pub(super) fn unproven(facts: &AuthorityFacts) -> Vec<String> {
         .flat_map(|doubt| [doubt.message].into_iter().chain(doubt.evidence))
         .collect();
     if let (Some(Fact::Unknown(why)), Fact::Known(true)) = (&facts.key, &facts.can_sign) {
-        lines.push(format!("whether the key on {place} is that of the authority's certificate: {why}"));
+        lines.push(format!("whether the key on {place} is that of the CA's certificate: {why}"));
     }
     lines
 }
@@ -182,7 +181,7 @@ fn of_authority(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
         found.push(
             Problem::new(format!("certificates cannot be made on {place}: {why}"))
                 .cure(format!(
-                    "{}, or ask for {}, which are made on the new host",
+                    "{}, or request {}, which are made on the new host",
                     Choice::IssuingProgram,
                     Choice::ArchiveCertificates
                 ))
@@ -194,8 +193,8 @@ fn of_authority(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
         && facts.not_after.duration_since(*now) < EXPIRES_SOON
     {
         found.push(
-            Problem::new(format!("the authority's certificate on {place} ends at {}", facts.not_after))
-                .cure("renew the authority on the whole cluster before hosts join"),
+            Problem::new(format!("the CA's certificate on {place} expires at {}", facts.not_after))
+                .cure("renew the CA on the whole cluster before hosts join"),
         );
     }
     found
@@ -211,14 +210,14 @@ pub(super) fn key_travels(cx: &Context<'_>) -> Vec<Problem> {
         }
         _ => ("its holder".to_owned(), false),
     };
-    let ask = if only { "let them join by the method kwbase with" } else { "ask for" };
-    let cure = format!("{ask} {}, with which the key stays where it is", Choice::IssueCertificates);
+    let ask = if only { "use method = \"kwbase\" for them, with" } else { "request" };
+    let cure = format!("{ask} {}, so that the key is not copied", Choice::IssueCertificates);
     let hosts: Vec<String> = cx.change.add.iter().map(|h| format!("host {h}")).collect();
     let message =
-        format!("the private key of the cluster's authority leaves {place} for {}", hosts.join(", "));
+        format!("the private key of the cluster's CA will be copied from {place} to {}", hosts.join(", "));
     vec![
         Problem::new(message)
-            .evidence(["who holds it can pass for any node and any user of the cluster".to_owned()])
+            .evidence(["anyone who has it can impersonate any node or user of the cluster".to_owned()])
             .cure(cure)
             .choices([Choice::IssueCertificates]),
     ]

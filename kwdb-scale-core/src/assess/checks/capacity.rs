@@ -77,7 +77,7 @@ pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
         .filter(|(_, _, now)| now.fraction() < FULL && now.with(share).fraction() > PROJECTED)
         .map(|(node, store, now)| {
             Problem::new(format!(
-                "{store} of {} is {} full and would be about {} full with its share of what leaves",
+                "{store} of {} is {} full and would be about {} full with its share of the moved data",
                 node.id,
                 percent(now.fraction()),
                 percent(now.with(share).fraction())
@@ -136,7 +136,7 @@ impl Target {
             amount(missing),
         );
         let evidence = format!(
-            "{source}: {} of {} used, and up to {} would come; at most {} are to be used",
+            "{source}: {} of {} used, and up to {} would be added; the limit is {}",
             amount(disk.used),
             amount(disk.room),
             amount(share),
@@ -161,7 +161,7 @@ fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
     Some(Target {
         disk: disk?,
         place: place.unwrap_or_else(|| node.id.to_string()),
-        source: "by KWDB's figures of the store".to_owned(),
+        source: "as reported by KWDB".to_owned(),
         is_shared: true,
     })
 }
@@ -191,7 +191,7 @@ fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
         };
         let whose = cx.hosts.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
         let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
-        Some(target.lacks_room(&store, share, "what leaves")?.cure(cure).retry(retry))
+        Some(target.lacks_room(&store, share, "the moved data")?.cure(cure).retry(retry))
     };
     cx.staying.iter().filter_map(problem).collect()
 }
@@ -256,9 +256,9 @@ pub(super) fn series_unknown(cx: &Context<'_>) -> Vec<Problem> {
     }
     if !lines.is_empty() {
         found.push(
-            Problem::new("how full some time-series disks are is unknown")
+            Problem::new("the usage of some time-series disks is unknown")
                 .evidence(super::some(lines, cx.policy.list_ranges))
-                .cure("describe the hosts, and let them be looked at; or look at the disks yourself"),
+                .cure("configure the hosts and make them reachable, or check the disks yourself"),
         );
     }
     let uncounted = cx.leaving.iter().filter_map(|node| disks.of_series(node).ok()?).filter(|d| !d.is_own);
@@ -267,7 +267,7 @@ pub(super) fn series_unknown(cx: &Context<'_>) -> Vec<Problem> {
             "how much time-series data leaves host {} is unknown: KWDB does not count {}, which shares the disk of a store",
             series.host, series.directory
         ))
-        .cure("measure that directory, and see that the remaining members have room for it")
+        .cure("measure that directory, and check that the remaining members have room for it")
     }));
     found
 }
@@ -281,7 +281,7 @@ pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     vec![
-        Problem::new(format!("how much of the disk is used is unknown: {}", missing.join(", ")))
-            .cure("ask again a minute after the node's start, when it has measured its disk"),
+        Problem::new(format!("the disk usage is unknown: {}", missing.join(", ")))
+            .cure("try again a minute after the node's start, when it has measured its disk"),
     ]
 }

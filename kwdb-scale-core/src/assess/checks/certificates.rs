@@ -43,7 +43,7 @@ fn in_the_way(cx: &Context<'_>) -> Vec<Problem> {
         let why = dir.fault.as_ref()?;
         Some(
             Problem::new(format!("certificates cannot be put onto host {}: {}: {why}", new.host, dir.path))
-                .cure("move it away: the directory is made where nothing is")
+                .cure("move it away, so that the directory can be created")
                 .retry(Retry::WhenFactChanges(format!("certificates of host {}", new.host))),
         )
     });
@@ -56,13 +56,13 @@ pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
         let retry = || Retry::WhenFactChanges(format!("certificates of host {}", new.host));
         let cure = if new.facts.archive_only {
             format!(
-                "ask for {}: deploy.sh join makes them itself, of the archive with the authority's private key",
+                "request {}: deploy.sh join makes them itself from the CA's private key",
                 Choice::ArchiveCertificates
             )
         } else {
             format!(
-                "ask for {}; or make a node certificate for the host where the key of the cluster's CA lies, and put \
-                 ca.crt, node.crt and node.key there",
+                "request {}; or make a node certificate for the host on the machine that has the CA's key, and put ca.crt, node.crt and \
+                 node.key there",
                 Choice::IssueCertificates
             )
         };
@@ -101,7 +101,7 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
         && key.mode & 0o044 == 0
     {
         lines.push(format!(
-            "node.key may be read by {} alone ({:o}), and {} runs as {user}",
+            "node.key is readable only by {} ({:o}), and {} runs as {user}",
             key.owner,
             key.mode,
             new.machine.unit_name()
@@ -113,7 +113,7 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
         && !ca.is_or_has(other)
     {
         lines.push(format!(
-            "{CA} is of another authority ({}) than on host {host} ({})",
+            "{CA} belongs to another CA ({}) than on host {host} ({})",
             brief(&ca.fingerprint),
             brief(other)
         ));
@@ -121,7 +121,7 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
     if let (Fact::Known(ca), Fact::Known(node)) = (&ca, &node)
         && !node.names_as_issuer(ca)
     {
-        lines.push(format!("{NODE} was not issued by the authority of {CA} there, but by {}", node.issuer));
+        lines.push(format!("{NODE} was not issued by the CA of {CA} there, but by {}", node.issuer));
     }
     if let (Fact::Known(node), Some(entry)) = (&node, cx.request.inventory.hosts.get(new.host)) {
         for address in [Some(&entry.address), entry.sql_address.as_ref()].into_iter().flatten() {
@@ -132,7 +132,7 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
         }
         if node.common_name.as_deref() != Some("node") {
             let name = node.common_name.as_deref().unwrap_or("nobody");
-            lines.push(format!("{NODE} is that of '{name}', and kwbase wants 'node'"));
+            lines.push(format!("{NODE} has the common name '{name}', but kwbase requires 'node'"));
         }
     }
     if let Fact::Known(node) = &node {
@@ -146,7 +146,9 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
         let pair = f.name.strip_suffix(".key").filter(|stem| !stem.starts_with("ca"));
         pair.is_some_and(|stem| dir.file(&format!("{stem}.crt")).is_some()) && f.mode & 0o077 != 0
     });
-    lines.extend(too_open.map(|f| format!("{} has mode {:03o}; kwbase wants 0700 or less", f.name, f.mode)));
+    lines.extend(
+        too_open.map(|f| format!("{} has mode {:03o}; kwbase requires 0700 or less", f.name, f.mode)),
+    );
     lines
 }
 
@@ -154,7 +156,7 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
 fn out_of_date(cx: &Context<'_>, name: &str, certificate: &Certificate) -> Option<String> {
     let now = cx.obs.server_time.known()?;
     if certificate.not_after <= *now {
-        return Some(format!("{name} ended at {}", certificate.not_after));
+        return Some(format!("{name} expired at {}", certificate.not_after));
     }
     (certificate.not_before > *now).then(|| format!("{name} is not valid before {}", certificate.not_before))
 }
@@ -172,10 +174,7 @@ pub(super) fn root_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<S
     if let Some((name, Fact::Known(ca))) = signer.map(|name| (name, dir.certificate(name)))
         && !root.names_as_issuer(ca)
     {
-        lines.push(format!(
-            "{ROOT_CRT} was not issued by the authority of {name} there, but by {}",
-            root.issuer
-        ));
+        lines.push(format!("{ROOT_CRT} was not issued by the CA of {name} there, but by {}", root.issuer));
     }
     lines.extend(purpose_fault(ROOT_CRT, root));
     lines.extend(out_of_date(cx, ROOT_CRT, root));
@@ -192,17 +191,17 @@ pub(super) fn ending(cx: &Context<'_>) -> Vec<Problem> {
             .filter_map(|f| Some((f, f.certificate.as_ref()?.known()?.not_after)))
             // One that has ended is a finding of its own.
             .filter(|(_, end)| *end > *now && end.duration_since(*now) < SOON)
-            .map(|(f, end)| format!("{}: ends at {end}", f.name))
+            .map(|(f, end)| format!("{}: expires at {end}", f.name))
             .collect();
         if !lines.is_empty() {
             found.push(
                 Problem::new(format!(
-                    "certificates of host {} end within {} days",
+                    "certificates of host {} expire within {} days",
                     new.host,
                     SOON.as_hours() / 24
                 ))
                 .evidence(lines)
-                .cure("issue new ones before they end: a node does not start with one that has ended, and nobody logs in with one"),
+                .cure("issue new ones in time: an expired certificate prevents starts and logins"),
             );
         }
     }
@@ -231,7 +230,7 @@ pub(super) fn open_keys(cx: &Context<'_>) -> Vec<Problem> {
                     && l.mode & 0o001 == 0
             });
             let shut = within.map_or(String::new(), |l| {
-                format!(", behind the mode {:03o} of {} as long as that stays", l.mode, l.path)
+                format!(", protected only by the mode {:03o} of {}", l.mode, l.path)
             });
             lines.insert(format!("host {host}: {} (mode {:03o}{shut})", key.path, key.mode));
         }
@@ -247,9 +246,9 @@ pub(super) fn open_keys(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     vec![
-        Problem::new("by its mode everybody on its host may read the private key of a certificate authority")
+        Problem::new("the private key of a CA is readable by every user of its host")
             .evidence(super::some(lines, cx.policy.list_ranges))
-            .cure("chmod 600 it, better: keep it off the nodes; whoever has it can join the cluster and log in as root"),
+            .cure("chmod 600 it, or keep it off the nodes; anyone who has it can join the cluster and log in as root"),
     ]
 }
 
@@ -267,10 +266,8 @@ pub(super) fn replaced(cx: &Context<'_>) -> Vec<Problem> {
         machines(cx).into_iter().filter(|new| new.facts.certificates().is_none_or(|dir| dir.fault.is_none()));
     damaged(sound.map(|new| (new.host, new.facts)))
         .map(|(host, lines)| {
-            Problem::new(format!(
-                "what lies in the certificate directory of host {host} is damaged, and is replaced"
-            ))
-            .evidence(lines)
+            Problem::new(format!("the certificates of host {host} are damaged, and will be replaced"))
+                .evidence(lines)
         })
         .collect()
 }
@@ -281,7 +278,8 @@ pub(super) fn of_members(cx: &Context<'_>) -> Vec<Problem> {
         .map(|(host, lines)| {
             Problem::new(format!("certificates of host {host} are damaged"))
                 .evidence(lines)
-                .cure("put the right files there: with these a node does not start again, commands cannot log in, or (ca.key) nothing can be issued")
+                .cure("restore the correct files; otherwise the node cannot restart, commands cannot log in, or no certificate can be \
+                    issued")
         })
         .collect()
 }
@@ -320,7 +318,7 @@ pub(super) fn untold(cx: &Context<'_>, facts: &HostFacts) -> Vec<String> {
         );
     }
     if let Fact::Unknown(why) = &cx.obs.server_time {
-        lines.push(format!("whether certificates have ended: {why}"));
+        lines.push(format!("whether certificates have expired: {why}"));
     }
     lines
 }

@@ -57,13 +57,12 @@ pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
         let lines = differences(cx, view);
         if !lines.is_empty() {
             found.push(
-                Problem::new(format!(
-                    "{} and {} do not see the same members",
-                    cx.obs.gateway, view.gateway
-                ))
-                .evidence(lines)
-                .cure("wait until gossip has spread; if it lasts, compare what each of them says of the nodes")
-                .after_secs(15),
+                Problem::new(format!("{} and {} do not see the same members", cx.obs.gateway, view.gateway))
+                    .evidence(lines)
+                    .cure(
+                        "wait until gossip has spread; if this persists, compare kwbase node status on both",
+                    )
+                    .after_secs(15),
             );
         }
     }
@@ -125,7 +124,7 @@ pub(super) fn two_gateways(cx: &Context<'_>) -> Vec<Problem> {
             answered.insert(*id);
         }
         (Fact::Known(id), Fact::Known(())) => {
-            lines.push(format!("{} is {id}, which does not stay", obs.gateway))
+            lines.push(format!("{} is {id}, which is leaving", obs.gateway))
         }
         (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => lines.push(format!("{}: {why}", obs.gateway)),
     }
@@ -135,7 +134,7 @@ pub(super) fn two_gateways(cx: &Context<'_>) -> Vec<Problem> {
                 answered.insert(*id);
             }
             (Fact::Known(id), Fact::Known(_)) => {
-                lines.push(format!("{} is {id}, which does not stay", view.gateway));
+                lines.push(format!("{} is {id}, which is leaving", view.gateway));
             }
             (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => {
                 lines.push(format!("{}: {why}", view.gateway));
@@ -149,19 +148,21 @@ pub(super) fn two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     let is_whole =
         obs.membership.known().is_some() && obs.of_class(NodeClass::Member).count() == obs.counted_members();
     if is_whole && cx.at_first.len() < 2 && !cx.leaving.is_empty() {
-        let message =
-            format!("members that stay: {}; two are needed to prove a node empty", cx.at_first.len());
+        let message = format!(
+            "members that would remain: {}; two are needed to confirm that a node is empty",
+            cx.at_first.len()
+        );
         return vec![
             Problem::new(message)
                 .cure("remove fewer nodes at once, or replace them one by one")
                 .remedies([Remedy::OneByOne]),
         ];
     }
-    let message = format!("members that stay and answered: {}; two are needed", answered.len());
+    let message = format!("remaining members that answered: {}; two are needed", answered.len());
     vec![
         Problem::new(message)
             .evidence(lines)
-            .cure("make a second member that stays reachable by SQL, or name it among the seeds")
+            .cure("make a second remaining member reachable by SQL, or add it to the seeds")
             .after_secs(10),
     ]
 }

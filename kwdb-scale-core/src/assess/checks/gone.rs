@@ -1,8 +1,6 @@
 //! Checks on dead nodes whose machines will not come back.
 
-use std::collections::BTreeSet;
-
-use jiff::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::subjects::name;
 use super::{Problem, some};
@@ -56,7 +54,7 @@ fn way_out(cx: &Context<'_>, may_shrink: bool) -> String {
         false => ("a new host", "it", "its machine is gone"),
     };
     let or = if may_shrink { format!(", or scale {it} in,") } else { String::new() };
-    format!("replace {} by {by}{or} and state that {gone}", ids(&dead))
+    format!("replace {} with {by}{or} and state that {gone}", ids(&dead))
 }
 
 /// Why a node that is said to be gone is not.
@@ -69,7 +67,8 @@ pub(super) fn down(cx: &Context<'_>) -> Vec<Problem> {
         .iter()
         .filter_map(|node| {
             let by = alive.iter().filter(|(id, _)| *id == node.id);
-            let mut lines: Vec<String> = by.map(|(_, gateway)| format!("alive by {gateway}")).collect();
+            let mut lines: Vec<String> =
+                by.map(|(_, gateway)| format!("alive according to {gateway}")).collect();
             lines.extend(process(cx, node));
             if lines.is_empty() && is_down(cx.obs, node) {
                 return None;
@@ -81,10 +80,15 @@ pub(super) fn down(cx: &Context<'_>) -> Vec<Problem> {
                 );
             }
             Some(
-                Problem::new(format!("{} is said to be gone, and runs", name(node)))
-                    .evidence(lines)
-                    .cure("if it died just now, ask again in 15 s; if it runs, do not state that it is gone")
-                    .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
+                Problem::new(format!(
+                    "{} is still running, although its machine is stated to be gone",
+                    name(node)
+                ))
+                .evidence(lines)
+                .cure(
+                    "if it has just died, try again in 15 s; if it is running, do not state that it is gone",
+                )
+                .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
             )
         })
         .collect()
@@ -125,9 +129,9 @@ pub(super) fn unheard(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     vec![
-        Problem::new(format!("members that did not say which nodes they see alive: {}", silent.len()))
+        Problem::new(format!("members that did not report which nodes are alive: {}", silent.len()))
             .evidence(some(silent, cx.policy.list_ranges))
-            .cure("make them reachable by SQL, so that each can say whether it sees a dead node alive"),
+            .cure("make them reachable by SQL, so that each can confirm that the dead nodes are down"),
     ]
 }
 
@@ -138,20 +142,24 @@ pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
     }
     let waits = match cx.change.add.is_empty() {
         true => "nothing is marked before that",
-        false => "ranges whose lease it holds are repaired from then on",
+        false => "ranges with a lease there are repaired only after that",
     };
-    let late = |(node, until): (NodeId, Fact<Timestamp>)| {
+    let (mut late, mut found) = (BTreeMap::new(), Vec::new());
+    for (node, until) in unaware(cx.obs, &cx.change.remove) {
         match until {
-        Fact::Known(until) => Problem::new(format!(
-            "{node} started after the death, or less than a minute before it, and takes the dead stores for dead only from {} on: \
-             {waits}",
-            until.strftime("%Y-%m-%d %H:%M:%SZ")
-        ))
-        .evidence([format!("that is {TIME_UNTIL_DEAD} after its start")]),
-        Fact::Unknown(why) => Problem::unknown(&format!("when {node} takes the dead stores for dead"), &why),
+            Fact::Known(until) => drop(late.insert(node, until)),
+            Fact::Unknown(why) => {
+                found.push(Problem::unknown(&format!("when {node} counts the lost stores as dead"), &why))
+            }
+        }
     }
-    };
-    unaware(cx.obs, &cx.change.remove).into_iter().map(late).collect()
+    found.extend(late.values().max().map(|until| {
+        let (nodes, until) = (ids(&Vec::from_iter(late.keys().copied())), until.strftime("%Y-%m-%d %H:%M:%SZ"));
+        Problem::new(format!("{nodes} may not count the lost stores as dead until {until}: {waits}")).evidence([format!(
+            "a member that started after a failure, or less than a minute before it, waits for {TIME_UNTIL_DEAD} after its start"
+        )])
+    }));
+    found
 }
 
 /// Rows that were acknowledged before another replica had them.
@@ -165,6 +173,6 @@ pub(super) fn last_copy(cx: &Context<'_>) -> Vec<Problem> {
             "{SYNC_PERIOD} is {period}: the disks of the dead nodes may hold the only copy of time-series rows that were \
              acknowledged just before they died"
         ))
-        .cure("keep those disks, and never wipe them before the rows are known to be there or given up"),
+        .cure("keep those disks until you have found the rows in the cluster, or given them up"),
     ]
 }

@@ -89,7 +89,7 @@ fn issuer_keeps(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>>
     let facts = match &cx.obs.authority {
         None => return Err(Vec::new()),
         Some(Fact::Unknown(why)) => {
-            return Err(vec![format!("the authority that issues certificates: {why}")]);
+            return Err(vec![format!("the CA that issues certificates: {why}")]);
         }
         Some(Fact::Known(facts)) => facts,
     };
@@ -98,9 +98,9 @@ fn issuer_keeps(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>>
         // The caller's own machine may be the one that the node leaves.
         let own = !cx.request.inventory.hosts.contains_key(&file.host);
         if leaving(cx).contains(&&file.host) {
-            lines.push(format!("the authority's key lies on host {}, which leaves", file.host));
+            lines.push(format!("the CA's key is on host {}, which leaves", file.host));
         } else if own && path == Some(file.path.as_str()) {
-            lines.push(format!("the authority on {}: {} may be the same file", facts.place, file.path));
+            lines.push(format!("the CA on {}: {} may be the same file", facts.place, file.path));
         }
     }
     if lines.is_empty() { Ok(()) } else { Err(lines) }
@@ -120,7 +120,7 @@ fn is_kept(cx: &Context<'_>) -> Result<(), Vec<String>> {
     if insecure || others.iter().any(|(_, facts)| holds(facts)) {
         return Ok(());
     }
-    let mut lines = vec!["no host that stays is known to hold it".to_owned()];
+    let mut lines = vec!["no remaining host is known to have it".to_owned()];
     if cx.obs.authority.is_some() {
         return issuer_keeps(cx, None).map_err(|why| lines.into_iter().chain(why).collect());
     }
@@ -132,7 +132,7 @@ fn is_kept(cx: &Context<'_>) -> Result<(), Vec<String>> {
     if inventory.authority_elsewhere || declared {
         return Ok(());
     }
-    lines.push("the configuration does not say where it lies".to_owned());
+    lines.push("the configuration does not give its location".to_owned());
     Err(lines)
 }
 
@@ -146,7 +146,7 @@ fn unseen<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
     let problem = |host: &'a HostName| {
         let why = cx.obs.hosts.get(host)?.why_unknown()?;
         let message = format!(
-            "host {host} leaves, and whether it holds the only private key of the cluster's CA is unknown: {why}"
+            "host {host} leaves, and whether it has the only private key of the cluster's CA is unknown: {why}"
         );
         Some((host, Problem::new(message).evidence(lines.clone())))
     };
@@ -169,7 +169,7 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
         .into_iter()
         .map(|(host, problem)| {
             problem
-                .cure(format!("let the host be looked at, or {}", Choice::AuthorityKey))
+                .cure(format!("make the host reachable, or {}", Choice::AuthorityKey))
                 .choices([Choice::AuthorityKey])
                 .inspect(host)
         })
@@ -180,12 +180,13 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
             // The key is lost with the machine, whether its node is removed or not: a warning says so.
             if cx.request.inventory.authority.as_ref() == Some(*host) && !cx.is_gone() {
                 let why =
-                    cx.obs.hosts.get(*host).and_then(Fact::why_unknown).unwrap_or("it was not looked at");
+                    cx.obs.hosts.get(*host).and_then(Fact::why_unknown).unwrap_or("it was not inspected");
                 found.push(
                     Problem::new(format!(
-                        "host {host} leaves, and by the configuration the private key of the cluster's CA lies there; whether another host has it is unknown: {why}"
+                        "host {host} leaves, and is configured to have the private key of the cluster's CA; it is unknown if another \
+                         host has it: {why}"
                     ))
-                    .cure("let the host be looked at, or copy the key to a host of the description that stays and configure that one")
+                    .cure("make the host reachable, or copy the key to a remaining host and configure that one")
                     .retry(retry()),
                 );
             }
@@ -194,14 +195,13 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
         if let (Some(path), Err(lines)) = (missing_key(facts), is_kept(cx)) {
             found.push(
                 Problem::new(format!(
-                    "host {host} leaves, and by the configuration the private key of the cluster's CA lies there, at {path}, where it is not: it \
-                     may lie elsewhere on that host and leave with it"
+                    "host {host} leaves, and is configured to have the private key of the cluster's CA at {path}; that file is missing, \
+                     so the key may be elsewhere on the host"
                 ))
                 .evidence(lines)
                 .cure(format!(
-                    "find the key, and copy it with ca.crt to a host of the description that stays, or to the operator's \
-                     machine, and {}. If that cannot be described, or the key is lost, leave it out of the description. Without the \
-                     key no certificate can be issued any more",
+                    "find the key, and copy it with ca.crt to a remaining host or to your own machine, and {}. If that is impossible or \
+                     the key is lost, remove it from the configuration. Without the key no certificate can be issued any more",
                     Choice::AuthorityKey))
 .choices([Choice::AuthorityKey])
                 .retry(retry()),
@@ -211,14 +211,14 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
             if let Some(lines) = kept_nowhere(cx, &key, &others) {
                 found.push(
                     Problem::new(format!(
-                        "host {host} leaves, and no other known host is proven to have its private key of the cluster's CA ({})",
+                        "host {host} leaves, and no other known host has a verified copy of the private key of the cluster's CA ({})",
                         key.path
                     ))
                     .evidence(lines)
                     .cure(format!(
-                        "copy ca.key and ca.crt, readable for the login there, to the certificate directory of the host of a member \
-                         that stays, or of {} if the description names one, or to where the description says that the key lies; a \
-                         copy that lies elsewhere does not count. Without the key no certificate can be issued any more",
+                        "copy ca.key and ca.crt to the certificate directory of a remaining member or of {}, or to the configured \
+                         location of the key, and make them readable for the login there; copies elsewhere do not count. Without the \
+                         key no certificate can be issued any more",
                         Choice::ControlHost))
 .choices([Choice::ControlHost])
                     .retry(retry()),
@@ -229,7 +229,7 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
         if keeps(facts) && !others.iter().any(|(_, other)| keeps(other)) {
             found.push(
                 Problem::new(format!("host {host} leaves, and no other known host has {NODE_FILE}"))
-                    .cure("copy the installer's directory and /etc/kaiwudb/info to a node that stays: deploy.sh works from there")
+                    .cure("copy the installer's directory and /etc/kaiwudb/info to a remaining node, so that deploy.sh can be run there")
                     .retry(retry()),
             );
         }

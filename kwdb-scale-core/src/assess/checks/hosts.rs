@@ -18,7 +18,7 @@ pub(super) fn facts(cx: &Context<'_>) -> Vec<Problem> {
             let why = match cx.obs.hosts.get(host) {
                 Some(Fact::Known(_)) => return None,
                 Some(Fact::Unknown(why)) => why.as_str(),
-                None => "it was not looked at",
+                None => "it was not inspected",
             };
             Some(Problem::new(format!("host {host} is unknown: {why}")).cure(look_again(host)).inspect(host))
         })
@@ -32,7 +32,7 @@ pub(super) fn others(cx: &Context<'_>) -> Vec<Problem> {
     others
         .filter_map(|(host, facts)| Some((host, facts.why_unknown()?)))
         .map(|(host, why)| {
-            Problem::new(format!("host {host} could not be looked at: {why}")).cure(look_again(host))
+            Problem::new(format!("host {host} could not be inspected: {why}")).cure(look_again(host))
         })
         .collect()
 }
@@ -75,7 +75,7 @@ pub(super) fn ports(cx: &Context<'_>) -> Vec<Problem> {
         let clashes = facts.machine.as_deref().map_or(&[][..], |machine| &machine.clashes);
         if !clashes.is_empty() {
             found.push(
-                Problem::new(format!("the node of host {host} is to listen at one address for two services"))
+                Problem::new(format!("two services of the node on host {host} would listen at the same address"))
                     .evidence(clashes.iter().cloned())
                     .cure("give each a port of its own; KWDB has 26257, 8080 for HTTP and 27257 for brpc by default"),
             );
@@ -88,12 +88,13 @@ pub(super) fn ports(cx: &Context<'_>) -> Vec<Problem> {
                 let nodes = facts.machine.as_deref().and_then(|machine| machine.processes.known());
                 let cure = match nodes.is_some_and(|nodes| !nodes.is_empty()) {
                     true => {
-                        "give the new node other ports, or name another host: a node of KWDB runs on that machine, and what listens may be its"
+                        "give the new node other ports, or name another host: a KWDB node runs on that machine, and may be using these \
+                         ports"
                     }
-                    false => "see what listens there, or give the node other ports",
+                    false => "stop that program, or give the node other ports",
                 };
                 found.push(
-                    Problem::new(format!("something listens on host {host} already: {}", list.join(", ")))
+                    Problem::new(format!("ports of host {host} are already in use: {}", list.join(", ")))
                         .cure(cure)
                         .retry(Retry::WhenFactChanges(format!("listeners of host {host}"))),
                 );
@@ -146,10 +147,10 @@ pub(super) fn credentials(cx: &Context<'_>) -> Vec<Problem> {
                 )),
                 _ => {
                     let cure = if facts.archive_only {
-                        format!("ask for {}", Choice::ArchiveCertificates)
+                        format!("request {}", Choice::ArchiveCertificates)
                     } else {
                         format!(
-                            "ask for {}, or put client.root.crt and client.root.key of the cluster's CA there before starting",
+                            "request {}, or put client.root.crt and client.root.key of the cluster's CA there before starting",
                             Choice::IssueCertificates
                         )
                     };
@@ -176,9 +177,10 @@ pub(super) fn advertised(cx: &Context<'_>) -> Vec<Problem> {
         let sql = entry.sql_address.as_ref().map(|sql| (sql, " for SQL", "advertise_sql_addr"));
         let all = rpc.into_iter().chain(sql).filter(|(address, ..)| is_any(address.host()));
         found.extend(all.map(|(address, what, field)| {
-            Problem::new(format!("host {host} would advertise {address}{what}, which nobody can dial")).cure(
-                format!("give the host the address at which the others reach it ({field} = \"HOST:PORT\")"),
-            )
+            Problem::new(format!(
+                "host {host} would advertise {address}{what}, which other nodes cannot connect to"
+            ))
+            .cure(format!("give the host the address at which the others reach it ({field} = \"HOST:PORT\")"))
         }));
     }
     found
@@ -203,7 +205,7 @@ pub(super) fn address(cx: &Context<'_>) -> Vec<Problem> {
                 // Refused by a check of its own.
                 return None;
             } else if let (true, Some(other)) = (is_loopback(address), others_dial) {
-                format!("host {host} would advertise {address}, which {other} cannot dial")
+                format!("host {host} would advertise {address}, which {other} cannot connect to")
             } else {
                 return None;
             };
@@ -222,13 +224,14 @@ pub(super) fn listen_address(cx: &Context<'_>) -> Vec<Problem> {
         let own = new.machine.addresses.known()?.iter().filter(|network| !network.ip.is_loopback());
         let host = new.host;
         let message = format!(
-            "the node of host {host} is to listen at {}, and the machine on which it would be started has no such address",
+            "the node on host {host} would listen at {}, but that machine has no such address",
             foreign.join(", ")
         );
         (!foreign.is_empty()).then(|| {
             Problem::new(message)
                 .evidence(super::some(own.map(|n| format!("it has {n}")), cx.policy.list_ranges))
-                .cure("correct the address (an address that is translated on the way is the one to advertise, not the one to listen at), or how the host is reached: its commands may arrive on another machine")
+                .cure("correct the address (behind NAT, advertise the public address and listen at the private one), or check that \
+                    commands reach the right machine")
                 .retry(Retry::WhenFactChanges(format!("addresses of host {host}")))
         })
     })
@@ -243,7 +246,7 @@ pub(super) fn reused(cx: &Context<'_>) -> Vec<Problem> {
             let address = &cx.request.inventory.hosts.get(host)?.address;
             let former: Vec<String> = cx.hosts.removed_from(host).iter().map(|n| n.id.to_string()).collect();
             let message = format!(
-                "host {host} takes {address}, formerly of removed {}: the new node gets an id of its own",
+                "host {host} reuses {address}, the address of removed {}; the new node gets a new id",
                 former.join(", ")
             );
             (!former.is_empty()).then(|| Problem::new(message))

@@ -100,12 +100,12 @@ pub(super) fn mode(cx: &Context<'_>) -> Vec<Problem> {
             let word = |secure| if secure { "secure" } else { "insecure" };
             found.push(
                 Problem::new(format!(
-                    "host {host} is installed {}, and described as {}",
+                    "host {host} is installed {}, but configured as {}",
                     word(installed.secure()),
                     word(new.facts.secure)
                 ))
                 .evidence([format!("{MODE_FILE}, line 8: {}", installed.security)])
-                .cure("install the host as the cluster runs: a node of the other kind waits for hours and never joins")
+                .cure("install the host as the cluster runs: a node with the other security mode never joins")
                 .retry(new.changes("MODE file")),
             );
         }
@@ -161,12 +161,11 @@ pub(super) fn running(cx: &Context<'_>) -> Vec<Problem> {
                 Some(node) => {
                     format!("that is {} of this cluster: leave it alone, and name another host", node.id)
                 }
-                None => "look which cluster it serves; end it only if that is none, and name another host \
-                         otherwise"
+                None => "check which cluster it belongs to; stop it only if it has none, and otherwise name another host"
                     .to_owned(),
             };
             found.push(
-                Problem::new(format!("KWDB runs on host {host} already"))
+                Problem::new(format!("KWDB is already running on host {host}"))
                     .evidence(lines)
                     .cure(cure)
                     .retry(new.changes("processes")),
@@ -185,7 +184,7 @@ pub(super) fn unit_disabled(cx: &Context<'_>) -> Vec<Problem> {
         {
             found.push(
                 Problem::new(format!(
-                    "the unit that starts the node of host {} is disabled, so that a reboot would not bring it back",
+                    "the unit that starts the node of host {} is disabled, so the node would not start after a reboot",
                     new.host
                 ))
                 .cure("systemctl enable it there, unless that is wanted"),
@@ -201,9 +200,12 @@ pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
         let machine = new.machine;
         if let Some(fault) = &machine.output_fault {
             found.push(
-                Problem::new(format!("the output of the start on host {} cannot be written: {fault}", new.host))
-                    .cure("make the directory for the user that commands run as, or give the host another output_file")
-                    .retry(new.changes("directory of output_file")),
+                Problem::new(format!(
+                    "the output of the start on host {} cannot be written: {fault}",
+                    new.host
+                ))
+                .cure("create the directory for the login, or give the host another output_file")
+                .retry(new.changes("directory of output_file")),
             );
         }
         // A service starts the node as somebody else, for whom nothing was tried: the rights tell.
@@ -224,13 +226,12 @@ pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
                 None => machine.user.to_string(),
             };
             found.push(
-                Problem::new(format!(
-                    "no file can be made in store directories of host {} by {who}",
-                    new.host
-                ))
-                .evidence(lines)
-                .cure("make the directory and give it to the user that runs kwbase, or run as another user")
-                .retry(new.changes("writable")),
+                Problem::new(format!("the store directories of host {} are not writable by {who}", new.host))
+                    .evidence(lines)
+                    .cure(
+                        "make the directory and give it to the user that runs kwbase, or run as another user",
+                    )
+                    .retry(new.changes("writable")),
             );
         }
     }
@@ -321,7 +322,7 @@ pub(super) fn open_files(cx: &Context<'_>) -> Vec<Problem> {
                 "a session on host {host} may open {hard} files, and kwbase does not start below {least}"
             ))
             .cure(format!(
-                "raise the hard limit of open files (nofile) for the user that runs kwbase, or start the node by {UNIT}, which sets it"
+                "raise the hard limit of open files (nofile) for the user that runs kwbase, or start the node with {UNIT}, which sets it"
             ))
             .retry(new.changes("limit of open files")),
         )
@@ -365,7 +366,7 @@ pub(super) fn limits(cx: &Context<'_>) -> Vec<Problem> {
         Problem::new(format!("limits of {which} {hosts} are lower than KWDB's service sets them"))
             .evidence(lines)
             .cure(format!(
-                "raise them for the user that runs kwbase, or start the node by {UNIT}, which sets them"
+                "raise them for the user that runs kwbase, or start the node with {UNIT}, which sets them"
             ))
     };
     found.into_iter().map(problem).collect()
@@ -425,7 +426,8 @@ fn clock_problem(cx: &Context<'_>, skewed: Skewed<'_>) -> Problem {
     );
     Problem::new(message)
         .evidence(skewed.far)
-        .cure("set up time synchronisation (chrony, ntp): a node ends itself when its clock is 80 % of the maximum offset (500 ms) off those of half the others")
+        .cure("set up time synchronisation (chrony, ntp): a node shuts down if its clock differs from half of the others by 80 % of the \
+            maximum offset (500 ms)")
         .retry(Retry::WhenFactChanges(format!("the clock of host {}", skewed.host)))
 }
 
@@ -444,9 +446,9 @@ pub(super) fn leftovers(cx: &Context<'_>) -> Vec<Problem> {
         let machine = facts.known().and_then(|f| f.machine.as_deref());
         for left in machine.and_then(|m| m.leftovers.known()).into_iter().flatten() {
             let what = if left.path.ends_with("/before-join") {
-                ", kept aside by a deploy.sh join that goes on or was cut off: an undo or the next join puts it back"
+                ", saved by a running or interrupted deploy.sh join; an undo or the next join restores it"
             } else if left.is_temporary() {
-                ", by its name of an operation that goes on or was cut off: going on with it removes it, or the next operation"
+                ", left by a running or interrupted operation; resuming it or the next operation removes it"
             } else {
                 ""
             };
@@ -460,9 +462,9 @@ pub(super) fn leftovers(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     vec![
-        Problem::new("what may hold private keys, a certificate authority's among them, lies about on hosts")
+        Problem::new("hosts have leftover files that may contain private keys, including a CA's")
             .evidence(super::some(lines, cx.policy.list_ranges))
-            .cure("keep the authority's key in one safe place, and remove these once no operation goes on"),
+            .cure("keep the CA's key in one safe place, and remove these files when no operation is running"),
     ]
 }
 
@@ -471,7 +473,7 @@ pub(super) fn untold(cx: &Context<'_>) -> Vec<Problem> {
     for host in &cx.change.add {
         let Some(Fact::Known(facts)) = cx.obs.hosts.get(host) else { continue };
         let mut lines = match &facts.machine {
-            None => vec!["its machine was not looked at".to_owned()],
+            None => vec!["its machine was not inspected".to_owned()],
             Some(machine) => machine.unknowns(),
         };
         lines.extend(super::certificates::untold(cx, facts));
@@ -479,7 +481,7 @@ pub(super) fn untold(cx: &Context<'_>) -> Vec<Problem> {
         lines.extend(super::network::untold(cx, host));
         if !lines.is_empty() {
             found.push(
-                Problem::new(format!("not everything about host {host} could be told"))
+                Problem::new(format!("some facts about host {host} could not be read"))
                     .evidence(super::some(lines, cx.policy.list_ranges)),
             );
         }

@@ -26,13 +26,13 @@ pub(super) fn said(cx: &Context<'_>) -> Vec<Problem> {
         }
         _ if !cx.leaving.is_empty() => format!("nodes are marked, counted and stopped by {means}"),
         Means::AdminRpc { why, .. } => {
-            format!("new nodes say by the admin RPC whether they are ready ({why})")
+            format!("new nodes report their readiness through the admin RPC ({why})")
         }
         Means::CommandLine { why, .. } => format!("whether new nodes are ready is judged by SQL ({why})"),
     };
     let more = |means: &Means| {
         let by_owner = |(node, host): (&Node, &HostName)| {
-            format!("node {} is stopped by what owns its process, by a command on host {host}", node.id.0)
+            format!("node {} is stopped through its service manager on host {host}", node.id.0)
         };
         let scripted = |host: &HostName| script::of(cx, host).is_some();
         let joins = cx.change.add.iter().filter(|host| scripted(host));
@@ -50,8 +50,7 @@ pub(super) fn said(cx: &Context<'_>) -> Vec<Problem> {
         }
         if matches!(means, Means::CommandLine { .. }) && cx.request.options.pace == Pace::Full {
             lines.push(
-                "the pace is the servers' own: only the admin RPC can ask them to look at ranges sooner"
-                    .to_owned(),
+                "replicas move at KWDB's own pace, because a faster pace needs the admin RPC".to_owned(),
             );
         }
         lines
@@ -65,7 +64,7 @@ fn why_not(cx: &Context<'_>, facts: &HostFacts) -> Option<String> {
         let dir = facts.certificates();
         let theirs = dir.map(|dir| dir.certificate("client.root.crt"));
         if theirs.is_some_and(|theirs| theirs.known().is_some_and(|c| c.fingerprint == *refused)) {
-            return Some("its client.root.crt is the very certificate that a member refused".to_owned());
+            return Some("its client.root.crt is the same certificate that a member refused".to_owned());
         }
     }
     match (&facts.build, &facts.can_authenticate) {
@@ -87,8 +86,7 @@ pub(super) fn stopping(cx: &Context<'_>) -> Vec<Problem> {
     }
     let problem = |node: NodeId, host: &HostName, why: &str, cure: &str| {
         let message = format!(
-            "the process of node {} belongs to a service of host {host}, where nothing can ask the cluster before it is \
-             stopped",
+            "the process of node {} belongs to a service on host {host}, but that host cannot query the cluster before the stop",
             node.0
         );
         Problem::new(message)
@@ -101,13 +99,14 @@ pub(super) fn stopping(cx: &Context<'_>) -> Vec<Problem> {
     for (node, host) in owned(cx) {
         match cx.obs.hosts.get(host) {
             Some(Fact::Known(facts)) => {
-                let cure = "put kwbase there, on a secure cluster client.root.crt and client.root.key too";
+                let cure =
+                    "install kwbase there, and on a secure cluster also client.root.crt and client.root.key";
                 found.extend(why_not(cx, facts).map(|why| problem(node.id, host, &why, cure)));
             }
             // A node that is down needs no stop, and its host may be gone for good.
             _ if node.is_live == Fact::Known(false) => {}
-            Some(Fact::Unknown(why)) => found.push(problem(node.id, host, why, "mend what the reason names")),
-            None => found.push(problem(node.id, host, "it was not looked at", "look at it")),
+            Some(Fact::Unknown(why)) => found.push(problem(node.id, host, why, "fix that error")),
+            None => found.push(problem(node.id, host, "it was not inspected", "inspect it")),
         }
     }
     found
@@ -118,7 +117,7 @@ fn cannot_mark_in_turn(cx: &Context<'_>) -> Vec<String> {
     let later = cx.at_first.iter().filter_map(|node| cx.hosts.host_of(node));
     let all = later.chain(&cx.change.add);
     let why = |host: &HostName| match cx.obs.hosts.get(host) {
-        None => Some("it was not looked at".to_owned()),
+        None => Some("it was not inspected".to_owned()),
         Some(Fact::Unknown(why)) => Some(why.clone()),
         // Certificates that are asked for are there before anything is marked.
         Some(Fact::Known(facts)) if authority::wanted(cx) && cx.change.add.contains(host) => {
@@ -138,12 +137,12 @@ pub(super) fn marking(cx: &Context<'_>) -> Vec<Problem> {
     for node in &cx.staying {
         match cx.hosts.host_of(node) {
             Some(host) => hosts.push(host),
-            None => lines.push(format!("{}: its host is not described", node.id)),
+            None => lines.push(format!("{}: its host is not configured", node.id)),
         }
     }
     for host in hosts.into_iter().chain(&cx.request.inventory.control) {
         match cx.obs.hosts.get(host) {
-            None => lines.push(format!("{host}: it was not looked at")),
+            None => lines.push(format!("{host}: it was not inspected")),
             Some(Fact::Unknown(why)) => lines.push(format!("{host}: {why}")),
             Some(Fact::Known(facts)) => match why_not(cx, facts) {
                 Some(why) => lines.push(format!("{host}: {why}")),
@@ -159,9 +158,10 @@ pub(super) fn marking(cx: &Context<'_>) -> Vec<Problem> {
         lines.extend(missing);
     }
     vec![
-        Problem::new("no host of a member that stays, nor a control host, can run kwbase node decommission as root")
+        Problem::new("neither the host of a remaining member nor a control host can run kwbase node decommission as root")
             .evidence(lines)
-            .cure("describe the host of a member that stays, with kwbase and, on a secure cluster, client.root.crt and client.root.key there")
+            .cure("configure the host of a remaining member, with kwbase and, on a secure cluster, client.root.crt and client.root.key \
+                there")
             .retry(Retry::WhenFactChanges("hosts of the members that stay".to_owned())),
     ]
 }

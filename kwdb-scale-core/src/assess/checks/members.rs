@@ -27,7 +27,7 @@ pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
                 .or_else(|| n.replicas.why_unknown().map(str::to_owned))
                 .unwrap_or_else(|| "its liveness row is incomplete".to_owned());
             Problem::new(format!(
-                "whether {} is a member, leaving, removed or dead cannot be told: {why}",
+                "cannot determine if {} is a member, leaving, removed or dead: {why}",
                 name(n)
             ))
             .retry(Retry::WhenFactChanges(format!("liveness and ranges of {}", n.id)))
@@ -49,7 +49,7 @@ pub(super) fn described(cx: &Context<'_>) -> Vec<Problem> {
             let why = facts.iter().find_map(|(_, why)| *why)?;
             Some(
                 Problem::new(format!("{} of {} is unknown: {why}", missing.join(", "), n.id))
-                    .cure("wait until gossip has spread its descriptor")
+                    .cure("wait a few seconds for gossip to reach all nodes")
                     .after_secs(10),
             )
         })
@@ -63,7 +63,7 @@ pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
             NodeClass::Dead => found.push(
                 Problem::new(format!("{} is down", name(node)))
                     .evidence(liveness(node))
-                    .cure(format!("start it again on its own store{}", if_gone(cx)))
+                    .cure(format!("restart it with its existing store{}", if_gone(cx)))
                     .remedies(gone::remedies(cx))
                     .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
             ),
@@ -72,7 +72,7 @@ pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
                 Fact::Known(false) => found.push(
                     Problem::new(format!("{} is not alive", name(node)))
                         .evidence(liveness(node))
-                        .cure("look at its process and its network; a flap passes within seconds")
+                        .cure("check its process and its network; a brief outage clears within seconds")
                         .after_secs(10),
                 ),
                 Fact::Unknown(why) => found
@@ -91,7 +91,7 @@ fn liveness(node: &Node) -> Vec<String> {
 /// The way out where a machine does not come back.
 fn if_gone(cx: &Context<'_>) -> String {
     if cx.single_replica() {
-        return "; if its machine will not come back, only a backup has what it held".to_owned();
+        return "; if its machine will not come back, its data must be restored from a backup".to_owned();
     }
     format!("; if its machine will not come back: {}", gone::ways_out(cx))
 }
@@ -102,12 +102,12 @@ pub(super) fn target_alive(cx: &Context<'_>) -> Vec<Problem> {
         .filter(|n| n.class == NodeClass::Dead && !cx.is_gone())
         .map(|n| {
             Problem::new(format!(
-                "{} is to leave but is down; a dead node is removed only where it is stated that its machine is gone",
+                "{} is down, and a dead node is removed only if you state that its machine is gone",
                 name(n)
             ))
             .evidence(liveness(n))
-            .cure(format!("start it again on its own store, then scale in{}", if_gone(cx)))
-.remedies(gone::remedies(cx))
+            .cure(format!("restart it with its existing store, then scale in{}", if_gone(cx)))
+            .remedies(gone::remedies(cx))
             .retry(Retry::WhenFactChanges(format!("liveness of {}", n.id)))
         })
         .collect()
@@ -122,7 +122,7 @@ pub(super) fn draining(cx: &Context<'_>) -> Vec<Problem> {
             Fact::Known(true) if n.is_drained() => None,
             Fact::Known(true) => Some(
                 Problem::new(format!("{} is draining", name(n)))
-                    .cure("let it stop and start it again: a drain cannot be undone otherwise")
+                    .cure("restart it, which is the only way to end a drain")
                     .retry(Retry::WhenFactChanges(format!("draining of {}", n.id))),
             ),
             Fact::Unknown(why) => {
@@ -159,9 +159,9 @@ pub(super) fn leaving(cx: &Context<'_>) -> Vec<Problem> {
         // A dead one that is marked already is removed all the same.
         .filter(|n| !(n.is_drained() || cx.states_gone(n) && is_down(cx.obs, n)))
         .map(|n| {
-            Problem::new(format!("{} is being decommissioned already", name(n)))
+            Problem::new(format!("{} is already being decommissioned", name(n)))
                 .evidence([format!("replicas left: {}", n.replicas)])
-                .cure("resume the operation that marked it, or wait; or take back its mark")
+                .cure("wait, resume the operation that marked it, or recommission it")
                 .remedies([Remedy::Recommission(marked(cx, false))])
                 .retry(Retry::WhenFactChanges(format!("class of {}", n.id)))
         })
@@ -174,10 +174,10 @@ pub(super) fn drained(cx: &Context<'_>) -> Vec<Problem> {
         .filter(|n| n.is_drained() && !cx.change.remove.contains(&n.id))
         .map(|n| {
             Problem::new(format!(
-                "{} is decommissioned and holds no replica, but runs: it was left so, or a removed node was started again on its old store",
+                "{} is decommissioned and empty, but still running; it was left running, or restarted with its old store",
                 name(n)
             ))
-            .cure(format!("stop it by a scale-in of {}; or take back its mark", n.id))
+            .cure(format!("stop it with a scale-in of {}, or recommission it", n.id))
 .remedies(Remedy::for_empty(cx.obs, marked(cx, true)))
         })
         .collect()
@@ -187,7 +187,7 @@ pub(super) fn start_mode(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.mode, "the start mode of the cluster", |mode| match mode {
         StartMode::MultiReplica | StartMode::SingleReplica => Vec::new(),
         StartMode::SingleNode => vec![
-            Problem::new("the cluster runs with start-single-node, which is never scaled")
+            Problem::new("the cluster runs with start-single-node, which cannot be scaled")
                 .cure("make a cluster with kwbase start and move the data there")
                 .retry(Retry::Never),
         ],

@@ -167,12 +167,12 @@ static CATALOGUE: &[Check] = table! {
     TARGETS, [REFUSE REFUSE REFUSE REFUSE], by_resolve,
         "the leaving nodes exist, each named once", PAGE;
     HOSTS, [REFUSE REFUSE REFUSE REFUSE], by_resolve,
-        "the new hosts are described, each named once, and their addresses are free", "two liveness rows may share one address (observed)";
+        "the new hosts are configured, each named once, and their addresses are free", "two liveness rows may share one address (observed)";
     ALREADY, [INFO INFO INFO INFO], by_resolve,
         "parts of the request that are done already", "requests are idempotent";
     // The cluster.
     "cluster-readable", [REFUSE REFUSE REFUSE WARN], cluster::readable,
-        "the cluster answers, is initialised, and tells its id", PAGE;
+        "the cluster answers, is initialised, and reports its id", PAGE;
     "admin-role", [REFUSE REFUSE REFUSE WARN], cluster::admin,
         "the user has the admin role", "kwdb_internal tables need it (sql/authorization.go)";
     "gateways-agree", [REFUSE REFUSE REFUSE WARN], cluster::agree,
@@ -183,7 +183,7 @@ static CATALOGUE: &[Check] = table! {
         "the clocks of the gateways agree", "nodes end themselves at 80 % of --max-offset (500 ms)";
     // The members.
     "members-known", [REFUSE REFUSE REFUSE WARN], members::known,
-        "it is clear of every node whether it is a member", "unknown is never a pass";
+        "the membership of every node is known", "unknown is never a pass";
     "members-described", [REFUSE REFUSE REFUSE NO], members::described,
         "address, locality, start mode and release of every live node are known", "gossip may lack a descriptor (kwdb_internal.go)";
     "members-alive", [WARN REFUSE REFUSE WARN], members::alive,
@@ -193,7 +193,7 @@ static CATALOGUE: &[Check] = table! {
     "gone-down", [NO REFUSE REFUSE NO], gone::down,
         "nodes of lost machines are down for every member, and no host shows their process", "liveness records expire 9 to 15 s after a death; a node that is cut off comes back";
     "gone-unheard", [NO WARN WARN NO], gone::unheard,
-        "before dead nodes are removed, every remaining member has told its view of liveness", "the allocator counts members by each store's own cache (node_liveness.go)";
+        "before dead nodes are removed, every remaining member has reported its view of liveness", "the allocator counts members by each store's own cache (node_liveness.go)";
     "gone-known", [NO INFO INFO NO], gone::known,
         "every remaining member knows that the stores of dead nodes are dead; one that started later learns it after `server.time_until_store_dead`", "getStoreDetailLocked (store_pool.go)";
     "gone-last-copy", [NO WARN WARN NO], gone::last_copy,
@@ -258,9 +258,9 @@ static CATALOGUE: &[Check] = table! {
         "the same with `--streams ignore` or `--gone`, or if streams are not reported", "a repair must not wait";
     // New hosts.
     "host-facts", [REFUSE NO REFUSE NO], hosts::facts,
-        "every new host could be looked at", "unknown is never a pass";
+        "every new host could be inspected", "unknown is never a pass";
     "hosts-of-members", [WARN WARN WARN NO], hosts::others,
-        "every host of a member and the `control_host` could be looked at", "unknown is never a pass";
+        "every host of a member and the `control_host` could be inspected", "unknown is never a pass";
     "host-store-empty", [REFUSE NO REFUSE NO], stores::store_empty,
         "the store of a new host is absent or empty", PAGE;
     "old-data", [WARN NO WARN NO], stores::old_data,
@@ -286,7 +286,7 @@ static CATALOGUE: &[Check] = table! {
     "host-advertised", [REFUSE NO REFUSE NO], hosts::advertised,
         "a new host does not advertise an address such as 0.0.0.0", "--advertise-addr, --advertise-sql-addr";
     "host-address", [WARN NO WARN NO], hosts::address,
-        "the others can dial a new host's address", "--advertise-addr";
+        "the other nodes can connect to a new host's address", "--advertise-addr";
     "host-listen-address", [REFUSE NO REFUSE NO], hosts::listen_address,
         "a new host has the addresses at which its node is to listen", "a node that cannot listen ends at its start (bind: cannot assign requested address)";
     "host-mode", [REFUSE NO REFUSE NO], machine::mode,
@@ -324,15 +324,15 @@ static CATALOGUE: &[Check] = table! {
     "host-clock", [WARN NO WARN NO], machine::clock,
         "a new host's clock agrees with those of the members' hosts", "nodes end themselves at 80 % of --max-offset (500 ms)";
     "host-certificates-end", [WARN NO WARN NO], certificates::ending,
-        "no certificate of a new host ends within 30 days", "a node does not start with one that has ended";
+        "no certificate of a new host expires within 30 days", "a node does not start with one that has ended";
     "ca-key-last", [NO REFUSE REFUSE NO], holders::last_holder,
         "no leaving host may hold the only copy of the CA's private key, or of the installer's `NODE` file", "only the initial deployment node has them (KWDB deployment pages)";
     "ca-key-unseen", [NO WARN WARN NO], holders::unseen_dead,
-        "no dead node's host, which cannot be looked at, may hold the only copy of the CA's private key", "unknown is never a pass; a dead machine may be gone for good";
+        "no dead node's host, which cannot be inspected, may hold the only copy of the CA's private key", "unknown is never a pass; a dead machine may be gone for good";
     "ca-key-open", [WARN WARN WARN NO], certificates::open_keys,
-        "not everybody on a host can read the CA's private key", "KWDB page tells to chmod it for the transfer";
+        "not every user of a host can read the CA's private key", "KWDB page tells to chmod it for the transfer";
     "host-leftovers", [WARN WARN WARN NO], machine::leftovers,
-        "no copy of a private key and no temporary certificates lie about on a host", "/tmp/kaiwudb_certs, kaiwudb_certs.tar.gz (KWDB pages); <certs_dir>.new-*, .gone-*, kwdb-scale-* (ours)";
+        "no host has leftover private keys or temporary certificates", "/tmp/kaiwudb_certs, kaiwudb_certs.tar.gz (KWDB pages); <certs_dir>.new-*, .gone-*, kwdb-scale-* (ours)";
     "host-untold", [INFO NO INFO NO], machine::untold,
         "what could not be read on a new host", "unknown is never a pass";
     "address-reused", [INFO NO INFO NO], hosts::reused,
@@ -346,7 +346,8 @@ static CATALOGUE: &[Check] = table! {
     "stopping-host", [NO REFUSE REFUSE NO], means::stopping,
         "if a unit or a container keeps a leaving node: its host has `kwbase` and the certificate of root", "the stop asks a member that stays at the last moment, from there";
     "process-owner", [REFUSE REFUSE REFUSE NO], owner::owners,
-        "the unit or container of a node is described and exists; that of a new node starts it as described and joins a member; nothing starts a leaving node again", "systemd, or the engine, starts and stops it by that name";
+        "the unit or container of a node is configured and exists; that of a new node starts it as configured and joins a member; \
+         nothing starts a leaving node again", "systemd, or the engine, starts and stops it by that name";
     "means", [INFO INFO INFO NO], means::said,
         "how nodes are decommissioned and stopped, and why so", "the caller's configuration";
     // Disks.

@@ -38,15 +38,19 @@ fn problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec<Problem> {
     };
     let mut down = cx.obs.of_class(NodeClass::Member).filter(|node| node.is_live == Fact::Known(false));
     let cure = match down.find(|node| all.iter().any(|way| fault(cx, way).is_some() && is_to(way, node))) {
-        Some(node) => format!("{} is not alive: start it again, or ask again in 15 s", node.id),
-        None => "if a node ended just now, ask again in 15 s; else open the ports in the firewalls both ways, and look whether each node \
-                 advertises an address that the others can dial".to_owned(),
+        Some(node) => format!("{} is not alive: restart it, or try again in 15 s", node.id),
+        None => "if a node has just stopped, try again in 15 s; otherwise open the ports in both directions, and check that each node \
+            advertises a reachable address".to_owned(),
     };
     vec![
-        Problem::new(format!("{} of {} ways between new hosts and members are shut", lines.len(), all.len()))
-            .evidence(super::some(lines, cx.policy.list_ranges))
-            .cure(cure)
-            .retry(Retry::WhenFactChanges("ways between new hosts and members".to_owned())),
+        Problem::new(format!(
+            "{} of {} connections between new hosts and members failed",
+            lines.len(),
+            all.len()
+        ))
+        .evidence(super::some(lines, cx.policy.list_ranges))
+        .cure(cure)
+        .retry(Retry::WhenFactChanges("ways between new hosts and members".to_owned())),
     ]
 }
 
@@ -73,10 +77,10 @@ pub(super) fn untold(cx: &Context<'_>, host: &HostName) -> Vec<String> {
     let ways: Vec<&Reach> = cx.obs.reach.iter().filter(is_own).collect();
     let mut lines: Vec<String> = Vec::new();
     if !ways.iter().any(|w| w.from == *host) {
-        lines.push("which members it reaches was not tried".to_owned());
+        lines.push("connections from it to the members were not tested".to_owned());
     }
     if !ways.iter().any(|w| w.from != *host) {
-        lines.push("which members reach it was not tried".to_owned());
+        lines.push("connections from the members to it were not tested".to_owned());
     }
     lines.extend(ways.iter().filter_map(|w| match &w.state {
         Fact::Unknown(why) => Some(format!("from host {} to {} ({}): {why}", w.from, w.to, w.service)),

@@ -45,7 +45,7 @@ pub(super) fn redistribution(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     let effect = format!(
-        "{TS_REBALANCE} = false stops most balancing of time-series ranges; relational ranges, repair and decommissioning go on"
+        "{TS_REBALANCE} = false stops most balancing of time-series ranges; relational ranges, repair and decommissioning continue"
     );
     note(match cx.request.options.redistribution {
         Redistribution::Leave => {
@@ -77,7 +77,7 @@ pub(super) fn clients(cx: &Context<'_>) -> Vec<Problem> {
         }
         Finish::LeaveDrained => "it stays running and serving until it is quit (the page's optional step)",
     };
-    note(format!("a decommissioning node goes on serving SQL; {stop}"))
+    note(format!("a decommissioning node keeps serving SQL; {stop}"))
 }
 
 /// Replicas that will move when nodes with `counts` leave `at_a_time`, of a cluster with `members` live nodes: those of
@@ -124,8 +124,8 @@ pub(super) fn moves(cx: &Context<'_>) -> Vec<Problem> {
             percent(asked, together)
         )),
         _ => note(format!(
-            "about {together} replicas will move with all {all} nodes marked together; one node at a time about {} would \
-             ({} % more), and small data takes about twice the time then",
+            "about {together} replicas will move with all {all} nodes marked together; one node at a time would move about {} ({} % \
+             more), and take about twice as long on small data",
             expected(1),
             percent(expected(1), together)
         )),

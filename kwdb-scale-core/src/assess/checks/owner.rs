@@ -97,8 +97,8 @@ fn keeper(facts: &HostFacts) -> Option<(String, String)> {
 /// Why the node that one starts would not be the described one, or none of the cluster, and the cure.
 fn astray(cx: &Context<'_>, facts: &HostFacts, there: &There<'_>) -> Option<(String, &'static str)> {
     let Some(described) = facts.machine.as_deref().and_then(|m| m.described.as_ref()) else {
-        let what = "was not held against the description of its host".to_owned();
-        return Some((what, "look at the host again"));
+        let what = "was not compared with the host's configuration".to_owned();
+        return Some((what, "inspect the host again"));
     };
     let lives = |n: &&Node| n.class == NodeClass::Member && n.is_live != Fact::Known(false);
     StartLine::fault(there.starts, described, facts.secure, cx.mode.known(), |address| {
@@ -120,7 +120,7 @@ fn absent(host: &HostName, owned: &Owned<'_>, cure: &str) -> Option<Problem> {
         Fact::Known(None) => Some(Problem::new(format!("host {host} has no {owner}")).cure(cure)),
         Fact::Unknown(why) => {
             Some(Problem::unknown(&format!("the state of {owner} on host {host}"), why).cure(format!(
-                "check the owner of host {host} in its description, and that {keeper} runs there"
+                "check the owner of host {host} in the configuration, and that {keeper} runs there"
             )))
         }
     }
@@ -139,8 +139,7 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
             Owner::Systemd { .. } | Owner::Quit | Owner::Pid => "",
         };
         let cure = format!(
-            "make it there with the node's whole command line and the members to join{made}, or correct the name in the description of \
-             host {}",
+            "create it with the node's full command line, including --join{made}, or correct its name in the configuration of host {}",
             new.host
         );
         let retry = || retry(new.host, owned.owner);
@@ -163,10 +162,10 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
                 if node.is_live != Fact::Known(false) && !cx.obs.owned.contains(host) =>
             {
                 found.push(
-                    Problem::unknown(&format!("what starts node {} on host {host} again after its stop", node.id.0), why)
+                    Problem::unknown(&format!("whether a service would restart node {} on host {host}", node.id.0), why)
                         .cure(format!(
-                            "let host {host} be reached; or empty the node and leave it running (finish: leave-drained); or take the host \
-                             out of the description, and see by hand that nothing starts the node there again"
+                            "make host {host} reachable; or empty the node and leave it running (finish: leave-drained); or remove the \
+                             host from the configuration, and make sure yourself that nothing restarts the node"
                         ))
                         .retry(Retry::WhenFactChanges(format!("facts of host {host}"))),
                 );
@@ -181,27 +180,28 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
                     "host {host} does not confirm {}: its store {} is that of {}",
                     node.id, store.path, other.id
                 ))
-                .cure(format!("correct how host {host} is reached, or its stores, in its description"))
+                .cure(format!("correct how host {host} is reached, or its stores, in the configuration"))
                 .retry(Retry::WhenFactChanges(format!("store of host {host}"))),
             );
             continue;
         }
         if let Some(why) = unfound(facts).filter(|_| node.is_live != Fact::Known(false)) {
             found.push(
-                Problem::new(format!("the process of {} is not found on host {host}, so its stop would end nothing: {why}", node.id))
-                    .cure(format!("correct the stores of host {host} in its description, or leave its owner out: kwbase quit stops it then"))
+                Problem::new(format!("the process of {} is not found on host {host}, so it cannot be stopped: {why}", node.id))
+                    .cure(format!("correct the stores of host {host} in the configuration, or remove its owner to stop it with kwbase \
+                        quit"))
                     .retry(Retry::WhenFactChanges(format!("processes of host {host}"))),
             );
         }
         let Some((keeper, described)) = keeper(facts) else { continue };
         let message = format!(
-            "the process of node {} belongs to {keeper} of host {host}, which is described without an owner: stopped past it, the \
-             node comes back when that is started again, at the next boot at the latest",
+            "the process of node {} belongs to {keeper} of host {host}, but no owner is configured, so the node would be restarted after \
+             its stop, at the next boot at the latest",
             node.id.0
         );
         found.push(
             Problem::new(message)
-                .cure(format!("describe host {host} with {described}"))
+                .cure(format!("configure host {host} with {described}"))
                 .retry(Retry::WhenFactChanges(format!("owner of host {host}"))),
         );
     }
@@ -212,12 +212,12 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
         let Some(owned) = of(facts) else { continue };
         let owner = owned.owner;
         let problem = |message: String| Problem::new(message).retry(retry(host, owner));
-        let cure = format!("correct what owns the node on host {host} in its description");
+        let cure = format!("correct the owner of host {host} in the configuration");
         found.extend(absent(host, &owned, &cure).map(|p| p.retry(retry(host, owner))));
         let Fact::Known(Some(there)) = &owned.there else { continue };
         if !there.is_up {
             let message = format!(
-                "{owner} of host {host} is {}, and {} lives: its process is not in there",
+                "{owner} of host {host} is {}, but {} is alive, so it does not run there",
                 there.state, node.id
             );
             found.push(problem(message).cure(&cure));

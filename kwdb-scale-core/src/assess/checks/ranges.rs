@@ -62,8 +62,7 @@ pub(super) fn available(cx: &Context<'_>) -> Vec<Problem> {
         .evidence(some(health.unavailable.iter().map(|id| names.describe(*id)), cx.policy.list_ranges))
         .cure(match cx.is_gone() {
             true => format!(
-                "start enough of {} again on their own stores; where no majority of these ranges comes back, only a backup has \
-                 their data",
+                "restart enough of {} with their existing stores; a range that does not regain its quorum must be restored from a backup",
                 down.join(", ")
             ),
             false => format!("bring back the nodes that hold their replicas: {}", down.join(", ")),
@@ -103,17 +102,16 @@ pub(super) fn unclear(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     let message = format!(
-        "ranges of which it cannot be told whether they are under-replicated, because their table has zones of different factors, or was \
-         dropped: {} of {}",
+        "ranges that may be under-replicated, but whose table was dropped or has zones with different replication factors: {} of {}",
         health.unclear.len(),
         health.total
     );
     let mut lines = short(cx, &health.unclear);
     lines.push(match page_health(cx.obs, cx.policy.max_status_age) {
         Fact::Known(page) => {
-            format!("the page's own query counts {} under-replicated", page.under_replicated)
+            format!("the query in KWDB's manual counts {} under-replicated", page.under_replicated)
         }
-        Fact::Unknown(why) => format!("the page's own query: unknown ({why})"),
+        Fact::Unknown(why) => format!("the query in KWDB's manual: unknown ({why})"),
     });
     vec![Problem::new(message).evidence(lines)]
 }
@@ -154,7 +152,9 @@ pub(super) fn page(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     match page_health(cx.obs, cx.policy.max_status_age) {
-        Fact::Unknown(why) => vec![Problem::unknown("what the page's query says", &why).after_secs(15)],
+        Fact::Unknown(why) => {
+            vec![Problem::unknown("the result of the health query in KWDB's manual", &why).after_secs(15)]
+        }
         Fact::Known(sums) => {
             // Nor do the gauges tell what lacks only the replicas of dead nodes.
             let under = if cx.single_replica() || cx.is_gone() { 0 } else { sums.under_replicated };
@@ -163,10 +163,10 @@ pub(super) fn page(cx: &Context<'_>) -> Vec<Problem> {
             }
             vec![
                 Problem::new(format!(
-                    "the nodes' own gauges sum to {} unavailable and {under} under-replicated ranges",
+                    "the nodes' metrics report {} unavailable and {under} under-replicated ranges",
                     sums.unavailable
                 ))
-                .cure("wait until the cluster has replicated them; gauges lag up to 10 s")
+                .cure("wait until the cluster has replicated them; metrics lag by up to 10 s")
                 .after_secs(15),
             ]
         }
@@ -185,7 +185,7 @@ pub(super) fn fresh(cx: &Context<'_>) -> Vec<Problem> {
             stale.len()
         ))
         .evidence(stale.iter().map(|(node, why)| format!("{node} {why}")))
-        .cure("wait: a node writes its status every 10 s; if it lasts, look at that node")
+        .cure("wait: a node writes its status every 10 s; if this persists, check that node")
         .after_secs(15),
     ]
 }
@@ -196,11 +196,8 @@ pub(super) fn purgatory(cx: &Context<'_>) -> Vec<Problem> {
         .filter_map(|(node, store)| match store.status.replicate_purgatory {
             Some(0) => None,
             Some(stuck) => Some(
-                Problem::new(format!(
-                    "replicas of {} for which the allocator finds no place: {stuck}",
-                    node.id
-                ))
-                .evidence([format!("queue.replicate.purgatory of {} is {stuck}", store.id)]),
+                Problem::new(format!("replicas of {} that KWDB cannot place on any store: {stuck}", node.id))
+                    .evidence([format!("queue.replicate.purgatory of {} is {stuck}", store.id)]),
             ),
             None => Some(Problem::new(format!("queue.replicate.purgatory of {} is unknown: NULL", store.id))),
         })

@@ -48,14 +48,14 @@ pub(super) fn join(cx: &Context<'_>) -> Vec<Problem> {
         let hindered: Vec<String> = script.unusable.iter().chain(&script.unfit).cloned().collect();
         if !hindered.is_empty() {
             let message = format!("deploy.sh join cannot add a node on host {host}");
-            found.push(problem(message, hindered, host).cure("mend what is named"));
+            found.push(problem(message, hindered, host).cure("fix these problems"));
         }
         if script.archive == Some(false) && !authority::wanted(cx) {
             let message =
                 format!("the archive of certificates that deploy.sh join opens is not on host {host}");
             found.push(problem(message, [], host).cure(
                 format!(
-                    "ask for {}, or put kaiwudb_certs.tar.gz, with ca.crt and ca.key, where the script looks for it",
+                    "request {}, or put kaiwudb_certs.tar.gz, with ca.crt and ca.key, where the script looks for it",
                     Choice::ArchiveCertificates
                 ),
             ).choices([Choice::ArchiveCertificates]));
@@ -69,18 +69,17 @@ pub(super) fn join(cx: &Context<'_>) -> Vec<Problem> {
 /// never replaced, also where certificates are asked for.
 fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Problem> {
     let cure = if authority::wanted(cx) {
-        "move it away (installers before V3.1.0 leave one of the host's own authority there): the archive of the cluster's is \
-         put there then"
+        "move it away (installers before V3.1.0 leave one with the host's own CA there); the cluster's archive is then copied there"
             .to_owned()
     } else {
         format!(
-            "make it again, of ca.crt and ca.key of the cluster's CA, on the node that holds them; or move it away and ask for {}",
+            "recreate it from the cluster's ca.crt and ca.key; or move it away and request {}",
             Choice::ArchiveCertificates
         )
     };
     let choice = (!authority::wanted(cx)).then_some(Choice::ArchiveCertificates);
     if let Some(fault) = &script.archive_fault {
-        let message = format!("deploy.sh join cannot make certificates of the archive on host {host}");
+        let message = format!("deploy.sh join cannot make certificates from the archive on host {host}");
         return Some(problem(message, [fault.clone()], host).cure(cure).choices(choice));
     }
     let own = match &cx.obs.authority {
@@ -95,7 +94,7 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
                     .map(|(member, other)| format!("on host {member} ({})", brief(other))),
             }?;
             let message = format!(
-                "the archive of certificates on host {host} is of another authority ({}) than {other}",
+                "the archive of certificates on host {host} belongs to another CA ({}) than {other}",
                 brief(fingerprint)
             );
             Some(problem(message, [], host).cure(cure).choices(choice))
@@ -116,8 +115,8 @@ pub(super) fn untold(cx: &Context<'_>, host: &HostName) -> Option<String> {
 }
 
 /// How a host is described whose unit the script made, and whose node something else is to mark.
-const BY_KWBASE: &str = "describe the host with method = \"kwbase\", without install_dir and the other keys of deploy.sh, and \
-                         with owner = \"systemd\"";
+const BY_KWBASE: &str = "configure the host with method = \"kwbase\", without install_dir and the other keys of deploy.sh, and with \
+    owner = \"systemd\"";
 
 /// What keeps `decommission` from marking leaving nodes, and no others.
 pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
@@ -132,7 +131,7 @@ pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
         if !script.unusable.is_empty() {
             let message =
                 format!("deploy.sh decommission cannot be run on host {host} of node {}", node.id.0);
-            let cure = format!("mend what is named, or {BY_KWBASE}");
+            let cure = format!("fix these problems, or {BY_KWBASE}");
             found.push(problem(message, script.unusable.iter().cloned(), host).cure(cure));
         }
         let Some(address) = &script.address else { continue };
@@ -141,7 +140,7 @@ pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
             cx.staying.iter().copied().filter(|n| at(n)).map(|n| n.id.to_string()).collect();
         if !others.is_empty() {
             let message = format!(
-                "deploy.sh decommission on host {host} would mark {} besides: it marks every node at {address}",
+                "deploy.sh decommission on host {host} would also mark {}: it marks every node at {address}",
                 others.join(", ")
             );
             found.push(problem(message, [], host).cure(BY_KWBASE));

@@ -92,7 +92,7 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
     };
     let mut what = vec![format!("found: {}", first_names(names))];
     if !strange.is_empty() {
-        what.push(format!("none of them a store's: {}", first_names(&strange)));
+        what.push(format!("not KWDB's files: {}", first_names(&strange)));
     }
     let below: Vec<String> = store.mounted_below().map(str::to_owned).collect();
     if !below.is_empty() {
@@ -104,8 +104,8 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
     let ways = [(OldData::MoveAside, Choice::MoveOldData), (OldData::Delete, Choice::DeleteOldData)];
     let choice = ways.into_iter().find(|(fate, _)| clears(*fate)).map(|(_, choice)| choice);
     let how = match choice {
-        Some(choice) => format!("when its data is needed no more, {choice}"),
-        None => "look whose data it is; clear the directory by hand when it is needed no more, or name an empty one".to_owned(),
+        Some(choice) => format!("if its data is no longer needed, {choice}"),
+        None => "find out whose data it is; clear the directory yourself if it is no longer needed, or name an empty one".to_owned(),
     };
     Problem::new(format!("store {} of host {host} holds a node's files", store.path))
         .evidence(what)
@@ -123,13 +123,10 @@ fn strange(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[Strin
 
 /// A store directory that holds no node's files, but somebody's.
 fn strangers(host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
-    Problem::new(format!(
-        "store {} of host {host} is not empty, and what it holds is none of KWDB's",
-        store.path
-    ))
-    .evidence([format!("found: {}", first_names(names))])
-    .cure("move it away by hand, or name an empty directory as the store")
-    .retry(Retry::WhenFactChanges(format!("store of host {host}")))
+    Problem::new(format!("store {} of host {host} is not empty, and its files are not KWDB's", store.path))
+        .evidence([format!("found: {}", first_names(names))])
+        .cure("move it away by hand, or name an empty directory as the store")
+        .retry(Retry::WhenFactChanges(format!("store of host {host}")))
 }
 
 /// A container that does not run cannot be entered, and one that runs is no host for a new node.
@@ -232,17 +229,17 @@ fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<
         if !paths.is_empty() {
             found.push(
                 Problem::new(format!(
-                    "{} of host {host} holds a node's files, and no removed node had its address: whose they are is unknown",
+                    "{} of host {host} holds a node's files, but no removed node had its address, so their owner is unknown",
                     paths.join(", ")
                 ))
-                .cure("look whose data it is; if it is needed no more, clear the directory by hand"),
+                .cure("find out whose data it is, and clear the directory yourself if it is no longer needed"),
             );
         }
     }
     for path in old.in_use.iter().map(|store| &store.path).filter(|path| !may_be_cleared(path)) {
         found.push(
             Problem::new(format!(
-                "{path} of host {host} is no directory of a node's own; it is never cleared"
+                "{path} of host {host} is a system or shared directory, and is never cleared"
             ))
             .cure("give the node a directory of its own"),
         );
@@ -250,7 +247,7 @@ fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<
     for (path, real) in old.in_use.iter().filter_map(|store| Some((&store.path, store.leads_to.as_ref()?))) {
         found.push(
             Problem::new(format!(
-                "{path} of host {host} leads to {real}; what a link leads to is never cleared"
+                "{path} of host {host} leads to {real}; the target of a link is never cleared"
             ))
             .cure("name that directory itself as the store"),
         );
@@ -265,8 +262,7 @@ fn odd_names(host: &HostName, store: &StoreFacts) -> Option<Problem> {
         names.iter().filter(|n| n.contains(['\\', char::REPLACEMENT_CHARACTER])).cloned().collect();
     (!odd.is_empty()).then(|| {
         Problem::new(format!(
-            "{} of host {host} holds names that are no plain text, so it cannot be told whether they are what was \
-             consented to: {}",
+            "{} of host {host} has file names that are not plain text, so they cannot be compared with your consent: {}",
             store.path,
             first_names(&odd)
         ))
@@ -314,7 +310,7 @@ fn in_the_way(
                 names.iter().filter(|n| is_foreign(cx.obs, host, path, n)).map(String::as_str).collect();
             if !foreign.is_empty() {
                 let message = format!(
-                    "{path} of host {host} holds what no store of KWDB has, and would be deleted: {}",
+                    "{path} of host {host} has files that are not KWDB's, which would be deleted: {}",
                     foreign.join(", ")
                 );
                 found.push((message, "move it away by hand"));
@@ -322,14 +318,14 @@ fn in_the_way(
         } else if is_mounted(cx.obs, host, store) {
             let message =
                 format!("{path} of host {host} is a mount point, and cannot be moved aside as a whole");
-            found.push((message, "clear it by hand once nobody uses it"));
+            found.push((message, "clear it yourself once it is unused"));
         } else if store.unmovable {
             let above = match path.trim_end_matches('/').rsplit_once('/') {
                 Some((above, _)) if !above.is_empty() => above,
                 _ => "/",
             };
             let message = format!(
-                "{path} of host {host} cannot be moved aside: the user that commands run as there may not write in {above}"
+                "{path} of host {host} cannot be moved aside: the login has no write permission in {above}"
             );
             found.push((message, "let commands run as root there (sudo), or move it by hand"));
         }
@@ -373,8 +369,8 @@ fn mounted_below(host: &HostName, store: &StoreFacts, fate: OldData) -> Option<P
     };
     (!places.is_empty()).then(|| {
         Problem::new(format!("{path} of host {host} must not be cleared: {why}: {}", first_names(&places))).cure(
-            "look whose data that is, then unmount it and take it out of /etc/fstab; time-series data on a disk of its own lies \
-             outside the store (ts_store)",
+            "find out whose data that is, then unmount it and remove it from /etc/fstab; put a separate time-series disk outside the \
+             store (ts_store)",
         )
     })
 }

@@ -37,7 +37,7 @@ pub(super) fn name(node: &Node) -> String {
 
 /// What is wrong the reason says itself.
 pub(super) fn look_again(host: &HostName) -> String {
-    format!("mend what the reason names, and look at host {host} again")
+    format!("fix that error, then check host {host} again")
 }
 
 /// Returns `true` if marks are set by commands on hosts, as far as the caller says.

@@ -82,11 +82,8 @@ pub(super) fn shrinks(cx: &Context<'_>) -> Vec<Problem> {
     if lines.is_empty() {
         return Vec::new();
     }
-    let message = format!(
-        "zones whose ranges will keep fewer replicas on {} members: {}",
-        cx.counted_after(),
-        lines.len()
-    );
+    let message =
+        format!("zones that will have fewer replicas with {} members: {}", cx.counted_after(), lines.len());
     vec![Problem::new(message).evidence(lines)]
 }
 
@@ -95,11 +92,8 @@ pub(super) fn grows(cx: &Context<'_>) -> Vec<Problem> {
     if lines.is_empty() {
         return Vec::new();
     }
-    let message = format!(
-        "zones whose ranges will get more replicas on {} members: {}",
-        cx.counted_after(),
-        lines.len()
-    );
+    let message =
+        format!("zones that will have more replicas with {} members: {}", cx.counted_after(), lines.len());
     vec![Problem::new(message).evidence(lines)]
 }
 
@@ -125,7 +119,7 @@ fn hindrance(cx: &Context<'_>, groups: &[ConstraintGroup], factor: u32) -> Optio
     let may = |n: &&&Node| n.locality.known().is_some_and(|l| eligible(groups, factor, l));
     let able: Vec<_> = cx.staying.iter().filter(may).collect();
     if able.len() < usize::try_from(need).unwrap_or(usize::MAX) {
-        let why = format!("allows {} of the members that stay and needs {need} of them", able.len());
+        let why = format!("allows {} of the remaining members, but needs {need} of them", able.len());
         return Some((why, vec![format!("may hold its replicas: {}", names(&able))]));
     }
     for group in groups {
@@ -136,10 +130,10 @@ fn hindrance(cx: &Context<'_>, groups: &[ConstraintGroup], factor: u32) -> Optio
         if gone && left.len() < usize::try_from(count).unwrap_or(usize::MAX) {
             let text: Vec<String> = group.constraints.iter().map(ToString::to_string).collect();
             let why = format!(
-                "wants {count} of its replicas at {}, and too few members stay there",
+                "needs {count} of its replicas at {}, but too few members remain there",
                 text.join(",")
             );
-            return Some((why, vec![format!("stay there: {}", names(&left))]));
+            return Some((why, vec![format!("remaining there: {}", names(&left))]));
         }
     }
     None
@@ -207,7 +201,7 @@ fn blocked<'a>(cx: &Context<'_>, zones: &'a ZoneSet) -> Vec<Blocked<'a>> {
 }
 
 fn cure_text(cure: &Cure) -> String {
-    format!("{} (brings the present one back: {})", cure.exclude, cure.restore)
+    format!("{} (to restore the current one: {})", cure.exclude, cure.restore)
 }
 
 /// From V3.0.0 on KWDB gives up the constraints of a time-series table's partitions, which are by HASHPOINT, where no store meets them
@@ -251,7 +245,7 @@ pub(super) fn naming(cx: &Context<'_>) -> Vec<Problem> {
         })
         .collect::<Vec<_>>();
     let given_up = blocked.into_iter().filter(|b| gives_way(cx, b.zone)).map(|b| {
-        let what = "KWDB gives such a constraint up for time-series data, and places replicas elsewhere";
+        let what = "KWDB ignores such a constraint for time-series data, and places replicas elsewhere";
         Problem { message: format!("{}: {what}", b.problem.message), ..b.problem }
     });
     given_up.chain(named).collect()

@@ -103,7 +103,7 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         Ok(counts) => counts,
         Err(why) => {
             work.samples.reset();
-            return Verdict::Wait(format!("every store to tell how many ranges and leases it has: {why}"));
+            return Verdict::Wait(format!("every store to report its ranges and leases: {why}"));
         }
     };
     let threshold = ctx
@@ -149,13 +149,13 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
             return Verdict::Wait(format!("{range} to be copied to {store}, for an even spread: {figures}"));
         }
         return Verdict::Done(format!(
-            "settled, uneven; it became no more even for {:#}: {figures}",
+            "still uneven, but unchanged for {:#}: {figures}",
             policy.settled_after
         ));
     }
     if ctx.at.duration_since(ctx.entered()) >= policy.balance_deadline {
         return Verdict::Done(format!(
-            "uneven after {:#}, and KWDB goes on: {figures}",
+            "uneven after {:#}, and KWDB keeps balancing: {figures}",
             policy.balance_deadline
         ));
     }

@@ -126,7 +126,7 @@ fn still(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
     if matches!(told, Some(Fact::Known(Some(_)))) {
         ctx.state.pacing.quiet.retain(|(a, _)| a != act);
     }
-    match told.unwrap_or_else(|| Fact::unknown("it was not looked at")) {
+    match told.unwrap_or_else(|| Fact::unknown("it was not inspected")) {
         Fact::Known(None) => {
             let quiet = &mut ctx.state.pacing.quiet;
             let since = quiet.iter().find(|(a, _)| a == act).map(|(_, since)| *since);
@@ -136,14 +136,14 @@ fn still(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
             if since.is_none() {
                 quiet.push((act.clone(), ctx.at));
             }
-            Err(Verdict::Wait(format!("{} to show, if it still goes on", words(ctx, act))))
+            Err(Verdict::Wait(format!("{} to finish, in case it is still in progress", words(ctx, act))))
         }
         // A node that starts has the time that its step gives it.
         Fact::Known(Some(what)) if is_late && !is_forward_start(ctx, act) => Err(Verdict::stop_with(
             StopReason::Deadline,
-            format!("{what} still goes on after {limit:#}; until it is over nothing is repeated or undone"),
+            format!("{what} is still running after {limit:#}; nothing is repeated or undone until it ends"),
             Vec::new(),
-            vec!["let it end, or end it on its host".to_owned()],
+            vec!["wait for it to end, or stop it on its host".to_owned()],
         )),
         Fact::Known(Some(what)) => Err(Verdict::Wait(match act {
             Act::Start { .. } => format!("{what} to join or to end"),
@@ -151,7 +151,7 @@ fn still(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
         })),
         Fact::Unknown(why) if is_late => {
             ctx.note(format!(
-                "nothing tells if {} still goes on ({why}); it had {limit:#} to end",
+                "cannot check if {} is still in progress ({why}); assuming that it ended within {limit:#}",
                 words(ctx, act)
             ));
             Ok(Some(why))
@@ -159,7 +159,7 @@ fn still(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
         Fact::Unknown(why) => {
             let words = words(ctx, act);
             Err(Verdict::Wait(format!(
-                "{words} to end; nothing tells if it has ({why}), so it gets {limit:#}"
+                "{words} to end, for up to {limit:#}, because that cannot be checked ({why})"
             )))
         }
     }

@@ -96,7 +96,10 @@ pub(super) fn judge(
     let facts = match ctx.looked.certificates.get(host) {
         Some(Fact::Known(facts)) => facts.clone(),
         Some(Fact::Unknown(why)) => {
-            return verdict::patience(ctx, format!("a look at the certificates of host {host} ({why})"));
+            return verdict::patience(
+                ctx,
+                format!("an inspection of the certificates of host {host} ({why})"),
+            );
         }
         None => return Verdict::Again,
     };
@@ -117,17 +120,17 @@ pub(super) fn judge(
         let short = crate::certificate::brief(authority);
         if facts.present.iter().any(|name| name == ARCHIVE) {
             return Verdict::Done(format!(
-                "host {host} was given the archive of the cluster's authority ({short}), of which deploy.sh join makes certificates"
+                "host {host} has the archive of the cluster's CA ({short}), from which deploy.sh join makes certificates"
             ));
         }
         return Verdict::Done(format!(
-            "host {host} has certificates of the cluster's authority ({short}) for its addresses{kept}"
+            "host {host} has certificates from the cluster's CA ({short}) for its addresses{kept}"
         ));
     }
     if matches!(&ctx.state.ledger.last, Some((Act::Certify { .. }, ActResult::Done(_)))) {
         return Verdict::stop_with(
             StopReason::ActFailed,
-            format!("certificates were installed on host {host}, and a node could not run with them"),
+            format!("certificates were installed on host {host}, but a node could not run with them"),
             facts.faults,
             Vec::new(),
         );
@@ -142,7 +145,7 @@ pub(super) fn judge(
             Fact::Known(list) if list.is_empty() => {}
             Fact::Known(list) => {
                 let list: Vec<String> = list.iter().map(|a| format!("something listens at {a}")).collect();
-                let message = format!("host {host} is not fresh any more; its certificates were not touched");
+                let message = format!("host {host} is no longer unused; its certificates were not touched");
                 return Verdict::stop_with(StopReason::GateClosed, message, list, Vec::new());
             }
             Fact::Unknown(why) => {
@@ -187,7 +190,7 @@ pub(super) fn judge_end(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         let (joining, remains) = match ctx.looked.certificates.get(host) {
             Some(Fact::Known(facts)) => (facts.joining.clone(), facts.remains.clone()),
             Some(Fact::Unknown(why)) => {
-                let what = format!("a look at what the join left on host {host} ({why})");
+                let what = format!("an inspection of the files that the join left on host {host} ({why})");
                 return Some(verdict::patience(ctx, what));
             }
             None => return Some(Verdict::Again),
@@ -202,7 +205,7 @@ pub(super) fn judge_end(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         if matches!(&ctx.state.ledger.last, Some((last, ActResult::Done(_))) if *last == act) {
             return Some(Verdict::stop_with(
                 StopReason::ActFailed,
-                format!("what the join left on host {host} is there all the same"),
+                format!("the files that the join left on host {host} could not be removed"),
                 remains,
                 Vec::new(),
             ));
@@ -266,7 +269,9 @@ pub(super) fn judge_undo(ctx: &mut Ctx<'_>) -> Option<Verdict> {
                 }
             }
             Some(Fact::Unknown(why)) => {
-                return Some(Verdict::Wait(format!("a look at the certificates of host {host} ({why})")));
+                return Some(Verdict::Wait(format!(
+                    "an inspection of the certificates of host {host} ({why})"
+                )));
             }
             None => return Some(Verdict::Again),
         }
@@ -278,12 +283,12 @@ pub(super) fn judge_undo(ctx: &mut Ctx<'_>) -> Option<Verdict> {
             let left = facts.remains.iter().chain(&facts.leftovers).chain(&facts.present);
             return Some(Verdict::stop_with(
                 StopReason::ActFailed,
-                format!("certificates of host {host} were put back, and this is there all the same"),
+                format!("certificates of host {host} were restored, but these files remain"),
                 left.cloned().collect(),
                 Vec::new(),
             ));
         }
-        let what = format!("putting back the certificates of host {host}");
+        let what = format!("restoring the certificates of host {host}");
         let leftovers = match ctx.looked.certificates.get(host) {
             Some(Fact::Known(facts)) => facts.leftovers.as_slice(),
             _ => &[],

@@ -54,7 +54,7 @@ pub(super) fn judge(
                         StopReason::GateClosed,
                         format!("host {host}: {why}; nothing more was cleared"),
                         Vec::new(),
-                        vec!["make another plan, which shows what lies there now".to_owned()],
+                        vec!["make a new plan, which lists the current files".to_owned()],
                     );
                 }
                 let entries = directory.entries.iter().filter(|e| names.contains(&e.name)).cloned().collect();
@@ -67,7 +67,7 @@ pub(super) fn judge(
                 );
             }
             None => {
-                let message = format!("host {host} does not describe {} any more", directory.path);
+                let message = format!("the configuration of host {host} no longer has {}", directory.path);
                 return Verdict::stop(StopReason::GateClosed, message);
             }
         }
@@ -106,9 +106,9 @@ pub(super) fn differs(directory: &OldDirectory, names: &[String], tried: bool) -
     let new = some(there.difference(&listed).map(|n| (*n).clone()).collect());
     let gone = some(listed.difference(&there).map(|n| (*n).clone()).collect()).filter(|_| !tried);
     let path = &directory.path;
-    new.map(|new| format!("{path} holds what was not there when the consent was given: {new}")).or_else(
-        || gone.map(|gone| format!("{path} does not hold any more what the consent was given for: {gone}")),
-    )
+    new.map(|new| format!("{path} has files that were not there when you consented: {new}")).or_else(|| {
+        gone.map(|gone| format!("{path} no longer has files that it had when you consented: {gone}"))
+    })
 }
 
 /// Why the nodes are not, or not yet, proven removed.
@@ -130,12 +130,11 @@ fn not_removed(
             Bit::Unclear => {
                 return Some(verdict::patience(
                     ctx,
-                    format!("{needed} members to say that {node} is removed"),
+                    format!("{needed} members to confirm that {node} is removed"),
                 ));
             }
             Bit::Set | Bit::Clear => {
-                let message =
-                    format!("{node} is not removed any more; its data on host {host} was not touched");
+                let message = format!("{node} is no longer removed; its data on host {host} was not touched");
                 return Some(Verdict::stop(StopReason::GateClosed, message));
             }
         }
@@ -169,5 +168,5 @@ fn fate(ctx: &Ctx<'_>, host: &HostName, nodes: &[NodeId], directories: &[OldDire
         None => format!("everything in {} was deleted", d.path),
     });
     let nodes = names(&ctx.state.ledger, nodes);
-    format!("host {host} holds no data of {nodes} any more: {}", each.collect::<Vec<_>>().join(", "))
+    format!("host {host} no longer has data of {nodes}: {}", each.collect::<Vec<_>>().join(", "))
 }

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::super::event::{Look, Progress};
 use super::super::state::{State, scan_pause};
 use super::super::work::Removal;
-use super::names::{name, names};
+use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{self, Bit, bit, seen};
 use crate::journal::StopReason;
@@ -75,13 +75,13 @@ pub(super) fn unless_marked(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[Node
     }
     work.samples.reset();
     let name = name(&ctx.state.ledger, id);
-    Some(verdict::patience(ctx, format!("{needed} members to say that {name} is still marked")))
+    Some(verdict::patience(ctx, format!("{needed} members to confirm that {name} is still marked")))
 }
 
 pub(super) fn recommissioned(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
     Verdict::stop_with(
         StopReason::Recommissioned,
-        format!("{} was recommissioned by someone else while it was leaving", name(&ctx.state.ledger, node)),
+        format!("{} was recommissioned by someone else during the operation", name(&ctx.state.ledger, node)),
         vec!["the mark that this operation had set is cleared".to_owned()],
         vec![
             "find out who did it; undo this operation, then make a new plan if the node should still leave"
@@ -158,7 +158,8 @@ impl Counts {
         }
         let due = later(ctx.at, work.samples.next_in(server_time, spacing));
         wake_for_count(ctx, work, due);
-        Err(Verdict::Wait(format!("{wanted} counts of zero replicas ({agreeing} so far)")))
+        let (names, is) = (names(&ctx.state.ledger, nodes), verb(nodes, "is", "are"));
+        Err(Verdict::Wait(format!("confirmation that {names} {is} empty ({agreeing} of {wanted})")))
     }
 }
 
@@ -189,16 +190,18 @@ fn objection(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
         let said = match said {
             Ok(None) => return None,
             Ok(Some(said)) => said,
-            Err(why) => return Some(format!("{gateway} to tell the server's own count of replicas ({why})")),
+            Err(why) => return Some(format!("{gateway} to report its decommission status ({why})")),
         };
         nodes.iter().find_map(|node| match said.iter().find(|s| s.node == *node) {
             Some(status) if status.decommissioning && status.replicas == 0 => None,
             Some(status) if status.decommissioning => Some(format!(
-                "the server's own count of replicas on {}, {} through {gateway}, to be zero too",
+                "the decommission status of {} to show no replicas ({gateway} reports {left})",
                 name(&ctx.state.ledger, *node),
-                status.replicas
+                left = status.replicas
             )),
-            _ => Some(format!("{gateway} to say that {} is still marked", name(&ctx.state.ledger, *node))),
+            _ => {
+                Some(format!("{gateway} to confirm that {} is still marked", name(&ctx.state.ledger, *node)))
+            }
         })
     })
 }

@@ -70,7 +70,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
     let ours = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
     if bits.iter().all(|b| *b == Bit::Set) && ours {
         return Verdict::Done(format!(
-            "{list} {} marked, seen through {needed} members",
+            "{list} {} marked (confirmed by {needed} members)",
             verb(nodes, "is", "are")
         ));
     }
@@ -85,7 +85,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
         // The server can answer an error after it has set the mark.
         Some((Act::MarkGone { .. }, ActResult::Failed { .. })) if lately => {
             return Verdict::Wait(format!(
-                "the mark of {list} to show, if it was set although the command failed"
+                "the mark of {list} to appear, in case the failed command has set it"
             ));
         }
         _ => {}
@@ -116,7 +116,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
 fn alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let by = seen_alive(ctx.obs, nodes);
     let mut lines: Vec<String> =
-        by.iter().map(|(id, gateway)| format!("{id} is alive by {gateway}")).collect();
+        by.iter().map(|(id, gateway)| format!("{id} is alive according to {gateway}")).collect();
     let runs = |id: &NodeId| {
         ctx.looked.processes.get(id) == Some(&ProcessState::Running) && successor(ctx, *id).is_none()
     };
@@ -125,7 +125,7 @@ fn alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
             .iter()
             .copied()
             .filter(runs)
-            .map(|id| format!("{id} runs by its host, or something listens at its address")),
+            .map(|id| format!("{id} is running on its host, or its port is in use")),
     );
     if lines.is_empty() {
         return None;
@@ -138,14 +138,14 @@ fn alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     Some(Verdict::stop_with(
         StopReason::GateClosed,
         format!(
-            "{list} {} said to be gone, and still {}: nothing was marked",
+            "{list} {} stated to be gone, but still {}; nothing was marked",
             verb(nodes, "was", "were"),
             verb(nodes, "runs", "run")
         ),
         lines,
         vec![
             format!("leave {list} in the cluster: nothing has changed"),
-            "or end the process for good, then resume the operation".to_owned(),
+            "or stop the process permanently, then resume the operation".to_owned(),
         ],
     ))
 }
@@ -158,7 +158,7 @@ fn not_known_yet(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     for (node, until) in unaware(ctx.obs, nodes) {
         if let Fact::Unknown(why) = until {
             let dead = names(&ctx.state.ledger, nodes);
-            let waiting = format!("{node} to tell when it counts the stores of {dead} as dead ({why})");
+            let waiting = format!("{node} to report when it counts the stores of {dead} as dead ({why})");
             return Some(verdict::patience(ctx, waiting));
         }
     }
@@ -193,11 +193,11 @@ fn without_majority(ctx: &Ctx<'_>) -> Vec<String> {
             let mut lines = Vec::new();
             if !health.unavailable.is_empty() {
                 let (many, list) = (health.unavailable.len(), named(&health.unavailable));
-                lines.push(format!("ranges without a live majority, {many} in all: {list}"));
+                lines.push(format!("{many} ranges have no live majority: {list}"));
             }
             if !health.unmapped.is_empty() {
                 let (many, list) = (health.unmapped.len(), named(&health.unmapped));
-                lines.push(format!("ranges with a store of no known node, {many} in all: {list}"));
+                lines.push(format!("{many} ranges have a replica on an unknown store: {list}"));
             }
             lines
         }
@@ -335,11 +335,11 @@ fn hindered(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String
     }
     let first = why.first()?.clone();
     ctx.note(format!(
-        "{first}, so the repair goes on at KWDB's own pace; if a member does not come back, add a new host. {} {} marked",
+        "{first}, so the repair continues at KWDB's own pace; if a member does not come back, add a new host. {} {} marked",
         names(&ctx.state.ledger, nodes),
         verb(nodes, "stays", "stay"),
     ));
-    Some(format!("the other members to be well: {first}"))
+    Some(format!("the other members to be healthy: {first}"))
 }
 
 /// Members of the plan, and new ones, that are down, draining or not heard.
@@ -359,7 +359,7 @@ fn unfit_others(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
                 (NodeClass::Member, Fact::Known(true), _) => None,
                 (NodeClass::Member, Fact::Known(false), _) => Some(format!("{name} is not live")),
                 (NodeClass::Member, Fact::Unknown(why), _) => Some(format!("{name}: {why}")),
-                _ => Some(format!("{name} is no member any more")),
+                _ => Some(format!("{name} is no longer a member")),
             }
         })
         .collect()
@@ -370,7 +370,8 @@ fn note_returned(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let back: BTreeSet<NodeId> = seen_alive(ctx.obs, nodes).into_iter().map(|(id, _)| id).collect();
     for id in back {
         ctx.note(format!(
-            "{} was said to be gone and is back: it stays marked, and KWDB moves its replicas elsewhere. Stop it yourself when it is empty",
+            "{} was stated to be gone, but is running again: it stays marked, and KWDB moves its replicas elsewhere. Stop it yourself \
+             when it is empty",
             name(&ctx.state.ledger, id)
         ));
     }
@@ -405,9 +406,9 @@ fn moving(
     let Verdict::Stop(mut stopped) = verdict else { return verdict };
     if let Some(why) = hindered {
         stopped.reason = StopReason::GateClosed;
-        stopped.message = format!("waited {limit:#} in vain for {why}");
+        stopped.message = format!("timed out after {limit:#} while waiting for {why}");
     }
-    let what = "if another member stays away, start a new host, and remove all dead nodes in one request";
+    let what = "if another member stays down, add a new host and remove all dead nodes in one request";
     stopped.next.push(what.to_owned());
     Verdict::Stop(stopped)
 }
@@ -418,15 +419,15 @@ pub(super) fn runs_again(ctx: &Ctx<'_>) -> Option<Verdict> {
     let by = seen_alive(ctx.obs, &gone);
     let (id, _) = by.first()?;
     let name = name(&ctx.state.ledger, *id);
-    let waiting = format!("{name} to end: it is empty and marked, and runs again");
+    let waiting = format!("{name} to stop: it is empty and marked, but running again");
     // One that was ended just now counts as alive for a moment.
     if ctx.at.duration_since(ctx.entered()) < ctx.state.policy().act_deadline {
         return Some(Verdict::Wait(waiting));
     }
     Some(Verdict::stop_with(
         StopReason::GateClosed,
-        format!("{name} was said to be gone, is removed, and runs again: end it yourself"),
-        by.iter().map(|(id, gateway)| format!("{id} is alive by {gateway}")).collect(),
-        vec!["end its process for good, and what starts it, then resume the operation".to_owned()],
+        format!("{name} is removed, but running again; stop it yourself"),
+        by.iter().map(|(id, gateway)| format!("{id} is alive according to {gateway}")).collect(),
+        vec!["stop its process and disable what starts it, then resume the operation".to_owned()],
     ))
 }

@@ -120,11 +120,11 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) ->
                 )),
             }
         }
-        Verdict::Done(_) => Verdict::Wait("every remaining member to show once more that it is up".into()),
+        Verdict::Done(_) => Verdict::Wait("the next heartbeat of every remaining member".into()),
         Verdict::Stop(mut stopped) if left > 0 => {
             stopped.evidence.push(format!(
                 "{left} ranges still have more replicas than they will need. Until KWDB has dropped these, keep every member up: if one \
-                 goes down, KWDB drops live replicas instead of its own"
+                 goes down, KWDB drops live replicas and keeps the unavailable one"
             ));
             Verdict::Stop(stopped)
         }
@@ -171,8 +171,8 @@ fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdi
         guard.unproven = None;
         if ctx.state.run.leaves_soon {
             ctx.note(
-                "stopping within seconds, when no range drops replicas any more: until then a member that goes down would cost live \
-                 replicas (ask again to stop at once)",
+                "stopping in a few seconds, when no range is dropping replicas; until then a member's failure could cost live replicas \
+                 (ask again to stop at once)",
             );
         }
         if let Some((_, why)) = troubles.first() {
@@ -265,7 +265,7 @@ fn take_back(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], why: &str) 
     }
     let list = names(&ctx.state.ledger, &live);
     ctx.note(format!(
-        "{why} while ranges drop replicas, and KWDB would drop live ones: the mark of {list} is taken back until all members are up"
+        "{why} while ranges drop replicas, and KWDB would drop live ones: {list} is recommissioned until all members are up"
     ));
     *guard = Guard::default();
     ctx.state.pacing.gate_since = None;
@@ -301,7 +301,7 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
         let done = matches!(&ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_))));
         if done && is_recent(ctx) {
             return Verdict::Wait(format!(
-                "{needed} members to see that {list} {} not marked any more",
+                "{needed} members to see that {list} {} no longer marked",
                 verb(&taken_back, "is", "are")
             ));
         }
@@ -334,7 +334,7 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
         return match work.guard.urgent.has_work() {
             true => Verdict::Again,
             false => Verdict::Wait(format!(
-                "the cluster to be well, to mark {} again ({})",
+                "the cluster to be healthy, to mark {} again ({})",
                 names(&ctx.state.ledger, nodes),
                 first
             )),

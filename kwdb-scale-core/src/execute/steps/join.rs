@@ -24,7 +24,7 @@ use crate::ports::{Readiness, StoreContent};
 use crate::rows::{NodeRow, Query};
 use crate::topology::{Address, HostName, NodeClass, NodeId, RangeId, StartMode};
 
-const CLEAR_NEW: &str = "clear the new store if the start has made its files and no process uses them";
+const CLEAR_NEW: &str = "clear the new store if this start created its files and no process uses them";
 
 pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName) -> Look {
     let mut first = vec![Query::Cluster, Query::Liveness, Query::Nodes];
@@ -127,7 +127,7 @@ fn start(
             if !kind.may_have_been_done() && !kind.is_transient() =>
         {
             let next = vec![
-                format!("read the start output on host {host}, and mend the cause"),
+                format!("read the start output on host {host}, and fix the cause"),
                 format!("{CLEAR_NEW}; then resume the operation, or make another plan"),
             ];
             let message = format!("the node on host {host} did not start: {message}");
@@ -171,7 +171,7 @@ fn start(
     let since = ctx.state.pacing.acted_at.unwrap_or_else(|| ctx.entered());
     let is_over = ctx.state.run.over.iter().any(|(a, why_unseen)| *a == act && why_unseen.is_none());
     if tried && !is_over && ctx.at.duration_since(since) < ctx.state.policy().start_deadline {
-        return Verdict::Wait(format!("a start on host {host}, which may be under way, to show"));
+        return Verdict::Wait(format!("a start on host {host}, which may be in progress, to appear"));
     }
     if !listening.is_empty() || !in_use.is_empty() {
         let mut evidence: Vec<String> =
@@ -182,16 +182,16 @@ fn start(
         let (reason, message) = if tried {
             (
                 StopReason::ActFailed,
-                format!("the node on host {host} was started, and does not run; it left files"),
+                format!("the node on host {host} was started, but is not running; it left files"),
             )
         } else {
-            (StopReason::GateClosed, format!("host {host} is not fresh any more"))
+            (StopReason::GateClosed, format!("host {host} is no longer unused"))
         };
         // Files that this operation has not made may be a member's.
         let next = vec![match tried && users.is_empty() {
             true => format!("read the start output on host {host}; {CLEAR_NEW}, then resume"),
             false => {
-                format!("leave what is on host {host} alone: take the operation back, and make another plan")
+                format!("leave the files on host {host} alone; undo the operation, and make a new plan")
             }
         }];
         return Verdict::stop_with(reason, message, evidence, next);
@@ -263,7 +263,7 @@ fn prove(
     }
     let needed = ctx.state.views_needed();
     if agreeing < needed {
-        return not_yet(format!("to be live by {needed} members ({agreeing} so far)"));
+        return not_yet(format!("to be seen live by {needed} members ({agreeing} so far)"));
     }
     if !work.reads_health {
         work.reads_health = true;
@@ -288,7 +288,7 @@ fn prove(
             return Verdict::stop(StopReason::GateClosed, message);
         }
         Some((_, node)) if node != id => {
-            let message = format!("host {host} answers as {node}, and is {id} by the other members");
+            let message = format!("host {host} answers as {node}, but the other members know it as {id}");
             return Verdict::stop(StopReason::GateClosed, message);
         }
         Some(_) => {}
@@ -319,7 +319,7 @@ fn prove(
             true => String::new(),
             false => {
                 let them = verb(&fell, "it", "them");
-                format!("; {} went down meanwhile: start {them} again", names(&ctx.state.ledger, &fell))
+                format!("; {} went down meanwhile: restart {them}", names(&ctx.state.ledger, &fell))
             }
         };
         let failing = work.moves.watch.copies().failing().next();
@@ -380,12 +380,12 @@ fn startable(
     let store = facts.as_ref().map(|facts| facts.stores.first());
     let content = match &store {
         Fact::Known(Some(store)) => store.content.as_ref(),
-        Fact::Known(None) => Fact::unknown("no store of the host is described"),
+        Fact::Known(None) => Fact::unknown("the host has no configured store"),
         Fact::Unknown(why) => Fact::Unknown(why.clone()),
     };
     match content {
         Fact::Known(content) if content.lacks_start_mode() => Err(Verdict::Act(act)),
         Fact::Known(_) => Ok(String::new()),
-        Fact::Unknown(why) => Ok(format!("; look whether its first store has {START_MODE}: {why}")),
+        Fact::Unknown(why) => Ok(format!("; check that its first store has {START_MODE}: {why}")),
     }
 }

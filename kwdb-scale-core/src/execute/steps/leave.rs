@@ -34,7 +34,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
     let ours = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
     if bits.iter().all(|b| *b == Bit::Set) && ours {
         return Verdict::Done(format!(
-            "{names} {} marked, seen through {needed} members",
+            "{names} {} marked (confirmed by {needed} members)",
             verb(nodes, "is", "are")
         ));
     }
@@ -175,13 +175,13 @@ fn note_events(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
         let name = name(&ctx.state.ledger, node.id);
         if nodes.contains(&node.id) {
             if node.is_available == Fact::Known(false) {
-                notes.push(format!("{name}, which leaves, is down; KWDB moves its replicas all the same"));
+                notes.push(format!("{name}, which is leaving, is down; KWDB still moves its replicas"));
             }
             let was = plan.leaving(node.id).map(|l| l.started_at);
             if let (Some(now), Some(was)) = (node.started_at.known(), was)
                 && *now != was
             {
-                notes.push(format!("{name}, which leaves, was started again at {now}"));
+                notes.push(format!("{name}, which is leaving, was restarted at {now}"));
             }
         } else if node.class == NodeClass::Dead && plan.fingerprint.nodes.contains_key(&node.id) {
             notes.push(format!("{name} is down"));
@@ -205,7 +205,7 @@ pub(super) fn judge_drain(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
         Bit::Set => {}
         Bit::Clear => return recommissioned(ctx, node),
         Bit::Unclear => {
-            return Verdict::Wait(format!("{needed} members to say that {name} is still marked"));
+            return Verdict::Wait(format!("{needed} members to confirm that {name} is still marked"));
         }
     }
     let stores = pinned(&ctx.plan(), &[node]);

@@ -55,7 +55,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     let answered = seen(ctx.looked).iter().filter(|s| s.liveness().is_some()).count();
     if answered < ctx.state.views_needed() && *polls < verdict::TRIES {
         *polls += 1;
-        return Verdict::Wait(format!("{} members that stay to answer", ctx.state.views_needed()));
+        return Verdict::Wait(format!("{} remaining members to answer", ctx.state.views_needed()));
     }
     let plan = ctx.plan();
     let request = Request { operation: ctx.state.ledger.goal.clone(), ..plan.request.clone() };
@@ -95,12 +95,12 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
         evidence.push(format!("drift: the request means {now} now, the plan says {was}"));
     }
     let why = why.map_or_else(String::new, |why| format!(": {why}"));
-    let message = format!("the plan does not fit the cluster any more{why}; nothing was done");
+    let message = format!("the plan no longer matches the cluster{why}; nothing was done");
     // A new plan is refused too while another removal is under way.
     let next = match is_marked_since(&plan, ctx.obs) && ctx.obs.of_class(NodeClass::Leaving).next().is_some()
     {
-        true => "go on with the operation that has marked a node, or take its mark back",
-        false => "mend what is listed, then make the plan again",
+        true => "resume the operation that marked a node, or recommission that node",
+        false => "fix the listed problems, then make a new plan",
     };
     Verdict::stop_with(StopReason::Refused, message, evidence, vec![next.to_owned()])
 }

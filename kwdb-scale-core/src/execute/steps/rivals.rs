@@ -68,9 +68,9 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> O
     match compared {
         Some(own) if !is_late && own < lowest => {
             ctx.note(format!(
-                "another operation marked {list} at the same time: this one goes on when that one has taken its mark back"
+                "another operation marked {list} at the same time: this one continues when that one has recommissioned its node"
             ));
-            Some(Verdict::Wait(format!("the other operation to take back its mark of {list}")))
+            Some(Verdict::Wait(format!("the other operation to recommission {list}")))
         }
         Some(_) if !is_late => Some(Verdict::Yield(theirs)),
         _ => {

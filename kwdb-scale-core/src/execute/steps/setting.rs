@@ -49,7 +49,7 @@ pub(super) fn judge_restore(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
         return Verdict::Done(format!("{name} is {old} again"));
     }
     if now != saved.ours {
-        return Verdict::Done(format!("{name} stays {now}: somebody else changed it"));
+        return Verdict::Done(format!("{name} stays {now}: someone else changed it"));
     }
     if matches!(ctx.state.ledger.last, Some((Act::RestoreSetting { .. }, ActResult::Done(_)))) {
         return Verdict::Wait(format!("{name} to be {old}"));

@@ -56,7 +56,7 @@ pub(super) fn stalled(
     let failing: Vec<_> = moves.watch.copies().failing().collect();
     let mut next = Vec::new();
     if !down.is_empty() {
-        next.insert(0, format!("start {} again on its own store, then go on", names(ledger, &down)));
+        next.insert(0, format!("restart {} with its existing store, then resume", names(ledger, &down)));
     }
     let only_series = !ranges.is_empty() && ranges.iter().all(|range| range.kind == RangeKind::TimeSeries);
     let why = match failing.as_slice() {
@@ -64,7 +64,7 @@ pub(super) fn stalled(
         [] if down.is_empty() && only_series => {
             next.insert(
                 0,
-                "search the members' logs for these ranges, and look at their time-series disks".to_owned(),
+                "search the members' logs for these ranges, and check their time-series disks".to_owned(),
             );
             "no other store takes them, or their copies fail at once".to_owned()
         }
@@ -78,7 +78,7 @@ pub(super) fn stalled(
             next.insert(
                 0,
                 format!(
-                    "search the log of the node with {store} for {range}, and look at its free space, time-series directories included"
+                    "search the log of the node with {store} for {range}, and check its free space, time-series directories included"
                 ),
             );
             format!(

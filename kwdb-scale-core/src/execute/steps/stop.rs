@@ -77,7 +77,9 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     match bit(ctx.looked, node, needed) {
         Bit::Set => {}
         Bit::Clear => return recommissioned(ctx, node),
-        Bit::Unclear => return Verdict::Wait(format!("{needed} members to say that {name} is still marked")),
+        Bit::Unclear => {
+            return Verdict::Wait(format!("{needed} members to confirm that {name} is still marked"));
+        }
     }
     let stores = pinned(&ctx.plan(), &[node]);
     let views = seen(ctx.looked);
@@ -99,7 +101,7 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
         // Frozen, or cut off, or somebody else's process: a stop could hit the wrong one or none.
         let address = ctx.plan().leaving(node).map_or_else(String::new, |l| l.address.to_string());
         let waiting = format!(
-            "{name} to end or to come back: its liveness has expired, and it still runs by its host or by its address {address}"
+            "{name} to stop or to recover: its liveness has expired, but its process is running or {address} is in use"
         );
         return verdict::patience(ctx, waiting);
     }
@@ -117,12 +119,12 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
             return Verdict::Wait(format!("{name} to stay down for another {left:#}"));
         }
         let proof = match (successor, process) {
-            (Some(other), _) => format!("its address is that of {other} now"),
+            (Some(other), _) => format!("{other} has its address now"),
             (None, ProcessState::Stopped) => "its process has ended".to_owned(),
             (None, _) => "its process was ended, and its host and address have not answered since".to_owned(),
         };
         return Verdict::Done(format!(
-            "{name} is removed: {proof}, {needed} members say that its liveness has expired, and it holds no data"
+            "{name} is removed: {proof}, {needed} members confirm that its liveness has expired, and it holds no data"
         ));
     }
     if down::is_told(ctx, node) || (1..needed).contains(&expired) {
@@ -182,25 +184,25 @@ fn unproven(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
         (leaving.address.to_string(), host)
     });
     let waiting = format!(
-        "proof that the process of {name} has ended: {host} does not answer, and silence at {address} proves nothing"
+        "proof that the process of {name} has ended: {host} does not answer, and a timeout at {address} is no proof"
     );
     match verdict::patience(ctx, waiting) {
         Verdict::Stop(mut stopped) => {
             stopped.evidence.insert(
                 0,
                 format!(
-                    "{name} is empty and marked, and its liveness has expired; it may be cut off, and comes back when the network does"
+                    "{name} is empty and marked, and its liveness has expired; it may only be disconnected, and return with the network"
                 ),
             );
             stopped.next.insert(
                 0,
                 format!(
-                    "make {host} answer again, or end the process there by hand; then resume the operation"
+                    "make {host} reachable, or stop the process there yourself; then resume the operation"
                 ),
             );
             stopped.next.push(format!(
-                "if {host} is gone for good, leave it so: the cluster has removed {name} already. Never start that machine again with \
-                 its old store"
+                "if {host} is gone for good, do nothing: the cluster has already removed {name}. Never start that machine again with its \
+                 old store"
             ));
             Verdict::Stop(stopped)
         }
@@ -212,10 +214,10 @@ fn brought_back(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
     let name = name(&ctx.state.ledger, node);
     Verdict::stop_with(
         StopReason::GateClosed,
-        format!("{name} was stopped and was started again by something else, such as its service manager"),
+        format!("{name} was stopped, but then restarted by something else, such as its service manager"),
         vec!["it is empty and marked; nothing is lost while it runs".to_owned()],
         vec![format!(
-            "describe what starts it (`owner` of its host), or disable that; then resume the operation, which stops {name} again"
+            "configure what starts it (`owner` of its host), or disable that; then resume the operation, which stops {name} again"
         )],
     )
 }

@@ -53,7 +53,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         let list = names(&ctx.state.ledger, &set);
         if matches!(ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_)))) {
             let are = verb(&set, "is", "are");
-            return Verdict::Wait(format!("{needed} members to see that {list} {are} not marked any more"));
+            return Verdict::Wait(format!("{needed} members to see that {list} {are} no longer marked"));
         }
         return verdict::attempt(ctx, Act::Recommission { nodes: set }, &format!("recommissioning {list}"));
     }
@@ -76,14 +76,12 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         return Verdict::stop_with(
             StopReason::Cancelled,
             format!(
-                "the mark was taken back, but {list} {} drained and {} no clients until started again",
+                "recommissioned, but {list} {} drained and {} no clients until restarted",
                 verb(&draining, "is", "are"),
                 verb(&draining, "takes", "take")
             ),
             Vec::new(),
-            vec![format!(
-                "end the process of {list}, start it again on its own store, then resume the operation"
-            )],
+            vec![format!("restart {list} with its existing store, then resume the operation")],
         );
     }
     let gone: Vec<NodeId> = ctx
@@ -101,17 +99,17 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         let list = names(&ctx.state.ledger, &gone);
         let back = match back.is_empty() {
             true => String::new(),
-            false => format!("the mark of {} is taken back; ", names(&ctx.state.ledger, &back)),
+            false => format!("recommissioned {}; ", names(&ctx.state.ledger, &back)),
         };
         return Verdict::Done(format!(
-            "{back}{list} was told to stop already, stays marked and goes{}",
+            "{back}{list} was already told to stop, so it stays marked and leaves{}",
             failed_stops(ctx, work)
         ));
     }
     Verdict::Done(match back.is_empty() {
         true if removed.is_empty() => "no node was marked".to_owned(),
-        true => "no mark is taken back".to_owned(),
-        false => format!("the mark of {} is taken back", names(&ctx.state.ledger, &back)),
+        true => "no node was recommissioned".to_owned(),
+        false => format!("recommissioned {}", names(&ctx.state.ledger, &back)),
     })
 }
 
@@ -159,7 +157,7 @@ fn joined_and_died(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     }
     ctx.records.push(Record::Joined { host: host.clone(), node });
     if row.is_live == Some(false) {
-        ctx.note(format!("{host} ({node}) has joined and is down: start it again on its own store"));
+        ctx.note(format!("{host} ({node}) has joined and is down: restart it with its existing store"));
     }
     Some(Verdict::Again)
 }
@@ -206,7 +204,7 @@ fn stayed(ctx: &mut Ctx<'_>) -> Result<Vec<NodeId>, Verdict> {
         ctx.state.ledger.stopped.iter().copied().filter(|id| !is_told_of(id)).collect();
     if !unclear.is_empty() {
         let list = names(&ctx.state.ledger, &unclear);
-        let waiting = format!("{needed} members to say whether {list} {} up", verb(&unclear, "is", "are"));
+        let waiting = format!("{needed} members to report whether {list} {} up", verb(&unclear, "is", "are"));
         return Err(verdict::patience(ctx, waiting));
     }
     let is_up = |id: &NodeId| {
@@ -245,10 +243,12 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
         });
         lines.push(match unseen {
             Some(why) => format!("a node was started on host {host} and may still join by itself ({why})"),
-            None => format!("the node that was started on host {host} did not join and runs no more"),
+            None => {
+                format!("the node that was started on host {host} did not join, and is no longer running")
+            }
         });
         if unseen.is_none() {
-            lines.push(format!("what it may have made in the stores of host {host} stays there, and another join wants them empty"));
+            lines.push(format!("any files that it created in the stores of host {host} remain, and must be removed before another join"));
         }
     }
     let archives: BTreeSet<&HostName> = state.ledger.left_archives().map(|c| &c.host).collect();
@@ -263,17 +263,17 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
     }
     for certification in state.ledger.left_archives() {
         lines.push(format!(
-            "no archive with the authority's private key is left on host {}, nor anything that its join had kept aside",
+            "no archive with the CA's private key is left on host {}, and no temporary file of its join",
             certification.host
         ));
     }
     let back = state.ledger.wanted_back();
     for (name, saved) in &back {
         let old = saved.old.as_deref().unwrap_or("what it was");
-        lines.push(format!("{name} is {old}, unless somebody else gave it another value meanwhile"));
+        lines.push(format!("{name} is {old}, unless someone else changed it meanwhile"));
     }
     for (name, saved) in state.ledger.saved.iter().filter(|(name, _)| !back.contains_key(*name)) {
-        lines.push(format!("{name} stays {}, as the request wants it", saved.ours));
+        lines.push(format!("{name} stays {}, as requested", saved.ours));
     }
     for (host, node) in &state.ledger.joined {
         lines.push(format!("{node} on host {host} has joined and stays a member"));

@@ -114,7 +114,7 @@ pub(in super::super) fn yielded(state: &State, evidence: Vec<String>) -> Stopped
     Stopped {
         reason: StopReason::Yielded,
         message: format!(
-            "another operation marked {other} at the same time and goes on; this one has taken back what it had changed"
+            "another operation marked {other} at the same time and continues; this one has undone its changes"
         ),
         evidence,
         next: vec!["make a new plan when the other operation has ended".to_owned()],
@@ -163,7 +163,10 @@ pub(super) fn patience(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
     if ctx.gate_open_for() < limit {
         return Verdict::Wait(waiting_for);
     }
-    Verdict::stop(StopReason::GateClosed, format!("waited {limit:#} in vain for {waiting_for}"))
+    Verdict::stop(
+        StopReason::GateClosed,
+        format!("timed out after {limit:#} while waiting for {waiting_for}"),
+    )
 }
 
 /// The gate before an act stays closed: wait for it to open, and stop after the policy's stall time. Before the first
@@ -176,7 +179,7 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
     let limit = ctx.state.policy().stall_after;
     let first = why.first().cloned().unwrap_or_default();
     if open_for >= limit {
-        let message = format!("paused for {limit:#}, and still {first}");
+        let message = format!("still paused after {limit:#}: {first}");
         return Verdict::stop_with(StopReason::GateClosed, message, why, Vec::new());
     }
     // What is over by the next look is not worth a line.
@@ -195,7 +198,7 @@ fn afterwards(ctx: &Ctx<'_>) -> String {
     let down: Vec<NodeId> = ctx.obs.of_class(NodeClass::Dead).map(|n| n.id).filter(is_missed).collect();
     let back: Vec<String> = down.iter().map(|node| short(ledger, *node)).collect();
     let when = match back.as_slice() {
-        [] => "as soon as that is over".to_owned(),
+        [] => "as soon as that clears".to_owned(),
         _ => format!("when {} {} back", back.join(", "), verb(&down, "is", "are")),
     };
     match ctx.state.step_at_hand() {

@@ -45,7 +45,7 @@ pub(super) fn judge(
     let needed = ctx.state.views_needed();
     let views = seen(ctx.looked);
     if views.iter().filter(|v| v.liveness().is_some()).count() < needed {
-        return Verdict::Wait(format!("{needed} members that stay to answer"));
+        return Verdict::Wait(format!("{needed} remaining members to answer"));
     }
     if let Some(verdict) = super::gone::runs_again(ctx) {
         return verdict;
@@ -63,7 +63,7 @@ pub(super) fn judge(
             });
             if !live {
                 why.push(format!(
-                    "{} is not a live member by {}",
+                    "{} is not a live member according to {}",
                     name(&ctx.state.ledger, *id),
                     view.gateway
                 ));
@@ -101,7 +101,7 @@ pub(super) fn judge(
 fn not_left(ctx: &Ctx<'_>, id: NodeId, finish: Finish, needed: usize) -> Option<String> {
     let name = name(&ctx.state.ledger, id);
     if bit(ctx.looked, id, needed) != Bit::Set {
-        return Some(format!("{needed} members do not say that {name} is marked"));
+        return Some(format!("{needed} members do not confirm that {name} is marked"));
     }
     let node = ctx.obs.nodes.get(&id)?;
     match (&node.replicas, finish) {
@@ -116,7 +116,7 @@ fn not_left(ctx: &Ctx<'_>, id: NodeId, finish: Finish, needed: usize) -> Option<
             // node only when the cluster knows it.
             let address = node.address.known()?;
             let reused = ctx.obs.at_address(address).iter().any(|n| n.class == NodeClass::Member);
-            (!reused).then(|| format!("{name} still runs by its host, or something listens at {address}"))
+            (!reused).then(|| format!("{name} is still running on its host, or {address} is in use"))
         }
         (Fact::Known(_), Finish::Stop) => None,
     }

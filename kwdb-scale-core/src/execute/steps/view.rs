@@ -209,7 +209,10 @@ pub(super) fn trouble_and_short(ctx: &Ctx<'_>, members: usize) -> (Vec<String>, 
             }
             if ctx.state.ledger.plan.start_mode == StartMode::MultiReplica {
                 if !health.unmapped.is_empty() {
-                    lines.push(format!("{} on a store of no known node", ranges(health.unmapped.len())));
+                    lines.push(format!(
+                        "{} with a replica on an unknown store",
+                        ranges(health.unmapped.len())
+                    ));
                 }
                 let short = short(ctx, &health);
                 ids = short.iter().map(|u| u.range).collect();
@@ -268,8 +271,8 @@ pub(super) fn replicated(ctx: &Ctx<'_>) -> String {
         return format!("all {} have their replicas", ranges(all));
     }
     format!(
-        "{short} of {} {} a replica because {} {} down: start it again, or KWDB makes the replica elsewhere when the node counts as \
-         dead ({TIME_UNTIL_DEAD})",
+        "{short} of {} {} a replica because {} {} down: restart it, or KWDB replaces its replicas once it counts as dead \
+         ({TIME_UNTIL_DEAD})",
         ranges(all),
         if short == 1 { "lacks" } else { "lack" },
         names(&ctx.state.ledger, &down),

@@ -368,7 +368,7 @@ mod tests {
                 name: "db5.example.org".into(),
             };
             assert_eq!(failure, expected);
-            assert!(failure.advice().contains("cannot resolve db5.example.org of --brpc-addr"));
+            assert!(failure.advice().contains("cannot resolve db5.example.org in --brpc-addr"));
         }
         assert_eq!(f("--brpc-addr's port not specified"), Some(StartFailure::BrpcPort));
         assert_eq!(

@@ -500,7 +500,7 @@ mod tests {
         assert!(good.fit_to_join(&host, &inside, &StartMode::MultiReplica).is_ok());
         assert_eq!(good.build(), Fact::Known("V3.2.1".to_owned()));
         let told = answer(|t| container(t).replace("KaiwuDB Version: V3.2.1", "docker: x\nno such image"));
-        assert!(told.build().why_unknown().unwrap().contains("says 'no such image'"));
+        assert!(told.build().why_unknown().unwrap().contains("reports 'no such image'"));
         let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
             answer(|t| change(container(t))).facts(&host, kwbase).unfit.join("; ")
         };
@@ -539,9 +539,9 @@ mod tests {
         }
         assert_eq!(unfit(&|t| t.replace(unset, "VKAIWUDB_START_ARG=\"--cache=1GiB\""), &insecure), "");
         for (from, to, words) in [
-            ("--store=/var/lib/kaiwudb", "--store=/data/other", "has --store=/data/other, and"),
+            ("--store=/var/lib/kaiwudb", "--store=/data/other", "has --store=/data/other, but"),
             ("--store=/var/lib/kaiwudb", "", "has no --store"),
-            ("--advertise-addr=10.0.0.4", "--advertise-addr=10.0.0.2", "advertises 10.0.0.2:26257, and"),
+            ("--advertise-addr=10.0.0.4", "--advertise-addr=10.0.0.2", "advertises 10.0.0.2:26257, but"),
             ("--insecure", "", "runs kwbase without --insecure"),
             ("kwbase start ", "kwbase start-single-replica ", "does not run kwbase start, as /etc"),
             ("/k/kwbase", "/bin/sh -c exec /k/kwbase", "through a shell"),
@@ -552,7 +552,7 @@ mod tests {
             (&format!("L{EXEC}"), "L/k/kwbase start \\", "run systemctl daemon-reload"),
             (&format!("argv[]={EXEC}"), "argv[]=/k/kwbase start --insecure", "run systemctl daemon-reload"),
             // More flags.
-            (unset, "VKAIWUDB_START_ARG=\"--store=/data/other\"", "has --store=/data/other, and"),
+            (unset, "VKAIWUDB_START_ARG=\"--store=/data/other\"", "has --store=/data/other, but"),
         ] {
             let told = unfit(&|t| t.replace(from, to), &insecure);
             assert!(told.starts_with("its unit kaiwudb ") && told.contains(words), "{words}: {told}");
@@ -562,7 +562,7 @@ mod tests {
             assert!(last.unwrap_err().to_string().contains(words), "{words}");
         }
         let tls = |t: String| t.replace("\ninsecure", "\ntls");
-        assert!(unfit(&tls, &secure).contains("with --insecure, and the host is described as secure"));
+        assert!(unfit(&tls, &secure).contains("with --insecure, but the host is configured as secure"));
         insecure.locality = Some("region=a".into());
         assert!(unfit(&|t| t, &insecure).contains("has no --locality"));
         assert_eq!(unfit(&|t| t.replace(unset, "VKAIWUDB_START_ARG=\"--locality=region=a\""), &insecure), "");

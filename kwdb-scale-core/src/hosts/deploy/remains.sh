@@ -6,7 +6,7 @@ tree "$top"
 if [ "$verb" = take-back ] && $root test -e "$kept"; then
   main=$(unit MainPID)
   case $main in
-    '') echo 'systemctl does not tell whether kaiwudb runs' >&2; exit 1 ;;
+    '') echo 'systemctl does not report whether kaiwudb runs' >&2; exit 1 ;;
     0)
       # docker may have started it again at a boot.
       if in_container && [ "$(box '{{.State.Running}}')" = true ]; then

@@ -312,7 +312,7 @@ mod tests {
         let hide = "mount -t tmpfs none /proc/1";
         let Some(done) = run_mounted(hide, &host(&[&a]), &[directory(&a, None)]) else { return };
         let error = done.unwrap_err();
-        assert!(error.contains("whether a process uses the old data cannot be told: /proc hides"), "{error}");
+        assert!(error.contains("cannot determine if a process uses the old data: /proc hides"), "{error}");
         assert!(a.join("kwbase.start_mode").is_file());
     }
 

@@ -34,7 +34,7 @@ pub(super) fn look(host: &KwbaseHost) -> (Vec<String>, BTreeMap<String, String>)
 /// that is an error: a refused connection would be no proof.
 pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<Option<bool>, PortError> {
     let reply = Reply::read(stdout);
-    if !reply.is_complete() {
+    if !reply.has("E") {
         let text = format!("host {}: the check for a running node was cut off", host.name);
         return Err(PortError::new(PortErrorKind::Malformed, text));
     }

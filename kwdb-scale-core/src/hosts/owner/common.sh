@@ -12,7 +12,7 @@ end() { say end; exit 0; }
 # A property of the unit.
 unit() { systemctl show -p "$1" "$name" 2>/dev/null | sed -n "s/^$1=//p"; }
 
-# A field of the container, or why the engine does not tell it. Engines warn before they answer.
+# A field of the container, or why the engine does not report it. Engines warn before they answer.
 inside() (
   said=$($as "$engine" inspect --type container -f "$1" "$name" 2>&1 </dev/null)
   code=$?
@@ -44,7 +44,7 @@ pid() {
     loaded=$(unit LoadState)
     [ "$loaded" != not-found ] || { echo -; return; }
     p=$(unit MainPID)
-    case $p in '' | *[!0-9]*) p='systemctl does not tell it' ;; esac
+    case $p in '' | *[!0-9]*) p='systemctl does not report it' ;; esac
   else
     p=$(inside '{{.State.Pid}}')
     code=$?

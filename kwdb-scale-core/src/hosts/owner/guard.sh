@@ -14,14 +14,14 @@ field() {
 
 # Asks a survivor, through kwbase, whether the node is marked and empty. Ends the script where it is not, or is not told.
 survivor_agrees() {
-  table=$(eval "$status" 2>&1) || { say unasked "a survivor did not tell the status of node $id: $table"; end; }
+  table=$(eval "$status" 2>&1) || { say unasked "a remaining member did not report the status of node $id: $table"; end; }
   where=$(printf '%s\n' "$table" | awk -F, -v id="$id" '$1 == id { print $2 }')
-  [ "$(lower "$where")" = "$(lower "$address")" ] || { say refused "a survivor knows node $id at '$where', not at $address"; end; }
+  [ "$(lower "$where")" = "$(lower "$address")" ] || { say refused "a remaining member knows node $id at '$where', not at $address"; end; }
   bit=$(printf '%s\n' "$table" | field is_decommissioning)
-  [ "$bit" = true ] || { say refused "by a survivor node $id is not marked as decommissioning ('$bit')"; end; }
-  table=$(eval "$count" 2>&1) || { say unasked "a survivor did not count the replicas of node $id: $table"; end; }
+  [ "$bit" = true ] || { say refused "a remaining member reports that node $id is not marked as decommissioning ('$bit')"; end; }
+  table=$(eval "$count" 2>&1) || { say unasked "a remaining member did not count the replicas of node $id: $table"; end; }
   left=$(printf '%s\n' "$table" | field replicas)
-  [ "$left" = 0 ] || { say refused "a survivor counts '$left' replicas on node $id"; end; }
+  [ "$left" = 0 ] || { say refused "a remaining member counts '$left' replicas on node $id"; end; }
   bit=$(printf '%s\n' "$table" | field is_decommissioning)
   [ "$bit" = true ] || { say refused "by the count node $id is not marked as decommissioning ('$bit')"; end; }
 }

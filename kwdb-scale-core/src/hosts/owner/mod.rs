@@ -334,10 +334,10 @@ mod tests {
             check_placed(flags).unwrap_or_else(|e| panic!("{flags}: {e}"));
         }
         for (flags, words) in [
-            ("", "has no --locality, and the host is described with region=a,zone=b"),
+            ("", "has no --locality, but the host is configured with region=a,zone=b"),
             (
                 "--locality=region=zzz",
-                "has --locality=region=zzz, and the host is described with region=a,zone=b",
+                "has --locality=region=zzz, but the host is configured with region=a,zone=b",
             ),
             ("$MORE --locality=region=a", "has --locality=region=a,"),
         ] {
@@ -346,14 +346,14 @@ mod tests {
         }
         check("kwbase start --insecure --store=/d -j a:1 --locality=region=zzz").unwrap();
         for (command, words) in [
-            ("", "does not tell"),
+            ("", "does not report"),
             ("kwbase start-single-replica --join a:1", "does not run kwbase start"),
             ("kwbase start --insecure --store=/d", "no --join"),
             ("kwbase start --store=/d -j a:1", "without --insecure"),
             ("kwbase start --insecure -j a:1", "has no --store"),
             ("kwbase start --insecure -s /e -j a:1", "has --store=/e"),
             ("kwbase start --insecure -s /d -s /ts -j a:1", "has --store=/ts"),
-            ("kwbase start --insecure -s /d -j [::]:26257", "--join=[::]:26257, where no member lives"),
+            ("kwbase start --insecure -s /d -j [::]:26257", "--join=[::]:26257, where no member is alive"),
             (
                 "kwbase start --insecure -s /d --listen-addr=10.0.0.9:26257 -j a:1",
                 "advertises 10.0.0.9:26257",

@@ -4,7 +4,7 @@ act=$1 settle=$2
 main=$(pid)
 case $main in
 -) say absent "$kind $name"; end ;;
-'?'*) say failed "its process could not be told: ${main#??}"; end ;;
+'?'*) say failed "its process could not be found: ${main#??}"; end ;;
 esac
 if [ "$act" = look ]; then
   say pid "$main"
@@ -35,7 +35,7 @@ case $main in
   say failed "its process ended at once: $said"
   end
   ;;
-'?'*) say failed "it was started, and its process could not be told: ${main#??}"; end ;;
+'?'*) say failed "it was started, and its process could not be found: ${main#??}"; end ;;
 esac
 say pid "$main"
 end

@@ -71,7 +71,7 @@ disable() {
 main=$(pid)
 case $main in
 -) say absent "$kind $name"; end ;;
-'?'*) say unclear "its process could not be told: ${main#??}"; end ;;
+'?'*) say unclear "its process could not be found: ${main#??}"; end ;;
 esac
 if [ "$kind" = container ]; then
   returns "$name" $as "$engine"
@@ -92,7 +92,7 @@ ours "$main" || {
 [ -z "$stores" ] || holds_the_stores
 
 survivor_agrees
-[ "$(pid)" = "$main" ] || { say unclear "its process changed from $main while a survivor was asked"; end; }
+[ "$(pid)" = "$main" ] || { say unclear "its process changed from $main while a remaining member was asked"; end; }
 
 # When a process began: its number may be given to another one soon.
 born() { sed 's/.*) //' "/proc/$1/stat" 2>/dev/null | cut -d ' ' -f 20; }

@@ -4,7 +4,7 @@ digits() {
 }
 pair() {
   [ -f "$2" ] || return 0
-  if [ ! -r "$1" ] || [ ! -r "$2" ]; then emit 'Kpair it may not be read'
+  if [ ! -r "$1" ] || [ ! -r "$2" ]; then emit 'Kpair it is not readable'
   elif ! grep -q -e '-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----' < "$2"; then emit 'Kpair none'
   elif ! command -v openssl >/dev/null 2>&1; then emit 'Kpair the host has no openssl'
   else

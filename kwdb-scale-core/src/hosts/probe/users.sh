@@ -145,7 +145,7 @@ holders() {
   why= pids=
   while read -r device inode kind; do
     if [ "$device" = closed ]; then
-      why="unknown the user that commands run as may not look into $inode${kind:+ $kind}"
+      why="unknown the login has no permission to read $inode${kind:+ $kind}"
       continue
     fi
     reason=$(unseen "$kind") && why="unseen $reason"

@@ -95,7 +95,7 @@ fn observed(case: &Case<'_>, observation: &Observation, report: &mut Report) {
                 }
             }
             Some(Fact::Unknown(why)) => report.at(index, format!("the authority is not known: {why}")),
-            None => report.at(index, "the authority was not looked at"),
+            None => report.at(index, "the authority was not inspected"),
         }
     }
 }

@@ -132,7 +132,7 @@ fn policy_sane(case: &Case<'_>, report: &mut Report) {
         ("max_clock_skew", p.max_clock_skew),
     ] {
         if value <= SignedDuration::ZERO {
-            report.whole(format!("{name} is {value:#}, which is no time"));
+            report.whole(format!("{name} is {value:#}, which is not a duration"));
         }
     }
     if p.samples < 2 {

@@ -15,12 +15,12 @@ fn certificates_that_will_not_do() {
         ),
         (
             |dir| certificate_of(dir, "node.crt").not_after = jiff::Timestamp::UNIX_EPOCH,
-            "node.crt ended at 1970",
+            "node.crt expired at 1970",
         ),
         (|dir| certificate_of(dir, "ca.crt").not_before = jiff::Timestamp::MAX, "ca.crt is not valid before"),
         (
             |dir| certificate_of(dir, "ca.crt").fingerprint = "ff".repeat(32),
-            "of another authority (ffffffffffffffff)",
+            "to another CA (ffffffffffffffff)",
         ),
         (|dir| certificate_of(dir, "node.crt").issuer = "CN=Else".into(), "but by CN=Else"),
         (|dir| dir.files[4].mode = 0o740, "node.key has mode 740"),
@@ -38,14 +38,14 @@ fn certificates_that_will_not_do() {
     }
     let mut scene = Scene::secure();
     scene.machine(NEW).certificates = Fact::Known(None);
-    scene.refuses("host-certificates", &["h6", "does not exist", "certificates of the method issue"]);
+    scene.refuses("host-certificates", &["h6", "does not exist", "newly issued certificates"]);
     scene.cluster.host_mut(NEW).archive_only = true;
-    scene.refuses("host-certificates", &["certificates of the method archive", "deploy.sh"]);
+    scene.refuses("host-certificates", &["certificates from the CA archive", "deploy.sh"]);
     let mut scene = Scene::secure();
     scene.cluster.host_mut(NEW).script = script(|_| {});
     assert!(scene.assess(scale_out(&[NEW])).refusals().next().is_none());
     scene.cluster.host_mut(NEW).script = script(|s| s.archive = Some(false));
-    scene.refuses("script-join", &["h6", "archive of certificates", "certificates of the method archive"]);
+    scene.refuses("script-join", &["h6", "archive of certificates", "certificates from the CA archive"]);
     scene.cluster.host_mut(NEW).script = script(|s| s.unusable.push("no deploy.sh".into()));
     scene.refuses("script-join", &["h6", "no deploy.sh"]);
     scene.cluster.host_mut(NEW).script = script(|s| s.unfit.push("its store is encrypted".into()));
@@ -57,7 +57,7 @@ fn certificates_that_will_not_do() {
     let mut scene = Scene::secure();
     let soon = scene.cluster.now + SignedDuration::from_hours(24 * 29);
     certificate_of(scene.directory(NEW), "client.root.crt").not_after = soon;
-    scene.warns("host-certificates-end", &["client.root.crt: ends at"]);
+    scene.warns("host-certificates-end", &["client.root.crt: expires at"]);
 
     // Nobody to compare with: said, and no refusal.
     let mut scene = Scene::secure();
@@ -82,7 +82,7 @@ fn damaged_certificates() {
         (|dir| broken(dir, "ca.crt"), "/etc/kaiwudb/certs/ca.crt: it is empty"),
         (|dir| broken(dir, "node.crt"), "/etc/kaiwudb/certs/node.crt: it is empty"),
         (|dir| key(dir, "node.crt", KeyMatch::Differs), "node.key is not the key of node.crt"),
-        (|dir| key(dir, "node.crt", KeyMatch::NoKey), "node.key: this is no private key"),
+        (|dir| key(dir, "node.crt", KeyMatch::NoKey), "node.key: this is not a PEM private key"),
         (
             |dir| {
                 dir.fault = Some("it is no directory".into());
@@ -162,7 +162,7 @@ fn keys_of_the_authority() {
         scale_in(&[5]),
         Severity::Refuse,
         "ca-key-last",
-        &["h5", "ca.key", "member that stays", "elsewhere does not count"],
+        &["h5", "ca.key", "remaining member", "elsewhere do not count"],
     );
     assert!(scene.assess(replace(&[5], &[NEW])).refused());
     assert!(!scene.assess(scale_in(&[4])).refused());
@@ -218,7 +218,7 @@ fn keys_of_the_authority() {
         scale_in(&[5]),
         Severity::Refuse,
         "ca-key-last",
-        &["h5", path, "may lie elsewhere", "describe where the authority's key lies"],
+        &["h5", path, "may be elsewhere", "configure the location of the CA's key"],
     );
     assert!(!scene.assess(scale_in(&[4])).refused());
     scene.directory(2).files.push(key("a"));
@@ -256,7 +256,7 @@ fn a_leaving_host_that_nobody_could_look_at_may_hold_the_only_key() {
     let scene = unseen(Scene::secure());
     let (severity, text) = last(&scene).unwrap();
     assert_eq!(severity, Severity::Refuse);
-    for words in ["host h5 leaves", "the host's key is another one", "describe where"] {
+    for words in ["host h5 leaves", "the host's key is another one", "configure the location"] {
         assert!(text.contains(words), "{text}");
     }
     assert!(of(&scene, replace(&[5], &[NEW]), "ca-key-last").is_some());
@@ -369,8 +369,8 @@ fn an_authority_that_cannot_issue() {
     type Change = fn(&mut AuthorityFacts);
     let cases: [(Change, [&str; 2]); 5] = [
         (|_| {}, ["", ""]),
-        (|f| f.key = Some(Fact::Known(KeyMatch::Differs)), ["its key is not that of its certificate"; 2]),
-        (|f| f.key = Some(Fact::Known(KeyMatch::NoKey)), ["no private key in PEM form"; 2]),
+        (|f| f.key = Some(Fact::Known(KeyMatch::Differs)), ["its key does not match its certificate"; 2]),
+        (|f| f.key = Some(Fact::Known(KeyMatch::NoKey)), ["not a PEM private key"; 2]),
         (|f| f.can_sign = Fact::Known(false), ["cannot be read on host h1"; 2]),
         // With the archive they are made on the new host.
         (
@@ -396,7 +396,7 @@ fn an_authority_that_cannot_issue() {
     let mut request = scene.cluster.request(scale_out(&[NEW]));
     request.options.certificates = Certificates::Issue;
     let found = assess(&scene.cluster.observe(), &request, &Policy::default());
-    assert!(found.refusals().any(|f| f.to_string().contains("nothing is configured that issues them")));
+    assert!(found.refusals().any(|f| f.to_string().contains("no CA is configured")));
 }
 
 #[test]
@@ -411,7 +411,7 @@ fn the_authority_that_was_looked_at_counts_as_far_as_it_is_proven() {
         // An embedder's issuer, whose key is in no file.
         (|f| (f.key, f.key_file) = (None, None), ""),
         (|f| f.can_sign = Fact::Known(false), "cannot be read on host h1"),
-        (|f| f.key = Some(Fact::Known(KeyMatch::Differs)), "its key is not that of its certificate"),
+        (|f| f.key = Some(Fact::Known(KeyMatch::Differs)), "its key does not match its certificate"),
         (|f| f.key = Some(Fact::unknown("the host has no openssl")), "the host has no openssl"),
         (|f| f.fingerprint = "ee".repeat(32), "host h1 trusts"),
         (|f| f.trusted = [("host h1".to_owned(), Fact::unknown("no route"))].into(), "host h1: no route"),
@@ -446,7 +446,7 @@ fn the_authority_that_was_looked_at_counts_as_far_as_it_is_proven() {
     assert!(found.len() == 1 && found[0].contains("no such file"), "{found:?}");
     // Its file lies on the host that leaves, or may be the very same one.
     for (holder, path, words) in [
-        (host(5), "/root/ca/ca.key", "lies on host h5, which leaves"),
+        (host(5), "/root/ca/ca.key", "is on host h5, which leaves"),
         ("kwscale".into(), "/etc/kaiwudb/certs/ca.key", "may be the same file"),
     ] {
         let mut facts = looked_at(&mut Scene::secure());
@@ -463,7 +463,7 @@ fn a_certificate_of_root_that_nobody_can_log_in_with() {
         (|dir| certificate_of(dir, "client.root.crt").issuer = "CN=Else".into(), "but by CN=Else"),
         (
             |dir| certificate_of(dir, "client.root.crt").not_after = jiff::Timestamp::UNIX_EPOCH,
-            "client.root.crt ended at 1970",
+            "client.root.crt expired at 1970",
         ),
         (
             |dir| certificate_of(dir, "client.root.crt").purposes = Some(vec!["1.3.6.1.5.5.7.3.1".into()]),
@@ -476,7 +476,7 @@ fn a_certificate_of_root_that_nobody_can_log_in_with() {
                 dir.files.push(other);
                 certificate_of(dir, "ca-client.crt").subject = "CN=Clients".into();
             },
-            "by the authority of ca-client.crt there",
+            "by the CA of ca-client.crt there",
         ),
     ];
     for (change, words) in cases {

@@ -48,14 +48,14 @@ fn time_series_disks_that_are_too_full() {
     assert!(told(&scene).unwrap().contains("node 4: host h4: nobody answers"));
     // Beside the relational data it is, unless it is a disk of its own.
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb".into()]);
-    assert!(told(&scene).unwrap().contains("host h3: /data/n3/tsdb is a disk of its own"));
+    assert!(told(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb/78".into()]);
-    assert!(told(&scene).unwrap().contains("host h3: /data/n3/tsdb/78 is a disk of its own"));
+    assert!(told(&scene).unwrap().contains("host h3: /data/n3/tsdb/78 is a separate disk"));
     // Its way leads to another machine.
     scene.cluster.host_mut(2).stores[0].advertised = Fact::Known(Some(address(1)));
     let all = told(&scene).unwrap();
     assert!(
-        all.starts_with("warning") && all.contains("host h2: its described store is that of node 1"),
+        all.starts_with("warning") && all.contains("host h2: its configured store is that of node 1"),
         "{all}"
     );
 }
@@ -143,8 +143,8 @@ fn time_series_data_in_a_store_is_judged_by_the_figures_of_that_store() {
     let store = scene.cluster.stores[3].store_id;
     let refusal = |place: &str| {
         format!(
-            "the time-series disk of {store} ({place}) has too little room for its share of what leaves: 21474836480 bytes (20.0 GiB) are \
-             missing"
+            "the time-series disk of {store} ({place}) has too little room for its share of the moved data: 21474836480 bytes (20.0 GiB) \
+             are missing"
         )
     };
     assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("host h4, /data/n4")]);
@@ -218,7 +218,7 @@ fn a_store_that_is_not_there_tells_nothing_of_a_disk() {
     series(&mut scene, 4, "/ts", 100);
     scene.cluster.host_mut(3).stores[0].content = Fact::Known(StoreContent::Absent);
     let found = scene.assess(scale_in(&[5])).findings.into_iter().find(|f| f.check == "ts-disk-unknown");
-    assert_eq!(found.unwrap().evidence, ["node 3: host h3: its described store /data/n3 does not exist"]);
+    assert_eq!(found.unwrap().evidence, ["node 3: host h3: its configured store /data/n3 does not exist"]);
 }
 
 #[test]

@@ -271,7 +271,7 @@ fn an_address_of_another_machine() {
     binds(&mut scene, &["127.0.0.6:26257", "10.0.0.6:8080"]);
     scene.refuses(
         "host-listen-address",
-        &["h6", "10.0.0.6:8080", "it has 192.0.2.6", "how the host is reached"],
+        &["h6", "10.0.0.6:8080", "it has 192.0.2.6", "reach the right machine"],
     );
     // That of a member's host is of no weight: it listens already.
     binds(&mut scene, &[]);
@@ -371,8 +371,8 @@ fn archives_on_hosts_of_the_script() {
         ),
         (
             script(|s| s.archive_authority = of(&"ee".repeat(32))),
-            "of another authority (eeeeeeeeeeeeeeee) than on host h",
-            "of another authority (eeeeeeeeeeeeeeee) than the cluster's",
+            "to another CA (eeeeeeeeeeeeeeee) than on host h",
+            "to another CA (eeeeeeeeeeeeeeee) than the cluster's",
         ),
         // What cannot be seen is used when it is asked for, and never replaced.
         (
@@ -396,7 +396,7 @@ fn archives_on_hosts_of_the_script() {
         scene.cluster.host_mut(NEW).script = script.clone();
         match present {
             "" => assert!(scene.assess(scale_out(&[NEW])).refusals().next().is_none(), "{script:?}"),
-            words => scene.refuses("script-join", &["h6", words, "certificates of the method archive"]),
+            words => scene.refuses("script-join", &["h6", words, "certificates from the CA archive"]),
         }
         let mut observed = scene.cluster.observe();
         observed.reach.clone_from(&scene.reach);
@@ -433,7 +433,7 @@ fn hosts_of_members_that_cannot_be_looked_at() {
     let why = "'h4' presented the ssh-ed25519 key SHA256:x, but /root/.ssh/known_hosts line 7 has another: \
                if the key was changed on purpose, correct that line";
     scene.cluster.hosts.insert(host(4), Fact::unknown(why));
-    let words = ["host h4", "known_hosts line 7", "correct that line", "look at host h4 again"];
+    let words = ["host h4", "known_hosts line 7", "correct that line", "check host h4 again"];
     scene.warns("hosts-of-members", &words);
     scene.finds(scale_in(&[5]), Severity::Warn, "hosts-of-members", &words);
 }
@@ -496,10 +496,10 @@ fn what_lies_about() {
     let dir = "/etc/kaiwudb/certs.new-20260102T030405Z-0a1b2c3d-1";
     let key = format!("{dir}/ca.key");
     scene.machine(3).leftovers = Fact::Known(vec![left(dir, 0o700), left(&key, 0o600)]);
-    scene.warns("host-leftovers", &[dir, "(mode 700, of root", "goes on or was cut off", "ca.key (mode 600"]);
+    scene.warns("host-leftovers", &[dir, "(mode 700, of root", "running or interrupted", "ca.key (mode 600"]);
     let found = scene.assess(scale_out(&[NEW])).findings;
     assert!(found.iter().all(|f| f.check != "ca-key-open"), "{found:?}");
-    for (mode, words) in [(0o700, "(mode 644, behind the mode 700 of "), (0o755, "(mode 644)")] {
+    for (mode, words) in [(0o700, "(mode 644, protected only by the mode 700 of "), (0o755, "(mode 644)")] {
         scene.machine(3).leftovers = Fact::Known(vec![left(dir, mode), left(&key, 0o644)]);
         let found = scene.assess(scale_out(&[NEW])).findings;
         let open = found.iter().find(|f| f.check == "ca-key-open").unwrap().to_string();
@@ -526,7 +526,7 @@ fn ways_that_are_shut() {
     let mut died = shut(NEW, Service::Rpc, closed.clone());
     died.cluster.node_row(1).is_live = Some(false);
     let found = died.assess(scale_out(&[NEW])).findings.into_iter().find(|f| f.check == "host-reach");
-    assert_eq!(found.unwrap().cure.unwrap(), "node 1 is not alive: start it again, or ask again in 15 s");
+    assert_eq!(found.unwrap().cure.unwrap(), "node 1 is not alive: restart it, or try again in 15 s");
     shut(2, Service::Rpc, silent.clone()).refuses("host-reach", &["from host h2 to", "(RPC): no answer"]);
     shut(NEW, Service::Brpc, closed).warns("host-reach-brpc", &["(brpc): refused"]);
     shut(2, Service::Brpc, silent).warns("host-reach-brpc", &["from host h2"]);
@@ -536,8 +536,11 @@ fn ways_that_are_shut() {
     let mut scene = Scene::new();
     scene.reach.clear();
     scene.cluster.inventory.hosts.get_mut(&host(3)).unwrap().brpc_address = None;
-    let words =
-        ["which members it reaches was not tried", "which members reach it", "brpc address of node 3"];
+    let words = [
+        "connections from it to the members were not tested",
+        "connections from the members to it",
+        "brpc address of node 3",
+    ];
     scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &words);
 }
 
@@ -550,5 +553,5 @@ fn what_could_not_be_told_is_told_once() {
     let words = ["h6", "vm.max_map_count: the host did not say", "clock: no clock"];
     scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &words);
     scene.cluster.host_mut(NEW).machine = None;
-    scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["its machine was not looked at"]);
+    scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["its machine was not inspected"]);
 }

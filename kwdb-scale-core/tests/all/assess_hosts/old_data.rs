@@ -20,7 +20,7 @@ fn a_mount_point_is_not_moved_aside() {
     let Fact::Known(space) = &mut scene.machine(5).file_systems[0].space else { panic!() };
     space.mount = "/data/n5".into();
     let text = said(&scene, OldData::MoveAside);
-    for word in ["/data/n5 of host h5 is a mount point", "delete", "by hand"] {
+    for word in ["/data/n5 of host h5 is a mount point", "delete", "clear it yourself"] {
         assert!(text.contains(word), "'{word}' is not in: {text}");
     }
     assert_eq!(said(&scene, OldData::Delete), "");
@@ -32,15 +32,15 @@ fn a_mount_point_is_not_moved_aside() {
     let text = said(&scene, OldData::MoveAside);
     for words in [
         "/data/n5 of host h5 cannot be moved aside",
-        "may not write in /data",
+        "no write permission in /data",
         "sudo",
-        "have its files deleted",
+        "delete its files",
     ] {
         assert!(text.contains(words), "'{words}' is not in: {text}");
     }
     assert_eq!(said(&scene, OldData::Delete), "");
     assert!(
-        said(&scene, OldData::Refuse).contains("have its files deleted"),
+        said(&scene, OldData::Refuse).contains("delete its files"),
         "what would be refused is not offered"
     );
     scene.cluster.host_mut(5).stores[0].unmovable = false;
@@ -143,7 +143,7 @@ fn a_store_holds_a_nodes_files_or_somebody_elses() {
     holds(&mut scene, NEW, &["precious"]);
     for old_data in [OldData::Refuse, OldData::MoveAside, OldData::Delete] {
         let text = said(&scene, NEW, old_data);
-        for words in ["store /data/n6 of host h6", "none of KWDB's", "found: precious", "empty directory"] {
+        for words in ["store /data/n6 of host h6", "not KWDB's", "found: precious", "empty directory"] {
             assert!(text.contains(words), "'{words}' is not in: {text}");
         }
         assert!(!is_offered(&text) && !text.contains("a node's files"), "{text}");
@@ -153,12 +153,12 @@ fn a_store_holds_a_nodes_files_or_somebody_elses() {
     holds(&mut scene, NEW, &["CURRENT", "precious"]);
     let text = said(&scene, NEW, OldData::Refuse);
     for words in
-        ["holds a node's files", "found: CURRENT, precious", "none of them a store's: precious", "by hand"]
+        ["holds a node's files", "found: CURRENT, precious", "not KWDB's files: precious", "yourself"]
     {
         assert!(text.contains(words), "'{words}' is not in: {text}");
     }
     assert!(!is_offered(&text), "{text}");
-    assert!(said(&scene, NEW, OldData::MoveAside).contains("whose they are is unknown"));
+    assert!(said(&scene, NEW, OldData::MoveAside).contains("their owner is unknown"));
 
     // A removed node's: the way that works is offered.
     let mut scene = Scene::new();
@@ -166,7 +166,7 @@ fn a_store_holds_a_nodes_files_or_somebody_elses() {
     scene.machine(5).processes = Fact::Known(Vec::new());
     holds(&mut scene, 5, &["CURRENT", "precious"]);
     let text = said(&scene, 5, OldData::Refuse);
-    assert!(text.contains("have the directory moved aside"), "{text}");
+    assert!(text.contains("move the directory aside"), "{text}");
     assert_eq!(said(&scene, 5, OldData::MoveAside), "");
     let Fact::Known(space) = &mut scene.machine(5).file_systems[0].space else { panic!() };
     space.mount = "/data/n5".into();
@@ -174,11 +174,11 @@ fn a_store_holds_a_nodes_files_or_somebody_elses() {
     assert!(!is_offered(&text), "neither may be: {text}");
     holds(&mut scene, 5, &["CURRENT"]);
     let text = said(&scene, 5, OldData::Refuse);
-    assert!(text.contains("have its files deleted"), "{text}");
+    assert!(text.contains("delete its files"), "{text}");
     assert_eq!(said(&scene, 5, OldData::Delete), "");
     holds(&mut scene, 5, &["precious"]);
     let text = said(&scene, 5, OldData::Refuse);
-    assert!(text.contains("none of KWDB's") && !is_offered(&text), "{text}");
+    assert!(text.contains("not KWDB's") && !is_offered(&text), "{text}");
 }
 
 /// `true` if the text offers to clear the data.
@@ -211,7 +211,7 @@ fn what_is_said_of_old_data_is_one_story() {
     scene.cluster.host_mut(5).stores[0].content = Fact::Known(StoreContent::InUse(names));
     let found = all(&scene, OldData::Delete);
     assert_eq!(checks(&found), ["host-store-empty"]);
-    assert!(cures(&found).ends_with("or have the directory moved aside"), "{found:?}");
+    assert!(cures(&found).ends_with("or move the directory aside"), "{found:?}");
     assert_eq!(checks(&all(&scene, OldData::MoveAside)), ["old-data"]);
 
     // Where the other way would be refused as well it is not offered, whatever refuses it.
@@ -247,7 +247,7 @@ fn what_a_node_lives_on_is_left_alone() {
         change(&mut scene.cluster);
         [OldData::Refuse, OldData::MoveAside, OldData::Delete].map(|old_data| of_store(&scene, NEW, old_data))
     };
-    assert!(with(|_| {}).iter().all(|said| said.contains("clear the directory by hand")), "it is nobody's");
+    assert!(with(|_| {}).iter().all(|said| said.contains("clear the directory yourself")), "it is nobody's");
     let runs = with(|c| {
         c.host_mut(NEW).users =
             Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "ops", "kwbase")]);

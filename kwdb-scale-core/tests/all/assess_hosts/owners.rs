@@ -20,9 +20,9 @@ fn a_unit_whose_node_would_be_none_of_the_cluster() {
         scene.machine(NEW).unit = Fact::Known(Some(Unit { starts, ..unit("inactive", None) }));
         scene.refuses("process-owner", words);
     };
-    refuses(None, &["unit kwbase-6 of host h6 does not tell its command line"]);
-    refuses(joins(&[]), &["has no --join", "join live members"]);
-    refuses(joins(&[own, "0.0.0.0:26257"]), &["where no member lives", own]);
+    refuses(None, &["unit kwbase-6 of host h6 does not report its command line"]);
+    refuses(joins(&[]), &["has no --join", "list live members"]);
+    refuses(joins(&[own, "0.0.0.0:26257"]), &["where no member is alive", own]);
     let single = StartLine { start_mode: Some(StartMode::SingleReplica), ..joins(&["a:1"]).unwrap() };
     refuses(Some(single), &["does not run kwbase start, as the cluster does"]);
     let good = || joins(&["10.0.0.1:26257"]).unwrap();
@@ -30,7 +30,7 @@ fn a_unit_whose_node_would_be_none_of_the_cluster() {
         |stores: &[&str]| StartLine { stores: stores.iter().map(|s| (*s).into()).collect(), ..good() };
     refuses(Some(other(&[STORE, "/data/old"])), &["has --store=/data/old", STORE]);
     refuses(Some(other(&[])), &["has no --store", STORE]);
-    refuses(Some(StartLine { insecure: false, ..good() }), &["without --insecure", "described as insecure"]);
+    refuses(Some(StartLine { insecure: false, ..good() }), &["without --insecure", "configured as insecure"]);
     for wrong in ["10.0.0.99:26257", "0.0.0.0:26999"] {
         let line = StartLine { address: Some(wrong.into()), ..good() };
         refuses(Some(line), &["advertises", wrong, own]);
@@ -42,10 +42,13 @@ fn a_unit_whose_node_would_be_none_of_the_cluster() {
     };
     refuses(Some(good()), &["has no --locality", "region=a"]);
     let line = StartLine { locality: Some("region=zzz".into()), ..good() };
-    refuses(Some(line), &["has --locality=region=zzz", "described with region=a"]);
+    refuses(Some(line), &["has --locality=region=zzz", "configured with region=a"]);
     refuses(Some(StartLine { start_mode: None, ..joins(&["a:1"]).unwrap() }), &["does not run kwbase start"]);
     scene.machine(NEW).described = None;
-    scene.refuses("process-owner", &["was not held against the description", "look at the host again"]);
+    scene.refuses(
+        "process-owner",
+        &["was not compared with the host's configuration", "inspect the host again"],
+    );
 }
 
 /// What the start would refuse the plan refuses, by the same description.
@@ -70,9 +73,9 @@ fn a_unit_that_would_not_be_started_later() {
     set(&mut scene, StartLine { certs_dir: Some("/etc/kaiwudb/certs/".into()), ..good() });
     assert!(!scene.assess(scale_out(&[NEW])).refused());
     set(&mut scene, StartLine { stores: stores(&[STORE, "/data/ts"]), ..good() });
-    scene.refuses("process-owner", &["has --store=/data/ts, and the host is described with /data/n6"]);
+    scene.refuses("process-owner", &["has --store=/data/ts, but the host is configured with /data/n6"]);
     set(&mut scene, StartLine { join: vec!["192.168.0.6".into()], ..good() });
-    scene.refuses("process-owner", &["has --join=192.168.0.6, where no member lives"]);
+    scene.refuses("process-owner", &["has --join=192.168.0.6, where no member is alive"]);
     // Certificates that are still to be made leave the directory as it is described.
     scene.machine(NEW).certificates = Fact::Known(None);
     set(&mut scene, StartLine { certs_dir: Some("/certs".into()), ..good() });
@@ -158,7 +161,7 @@ fn what_owns_a_leaving_node() {
         starts: None,
     };
     machine.container = Fact::Known(Some(container));
-    assert!(refusal(&mut scene).unwrap().ends_with("again after its stop: unit kw5.service owns it"));
+    assert!(refusal(&mut scene).unwrap().contains("again after its stop: unit kw5.service owns it"));
 }
 
 /// A node that is stopped by a signal to its process must have one that is found.
@@ -175,10 +178,7 @@ fn a_leaving_node_whose_process_is_not_found() {
     };
     let user = |hold| Fact::Known(vec![DirectoryUser::new(hold, 17, "root", "kwbase")]);
     assert_eq!(refusals(user(DirectoryHold::Node)), "");
-    assert!(
-        refusals(user(DirectoryHold::File))
-            .contains("is not found on host h5, so its stop would end nothing")
-    );
+    assert!(refusals(user(DirectoryHold::File)).contains("is not found on host h5, so it cannot be stopped"));
     assert!(refusals(Fact::unknown("denied")).ends_with("denied"));
 }
 
@@ -225,9 +225,9 @@ fn a_leaving_node_that_something_keeps_unsaid() {
     };
     let by_unit = |pid: u32| Fact::Known(Some(unit("active", Some(pid))));
     let scene = set(&|machine, process| machine.unit = by_unit(process.pid));
-    let words = ["node 5 belongs to unit kaiwudb.service of host h5", "described without an owner", "boot"];
+    let words = ["node 5 belongs to unit kaiwudb.service of host h5", "no owner is configured", "boot"];
     refused(&scene, &words);
-    refused(&scene, &["cure: describe host h5 with owner = \"systemd\""]);
+    refused(&scene, &["cure: configure host h5 with owner = \"systemd\""]);
     // One of another name, by the control group of the process.
     let scene = set(&|_, process| process.unit = Some("kw-5.service".into()));
     refused(&scene, &["belongs to unit kw-5.service", "owner = \"systemd\" and unit = \"kw-5.service\""]);

@@ -22,11 +22,10 @@ fn a_node_that_is_cut_off_is_not_told_to_be_removed() {
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::GateClosed);
     assert!(stopped.message.contains("proof that the process of h4 (node 4) has ended"), "{stopped:?}");
-    assert!(stopped.evidence[0].contains("may be cut off"), "{stopped:?}");
+    assert!(stopped.evidence[0].contains("may only be disconnected"), "{stopped:?}");
     let next = stopped.next.join("\n");
     assert!(
-        next.contains("make host h4 answer again")
-            && next.contains("if host h4 is gone for good, leave it so"),
+        next.contains("make host h4 reachable") && next.contains("if host h4 is gone for good, do nothing"),
         "{next}"
     );
 }

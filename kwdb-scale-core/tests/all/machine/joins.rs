@@ -108,7 +108,7 @@ fn an_undo_puts_certificates_back_when_the_start_failed() {
         assert_eq!(restores(&records), times, "{lines:?}");
         assert!(lines.iter().any(|line| line.contains(words)), "{lines:?}");
         // What it made of its store is in the way of the next one.
-        let stays = |line: &String| line.contains("in the stores of host h8 stays there");
+        let stays = |line: &String| line.contains("in the stores of host h8 remain");
         assert_eq!(lines.iter().any(stays), !blind, "{lines:?}");
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use kwdb_scale_core::execute::{
-    Act, ActResult, Cancel, Effect, End, Event, Ledger, Order, Record, State, StopReason, step,
+    Act, ActResult, Cancel, Effect, End, Event, Ledger, Order, Progress, Record, State, StopReason, step,
 };
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Enqueued, PortErrorKind};
@@ -133,7 +133,7 @@ impl Run {
 
     fn check_act(&self, order: &Order) {
         let plan = &self.state.ledger.plan;
-        assert!(self.state.ledger.admitted, "an act before the preflight");
+        assert!(self.state.ledger.admitted, "an action before the preflight");
         assert!(!self.leaving.contains(&order.via.node.0), "a leaving node is the gateway");
         match &order.act {
             Act::Mark { nodes } => {
@@ -185,6 +185,7 @@ impl Run {
             assert!(blocking.is_none(), "an effect follows one that waits for an event");
             match effect {
                 Effect::Record(record) => self.records.push(record),
+                Effect::Notify(Progress::Detail { text }) => self.world.details.push(text),
                 Effect::Notify(_) => {}
                 other => blocking = Some(other),
             }
@@ -427,12 +428,13 @@ fn a_standstill_is_explained() {
     let (_, end, _) = Run::new(world, plan).run(&[]);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Stalled);
-    assert_eq!(stopped.evidence.len() as u64, left, "{:?}", stopped.evidence);
-    assert!(stopped.next.iter().any(|n| n.starts_with("recommission 4")), "{:?}", stopped.next);
+    let ranges = stopped.evidence.iter().filter(|line| line.contains("of app.kv"));
+    assert_eq!(ranges.count() as u64, left, "{stopped:?}");
+    assert!(stopped.evidence.iter().any(|line| line.contains("(node 4) stays marked")), "{stopped:?}");
 }
 
 /// How long a scale-in of one node takes, and how often a server is asked to look at a range.
-fn scale_in_at(pace: Pace, queue: Queue) -> (i64, usize, End) {
+fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
     let mut world = World::new(4);
     let nodes = vec![NodeRef::Id(NodeId(4))];
     let plan = make_plan_at(pace, &world, Goal::ScaleIn { nodes });
@@ -440,19 +442,20 @@ fn scale_in_at(pace: Pace, queue: Queue) -> (i64, usize, End) {
     let began = world.now;
     let (world, end, _) = Run::new(world, plan).run(&[]);
     prove_end(&world, &[4], &[], &end);
-    (world.now.duration_since(began).as_secs(), world.asked.len(), end)
+    (world.now.duration_since(began).as_secs(), world, end)
 }
 
 #[test]
 fn servers_are_asked_to_look_sooner() {
-    let (documented, none, end) = scale_in_at(Pace::Server, Queue::Works);
-    assert!(none == 0 && matches!(end, End::Done(_)), "{end:?}");
+    let (documented, world, end) = scale_in_at(Pace::Server, Queue::Works);
+    assert!(world.asked.is_empty() && matches!(end, End::Done(_)), "{end:?}");
     for pace in [Pace::Tail, Pace::Full] {
-        let (quick, asked, end) = scale_in_at(pace, Queue::Works);
+        let (quick, world, end) = scale_in_at(pace, Queue::Works);
+        let asked = world.asked.len();
         assert!(quick < documented && asked > 0, "{pace:?}: {quick} s of {documented} s, {asked} asked");
-        let End::Done(notes) = end else { panic!("{end:?}") };
+        assert!(matches!(end, End::Done(_)), "{end:?}");
         let told = format!("{asked} requests to process a range");
-        assert!(notes.iter().any(|n| n.contains(&told)), "{notes:?}");
+        assert!(world.details.iter().any(|line| line.contains(&told)), "{:?}", world.details);
     }
     // What the queues say changes nothing of what becomes of it.
     for queue in [
@@ -462,7 +465,8 @@ fn servers_are_asked_to_look_sooner() {
         Queue::Says(Enqueued::Processed),
         Queue::Says(Enqueued::Raced("descriptor changed".into())),
     ] {
-        let (_, asked, end) = scale_in_at(Pace::Full, queue.clone());
+        let (_, world, end) = scale_in_at(Pace::Full, queue.clone());
+        let asked = world.asked.len();
         assert!(matches!(end, End::Done(_)) && asked < 400, "{queue:?}: {asked} asked, {end:?}");
         assert_eq!(asked == 0, queue == Queue::Absent, "{queue:?}: {asked} asked");
     }
@@ -474,8 +478,8 @@ fn a_node_that_says_that_it_is_not_ready_has_not_joined() {
     let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
     world.not_ready = 5;
     let (world, end, _) = Run::new(world, plan).run(&[]);
-    let End::Done(notes) = end else { panic!("{end:?}") };
-    assert!(notes.iter().any(|n| n.contains("ready by its own word")), "{notes:?}");
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+    assert!(world.details.iter().any(|line| line.contains("it is ready")), "{:?}", world.details);
     assert_eq!(world.not_ready, 0);
 }
 
@@ -603,7 +607,7 @@ fn undo_is_not_claimed_while_a_mark_goes_on() {
     let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(200)]);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Deadline, "{stopped:?}");
-    assert!(stopped.message.contains("the mark still goes on after"), "{stopped:?}");
+    assert!(stopped.message.contains("the mark is still running after"), "{stopped:?}");
     assert!(!world.orphans.is_empty());
 }
 

@@ -23,7 +23,7 @@ fn the_owner_is_told_after_a_kill_in_the_stop() {
 
     let (world, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), false);
     let End::Undone(notes) = end else { panic!("{end:?}") };
-    assert!(notes[0].ends_with("stays marked and goes"), "{notes:?}");
+    assert!(notes[0].ends_with("stays marked and leaves"), "{notes:?}");
     assert!(world.disabled.contains(&4), "it would be started again");
 }
 
@@ -63,7 +63,7 @@ fn a_node_that_something_else_starts_again_is_told() {
         let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
         let (world, end, _) = Run::new(world, plan).run(&[]);
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
-        assert!(stopped.message.contains("was started again by something else"), "{seconds}: {stopped:?}");
+        assert!(stopped.message.contains("restarted by something else"), "{seconds}: {stopped:?}");
         assert!(world.nodes[&4].up);
     }
 }

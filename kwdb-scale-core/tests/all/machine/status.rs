@@ -29,7 +29,7 @@ fn one_member_that_counts_more_keeps_the_node_running() {
         let (world, end, records) = scale_in(Some(BTreeMap::from([(member, 3)])));
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");
-        let words = format!("the server's own count of replicas on h4 (node 4), 3 through h{member}:26257");
+        let words = format!("h4 (node 4) to show no replicas (h{member}:26257 reports 3)");
         assert!(stopped.message.contains(&words), "{stopped:?}");
         assert!(world.nodes[&4].up && world.nodes[&4].bit && world.replicas(4) == 0);
         assert!(!records.iter().any(|r| matches!(r, Record::Intent { act: Act::Stop { .. }, .. })));

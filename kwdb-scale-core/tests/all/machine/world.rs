@@ -50,6 +50,8 @@ pub(crate) struct World {
     pub(crate) nodes: BTreeMap<u32, Node>,
     pub(crate) ranges: Vec<Vec<u32>>,
     pub(crate) moving: bool,
+    /// The text of each `Progress::Detail`.
+    pub(crate) details: Vec<String>,
     /// Of the only zone.
     pub(crate) factor: u32,
     /// Acts that go on although nobody waits for them, with the time when they are done.
@@ -105,6 +107,7 @@ impl World {
             nodes: (1..=nodes).map(|n| (n, Node { bit: false, up: true, host: host(n) })).collect(),
             ranges,
             moving: true,
+            details: Vec::new(),
             factor: 3,
             orphans: Vec::new(),
             silent: BTreeSet::new(),

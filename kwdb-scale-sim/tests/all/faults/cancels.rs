@@ -27,13 +27,12 @@ pub(crate) async fn give_up_everywhere(scene: Scene) {
         match stage.run(&book, &[]).await.unwrap() {
             End::Stopped(stopped) => {
                 assert_eq!(stopped.reason, StopReason::Cancelled, "{which}");
-                assert!(stopped.next.iter().any(|n| n.starts_with("resume")), "{which}: {stopped:?}");
-                let left: Vec<String> = stopped.next;
-                let recommission = left.iter().any(|n| n.starts_with("recommission"));
+                let left = stopped.evidence;
+                let stays_marked = left.iter().any(|line| line.contains("stays marked"));
                 let ledger = book.all().await;
                 let marked = ledger.iter().any(|r| format!("{r:?}").contains("act: Mark"));
                 let stopping = stage.was_stopped(&ledger);
-                assert!(recommission == marked || stopping, "{which}: {left:?}");
+                assert!(stays_marked == marked || stopping, "{which}: {left:?}");
             }
             end => panic!("{which}: {end:?}"),
         }
@@ -63,7 +62,7 @@ pub(crate) async fn give_up_everywhere(scene: Scene) {
             let cluster = stage.world.cluster();
             for leaving in &stage.plan.leaving {
                 let status = cluster.membership_status(leaving.node);
-                let told = notes.iter().any(|n| n.contains("was told to stop already"));
+                let told = notes.iter().any(|n| n.contains("was already told to stop"));
                 assert!(status == Some(MembershipStatus::Live) || told, "{which}: {status:?}, {notes:?}");
             }
         } else {

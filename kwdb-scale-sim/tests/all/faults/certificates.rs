@@ -73,8 +73,8 @@ async fn an_interrupted_installation() {
 /// Whether certificates may have been replaced is said where that is not known, and only there.
 #[tokio::test]
 async fn one_truth_about_certificates_at_a_stop() {
-    const OLD: &str = "the certificates of host n5 are those that it had before";
-    const DOUBT: &str = "certificates of host n5 may have been replaced; an undo puts back what was there";
+    const OLD: &str = "the certificates of host n5 are unchanged";
+    const DOUBT: &str = "the certificates of host n5 may have been replaced; an undo restores them";
     let fail = |kind| (Call::InstallCertificates, Which::All, Fault::Fail(kind));
     for old in [false, true] {
         let scene = Scene::out_with_certificates(old).await;

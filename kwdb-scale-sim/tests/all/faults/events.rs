@@ -200,8 +200,8 @@ async fn a_constraint_stalls_the_drain() {
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Stalled, "{end:?}");
     let left = stage.world.cluster().replica_count(NodeId(4));
-    assert_eq!(stopped.evidence.len() as u64, left, "{:?}", stopped.evidence);
-    assert!(stopped.evidence.iter().all(|e| e.contains("app.parts")), "{:?}", stopped.evidence);
+    let ranges = stopped.evidence.iter().filter(|line| line.contains("app.parts"));
+    assert_eq!(ranges.count() as u64, left, "{:?}", stopped.evidence);
     for target in &targets {
         assert!(stage.world.cluster().discard_zone(target));
     }

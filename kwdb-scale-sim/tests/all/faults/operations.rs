@@ -183,7 +183,7 @@ async fn whose_data_it_is_must_be_known() {
     }
     other.add_host(moved);
     let refusal = planned(&other, scale_out(&[5]), moved_aside()).await.unwrap_err();
-    assert!(reasons(&refusal).contains("whose they are is unknown"), "{refusal}");
+    assert!(reasons(&refusal).contains("their owner is unknown"), "{refusal}");
 }
 
 /// A removed node that was started again meanwhile is left alone, data and all.

@@ -213,7 +213,10 @@ async fn a_member_that_stays_away_ends_it_resumably() {
     let end = stage.run(&book, &[]).await.unwrap();
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");
-    assert!(stopped.message.contains("taken back") && stopped.message.contains("node 2"), "{stopped:?}");
+    assert!(
+        stopped.message.contains("was recommissioned") && stopped.message.contains("node 2"),
+        "{stopped:?}"
+    );
     assert!(!is_marked(&stage.world.cluster(), NodeId(5)));
     stage.restart(2)(&mut stage.world.cluster());
     stage.world.advance(Duration::from_secs(30));

@@ -195,7 +195,7 @@ async fn a_mark_by_hand_is_named() {
         let End::Stopped(stopped) = end else { panic!("{which}: {end:?}") };
         assert_eq!(stopped.reason, StopReason::GateClosed, "{which}: {stopped:?}");
         assert!(
-            stopped.message.contains("somebody else marked") && stopped.message.contains("node 6"),
+            stopped.message.contains("someone else marked") && stopped.message.contains("node 6"),
             "{which}: {stopped:?}"
         );
         assert!(is_marked(&world.cluster(), NodeId(6)), "{which}: it is not ours to take back");

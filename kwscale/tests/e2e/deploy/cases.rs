@@ -158,11 +158,11 @@ async fn guarded(bench: &Bench) {
     let elsewhere = StopNode { address: bench.address("d2"), ..stop.clone() };
     refused(&elsewhere, "does not look like the node").await;
     let other = StopNode { node: NodeId(5), ..stop.clone() };
-    refused(&other, "a survivor knows node 5 at").await;
+    refused(&other, "a remaining member knows node 5 at").await;
     let mut silent = stop.clone();
     let (_taken, nobody) = refusing_address().unwrap();
     silent.via.address = nobody;
-    refused(&silent, "did not tell").await;
+    refused(&silent, "did not report").await;
 
     let end = Instant::now() + EMPTY;
     let marked = bench.deploy.mark(&bench.via(), &[NodeId(4)], DEADLINE).await.unwrap();
@@ -280,7 +280,7 @@ pub(crate) async fn units_of_the_kwbase_method() {
     let text = fs::read_to_string(&unit).unwrap();
     let own = format!("--join {}", bench.address("d1"));
     let error = kwbase.start(&bench.start("d1")).await.unwrap_err();
-    assert!(error.to_string().contains("where no member lives"), "{error}");
+    assert!(error.to_string().contains("where no member is alive"), "{error}");
     fs::write(&unit, text.replace(&own, "")).unwrap();
     let error = kwbase.start(&bench.start("d1")).await.unwrap_err();
     assert!(error.to_string().contains("has no --join"), "{error}");

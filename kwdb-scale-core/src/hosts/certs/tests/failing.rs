@@ -85,7 +85,7 @@ async fn a_key_that_is_not_its_certificate_s_is_a_fault() {
     }
     for (method, what) in [(Certificates::Issue, "issue"), (Certificates::Archive, "archive")] {
         for (text, words) in
-            [(data("client.root.key"), "is not the key of"), (KEY.to_owned(), "no private key")]
+            [(data("client.root.key"), "is not the key of"), (KEY.to_owned(), "not a PEM private key")]
         {
             let machine = Machine::new(&format!("key {what} {words}"));
             let kwbase = kwbase(&machine, Here::default());

@@ -100,10 +100,10 @@ fn damage_and_digests_of_keys() {
     }
     for (name, text, words) in [
         ("node.key", fs::read_to_string(scratch.path("certs/ca.key")).unwrap(), "is not the key of node.crt"),
-        ("node.key", "garbage".to_owned(), "no private key"),
-        ("node.key", "-----BEGIN RSA PRIVATE KEY-----\nMIIE\n".to_owned(), "no private key"),
+        ("node.key", "garbage".to_owned(), "not a PEM private key"),
+        ("node.key", "-----BEGIN RSA PRIVATE KEY-----\nMIIE\n".to_owned(), "not a PEM private key"),
         ("node.crt", String::new(), "node.crt: it is empty"),
-        ("ca.crt", "garbage".to_owned(), "ca.crt: this is no certificate"),
+        ("ca.crt", "garbage".to_owned(), "ca.crt: this is not a PEM certificate"),
     ] {
         scratch.file(&format!("certs/{name}"), &text, 0o600);
         let damage = see(&["sh"], &question).0.damage(&["ca", "node"]);
