@@ -1,4 +1,4 @@
-//! Where an operation stands, and what it tells.
+//! The progress and events of an operation.
 
 use std::fmt;
 use std::pin::Pin;
@@ -15,43 +15,43 @@ use tokio::sync::mpsc;
 
 use crate::text;
 
-/// Where an operation stands.
+/// The progress of an operation.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Snapshot {
-    /// The operation, by the id of its journal.
+    /// The id of the operation's journal.
     pub id: String,
-    /// What it is for, such as `scale-in of n4`.
+    /// Its goal, such as `scale-in of n4`.
     pub goal: String,
-    /// When it began, also when it was resumed since.
+    /// The time at which it first started.
     pub began: Timestamp,
-    /// When this run of it began: later than `began` if it was resumed.
+    /// The start of this run. Later than `began` if the operation was resumed.
     pub since: Timestamp,
-    /// When it ended.
+    /// Its end time.
     pub ended: Option<Timestamp>,
-    /// Who runs it, such as `ops@bastion`.
+    /// The initiator of this run, such as `ops@bastion`.
     pub by: Option<String>,
-    /// The process that runs it.
+    /// The id of the process that runs it.
     pub pid: u32,
     /// `true` if it is being undone.
     #[serde(default)]
     pub undoing: bool,
-    /// The number of the step at hand, from 1; 0 before the first.
+    /// The number of the current step, starting at 1. It is 0 before the first step.
     pub step: usize,
-    /// How many steps there are.
+    /// The number of steps.
     pub of: usize,
-    /// What the step at hand does.
+    /// The description of the current step.
     pub doing: Option<String>,
-    /// Replicas that are still to be moved, and how many there were when the step began.
+    /// The number of replicas left to move, and their number at the start of the step.
     pub replicas: Option<(u64, u64)>,
-    /// About how long until they have moved. `None` if that is not known.
+    /// The estimated time until they have moved, if known.
     pub eta: Option<SignedDuration>,
-    /// What it waits for.
+    /// A description of the current wait.
     pub waiting_for: Option<String>,
     /// The reason for the current wait, if data moves as expected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_reason: Option<WaitReason>,
-    /// How it ended.
+    /// Its result.
     pub end: Option<End>,
 }
 
@@ -78,7 +78,7 @@ impl Snapshot {
         }
     }
 
-    /// How long this run took. `None` while it goes on.
+    /// Returns the duration of this run, or `None` if it is still running.
     pub fn duration(&self) -> Option<SignedDuration> {
         self.ended.map(|ended| ended.duration_since(self.since))
     }
@@ -141,24 +141,24 @@ impl fmt::Display for Snapshot {
     }
 }
 
-/// What a subscriber receives.
+/// An event of an operation.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 #[expect(clippy::large_enum_variant, reason = "boxing a variant would break callers")]
 pub enum Event {
-    /// Where the operation stands. Always the first event.
+    /// The current progress. Always the first event.
     Snapshot(Snapshot),
-    /// What has happened since.
+    /// A change since the snapshot.
     Progress {
-        /// When.
+        /// The time of the change.
         at: Timestamp,
-        /// What.
+        /// The change.
         progress: Progress,
     },
 }
 
 impl Event {
-    /// A JSON object: the snapshot's fields or the progress's, with `at`.
+    /// Returns a JSON object with the fields of the snapshot, or those of the change and `at`.
     pub fn to_json(&self) -> Value {
         let (mut value, at) = match self {
             Self::Snapshot(snapshot) => (json!(snapshot), None),
@@ -173,10 +173,10 @@ impl Event {
         value
     }
 
-    /// Reads what [`to_json`](Self::to_json) made.
+    /// Parses the output of [`to_json`](Self::to_json).
     ///
     /// # Errors
-    /// It is something else, or an event of a newer version.
+    /// Fails if the value is not an event, or is an event of a newer version.
     pub fn from_json(value: Value) -> Result<Self, serde_json::Error> {
         if value.get("event").is_some_and(|event| event == "snapshot") {
             return serde_json::from_value(value).map(Self::Snapshot);
@@ -195,8 +195,9 @@ impl fmt::Display for Event {
     }
 }
 
-/// The events of an operation: first a [snapshot](Event::Snapshot), then everything that happens, to its end. Also a
-/// [`Stream`]. The snapshot of the first subscriber is that of the beginning, so that it misses nothing.
+/// A [`Stream`] of an operation's events: a [snapshot](Event::Snapshot), then every change until the end.
+///
+/// The first subscriber receives all events from the beginning.
 #[derive(Debug)]
 pub struct Events {
     pub(crate) first: Option<Event>,
@@ -204,7 +205,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// Waits for the next event. `None` after the operation's end.
+    /// Waits for the next event. Returns `None` after the operation has ended.
     pub async fn next(&mut self) -> Option<Event> {
         match self.first.take() {
             Some(first) => Some(first),

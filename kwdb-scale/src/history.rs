@@ -1,4 +1,4 @@
-//! The operations of a cluster, as their journals tell them.
+//! The operations that the journals record.
 
 use std::fmt;
 
@@ -15,15 +15,15 @@ use crate::text;
 /// No longer name is kept.
 const LONGEST_NAME: usize = 64;
 
-/// Why an operation has not ended.
+/// The reason why an operation has not ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Why {
-    /// Its process ended, or was killed. Resume it.
+    /// Its process exited or was killed. Resume it.
     Interrupted,
-    /// It was asked to stop. Whoever asked decides when it goes on.
+    /// A person asked it to stop, and decides when it continues.
     Paused,
-    /// It stopped by itself. Look at the reason first.
+    /// It stopped by itself. Check the reason before you resume it.
     Stopped(StopReason),
     /// It is running, in this process or in another one that shares the lock.
     Running,
@@ -42,7 +42,7 @@ impl Why {
     }
 }
 
-/// An operation, as its journal tells it.
+/// An operation that a journal records.
 #[derive(Clone)]
 pub struct Past {
     id: String,
@@ -56,29 +56,29 @@ pub struct Past {
     is_running: bool,
 }
 
-/// When an operation was taken up again.
+/// A resumption of an operation.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Resumption {
-    /// When.
+    /// The time.
     pub at: Timestamp,
-    /// By whom, such as `ops@bastion`. `None` in older journals.
+    /// The initiator, such as `ops@bastion`. `None` in older journals.
     pub by: Option<String>,
 }
 
-/// A step that was begun.
+/// A step that has started.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct PastStep {
-    /// What it does.
+    /// Its description.
     pub what: String,
-    /// When it began.
+    /// Its start time.
     pub began: Timestamp,
-    /// When it was done. `None` for the step at hand.
+    /// Its end time. `None` for the current step.
     pub ended: Option<Timestamp>,
-    /// How long it took so far, without the time between a stop and a resume.
+    /// Its duration so far, excluding the time between a stop and a resume.
     pub took: SignedDuration,
-    /// What proves that it is done.
+    /// The evidence that it is complete.
     pub note: Option<String>,
 }
 
@@ -88,7 +88,7 @@ pub struct PastStep {
 pub struct Damaged {
     /// Its id.
     pub id: String,
-    /// Why it cannot be read.
+    /// The error.
     pub why: String,
 }
 
@@ -98,17 +98,17 @@ enum Found {
     Damaged(Damaged),
 }
 
-/// A newer operation that has changed what an undo would take back.
+/// A newer operation whose changes an undo would revert.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Overlap {
     /// The newer operation.
     pub by: Past,
-    /// What both have changed.
+    /// The things that both operations changed.
     pub changed: Vec<Changed>,
 }
 
-/// The operations of one cluster, the newest first. Those that were cut off before anything was recorded are left out.
+/// The operations of one cluster, newest first. Operations that were interrupted before their first record are omitted.
 #[derive(Clone, Debug, Default)]
 pub struct History(Vec<Found>);
 
@@ -141,63 +141,63 @@ impl Past {
         Ok(Some(Self { id, ledger, began, last, seen: last, ran, steps, resumed, is_running: false }))
     }
 
-    /// The id of its journal.
+    /// Returns the id of its journal.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// What it is for, such as `scale-in of n4`.
+    /// Returns its goal, such as `scale-in of n4`.
     pub fn goal(&self) -> String {
         text::goal(&self.ledger.plan)
     }
 
-    /// Everything that its journal tells.
+    /// Returns the state that its journal records.
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
-    /// When it began.
+    /// Returns its start time.
     pub fn began(&self) -> Timestamp {
         self.began
     }
 
-    /// When it ended or stopped. `None` if it runs or was cut off.
+    /// Returns the time at which it ended or stopped. Returns `None` if it is running or was interrupted.
     pub fn ended(&self) -> Option<Timestamp> {
         self.ledger.ended.as_ref().map(|_| self.last)
     }
 
-    /// When it recorded something for the last time.
+    /// Returns the time of its last journal record.
     pub fn last_record(&self) -> Timestamp {
         self.last
     }
 
-    /// When it was seen for the last time: with its last record or, of the operation that ran last, with its last word.
+    /// Returns the time of its last journal record or, for the most recent operation, of its last event.
     pub fn last_seen(&self) -> Timestamp {
         self.seen
     }
 
-    /// How long it ran, as far as it was [seen](Self::last_seen). The time between a stop and a resume does not count.
+    /// Returns how long it ran until it was [last seen](Self::last_seen), excluding the time between a stop and a resume.
     pub fn duration(&self) -> SignedDuration {
         self.ran
     }
 
-    /// Who began it, such as `ops@bastion`. `None` in older journals.
+    /// Returns its initiator, such as `ops@bastion`. Returns `None` for older journals.
     pub fn by(&self) -> Option<&str> {
         let (_, by) = self.id.rsplit_once(&format!("{}-", self.ledger.plan.id))?;
         Some(by).filter(|by| !by.is_empty())
     }
 
-    /// When it was taken up again, and by whom, in order.
+    /// Returns its resumptions, oldest first.
     pub fn resumed(&self) -> &[Resumption] {
         &self.resumed
     }
 
-    /// The steps that were begun, in order.
+    /// Returns the steps that have started, in order.
     pub fn steps(&self) -> &[PastStep] {
         &self.steps
     }
 
-    /// Why it has not ended. `None` if it has, or was refused.
+    /// Returns the reason why it has not ended. Returns `None` if it has ended or was refused.
     pub fn why(&self) -> Option<Why> {
         if self.is_running { Some(Why::Running) } else { Why::of(&self.ledger) }
     }
@@ -338,7 +338,7 @@ impl History {
         self.operations().find(|past| past.id == id)
     }
 
-    /// Leaves out the operations of other clusters.
+    /// Removes the operations of other clusters.
     pub fn only(mut self, cluster: &ClusterId) -> Self {
         self.0.retain(|found| match found {
             Found::Operation(past) => past.ledger.plan.cluster_id == *cluster,
@@ -347,7 +347,7 @@ impl History {
         self
     }
 
-    /// All operations, the newest first.
+    /// Returns all operations, newest first.
     pub fn operations(&self) -> impl Iterator<Item = &Past> {
         self.0.iter().filter_map(|found| match found {
             Found::Operation(past) => Some(&**past),
@@ -355,7 +355,7 @@ impl History {
         })
     }
 
-    /// The journals that cannot be read, the newest first.
+    /// Returns the journals that cannot be read, newest first.
     pub fn damaged(&self) -> impl Iterator<Item = &Damaged> {
         self.0.iter().filter_map(|found| match found {
             Found::Operation(_) => None,
@@ -363,10 +363,10 @@ impl History {
         })
     }
 
-    /// The newest operation, unless it has ended for good. Those that were refused do not count.
+    /// Returns the newest operation if it is unfinished. Refused operations are skipped.
     ///
     /// # Errors
-    /// [`Damaged`]: a journal that may be the newest cannot be read.
+    /// Returns [`Damaged`] if a journal that may be the newest cannot be read.
     pub fn newest_unfinished(&self) -> Result<Option<&Past>, &Damaged> {
         for found in &self.0 {
             match found {
@@ -382,7 +382,7 @@ impl History {
         Ok(None)
     }
 
-    /// All operations that have not ended, the newest first. One whose very plan a newer one has carried out has ended with that.
+    /// Returns all unfinished operations, newest first. An operation counts as finished if a newer one has carried out the same plan.
     pub fn unfinished(&self) -> Vec<&Past> {
         let mut list = self.left();
         list.retain(|past| {
@@ -419,10 +419,10 @@ impl History {
         self.0.iter().take(position.unwrap_or(0))
     }
 
-    /// What newer operations have changed that an undo of this one would take back, the newest first. Empty if it may be undone.
+    /// Returns the changes of newer operations that an undo of this one would revert, newest first. Empty if it can be undone.
     ///
     /// # Errors
-    /// [`Damaged`]: what a newer one has changed is not known.
+    /// Returns [`Damaged`] if the journal of a newer operation cannot be read.
     pub fn undo_overlaps<'a>(&'a self, of: &'a Past) -> Result<Vec<Overlap>, &'a Damaged> {
         let unknown = self.damaged().find(|journal| journal.id == of.id);
         unknown.map_or_else(|| self.overlaps(&of.id, &of.ledger), Err)

@@ -1,4 +1,4 @@
-//! Waiting until a cluster is fit for a change.
+//! Waits for temporary refusals to clear.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use crate::error::Error;
 const LEAST_PAUSE: SignedDuration = SignedDuration::from_millis(100);
 
 impl Cluster {
-    /// Observes the cluster for a request, and waits up to `patience` while every refusal may pass by itself. Calls `waiting` with the
-    /// refusals before each pause.
+    /// Observes the cluster for a request, and waits up to `patience` while all refusals are temporary. Calls `waiting` with the refusals
+    /// before each pause.
     ///
-    /// No command runs on a host while SQL alone shows that a refusal stands. The result is always a full, fresh observation, which the
-    /// checks may still refuse.
+    /// No command runs on a host while SQL alone shows a refusal. The result is always a full, fresh observation, which the checks may
+    /// still refuse.
     ///
     /// # Errors
-    /// As [`observe`](Self::observe).
+    /// See [`observe`](Self::observe).
     pub async fn observe_within(
         &self,
         request: &Request,
