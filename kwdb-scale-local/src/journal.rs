@@ -165,7 +165,9 @@ impl State {
     fn append(&mut self, seq: u64, line: &[u8], path: &Path) -> Result<(), PortError> {
         let path = path.display();
         if let Some(reason) = self.broken {
-            let message = format!("the journal '{path}' accepts no more records ({reason}): open it again");
+            let message = format!(
+                "the journal '{path}' accepts no more records ({reason}): fix that error, then resume the operation"
+            );
             return Err(PortError::new(PortErrorKind::Other, message));
         }
         if seq != self.next {
@@ -265,7 +267,7 @@ mod tests {
         journal.append(&record(2)).await.unwrap_err();
         journal.state.lock().unwrap().file = good;
         let error = journal.append(&record(2)).await.unwrap_err();
-        assert!(error.to_string().contains("open it again"), "{error}");
+        assert!(error.to_string().contains("then resume"), "{error}");
         assert_eq!(journal.records().await.unwrap(), [record(1)], "it can still be read");
         let journal = FileJournal::open(journal.path()).await.unwrap();
         journal.append(&record(2)).await.unwrap();

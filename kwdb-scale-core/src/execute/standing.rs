@@ -38,7 +38,7 @@ impl Ledger {
                     format!("{name} was recommissioned while a member was down")
                 }
                 _ if self.plan.gone().contains(node) => {
-                    format!("{name} stays marked as decommissioning, and KWDB replaces its replicas")
+                    format!("{name} stays marked as decommissioning, and KWDB keeps rebuilding its replicas on other nodes")
                 }
                 _ => format!("{name} stays marked as decommissioning, and KWDB keeps moving its replicas"),
             }

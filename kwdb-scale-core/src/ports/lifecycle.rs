@@ -178,7 +178,9 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         _mode: &StartMode,
         _deadline: Duration,
     ) -> Result<(), PortError> {
-        let message = format!("this implementation cannot write into the store of host {host}");
+        let message = format!(
+            "cannot write the start mode file on host {host}: the program's NodeLifecycle does not support that"
+        );
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 

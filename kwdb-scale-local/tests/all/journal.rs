@@ -148,7 +148,7 @@ async fn a_journal_that_changed_under_us_takes_no_more() {
     // The other writer would write record 1 again.
     assert_eq!(second.append(&record(1)).await.unwrap_err().kind(), PortErrorKind::Malformed);
     let again = second.append(&record(1)).await.unwrap_err();
-    assert!(again.to_string().contains("open it again"), "{again}");
+    assert!(again.to_string().contains("then resume"), "{again}");
     first.append(&record(2)).await.unwrap();
     assert_eq!(first.records().await.unwrap(), [record(1), record(2)]);
     fs::remove_file(&path).unwrap();

@@ -182,7 +182,9 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
     let is_init = words.iter().any(|word| word == "init");
     let tip = match name {
         "--dry-run" | "--dryrun" if takes_change(words) => "plan and check change nothing: leave it out",
-        "--dry-run" | "--dryrun" => "plan changes nothing, and show prints what apply would do with a plan",
+        "--dry-run" | "--dryrun" => {
+            "there is no --dry-run: 'kwscale show FILE' prints what 'kwscale apply FILE' would do"
+        }
         "--yes" | "-y" if takes_change(words) => {
             "plan and check do not prompt: leave it out, and pass it to apply"
         }
@@ -284,7 +286,7 @@ mod tests {
             ("scale-in n4 -o x", "kwscale apply x\n"),
             ("apply scale-in n4", "kwscale plan scale-in n4 -o plan.json"),
             ("plan scale-in n4 --dry-run", "leave it out"),
-            ("apply p.json --dry-run", "show prints what apply would do"),
+            ("apply p.json --dry-run", "there is no --dry-run"),
             ("status --json", "--format json"),
             ("status --host a --port 1 --insecure --cluster c", "kwscale init --seed a:1 --cluster c\n"),
             ("status --host a:1 --cluster /dev/null", "leave this option out"),

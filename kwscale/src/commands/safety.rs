@@ -115,7 +115,7 @@ async fn asked_of_hosts(
         let host = observation.nodes.get(&id).and_then(|node| node.address.known().zip(map.host_of(node)));
         let Some((address, host)) = host else {
             answer.evidence.push(format!(
-                "no host is configured for {id}: its disks were not checked for running processes"
+                "no host is configured for {id}: it is unknown whether a process still uses its data directories"
             ));
             continue;
         };

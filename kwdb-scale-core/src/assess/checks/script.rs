@@ -52,7 +52,7 @@ pub(super) fn join(cx: &Context<'_>) -> Vec<Problem> {
         }
         if script.archive == Some(false) && !authority::wanted(cx) {
             let message =
-                format!("the archive of certificates that deploy.sh join opens is not on host {host}");
+                format!("host {host} does not have kaiwudb_certs.tar.gz, which deploy.sh join needs");
             found.push(problem(message, [], host).cure(
                 format!(
                     "request {}, or put kaiwudb_certs.tar.gz, with ca.crt and ca.key, where the script looks for it",

@@ -48,7 +48,7 @@ pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
     }
     let name = if switches_off { TS_REBALANCE } else { TS_DEAD_REBALANCE };
     vec![
-        Problem::new(format!("the plan has to change {name}, and the cluster is read-only"))
+        Problem::new(format!("the plan has to change {name}, but the cluster setting {READ_ONLY} is true"))
             .cure(format!("SET CLUSTER SETTING {READ_ONLY} = false;"))
             .retry(Retry::WhenFactChanges(format!("setting {READ_ONLY}"))),
     ]

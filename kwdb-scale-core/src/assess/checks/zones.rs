@@ -82,8 +82,11 @@ pub(super) fn shrinks(cx: &Context<'_>) -> Vec<Problem> {
     if lines.is_empty() {
         return Vec::new();
     }
-    let message =
-        format!("zones that will have fewer replicas with {} members: {}", cx.counted_after(), lines.len());
+    let message = format!(
+        "with {} members, ranges will have fewer replicas (zones affected: {})",
+        cx.counted_after(),
+        lines.len()
+    );
     vec![Problem::new(message).evidence(lines)]
 }
 
@@ -92,8 +95,11 @@ pub(super) fn grows(cx: &Context<'_>) -> Vec<Problem> {
     if lines.is_empty() {
         return Vec::new();
     }
-    let message =
-        format!("zones that will have more replicas with {} members: {}", cx.counted_after(), lines.len());
+    let message = format!(
+        "with {} members, ranges will have more replicas (zones affected: {})",
+        cx.counted_after(),
+        lines.len()
+    );
     vec![Problem::new(message).evidence(lines)]
 }
 

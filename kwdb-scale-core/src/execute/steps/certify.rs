@@ -145,7 +145,9 @@ pub(super) fn judge(
             Fact::Known(list) if list.is_empty() => {}
             Fact::Known(list) => {
                 let list: Vec<String> = list.iter().map(|a| format!("something listens at {a}")).collect();
-                let message = format!("host {host} is no longer unused; its certificates were not touched");
+                let message = format!(
+                    "host {host} has had a node or its files since the plan was made; its certificates were not touched"
+                );
                 return Verdict::stop_with(StopReason::GateClosed, message, list, Vec::new());
             }
             Fact::Unknown(why) => {

@@ -79,8 +79,10 @@ pub(super) fn judge(
         Fact::Known(list) if list.is_empty() => {}
         Fact::Known(list) => {
             let at: Vec<String> = list.iter().map(ToString::to_string).collect();
-            let message =
-                format!("something listens on host {host} at {}; nothing was cleared", at.join(", "));
+            let message = format!(
+                "a process on host {host} listens at {}, so its old data was not cleared",
+                at.join(", ")
+            );
             return Verdict::stop(StopReason::GateClosed, message);
         }
         Fact::Unknown(why) => {

@@ -185,7 +185,10 @@ fn start(
                 format!("the node on host {host} was started, but is not running; it left files"),
             )
         } else {
-            (StopReason::GateClosed, format!("host {host} is no longer unused"))
+            (
+                StopReason::GateClosed,
+                format!("host {host} has had a node or its files since the plan was made"),
+            )
         };
         // Files that this operation has not made may be a member's.
         let next = vec![match tried && users.is_empty() {

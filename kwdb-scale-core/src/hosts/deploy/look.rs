@@ -181,7 +181,7 @@ impl Installation {
             faults.push((PortErrorKind::Unsupported, what.to_owned()));
         }
         if self.pid.is_none() {
-            let what = format!("systemctl does not report the process of {UNIT}; does the host run systemd?");
+            let what = format!("systemctl show {UNIT} returned no MainPID; check that the host runs systemd");
             faults.push((PortErrorKind::NotFound, what));
         }
         (mode, faults)

@@ -31,7 +31,7 @@ pub(super) const RULES: &[Rule] = &[
         "join-address-free",
         "KWDB V3.2.1: two nodes at one address cannot be told apart",
         join_address_free,
-        "nobody of the fingerprint is at the address of a node that joins, nor does another join there",
+        "a new node's address is not used by a member or by another new node",
     ),
     rule("join-mode", PAGE_OUT, join_mode, "a node joins with the cluster's own start mode"),
     rule(
@@ -44,25 +44,25 @@ pub(super) const RULES: &[Rule] = &[
         "clear-removed-only",
         "design: a node is wiped only after it is proven removed",
         clear_removed_only,
-        "only data of nodes that the fingerprint does not hold is cleared, with their stores pinned",
+        "only the data of removed nodes is cleared, and the plan lists their stores",
     ),
     rule(
         "clear-own-directories",
         FORMAT,
         clear_own_directories,
-        "a directory is cleared once, is a node's own, and moves within its parent",
+        "each cleared directory belongs to one node, and is renamed within its parent",
     ),
     rule(
         "join-list",
         JOIN,
         join_list,
-        "a join list names members that stay, each once, never the node itself",
+        "a join list names remaining members, each once, and never the new node",
     ),
     rule(
         "balance-placed",
         PAGE_OUT,
         balance_placed,
-        "balance is awaited once, after the last join, not amid a drain",
+        "the plan waits for balance once, after the last join, and not while a node is emptied",
     ),
     rule(
         "balance-multi-replica",
@@ -75,7 +75,7 @@ pub(super) const RULES: &[Rule] = &[
         "mark-once",
         ONE_MARK,
         mark_once,
-        "each leaving node is marked once, all in one step or in batches as asked, and nobody else",
+        "each leaving node is marked once, all in one step or in batches as asked, and no other node",
     ),
     rule(
         "mark-after-empty",
@@ -89,12 +89,17 @@ pub(super) const RULES: &[Rule] = &[
         mark_after_joins,
         "every join comes before the mark",
     ),
-    rule("empty-after-mark", EMPTY_FIRST, empty_after_mark, "emptiness is awaited after the mark"),
+    rule(
+        "empty-after-mark",
+        EMPTY_FIRST,
+        empty_after_mark,
+        "the wait for a node to empty comes after its mark",
+    ),
     rule(
         "empty-covers",
         EMPTY_FIRST,
         empty_covers,
-        "emptiness is awaited of every leaving node, and nobody else",
+        "the plan waits for every leaving node to empty, and no other node",
     ),
     rule("stop-leaving-only", PAGE_IN, stop_leaving_only, "only leaving nodes are drained or stopped"),
     rule(

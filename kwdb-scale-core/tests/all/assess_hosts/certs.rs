@@ -45,7 +45,7 @@ fn certificates_that_will_not_do() {
     scene.cluster.host_mut(NEW).script = script(|_| {});
     assert!(scene.assess(scale_out(&[NEW])).refusals().next().is_none());
     scene.cluster.host_mut(NEW).script = script(|s| s.archive = Some(false));
-    scene.refuses("script-join", &["h6", "archive of certificates", "certificates from the CA archive"]);
+    scene.refuses("script-join", &["h6", "kaiwudb_certs.tar.gz", "certificates from the CA archive"]);
     scene.cluster.host_mut(NEW).script = script(|s| s.unusable.push("no deploy.sh".into()));
     scene.refuses("script-join", &["h6", "no deploy.sh"]);
     scene.cluster.host_mut(NEW).script = script(|s| s.unfit.push("its store is encrypted".into()));
