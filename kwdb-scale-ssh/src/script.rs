@@ -59,52 +59,20 @@ const AT_START: [&str; 3] = ["IFS", "PATH", "PWD"];
 /// First part: who we are. `$1` is the mark, `$2` the leader of the session; the process group is 0 where it is not ours
 /// alone. One that we lead is: a sudo that logs what is said may give its command a group of its own. Where we lead the session it is
 /// enough that a group of our number exists: nobody else can have made it. To read it from /proc costs a system call for each byte.
-const IDENTITY: &str = r#"_kwdb_g=
-if [ "$2" = $$ ]; then
-if kill -0 "-$2" 2>/dev/null; then _kwdb_g=$2; fi
-else
-[ -r /proc/$$/stat ] && read -r _kwdb_g </proc/$$/stat && _kwdb_g=${_kwdb_g##*) } && _kwdb_g=${_kwdb_g#* * } && _kwdb_g=${_kwdb_g%% *}
-[ -n "$_kwdb_g" ] || _kwdb_g=$(ps -o pgid= -p $$ 2>/dev/null | tr -d ' ')
-fi
-[ "$_kwdb_g" = "$2" ] || [ "$_kwdb_g" = $$ ] || _kwdb_g=0
-"#;
+const IDENTITY: &str = include_str!("script/identity.sh");
 
 /// Second part: the environment. Two programs are started only where there is something to take out. The shell that
 /// lists it is also the one that starts the watcher, where there is one (WATCH): to copy a shell is what costs most here.
-const ENVIRONMENT: &str = r#"case $(WATCHexport -p) in
-*KWBASE_*) unset _kwdb_v $(env | sed -n 's/^\(KWBASE_[A-Za-z0-9_]*\)=.*/\1/p') ;;
-esac
-LC_ALL=C; export LC_ALL
-"#;
+const ENVIRONMENT: &str = include_str!("script/environment.sh");
 
 /// Is there such a program, on the command's own PATH? The shell's own failure to start one cannot be told from a
 /// program's exit code 127.
-const PROGRAM: &str = r#"_kwdb_p=PATH:
-case $4 in
-*/*) [ -f "$4" ] && [ -x "$4" ] || _kwdb_p= ;;
-*) while [ -n "$_kwdb_p" ]; do
-_kwdb_d=${_kwdb_p%%:*}
-[ -f "${_kwdb_d:-.}/$4" ] && [ -x "${_kwdb_d:-.}/$4" ] && break
-_kwdb_p=${_kwdb_p#*:}
-done ;;
-esac
-[ -n "$_kwdb_p" ] || { printf '%s no-program\n' "$1"; exit 0; }
-"#;
+const PROGRAM: &str = include_str!("script/program.sh");
 
 /// Ends the group at the deadline even when nobody can reach the host any more. It is nobody's child, holds no
 /// descriptor that the command has, and looks once a second whether there is anything left to watch. It stays in the
 /// group, so that the group's number cannot become somebody else's meanwhile. A subshell: its variables are its own.
-const WATCHER: &str = r#"
-(
-trap '' TERM HUP INT
-HELDc=0
-while [ $c -lt "$3" ] && kill -0 $$ 2>/dev/null; do sleep 1; c=$((c+1)); done
-if kill -0 $$; then
-t=$$; [ "$_kwdb_g" = 0 ] || t=-$_kwdb_g
-kill -TERM $t; sleep 1; kill -KILL $t
-fi
-) </dev/null >/dev/null 2>&1 &
-"#;
+const WATCHER: &str = include_str!("script/watcher.sh");
 /// The watcher of a command without input has the session's input to itself, and sleeps until that ends: when the
 /// command has ended, when the connection is gone, or when we end it because the command takes its time
 /// ([`crate::exchange`]). So a short command costs the host no clock.
@@ -117,12 +85,7 @@ const START_STDERR: &str = r#"printf '%s\n' "$1" >&2
 "#;
 
 /// `$3`: process, `$4`: its group or 0.
-const END: &str = r#"t=$3; [ "$4" = 0 ] || t=-$4
-kill -TERM $t
-c=0
-while [ $c -lt 10 ] && kill -0 "$3"; do sleep 0.1; c=$((c+1)); done
-kill -KILL $t
-"#;
+const END: &str = include_str!("script/end.sh");
 
 /// A word that no output holds by accident, for one command.
 pub(crate) fn mark() -> String {
