@@ -1,19 +1,7 @@
 //! Plans that remove dead nodes whose machines will not come back.
 
 use super::{Leaving, Plan, Step};
-use crate::fact::Fact;
-use crate::observation::Observation;
-use crate::policy::TS_DEAD_REBALANCE;
 use crate::topology::{NodeId, ids};
-
-/// Returns `true` if time-series replicas would stay on dead stores for ever, so that the setting has to be switched on for the
-/// operation.
-pub(super) fn switches_repair_on(observation: &Observation) -> Result<bool, String> {
-    match observation.setting(TS_DEAD_REBALANCE) {
-        Fact::Known(value) => Ok(value.is_some_and(|value| !value.eq_ignore_ascii_case("true"))),
-        Fact::Unknown(why) => Err(format!("setting {TS_DEAD_REBALANCE}: {why}")),
-    }
-}
 
 impl Plan {
     /// Returns the dead nodes that this plan removes because their machines will not come back. Empty for every other plan.

@@ -5,14 +5,14 @@ use std::fmt;
 
 use crate::assess::{
     Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, assess, assess_with,
-    is_foreign, leaving_first, rounds,
+    is_foreign, leaving_first, rounds, switches_rebalance_off, switches_repair_on,
 };
 use crate::details::Details;
 use crate::fact::Fact;
 use crate::gone::started_at;
 use crate::host_facts::{HostFacts, StoreContent, StoreFacts};
 use crate::observation::{HostMap, Node, Observation};
-use crate::plan::{Fingerprint, Leaving, OldDirectory, OldEntry, Plan, SCHEMA, Step, gone};
+use crate::plan::{Fingerprint, Leaving, OldDirectory, OldEntry, Plan, SCHEMA, Step};
 use crate::policy::{Policy, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::{Finish, OldData, Redistribution, Request};
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId, StartMode};
@@ -308,19 +308,12 @@ fn steps(
 ) -> Result<Vec<Step>, String> {
     let options = &request.options;
     let mut steps = Vec::new();
-    let setting = match observation.setting(TS_REBALANCE) {
-        Fact::Known(value) => value.map(str::to_owned),
-        Fact::Unknown(why) if options.redistribution != Redistribution::Leave => {
-            return Err(format!("setting {TS_REBALANCE}: {why}"));
-        }
-        Fact::Unknown(_) => None,
-    };
-    let switch_off = options.redistribution != Redistribution::Leave && setting.as_deref() != Some("false");
+    let switch_off = switches_rebalance_off(observation, request)?;
     if switch_off {
         steps.push(Step::SetSetting { name: TS_REBALANCE.to_owned(), value: "false".to_owned() });
     }
     let is_gone = request.operation.is_gone() && !leaving.is_empty();
-    let repairs = is_gone && gone::switches_repair_on(observation)?;
+    let repairs = is_gone && switches_repair_on(observation, request)?;
     if repairs {
         steps.push(Step::SetSetting { name: TS_DEAD_REBALANCE.to_owned(), value: "true".to_owned() });
     }

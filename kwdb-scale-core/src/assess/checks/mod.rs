@@ -26,6 +26,7 @@ mod subjects;
 mod zones;
 
 pub(crate) use flags::{FlagConflict, flag_conflicts};
+pub(crate) use settings::{switches_rebalance_off, switches_repair_on};
 pub(crate) use stores::{OldDataOf, is_foreign};
 pub(crate) use streams::{SWITCH_STREAMS_OFF, enabled_streams, ignores_streams};
 

@@ -3,8 +3,9 @@
 use super::{Problem, known_or, some};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
+use crate::observation::Observation;
 use crate::policy::{READ_ONLY, TS_DEAD_REBALANCE, TS_REBALANCE};
-use crate::request::Redistribution;
+use crate::request::{Redistribution, Request};
 
 pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.obs.jobs, "which jobs run", |rows| {
@@ -38,15 +39,34 @@ pub(super) fn is_off(cx: &Context<'_>, name: &str) -> bool {
     matches!(cx.obs.setting(name), Fact::Known(Some(value)) if value.eq_ignore_ascii_case("false"))
 }
 
-/// A read-only cluster moves replicas as ever, but lets no plan change a setting.
-pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
-    let switches_off =
-        cx.request.options.redistribution != Redistribution::Leave && !is_off(cx, TS_REBALANCE);
-    let repairs = cx.is_gone() && is_off(cx, TS_DEAD_REBALANCE);
-    if cx.obs.setting(READ_ONLY) != Fact::Known(Some("true")) || !(switches_off || repairs) {
-        return Vec::new();
+/// Returns `true` if a plan has to switch the redistribution of time-series ranges off.
+pub(crate) fn switches_rebalance_off(observation: &Observation, request: &Request) -> Result<bool, String> {
+    match request.options.redistribution {
+        Redistribution::Leave => Ok(false),
+        _ => Ok(value(observation, TS_REBALANCE)?.is_none_or(|value| !value.eq_ignore_ascii_case("false"))),
     }
-    let name = if switches_off { TS_REBALANCE } else { TS_DEAD_REBALANCE };
+}
+
+/// Returns `true` if a plan has to switch the repair of time-series ranges on. Their replicas would stay on dead stores otherwise.
+pub(crate) fn switches_repair_on(observation: &Observation, request: &Request) -> Result<bool, String> {
+    Ok(request.operation.is_gone()
+        && value(observation, TS_DEAD_REBALANCE)?.is_some_and(|value| !value.eq_ignore_ascii_case("true")))
+}
+
+fn value<'a>(observation: &'a Observation, name: &str) -> Result<Option<&'a str>, String> {
+    match observation.setting(name) {
+        Fact::Known(value) => Ok(value),
+        Fact::Unknown(why) => Err(format!("setting {name}: {why}")),
+    }
+}
+
+/// A read-only cluster still moves replicas, but its settings cannot be changed.
+pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
+    let name = match cx.obs.setting(READ_ONLY) == Fact::Known(Some("true")) {
+        true if switches_rebalance_off(cx.obs, cx.request) == Ok(true) => TS_REBALANCE,
+        true if switches_repair_on(cx.obs, cx.request) == Ok(true) => TS_DEAD_REBALANCE,
+        _ => return Vec::new(),
+    };
     vec![
         Problem::new(format!("the plan has to change {name}, but the cluster setting {READ_ONLY} is true"))
             .cure(format!("SET CLUSTER SETTING {READ_ONLY} = false;"))
