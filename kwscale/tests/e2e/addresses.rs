@@ -57,7 +57,7 @@ pub(crate) fn other_spellings(case: &Case) {
     // KWDB keeps the capitals.
     let capitals = lab.listen_addr("n4").replace("127.0.0.1", "LocalHost");
     lab.rewrite(|text| with_line(text, "n4", &format!("advertise_addr = \"{capitals}\"")));
-    lab.change(&["scale-out", "n4", "--no-await-balance"]).says(&["node 4 joined"]);
+    lab.change(&["scale-out", "n4", "--no-await-balance"]).says(&["joined as node 4"]);
     let seeds = [lab.listen_addr("n1"), lab.listen_addr("n4")];
     lab.rewrite(|text| {
         with_seeds(&text, &[&seeds[0], &seeds[1]]).replace("\r\n", "\n").replace("LocalHost", "localHOST")
@@ -75,7 +75,7 @@ pub(crate) fn other_spellings(case: &Case) {
         let text = text.replace(&format!("listen_addr = \"{first}\""), &format!("listen_addr = \"{named}\""));
         with_line(text, "n1", "owner = \"systemd\"")
     });
-    let words = [&*format!("host n1 has the address {named}"), "that is node 1 of this cluster", &first];
+    let words = [&*format!("host n1 has the address {named}"), "another name of node 1", &first];
     lab.with(&alias, &["status"]).exit(0).says(&words).says(&["n1 is configured but runs no node"]);
     lab.with(&alias, &["status", "--format", "json"]).exit(0).says(&words);
     for change in

@@ -195,7 +195,7 @@ pub(crate) fn certificates_are_made(case: &Case) {
     let n5 = scene.add();
     scene.issuing();
     let text = scene.kwscale(&["plan", "--certificates", "archive", "scale-out", "n5"]).exit(0);
-    text.says(&["certificates-key-travels", "leaves host n1"]);
+    text.says(&["certificates-key-travels", "copied from host n1"]);
     let plan = scene.plan(&["--certificates", "archive", "scale-out", "n5", "--no-await-balance"]);
     scene.kwscale(&["apply", &plan, "--yes"]).exit(0);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5]);

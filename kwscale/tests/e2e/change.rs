@@ -120,7 +120,7 @@ pub(crate) fn two_of_five_one_at_a_time(case: &Case) {
     shown.says(&["replicas will move", "1 of 2 nodes leaving at a time"]);
     let json = lab.kwscale(&["apply", &plan, "--yes", "--format", "json"]).exit(0);
     let said = |what: &str| json.stderr.lines().position(|line| line.trim() == what).expect(what);
-    let order = ["mark 4", "stop node 4", "mark 5", "stop node 5"].map(said);
+    let order = ["mark node 4", "stop node 4", "mark node 5", "stop node 5"].map(said);
     assert!(order.is_sorted(), "{order:?}\n{}", json.stderr);
     let outcome = json.json();
     assert_eq!(outcome["stopped"], serde_json::json!([4, 5]));

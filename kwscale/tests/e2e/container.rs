@@ -330,7 +330,7 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
     lab.with(&entering, &["hosts", "n5"]).exit(0).says(&["created, ", IMAGE]);
 
     lab.with(&beside, &plan_args(["scale-out", "n5"])).exit(0);
-    lab.with(&beside, &["apply", &plan, "--yes"]).exit(0).says(&["node 5 joined"]);
+    lab.with(&beside, &["apply", &plan, "--yes"]).exit(0).says(&["joined as node 5"]);
     assert_eq!((lab.status().members(), engine.state(NAME)), (vec![1, 2, 3, 4, 5], "running".to_owned()));
     let pid = engine.pid(NAME);
 
@@ -404,7 +404,7 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
     lab.with(&beside, &again).exit(0);
     let made: Value = serde_json::from_slice(&fs::read(&plan).unwrap()).unwrap();
     let consent = format!("clear-{}", made["id"].as_str().unwrap());
-    lab.with(&beside, &["apply", &plan, "--yes", "--consent", &consent]).exit(0).says(&["node 6 joined"]);
+    lab.with(&beside, &["apply", &plan, "--yes", "--consent", &consent]).exit(0).says(&["joined as node 6"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 6]);
 }
 

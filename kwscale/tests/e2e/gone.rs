@@ -38,11 +38,11 @@ pub(crate) fn replaced_then_removed(case: &Case) {
     lab.kwscale(&["plan", "scale-in", "n3", "n4", "--gone"])
         .exit(3)
         .says(&["node 3", "is still running, although its machine is stated to be gone"]);
-    lab.kwscale(&["plan", "scale-in", "n4", "--gone", "--drain"]).exit(2).says(&["--drain means nothing"]);
+    lab.kwscale(&["plan", "scale-in", "n4", "--gone", "--drain"]).exit(2).says(&["--drain has no effect"]);
     let plan = lab.plan(&["replace", "n4", "--with", "n5", "--gone", "--no-await-balance"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["is dead, then mark it", "replaced every replica of n4"]);
     let done = lab.kwscale(&["apply", &plan, "--yes"]).exit(0);
-    done.says(&["node 5 joined", "never start node 4 again", "--join lists"]);
+    done.says(&["joined as node 5", "never start node 4 again", "--join lists"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3, 5], "removed"));
     assert!(status.good());
@@ -82,7 +82,7 @@ pub(crate) fn secure_killed_and_resumed(case: &Case) {
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("it is marked", 60, || {
         assert!(running.runs(), "it ended too early:\n{}", running.stderr());
-        running.stderr().contains("mark 4, to be removed as dead")
+        running.stderr().contains("mark node 4, to be removed as dead")
     });
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None);

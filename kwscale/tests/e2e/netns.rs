@@ -153,14 +153,14 @@ pub(crate) fn out_and_in_killed_in_every_act(case: &Case) {
     lab.with(&other, &["check", "scale-out", "n5"]).exit(3).says(&[
         "host-listen-address",
         "that machine has no such address",
-        "how the host is reached",
+        "reach the right machine",
     ]);
     fs::remove_file(other).unwrap();
 
     // In the middle of every act there is, each of which is a command on a host.
     for (change, moments) in [
         (&["scale-out", "n5"][..], &["start a node on n5", "ranges on the new nodes"][..]),
-        (&["scale-in", "n5", "--drain"], &["mark 5", "drain node 5", "stop node 5"]),
+        (&["scale-in", "n5", "--drain"], &["mark node 5", "drain node 5", "stop node 5"]),
     ] {
         let plan = lab.plan(change);
         let mut next = vec!["apply", &plan, "--yes"];
@@ -291,7 +291,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     let text = fs::read_to_string(&known).unwrap();
     fs::write(&known, text.replace(&old, &word(&key()))).unwrap();
 
-    lab.change(&["scale-out", "n5"]).says(&["node 5 joined"]);
+    lab.change(&["scale-out", "n5"]).says(&["joined as node 5"]);
     only_sshd_and(case, &lab, "n5", true);
     assert_eq!(lab.status().node(5).unwrap()["locality"], locality.as_str());
     // By a signal, for once.

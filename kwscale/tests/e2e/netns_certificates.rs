@@ -183,7 +183,7 @@ pub(crate) fn issued_and_carried(case: &Case) {
 
     scene
         .change(&["scale-out", "n5", "--certificates", "issue", "--no-await-balance"])
-        .says(&["host n5 has certificates", "node 5 joined"]);
+        .says(&["host n5 has certificates", "joined as node 5"]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5]);
     let address = scene.lab.status().node(5).unwrap()["address"].as_str().unwrap().to_owned();
     let ip = address.split(':').next().unwrap();
@@ -250,8 +250,12 @@ pub(crate) fn issued_and_carried(case: &Case) {
     // The page's way. What it costs is said before; the key does not stay.
     scene.add("n6");
     let plan = scene.lab.plan(&["scale-out", "n6", "--certificates", "archive", "--no-await-balance"]);
-    scene.kwscale(&["show", &plan]).exit(0).says(&["warning", "certificates-key-travels", "leaves host n1"]);
-    scene.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["node 7 joined"]);
+    scene.kwscale(&["show", &plan]).exit(0).says(&[
+        "warning",
+        "certificates-key-travels",
+        "copied from host n1",
+    ]);
+    scene.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["joined as node 7"]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 6, 7]);
     let early = ["find", CERTS, "-not", "-newer", "/etc/ssh/sshd_config"];
     assert_eq!(on(&scene.lab, "n6", &early), Vec::<String>::new(), "older than the host itself");

@@ -87,7 +87,7 @@ pub(crate) fn out_and_in_killed(case: &Case) {
 
     let plan = lab.plan(&["scale-out", "n5"]);
     killed(case, &lab, &["apply", &plan, "--yes"], "deploy.sh join");
-    lab.kwscale(&["resume", "--yes"]).exit(0).says(&["node 5 joined"]);
+    lab.kwscale(&["resume", "--yes"]).exit(0).says(&["joined as node 5"]);
     let status = lab.status();
     assert_eq!((status.members(), status.good()), (vec![1, 2, 3, 4, 5], true));
     // By the script, and by nothing else: the unit runs it, as its user, with one member to join.
@@ -228,13 +228,13 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     lab.kwscale(&["plan", "--certificates", "issue", "scale-out", "n5"]).exit(3).says(&[
         "certificates-authority",
         "deploy.sh join makes them itself",
-        "method archive",
+        "--certificates archive",
     ]);
     let planned = |name: &str| {
         let file = lab.path(name);
         let args =
             ["plan", "-o", &file, "--wait-healthy", "90s", "--certificates", "archive", "scale-out", "n5"];
-        lab.kwscale(&args).exit(0).says(&["private key", "leaves host n1 for host n5"]);
+        lab.kwscale(&args).exit(0).says(&["private key", "copied from host n1 to host n5"]);
         file
     };
 
@@ -306,7 +306,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     on(&lab, "n5", &["sh", "-c", "cd /opt/kwdb_install && chown kaiwudb: . log log/*"]);
     cut_off(case, &lab, &planned("out.json"));
     killed(case, &lab, &["resume", "--yes"], "deploy.sh join");
-    lab.kwscale(&["resume", "--yes"]).exit(0).says(&["node 5 joined"]);
+    lab.kwscale(&["resume", "--yes"]).exit(0).says(&["joined as node 5"]);
     fs::write(lab.cluster_file(), by_sudo).unwrap();
     only_its_holder_has_the_key(&lab);
     only_sshd_and(case, &lab, "n5", true);

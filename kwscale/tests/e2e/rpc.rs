@@ -83,7 +83,7 @@ fn stopped_on_the_way(case: &Case, lab: &TestLab<'_>) {
     let planned = lab.kwscale(&["plan", "--format", "json", "scale-in", "5"]).exit(0).json();
     let findings = planned["findings"].as_array().unwrap();
     let means = findings.iter().find(|f| f["check"] == "means").unwrap()["message"].as_str().unwrap();
-    assert!(means.contains("by the admin RPC (node 1 at ") && means.ends_with("takes it)"), "{means}");
+    assert!(means.contains("by the admin RPC (node 1 at ") && means.ends_with("accepts it)"), "{means}");
     lab.control("rpc");
     let running = begin(case, lab);
     running.signal(Signal::INT);

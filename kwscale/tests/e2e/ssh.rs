@@ -43,7 +43,7 @@ pub(crate) fn over_ssh(case: &Case) {
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
 
     known(&sshd::public(&server.path("host")));
-    change(&["scale-out", "n5"]).says(&["node 5 joined"]);
+    change(&["scale-out", "n5"]).says(&["joined as node 5"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
     change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
     let status = lab.status();

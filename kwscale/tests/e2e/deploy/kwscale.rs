@@ -111,12 +111,12 @@ pub(crate) async fn out_and_in() {
             "/etc/systemd/system/kaiwudb.service",
             "/var/lib/kaiwudb",
             "/var/lib/other",
-            "lib/other, and the host",
+            "lib/other, but the host",
         ),
         ("/etc/systemd/system/kaiwudb.service", "--insecure", "", "runs kwbase without --insecure"),
         ("/etc/systemd/system/kaiwudb.service", "ExecStart=", "ExecStart=/bin/sh ", "through a shell"),
         ("/etc/systemd/system/kaiwudb.service", "ExecStart=", "# ", "no line that begins with ExecStart="),
-        ("/etc/kaiwudb/script/kaiwudb_env", "--cache", "--store=/other --cache", "has --store=/other, and"),
+        ("/etc/kaiwudb/script/kaiwudb_env", "--cache", "--store=/other --cache", "has --store=/other, but"),
     ] {
         let path = bench.file("d2", path);
         let text = fs::read_to_string(&path).unwrap();
@@ -154,7 +154,7 @@ pub(crate) async fn a_unit_that_is_started_again() {
     let words = said(&refused);
     assert_eq!(refused.status.code(), Some(3), "{words}");
     assert!(words.contains("process-owner") && words.contains("unit kaiwudb.service of host d1"), "{words}");
-    assert!(words.contains("cure: describe host d1 with owner = \"systemd\""), "{words}");
+    assert!(words.contains("cure: configure host d1 with owner = \"systemd\""), "{words}");
 
     let owned = file(&bench, |_| "owner = \"systemd\"\n".to_owned());
     let applied = change(&bench, &owned, &["scale-in", "4"]);
