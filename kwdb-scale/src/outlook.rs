@@ -121,8 +121,8 @@ impl History {
         }
         outlook.cures.extend(can_resume.then(|| Cure::Resume(id.to_owned())));
         outlook.cures.extend(can_undo.then(|| Cure::Undo(id.to_owned())));
-        if let Some(observation) =
-            observation.filter(|observation| !dead.is_empty() && can_replace(ledger, observation))
+        if let Some(observation) = observation
+            .filter(|observation| can_resume && !dead.is_empty() && can_replace(ledger, observation))
         {
             // Dead nodes are replaced together.
             let all = Vec::from_iter(&dead | &(&BTreeSet::from_iter(ledger.plan.gone()) - &removed));

@@ -235,6 +235,9 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         return Err(Failure::new(Exit::Refused, format!("plan {} is not undone: {why}", plan.id)));
     }
     journal_dir(&cluster, global, dir)?;
+    if let Some(why) = survey.bars_resume(&past).filter(|_| !args.undo) {
+        ui.say(format_args!("warning: {why}"));
+    }
     if args.undo && !ledger.stopped.is_empty() {
         let stopped: Vec<String> = ledger.stopped.iter().map(|node| plan.name_of(*node)).collect();
         ui.say(format_args!("already told to stop, which cannot be undone: {}", stopped.join(", ")));

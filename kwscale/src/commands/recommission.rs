@@ -38,7 +38,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     }
     // The operation that set the mark is undone by its own journal, so that it has ended and is not gone on with.
     let mut undone = Vec::new();
-    if let Some(past) = marked_by(ui, &cluster).await {
+    if let Some(past) = marked_by(ui, &cluster, &named).await {
         let ledger = past.ledger();
         // Those that it marked; before the mark, those that were to leave. Who is gone already is not named any more.
         let is_there = |id: &NodeId| observation.nodes.get(id).is_some_and(|n| n.class != NodeClass::Removed);
@@ -137,11 +137,19 @@ async fn can_come_back(
     }
 }
 
-/// The newest operation, if it has not ended. One that runs holds the lock, and what comes next fails by that.
-async fn marked_by(ui: &Ui, cluster: &Cluster) -> Option<Past> {
+/// Returns the unfinished operation that marked only `nodes` and can be undone, or else the newest one if that is unfinished.
+async fn marked_by(ui: &Ui, cluster: &Cluster, nodes: &BTreeSet<NodeId>) -> Option<Past> {
     let found = match cluster.history().await {
         Ok(history) => match history.newest_unfinished() {
-            Ok(past) => return past.cloned(),
+            Ok(newest) => {
+                let is_ours = |past: &&Past| {
+                    let marked = &past.ledger().marked;
+                    !marked.is_empty()
+                        && marked.is_subset(nodes)
+                        && history.undo_overlaps(past).is_ok_and(|newer| newer.is_empty())
+                };
+                return history.unfinished().into_iter().find(is_ours).or(newest).cloned();
+            }
             Err(damaged) => unfinished::damage(damaged),
         },
         Err(e) => Failure::from(e),

@@ -136,8 +136,8 @@ impl<'a> Survey<'a> {
         Ways::new(self.global, journal, &of.ledger().plan, &self.outlook(of))
     }
 
-    /// Returns the possible actions on new, indented lines, after the reason why the operation cannot be resumed.
-    pub(crate) fn lines(&self, of: &Past, journal: Option<&Path>) -> String {
+    /// Returns why an operation cannot be resumed, if it cannot.
+    pub(crate) fn bars_resume(&self, of: &Past) -> Option<String> {
         let why = self.outlook(of).obstacles.into_iter().find_map(|obstacle| match obstacle {
             Obstacle::Superseded => Some("a newer operation has superseded it".to_owned()),
             Obstacle::Recommissioned(node) => {
@@ -145,7 +145,14 @@ impl<'a> Survey<'a> {
             }
             _ => None,
         });
-        why.map(|why| format!("\n  it cannot be resumed: {why}")).unwrap_or_default()
+        why.map(|why| format!("it cannot be resumed: {why}"))
+    }
+
+    /// Returns the possible actions on new, indented lines. Before them it says if resuming is impossible or continues an undo.
+    pub(crate) fn lines(&self, of: &Past, journal: Option<&Path>) -> String {
+        let undoing = (of.ledger().cancel == Some(Cancel::Undo))
+            .then(|| "it is being undone; resuming continues the undo".to_owned());
+        undoing.or_else(|| self.bars_resume(of)).map(|line| format!("\n  {line}")).unwrap_or_default()
             + &self.ways(of, journal).lines()
     }
 

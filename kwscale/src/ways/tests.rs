@@ -31,7 +31,7 @@ const TABLE: [(Option<StopReason>, [&str; 5]); 11] = [
     (Some(StopReason::Cancelled), ["ru", "u", "r", "r", "rug"]),
     (Some(StopReason::Deadline), ["ru", "u", "r", "r", "prug"]),
     (Some(StopReason::Stalled), ["pru", "u", "pr", "pr", "prug"]),
-    (Some(StopReason::Recommissioned), ["u", "u", "", "pr", "ug"]),
+    (Some(StopReason::Recommissioned), ["u", "u", "", "pr", "u"]),
     (Some(StopReason::ActFailed), ["pru", "u", "pr", "pr", "prug"]),
     (Some(StopReason::GateClosed), ["ru", "u", "r", "r", "prug"]),
     (Some(StopReason::Journal), ["ru", "u", "r", "r", "prug"]),
