@@ -312,8 +312,16 @@ impl Front {
 
     /// Serves a connection of the SQL and RPC port: its first bytes tell SQL clients, gRPC and kwbase commands apart. On
     /// a secure node the latter two come under TLS, and a SQL client asks for it first.
-    pub(crate) async fn serve_sql<S: Stream>(self: Arc<Self>, mut stream: S) -> io::Result<()> {
+    pub(crate) async fn serve_sql<S: Stream>(
+        self: Arc<Self>,
+        mut stream: S,
+        is_sql_port: bool,
+    ) -> io::Result<()> {
         let first = stream.read_u8().await?;
+        // With `--sql-addr`, each port speaks only its own protocol. `K` is a command of the simulated kwbase, which checks that itself.
+        if self.sql_address != self.address && (first == 0) != is_sql_port && first != b'K' {
+            return Ok(());
+        }
         let mut stream = pgwire::with_prefix(vec![first], stream);
         match (first, self.tls()) {
             (0x16, Some(tls)) => {

@@ -230,8 +230,8 @@ impl Lab {
         }
         match hello.ask {
             Ask::Node(registration) => self.node(stream, *registration).await,
-            Ask::Sql(process) => match self.front(process).await {
-                Some(front) => front.serve_sql(unbuffered(stream)).await,
+            ask @ (Ask::Sql(process) | Ask::SqlOnly(process)) => match self.front(process).await {
+                Some(front) => front.serve_sql(unbuffered(stream), matches!(ask, Ask::SqlOnly(_))).await,
                 None => Ok(()),
             },
             Ask::Http(process) => match self.front(process).await {

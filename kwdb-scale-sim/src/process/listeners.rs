@@ -101,7 +101,8 @@ impl Listeners {
         let mut tasks = JoinSet::new();
         for sql in std::collections::BTreeSet::from([&view.address, &view.sql_address]) {
             let (listener, front) = (bind(sql).await?, Arc::clone(&front));
-            tasks.spawn(accept(listener, move |stream| Arc::clone(&front).serve_sql(stream)));
+            let is_sql_port = *sql == view.sql_address;
+            tasks.spawn(accept(listener, move |stream| Arc::clone(&front).serve_sql(stream, is_sql_port)));
         }
         if let Some(http) = &view.http_address {
             let (listener, front) = (bind(http).await?, Arc::clone(&front));

@@ -140,7 +140,7 @@ async fn run(
     let mut ports = Ports { listeners: JoinSet::new(), connections: mpsc::channel(1), lab };
     ports.serve(listen, move || Ask::Sql(process));
     if let Some(sql) = sql {
-        ports.serve(sql, move || Ask::Sql(process));
+        ports.serve(sql, move || Ask::SqlOnly(process));
     }
     ports.serve(http, move || Ask::Http(process));
 

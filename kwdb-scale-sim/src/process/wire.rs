@@ -28,6 +28,8 @@ pub(crate) enum Ask {
     Node(Box<Registration>),
     /// A client of a node's SQL and RPC port: its bytes follow.
     Sql(u64),
+    /// The same at the port of `--sql-addr`.
+    SqlOnly(u64),
     /// A client of a node's HTTP port: its bytes follow.
     Http(u64),
     /// One request about the lab; one [`ControlReply`] follows.

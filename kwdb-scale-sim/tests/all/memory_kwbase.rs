@@ -14,7 +14,7 @@ use kwdb_scale_core::ports::{
     StopNode, StoreContent,
 };
 use kwdb_scale_core::request::{Goal, NodeRef, Options, Request};
-use kwdb_scale_core::topology::{HostName, NodeId, StartMode};
+use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, SimHost, SimTransport, Which, World};
 use kwdb_scale_sim::model::{Config, Security, TableSpec};
 
@@ -73,6 +73,27 @@ async fn insecure_out_and_in() {
 #[tokio::test]
 async fn secure_out_and_in() {
     out_and_in(Config { security: Security::Ca("lab".to_owned()), ..Config::default() }).await;
+}
+
+/// Removes the last of four nodes with the command line.
+async fn scale_in_by_commands(world: &World, kwbase: Kwbase<SimTransport>) {
+    let kwbase = Arc::new(kwbase);
+    let ports = Ports { control: kwbase.clone(), lifecycle: kwbase, ..world.ports() };
+    let end = apply(world, ports, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] }).await;
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+    assert!(!world.cluster().listening(&SimHost::numbered(4).address));
+}
+
+#[tokio::test]
+async fn a_node_is_stopped_if_sql_has_a_port_of_its_own() {
+    let world = World::new(Config::default());
+    let host = |n| SimHost {
+        sql_address: Some(Address::new(format!("127.0.0.1:{}", 36256 + n))),
+        ..SimHost::numbered(n)
+    };
+    world.start_all(&StartMode::MultiReplica, (1..=4).map(host).collect());
+    world.advance(MINUTE * 5);
+    scale_in_by_commands(&world, kwbase(&world)).await;
 }
 
 #[tokio::test]

@@ -130,7 +130,7 @@ impl KwbaseHost {
         self.line("version", ["version"].map(String::from))
     }
 
-    /// `kwbase node status`. Plain SQL through `gateway`: it fails there with 57P01 once that node drains.
+    /// `kwbase node status`. `gateway` is a SQL address. The command fails there with 57P01 once that node drains.
     pub fn node_status(
         &self,
         gateway: &Address,

@@ -133,7 +133,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     ) -> Result<Vec<parse::StatusRow>, PortError> {
         let host = self.runner(via)?;
         let options = StatusOptions { decommission: true, ..StatusOptions::default() };
-        let output = self.run(host, &host.node_status(&via.address, options)?, deadline).await?;
+        let output = self.run(host, &host.node_status(&via.sql_address, options)?, deadline).await?;
         Ok(parse::node_status(&output.stdout)?)
     }
 
@@ -426,7 +426,7 @@ fn guard<'a>(host: &KwbaseHost, node: &'a StopNode) -> Result<owner::Guard<'a>, 
     Ok(owner::Guard {
         node: node.node,
         address: &node.address,
-        status: host.node_status(via, options)?,
+        status: host.node_status(&node.via.sql_address, options)?,
         count: host.node_decommission(via, &[node.node], Wait::None)?,
     })
 }

@@ -161,7 +161,7 @@ async fn guarded(bench: &Bench) {
     refused(&other, "a remaining member knows node 5 at").await;
     let mut silent = stop.clone();
     let (_taken, nobody) = refusing_address().unwrap();
-    silent.via.address = nobody;
+    silent.via.sql_address = nobody;
     refused(&silent, "did not report").await;
 
     let end = Instant::now() + EMPTY;
