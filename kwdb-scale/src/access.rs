@@ -97,7 +97,7 @@ impl Access {
             Arc::new(Hosts::of(&resolved, custom).await.map_err(|e| wrong(e.chain()))?);
         let mut kwbase =
             Kwbase::new(transport.clone(), resolved.hosts.clone()).map_err(|e| wrong(e.to_string()))?;
-        kwbase = kwbase.with_clock(Arc::new(SystemClock::new()));
+        kwbase = kwbase.with_clock(Arc::new(SystemClock::new())).with_facts(Arc::new(sql.clone()));
         if let Some(control) = &resolved.control_host {
             kwbase = kwbase.with_control_host(control.clone()).map_err(|e| wrong(e.to_string()))?;
         }

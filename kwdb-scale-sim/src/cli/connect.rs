@@ -26,6 +26,8 @@ pub(crate) struct Client {
     security: Security,
     /// Whether root has a client certificate.
     root: bool,
+    /// `--cluster-name`, or an empty text without it. `None` if it is not verified.
+    cluster_name: Option<String>,
     pub(crate) warnings: String,
 }
 
@@ -51,8 +53,10 @@ impl Client {
             host = place.to_owned();
         }
         let address = full_address(&host, args.get("port").unwrap_or("26257"));
+        let cluster_name = (!args.is_set("disable-cluster-name-verification"))
+            .then(|| args.get("cluster-name").unwrap_or_default().to_owned());
         if args.is_set("insecure") {
-            return Ok(Self { address, security: Security::Insecure, root: false, warnings });
+            return Ok(Self { address, security: Security::Insecure, root: false, cluster_name, warnings });
         }
         let dir = args.get("certs-dir").map(str::to_owned).or_else(|| env.default_certs.clone());
         let certs = dir.and_then(|d| env.certs.get(d.trim_end_matches('/')));
@@ -60,7 +64,7 @@ impl Client {
             return Err(format!("{NO_CERTS}problem with CA certificate: not found"));
         };
         let root = certs.is_some_and(|c| c.clients.iter().any(|u| u == "root"));
-        Ok(Self { address, security: Security::Ca(ca), root, warnings })
+        Ok(Self { address, security: Security::Ca(ca), root, cluster_name, warnings })
     }
 
     /// The server's own spelling of the address: `localhost` is 127.0.0.1 as well.
@@ -167,8 +171,28 @@ impl Client {
                 "SSL authentication error while connecting.\n\n{}",
                 handshake("x509: certificate signed by unknown authority")
             )),
-            _ => Ok(process.address),
+            _ => self.check_name(cluster, &process.address).map(|()| process.address),
         }
+    }
+
+    /// Compares the cluster names as `checkClusterName` does (rpc/heartbeat.go).
+    fn check_name(&self, cluster: &Cluster, node: &Address) -> Result<(), String> {
+        let flags = cluster.start_flags(node);
+        let Some(own) = self.cluster_name.as_deref().filter(|_| !flags.disable_cluster_name_verification)
+        else {
+            return Ok(());
+        };
+        let why = match (own, flags.cluster_name.as_deref().unwrap_or_default()) {
+            (own, peer) if own == peer => return Ok(()),
+            ("", peer) => format!("peer node expects cluster name {peer:?}, use --cluster-name to configure"),
+            (_, "") => {
+                "peer node does not have a cluster name configured, cannot use --cluster-name".to_owned()
+            }
+            (own, peer) => format!("local cluster name {own:?} does not match peer cluster name {peer:?}"),
+        };
+        Err(format!(
+            "Failed to connect to the node: initial connection heartbeat failed: cluster name check failed on ping response: {why}"
+        ))
     }
 }
 

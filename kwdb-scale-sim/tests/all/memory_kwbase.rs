@@ -14,6 +14,7 @@ use kwdb_scale_core::ports::{
     StopNode, StoreContent,
 };
 use kwdb_scale_core::request::{Goal, NodeRef, Options, Request};
+use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, SimHost, SimTransport, Which, World};
 use kwdb_scale_sim::model::{Config, Security, TableSpec};
@@ -94,6 +95,32 @@ async fn a_node_is_stopped_if_sql_has_a_port_of_its_own() {
     world.start_all(&StartMode::MultiReplica, (1..=4).map(host).collect());
     world.advance(MINUTE * 5);
     scale_in_by_commands(&world, kwbase(&world)).await;
+}
+
+#[tokio::test]
+async fn commands_have_the_cluster_name_of_the_configuration_or_of_the_members() {
+    for is_configured in [true, false] {
+        let world = World::new(Config::default());
+        let flags = SharedFlags::parse(&["kwbase", "start", "--cluster-name=prod"]).known().cloned().unwrap();
+        (1..=4).for_each(|n| world.cluster().set_start_flags(&SimHost::numbered(n).address, flags.clone()));
+        world.start_all(&StartMode::MultiReplica, (1..=4).map(SimHost::numbered).collect());
+        world.advance(MINUTE * 5);
+        let via = gateway(&world, 1);
+        let error = kwbase(&world).mark(&via, &[NodeId(4)], MINUTE).await.unwrap_err();
+        assert!(error.chain().contains("expects cluster name"), "{}", error.chain());
+
+        let mut hosts: Vec<_> = world.hosts().iter().map(SimHost::kwbase).collect();
+        let kwbase = if is_configured {
+            hosts.iter_mut().for_each(|host| host.extra_flags.push("--cluster-name=prod".to_owned()));
+            Kwbase::new(Arc::new(world.transport()), hosts).unwrap()
+        } else {
+            kwbase(&world).with_facts(world.ports().facts)
+        };
+        assert!(kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].decommissioning);
+        assert!(!kwbase.recommission(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].decommissioning);
+        world.advance(MINUTE * 5);
+        scale_in_by_commands(&world, kwbase).await;
+    }
 }
 
 #[tokio::test]

@@ -39,6 +39,17 @@ fn of_members<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<(N
     ))
 }
 
+/// Returns the name that the members require of clients of the admin RPC.
+pub(super) fn required_name<'a>(cx: &Context<'a>) -> Option<&'a str> {
+    let members = of_members(cx.obs, cx.details?)?;
+    let strict = members
+        .known()?
+        .iter()
+        .map(|(_, flags)| *flags)
+        .find(|flags| !flags.disable_cluster_name_verification);
+    strict?.cluster_name.as_deref()
+}
+
 /// Returns the reasons not to start a node on `host`. Flags that a caller's own port does not report are not among them.
 pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFacts) -> Vec<FlagConflict> {
     let name = &host.host;

@@ -134,6 +134,12 @@ pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
             let cure = format!("fix these problems, or {BY_KWBASE}");
             found.push(problem(message, script.unusable.iter().cloned(), host).cure(cure));
         }
+        if let Some(name) = super::flags::required_name(cx) {
+            let message = format!(
+                "deploy.sh decommission on host {host} cannot pass --cluster-name={name}, which the members require"
+            );
+            found.push(problem(message, [], host).cure(BY_KWBASE));
+        }
         let Some(address) = &script.address else { continue };
         let at = |n: &&crate::observation::Node| n.sql_address.known().is_some_and(|a| a.host() == address);
         let others: Vec<String> =

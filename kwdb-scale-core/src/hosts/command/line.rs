@@ -44,6 +44,12 @@ impl CommandLine {
         quote::line(&self.argv)
     }
 
+    /// Adds `--cluster-name` to a command that uses the admin RPC.
+    pub(crate) fn in_cluster(mut self, name: Option<&str>) -> Self {
+        self.argv.extend(name.map(|name| format!("--cluster-name={name}")));
+        self
+    }
+
     /// For a [`HostTransport`](crate::ports::HostTransport); standard input is empty.
     pub fn command(&self, deadline: Duration) -> Command {
         let mut command = Command::new(self.argv.iter().cloned()).deadline(deadline);

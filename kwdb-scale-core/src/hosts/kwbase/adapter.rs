@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 
 use super::authority::Authority;
+use super::cluster_name::ClusterName;
 use super::{begun, clear, inspect, running, start_mode};
 use crate::fact::Fact;
 use crate::hosts::command::{
@@ -19,8 +20,8 @@ use crate::hosts::probe::Also;
 use crate::hosts::probe::read::{self, RoundTrip};
 use crate::ports::{
     BegunMark, BegunWork, ClearData, Clock, Command, CommandEnd, CommandOutput, DecommissionControl,
-    DecommissionStatus, Detached, Gateway, HostFacts, HostTransport, NodeLifecycle, PortError, PortErrorKind,
-    PortState, ProcessState, Spawned, StartNode, StartOutcome, StopNode,
+    DecommissionStatus, Detached, FactSource, Gateway, HostFacts, HostTransport, NodeLifecycle, PortError,
+    PortErrorKind, PortState, ProcessState, Spawned, StartNode, StartOutcome, StopNode,
 };
 use crate::start_command::Arguments;
 use crate::topology::{Address, HostName, NodeId, StartMode};
@@ -50,6 +51,7 @@ pub struct Kwbase<H: HostTransport + ?Sized> {
     control: Option<HostName>,
     clock: Option<Arc<dyn Clock>>,
     pub(super) authority: Option<Authority>,
+    cluster_name: ClusterName,
 }
 
 impl<H: HostTransport + ?Sized> Clone for Kwbase<H> {
@@ -60,6 +62,7 @@ impl<H: HostTransport + ?Sized> Clone for Kwbase<H> {
             control: self.control.clone(),
             clock: self.clock.clone(),
             authority: self.authority.clone(),
+            cluster_name: self.cluster_name.clone(),
         }
     }
 }
@@ -74,7 +77,14 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
                 return Err(HostError::twice(twice.name));
             }
         }
-        Ok(Self { transport, hosts: map, control: None, clock: None, authority: None })
+        Ok(Self {
+            transport,
+            hosts: map,
+            control: None,
+            clock: None,
+            authority: None,
+            cluster_name: ClusterName::default(),
+        })
     }
 
     /// Names the host on which commands run when the gateway's is not known or has no kwbase.
@@ -95,6 +105,14 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     #[must_use]
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = Some(clock);
+        self
+    }
+
+    /// Sets the source from which the members' `--cluster-name` is read. Without one, commands have the name only if it is in the
+    /// `extra_flags` of the host on which they run.
+    #[must_use]
+    pub fn with_facts(mut self, facts: Arc<dyn FactSource>) -> Self {
+        self.cluster_name.facts = Some(facts);
         self
     }
 
@@ -191,6 +209,23 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
     }
 
+    /// Adds the cluster's name to a command that uses the admin RPC.
+    async fn named(&self, host: &KwbaseHost, via: &Gateway, line: CommandLine) -> CommandLine {
+        line.in_cluster(self.cluster_name.get(host, via).await.as_deref())
+    }
+
+    /// Returns the commands with which `host` asks a remaining member before a stop.
+    async fn guard<'a>(&self, host: &KwbaseHost, node: &'a StopNode) -> Result<owner::Guard<'a>, PortError> {
+        let options = StatusOptions { decommission: true, node: Some(node.node), ..StatusOptions::default() };
+        let count = host.node_decommission(&node.via.address, &[node.node], Wait::None)?;
+        Ok(owner::Guard {
+            node: node.node,
+            address: &node.address,
+            status: host.node_status(&node.via.sql_address, options)?,
+            count: self.named(host, &node.via, count).await,
+        })
+    }
+
     async fn build(&self, host: &KwbaseHost) -> Result<String, PortError> {
         let output = self.run(host, &host.version(), LOOK).await?;
         Ok(parse_version(&output.stdout)?)
@@ -221,7 +256,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
     /// Stops through the owner, guarded on the host itself.
     async fn stop_owned(&self, host: &KwbaseHost, node: &StopNode) -> Result<(), PortError> {
-        let stop = owner::stop(host, &guard(host, node)?, drain_wait(node.deadline).as_secs());
+        let stop = owner::stop(host, &self.guard(host, node).await?, drain_wait(node.deadline).as_secs());
         let output = self.script(host, stop, node.deadline).await?;
         let report = match owner::read_stop(&host.name, &host.owner, &output.stdout) {
             // A container made with --rm went with its process, and nothing is left that could start it again.
@@ -419,18 +454,6 @@ pub(crate) fn first_found(
     result
 }
 
-/// What `host` asks the survivor before a stop.
-fn guard<'a>(host: &KwbaseHost, node: &'a StopNode) -> Result<owner::Guard<'a>, PortError> {
-    let via = &node.via.address;
-    let options = StatusOptions { decommission: true, node: Some(node.node), ..StatusOptions::default() };
-    Ok(owner::Guard {
-        node: node.node,
-        address: &node.address,
-        status: host.node_status(&node.via.sql_address, options)?,
-        count: host.node_decommission(via, &[node.node], Wait::None)?,
-    })
-}
-
 /// How long a drain may try so that what follows it still fits into `deadline`.
 fn drain_wait(deadline: Duration) -> Duration {
     deadline.saturating_sub(AFTER_DRAIN).max(deadline / 2)
@@ -446,7 +469,7 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let host = self.runner(via)?;
         let line = host.node_decommission(&via.address, nodes, Wait::None)?;
-        self.act(host, &line, nodes, deadline).await
+        self.act(host, &self.named(host, via, line).await, nodes, deadline).await
     }
 
     async fn recommission(
@@ -457,7 +480,7 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let host = self.runner(via)?;
         let line = host.node_recommission(&via.address, nodes)?;
-        self.act(host, &line, nodes, deadline).await
+        self.act(host, &self.named(host, via, line).await, nodes, deadline).await
     }
 
     // The command line cannot ask without marking: `status` stays `Ok(None)`.
@@ -557,7 +580,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
         let host = self.runner(&node.via)?;
         let line = host.node_drain(&node.address, Some(drain_wait(node.deadline)))?;
-        self.run(host, &line, node.deadline).await.map(drop)
+        self.run(host, &self.named(host, &node.via, line).await, node.deadline).await.map(drop)
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
@@ -566,8 +589,9 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         }
         let host = self.runner(&node.via)?;
         let quit = host.quit(&node.address, Some(drain_wait(node.deadline)))?;
+        let quit = self.named(host, &node.via, quit).await;
         // The last confirmation may be a minute old.
-        let line = host.on_machine("quit", owner::quit(&guard(host, node)?, &quit));
+        let line = host.on_machine("quit", owner::quit(&self.guard(host, node).await?, &quit));
         match self.run(host, &line, node.deadline).await {
             Ok(output) => owner::read_quit(&host.name, &output.stdout),
             // Refused: nothing listens there, so the node is down already, unless its host knows better. A host that does

@@ -21,6 +21,7 @@ mod authority;
 pub(crate) mod begun;
 mod certificates;
 mod clear;
+mod cluster_name;
 mod inspect;
 mod running;
 mod start_mode;
