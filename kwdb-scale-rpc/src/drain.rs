@@ -121,7 +121,7 @@ impl AdminRpc {
     }
 
     /// One call; a second one when a channel that was kept turns out to have died.
-    async fn drain_once(
+    pub(crate) async fn drain_once(
         &self,
         node: &Address,
         do_drain: bool,

@@ -78,13 +78,19 @@ impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
         Err(PortError::new(PortErrorKind::Denied, text))
     }
 
-    async fn drain_within(&self, node: &StopNode, limit: Duration) -> Result<(), PortError> {
-        let told = |progress: &DrainProgress| {
-            if let Some(told) = &self.progress {
-                told(node, progress);
-            }
-        };
-        self.rpc.drain(&node.address, limit, told).await
+    fn report(&self, node: &StopNode, progress: &DrainProgress) {
+        if let Some(report) = &self.progress {
+            report(node, progress);
+        }
+    }
+
+    /// Drains a node that has no replicas, with one call.
+    ///
+    /// Each call sleeps for `server.shutdown.drain_wait`. Meanwhile the node's own jobs start new work, so further calls may never report
+    /// that nothing remains.
+    async fn drain_empty(&self, node: &StopNode, limit: Duration) -> Result<(), PortError> {
+        self.report(node, &self.rpc.drain_once(&node.address, true, limit).await?);
+        Ok(())
     }
 }
 
@@ -146,7 +152,10 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
     }
 
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
-        self.drain_within(node, node.deadline).await
+        if self.must_be_empty(node).await.is_ok() {
+            return self.drain_empty(node, node.deadline).await;
+        }
+        self.rpc.drain(&node.address, node.deadline, |progress| self.report(node, progress)).await
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
@@ -155,8 +164,18 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         }
         let end = Instant::now() + node.deadline.min(LONGEST);
         self.must_be_empty(node).await?;
-        match self.drain_within(node, drain_wait(node.deadline)).await {
+        let left = || drain_wait(end.saturating_duration_since(Instant::now()));
+        let drained = match self.rpc.drain_progress(&node.address, left()).await {
+            Ok(progress) if progress.is_draining => Ok(()),
+            Ok(_) => self.drain_empty(node, left()).await,
+            Err(e) => Err(e),
+        };
+        match drained {
             Ok(()) => {}
+            // The node holds no data, so only its clients can delay it. `kwbase quit` also shuts it down then.
+            Err(e) if e.kind() == PortErrorKind::Deadline => {
+                tracing::warn!(node = node.node.0, error = %e, "shutting down before the drain has finished");
+            }
             // Refused: nothing listens there, so the node is down already, unless its host knows better. A host that does
             // not answer at all proves nothing.
             Err(e) if is_refused(&e) => {

@@ -190,12 +190,28 @@ async fn a_drain_that_waits_for_a_client_ends_by_its_deadline() {
     }
     let error = fails(insecure().drain(&twin.addresses[3], Duration::from_millis(700), |_| {}).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
-    let mut node = stop(&twin, 4);
-    node.deadline = Duration::from_millis(700);
-    let world = World::over(Arc::clone(&twin.cluster));
-    let error = fails(RpcStop::new(insecure(), world.ports().lifecycle).stop(&node).await);
-    assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
-    assert!(twin.cluster.lock().unwrap().listening(&node.address), "not ended without being drained");
+}
+
+#[tokio::test]
+async fn an_empty_node_is_drained_once_and_then_shut_down() {
+    // In the second case the drain does not fit into the deadline.
+    for (drain_wait, deadline, calls) in [("5s", DEADLINE, 1), ("1h0m0s", Duration::from_secs(4), 0)] {
+        let twin = Twin::plain(4, Pace::Times(20.0)).await;
+        twin.cluster.lock().unwrap().set_setting("server.shutdown.drain_wait", drain_wait).unwrap();
+        insecure().mark(&twin.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
+        empty(&twin, NodeId(4)).await;
+        let finished = Arc::new(Mutex::new(0));
+        let count = Arc::clone(&finished);
+        let lifecycle = RpcStop::new(insecure(), World::over(Arc::clone(&twin.cluster)).ports().lifecycle)
+            .with_progress(move |_, progress| *count.lock().unwrap() += usize::from(progress.is_draining));
+        let node = StopNode { deadline, ..stop(&twin, 4) };
+        lifecycle.stop(&node).await.unwrap();
+        assert_eq!(*finished.lock().unwrap(), calls, "{drain_wait}");
+        let mut cluster = twin.cluster.lock().unwrap();
+        let later = cluster.now() + Duration::from_secs(1);
+        cluster.advance_to(later);
+        assert!(!cluster.listening(&node.address), "{drain_wait}");
+    }
 }
 
 #[tokio::test]

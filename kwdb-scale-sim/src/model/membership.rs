@@ -100,10 +100,15 @@ impl Cluster {
 
     /// Until when a drain that began waits for a client with an open transaction, at most
     /// `server.shutdown.query_wait`; `None` when it does not.
+    /// Every call also sleeps for `server.shutdown.drain_wait` (`drainClients`, server/drain.go).
     pub fn drain_waits_until(&self, address: &Address) -> Option<jiff::Timestamp> {
         let p = self.processes.get(self.running(address)?)?;
         let limit = p.refuses_since? + nanos(self.config.timings.query_wait);
-        let until = p.transaction_until.min(limit);
+        let sleep = self
+            .setting("server.shutdown.drain_wait")
+            .and_then(super::settings::parse_duration)
+            .unwrap_or_default();
+        let until = p.transaction_until.min(limit).max(self.now + nanos(sleep));
         (until > self.now).then(|| self.timestamp(until))
     }
 
