@@ -160,13 +160,22 @@ impl Certificate {
         self.purposes.as_ref().is_none_or(|list| list.iter().any(|p| p == purpose || p == ANY))
     }
 
-    /// Returns `true` if it says that `authority`, or another certificate of that one's file, signed it: by the identifier of the key
-    /// where both carry one, else by name.
+    /// Returns `true` if it names `authority`, or another certificate of that one's file, as its issuer. The chain may lead through the
+    /// intermediate CAs in its own file. Compares key identifiers where both certificates have one, and otherwise names.
     pub fn names_as_issuer(&self, authority: &Self) -> bool {
-        let by_key =
-            self.authority_key.as_ref().zip(authority.subject_key.as_ref()).is_none_or(|(a, b)| a == b);
-        authority.is_ca && self.issuer == authority.subject && by_key
-            || authority.others.iter().any(|other| self.names_as_issuer(other))
+        let is_trusted =
+            |link: &Self| [authority].into_iter().chain(&authority.others).any(|ca| link.is_issued_by(ca));
+        // A root may lack the issuer's key identifier, and all roots that `kwbase cert` makes have the same name.
+        let intermediates = || self.others.iter().filter(|ca| ca.issuer != ca.subject);
+        let chain =
+            std::iter::successors(Some(self), |link| intermediates().find(|ca| link.is_issued_by(ca)));
+        // CAs that name each other would continue the chain for ever.
+        chain.take(self.others.len() + 1).any(is_trusted)
+    }
+
+    fn is_issued_by(&self, ca: &Self) -> bool {
+        let by_key = self.authority_key.as_ref().zip(ca.subject_key.as_ref()).is_none_or(|(a, b)| a == b);
+        ca.is_ca && self.issuer == ca.subject && by_key
     }
 }
 
@@ -216,6 +225,31 @@ mod tests {
     fn read(name: &str) -> Certificate {
         let path = format!("{}/tests/data/certs/{name}", env!("CARGO_MANIFEST_DIR"));
         Certificate::from_pem(&std::fs::read_to_string(path).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_chain_may_lead_through_intermediates_in_the_same_file() {
+        let (root, other) = (read("ca.crt"), read("other-ca.crt"));
+        let issued = |subject: &str, by: &Certificate, like: &Certificate| Certificate {
+            subject: subject.to_owned(),
+            subject_key: Some(subject.to_owned()),
+            issuer: by.subject.clone(),
+            authority_key: by.subject_key.clone(),
+            ..like.clone()
+        };
+        let upper = issued("CN=Upper", &root, &root);
+        let lower = issued("CN=Lower", &upper, &root);
+        let leaf = issued("CN=node", &lower, &read("node.crt"));
+        let with = |others: &[&Certificate]| Certificate {
+            others: others.iter().copied().cloned().collect(),
+            ..leaf.clone()
+        };
+        assert!(
+            with(&[&lower, &upper]).names_as_issuer(&root)
+                && with(&[&upper, &root, &lower]).names_as_issuer(&root)
+        );
+        assert!(!with(&[]).names_as_issuer(&root) && !with(&[&lower]).names_as_issuer(&root));
+        assert!(!with(&[&lower, &upper, &root]).names_as_issuer(&other));
     }
 
     #[test]

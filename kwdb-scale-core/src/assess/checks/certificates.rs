@@ -22,8 +22,9 @@ const OF_NODE: [&str; 2] = ["ca", "node"];
 const ALL: [&str; 3] = ["ca", "node", "client.root"];
 
 const CLIENT_CA: &str = "ca-client.crt";
-const ROOT_CRT: &str = "client.root.crt";
 const NODE: &str = "node.crt";
+/// If this exists, the node uses it to connect to other nodes, and `node.crt` only as a server.
+const NODE_CLIENT: &str = "client.node.crt";
 
 /// Secure hosts that shall join with the certificates that are there.
 fn secure<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
@@ -130,13 +131,21 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
                 lines.push(format!("{NODE} is not for {}, but for {names}", address.host()));
             }
         }
-        if node.common_name.as_deref() != Some("node") {
-            let name = node.common_name.as_deref().unwrap_or("nobody");
-            lines.push(format!("{NODE} has the common name '{name}', but kwbase requires 'node'"));
-        }
     }
-    if let Fact::Known(node) = &node {
-        lines.extend(purpose_fault(NODE, node));
+    if dir.file(NODE_CLIENT).is_some() {
+        lines.extend(
+            dir.file("client.node.key")
+                .is_none()
+                .then(|| format!("there is no {}/client.node.key", dir.path)),
+        );
+        lines.extend(client_faults(cx, dir, "client.node"));
+        lines.extend(dir.certificate(NODE_CLIENT).known().and_then(|client| name_fault(NODE_CLIENT, client)));
+        let only_client = node.known().is_some_and(|node| !node.may_serve());
+        lines.extend(
+            only_client.then(|| format!("{NODE} may not be used as that of a server (extended key usage)")),
+        );
+    } else if let Fact::Known(node) = &node {
+        lines.extend(name_fault(NODE, node).into_iter().chain(purpose_fault(NODE, node)));
     }
     lines.extend(
         [(CA, &ca), (NODE, &node)].into_iter().filter_map(|(name, c)| out_of_date(cx, name, c.known()?)),
@@ -150,6 +159,13 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
         too_open.map(|f| format!("{} has mode {:03o}; kwbase requires 0700 or less", f.name, f.mode)),
     );
     lines
+}
+
+/// Returns a fault unless the certificate identifies the user `node`, by its common name or a DNS name (security/auth.go).
+fn name_fault(file: &str, certificate: &Certificate) -> Option<String> {
+    let name = certificate.common_name.as_deref().unwrap_or("nobody");
+    (name != "node" && !certificate.is_for("node"))
+        .then(|| format!("{file} has the common name '{name}', but kwbase requires 'node'"))
 }
 
 /// That a certificate is not valid now.
@@ -167,17 +183,22 @@ pub(super) fn root_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<S
         // That is a finding of its own.
         return Vec::new();
     }
-    let mut lines = dir.damage(&["client.root"]);
-    let Fact::Known(root) = dir.certificate(ROOT_CRT) else { return lines };
-    // kwbase may have an authority of its own for clients.
+    client_faults(cx, dir, "client.root")
+}
+
+/// Returns the reasons why the client certificate `STEM.crt` cannot be used.
+fn client_faults(cx: &Context<'_>, dir: &CertificateDirectory, stem: &str) -> Vec<String> {
+    let (file, mut lines) = (format!("{stem}.crt"), dir.damage(&[stem]));
+    let Fact::Known(client) = dir.certificate(&file) else { return lines };
+    // kwbase may have a separate CA for clients.
     let signer = [CLIENT_CA, CA].into_iter().find(|name| dir.file(name).is_some());
     if let Some((name, Fact::Known(ca))) = signer.map(|name| (name, dir.certificate(name)))
-        && !root.names_as_issuer(ca)
+        && !client.names_as_issuer(ca)
     {
-        lines.push(format!("{ROOT_CRT} was not issued by the CA of {name} there, but by {}", root.issuer));
+        lines.push(format!("{file} was not issued by the CA of {name} there, but by {}", client.issuer));
     }
-    lines.extend(purpose_fault(ROOT_CRT, root));
-    lines.extend(out_of_date(cx, ROOT_CRT, root));
+    lines.extend(purpose_fault(&file, client));
+    lines.extend(out_of_date(cx, &file, client));
     lines
 }
 

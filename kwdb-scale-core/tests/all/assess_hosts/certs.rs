@@ -68,6 +68,25 @@ fn certificates_that_will_not_do() {
 }
 
 #[test]
+fn a_node_may_have_a_separate_client_certificate() {
+    let mut scene = Scene::secure();
+    let dir = scene.directory(NEW);
+    for ending in ["crt", "key"] {
+        let mut copy = dir.file(&format!("node.{ending}")).unwrap().clone();
+        copy.name = format!("client.node.{ending}");
+        dir.files.push(copy);
+    }
+    let server = certificate_of(dir, "node.crt");
+    (server.common_name, server.purposes) =
+        (Some("db6.example".into()), Some(vec!["1.3.6.1.5.5.7.3.1".into()]));
+    assert!(!scene.assess(scale_out(&[NEW])).refused());
+    certificate_of(scene.directory(NEW), "client.node.crt").common_name = Some("other".into());
+    scene.refuses("host-certificates", &["client.node.crt has the common name 'other'"]);
+    scene.directory(NEW).files.pop();
+    scene.refuses("host-certificates", &["there is no", "client.node.key"]);
+}
+
+#[test]
 fn damaged_certificates() {
     type Change = fn(&mut CertificateDirectory);
     fn broken(dir: &mut CertificateDirectory, name: &str) {
