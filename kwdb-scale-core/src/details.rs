@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use jiff::Timestamp;
+
 use crate::fact::Fact;
 use crate::observation::{Observation, Reply};
 use crate::rows::{Query, Rows, StartFlagsRow, StreamRow};
@@ -40,6 +42,8 @@ pub struct Configuration {
     pub seeds: Vec<Address>,
     /// The IP addresses of the DNS names of hosts, nodes and seeds. Used only to warn and to refuse.
     pub resolved: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// The expiry of each client certificate with which the caller connects, by user.
+    pub client_certificates: BTreeMap<String, Timestamp>,
 }
 
 /// The settings of a host.

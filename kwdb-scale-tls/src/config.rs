@@ -1,10 +1,12 @@
 //! The rustls configuration made of a caller's credentials.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -23,6 +25,8 @@ impl Secure {
     /// Reads the files and makes the configuration: TLS 1.2 and 1.3 with the *ring* provider, never the process default. An
     /// embedder may have set another one, or two of them, in which case rustls would panic.
     ///
+    /// New connections use a client certificate that was renewed on disk. The CA is read only once.
+    ///
     /// # Errors
     /// [`NotFound`](PortErrorKind::NotFound) when a file cannot be read, [`Config`](PortErrorKind::Config) when it holds
     /// something else, or certificate and key do not fit together. The message names the file.
@@ -34,16 +38,50 @@ impl Secure {
         let Some((cert, key)) = &self.identity else {
             return Ok(builder.with_no_client_auth());
         };
-        let chain = certificates(cert, "client certificate")?;
-        let der = PrivateKeyDer::from_pem_slice(&key.read("client key")?).map_err(|e| {
-            let why = "is not an unencrypted PKCS#1, SEC1 or PKCS#8 private key in PEM";
-            config_error(format!("client key {} {why}: {e}", key.name())).with_source(e)
-        })?;
-        builder.with_client_auth_cert(chain, der).map_err(|e| {
-            let pair = format!("client certificate {} and key {}", cert.name(), key.name());
-            config_error(format!("{pair} cannot be used together: {e}")).with_source(e)
-        })
+        let last = Mutex::new(identity(cert, key)?);
+        Ok(builder.with_client_cert_resolver(Arc::new(Renewable {
+            cert: cert.clone(),
+            key: key.clone(),
+            last,
+        })))
     }
+}
+
+/// A client certificate that is read for each handshake, so that a long operation picks up a renewal.
+#[derive(Debug)]
+struct Renewable {
+    cert: Pem,
+    key: Pem,
+    /// The last valid pair. It is used while the files are being replaced.
+    last: Mutex<Arc<CertifiedKey>>,
+}
+
+impl ResolvesClientCert for Renewable {
+    fn resolve(&self, _issuers: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if certificates(&self.cert, "client certificate").is_ok_and(|chain| chain != last.cert)
+            && let Ok(renewed) = identity(&self.cert, &self.key)
+        {
+            *last = renewed;
+        }
+        Some(Arc::clone(&last))
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+fn identity(cert: &Pem, key: &Pem) -> Result<Arc<CertifiedKey>, PortError> {
+    let chain = certificates(cert, "client certificate")?;
+    let der = PrivateKeyDer::from_pem_slice(&key.read("client key")?).map_err(|e| {
+        let why = "is not an unencrypted PKCS#1, SEC1 or PKCS#8 private key in PEM";
+        config_error(format!("client key {} {why}: {e}", key.name())).with_source(e)
+    })?;
+    CertifiedKey::from_der(chain, der, &provider()).map(Arc::new).map_err(|e| {
+        let pair = format!("client certificate {} and key {}", cert.name(), key.name());
+        config_error(format!("{pair} cannot be used together: {e}")).with_source(e)
+    })
 }
 
 fn roots(ca: &Pem) -> Result<RootCertStore, PortError> {

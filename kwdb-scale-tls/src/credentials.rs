@@ -106,8 +106,13 @@ impl Secure {
 
     /// SHA-256 of the client certificate, as 64 lower-case hex digits, where there is one that can be read.
     pub fn client_fingerprint(&self) -> Option<String> {
+        Some(self.client_certificate()?.fingerprint)
+    }
+
+    /// Reads the client certificate. Returns `None` if there is none, or if it cannot be read.
+    pub fn client_certificate(&self) -> Option<Certificate> {
         let pem = self.identity.as_ref()?.0.read("client certificate").ok()?;
-        Some(Certificate::from_pem(std::str::from_utf8(&pem).ok()?).ok()?.fingerprint)
+        Certificate::from_pem(std::str::from_utf8(&pem).ok()?).ok()
     }
 
     /// The password that is given.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kwdb_scale_core::certificate::Certificate;
 use kwdb_scale_core::deploy::DeployScript;
 use kwdb_scale_core::execute::{JournalRecord, Ports};
 use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost};
@@ -37,7 +38,6 @@ pub(crate) struct Real {
     pub(crate) resolved: Resolved,
     pub(crate) commands: Arc<Commands>,
     sql: SqlSource,
-    #[cfg_attr(not(feature = "rpc"), expect(dead_code))]
     credentials: Option<Secure>,
 }
 
@@ -204,6 +204,13 @@ impl Real {
         self.sql.start_commands(gateway).await.map_err(|e| Error::unreadable(e.kind(), e.chain()))
     }
 
+    /// Returns the client certificates for SQL and for the admin RPC.
+    pub(crate) fn client_certificates(&self) -> impl Iterator<Item = Certificate> {
+        [self.credentials.clone(), self.rpc_credentials()]
+            .into_iter()
+            .filter_map(|secure| secure?.client_certificate())
+    }
+
     /// With the command line on hosts for every act.
     fn ports(&self, journal: Arc<dyn Journal>) -> Ports {
         Ports {
@@ -264,7 +271,6 @@ impl Real {
     }
 
     /// The admin RPC takes the client certificate of root, whoever logs in to SQL.
-    #[cfg(feature = "rpc")]
     fn rpc_credentials(&self) -> Option<Secure> {
         let Some(dir) = &self.resolved.certs else { return self.credentials.clone() };
         let secure = Secure::certs_dir(dir, "root");

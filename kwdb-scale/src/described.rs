@@ -39,7 +39,12 @@ impl Cluster {
     /// Returns the configuration with its names resolved. Empty for a simulation.
     pub(crate) async fn configuration(&self, observation: &Observation) -> Configuration {
         let mut config = Configuration::default();
-        let Some(spec) = self.0.access.real().map(|real| &real.resolved) else { return config };
+        let Some(real) = self.0.access.real() else { return config };
+        let spec = &real.resolved;
+        config.client_certificates = real
+            .client_certificates()
+            .map(|own| (own.common_name.unwrap_or(own.subject), own.not_after))
+            .collect();
         for host in &spec.hosts {
             let mut configured = ConfiguredHost::default();
             configured.is_local = matches!(spec.reach.get(&host.name), Some(Reach::Local));

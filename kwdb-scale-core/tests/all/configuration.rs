@@ -1,11 +1,12 @@
-//! The check that finds a host whose address is another name of a member's.
+//! The checks of the caller's configuration.
 
-use kwdb_scale_core::assess::check_configuration;
+use kwdb_scale_core::assess::{Severity, assess_with, check_configuration};
 use kwdb_scale_core::details::{ConfiguredHost, Details};
+use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::InventoryHost;
 use kwdb_scale_core::topology::Address;
 
-use crate::support::{Cluster, scale_in};
+use crate::support::{Cluster, checks, scale_in};
 
 const TWO: [&str; 2] = ["10.0.0.1:1", "10.0.0.2:1"];
 
@@ -78,4 +79,23 @@ fn a_loopback_address_identifies_only_this_machine() {
             .starts_with("warning: host h has the address bastion:1, which may be that of a member")
     );
     assert_eq!(hidden(&TWO), "", "each node has its host");
+}
+
+#[test]
+fn a_client_certificate_that_expires_within_a_week_is_a_warning() {
+    let cluster = Cluster::new(4);
+    for (days, warns) in [(6, true), (8, false)] {
+        let mut details = Details::default();
+        details
+            .configuration
+            .client_certificates
+            .insert("root".into(), cluster.now + jiff::SignedDuration::from_hours(24 * days));
+        let found =
+            assess_with(&cluster.observe(), &details, &cluster.request(scale_in(&[4])), &Policy::default());
+        assert_eq!(
+            checks(&found, Severity::Warn).contains(&"client-certificate-end".to_owned()),
+            warns,
+            "{days} days"
+        );
+    }
 }

@@ -35,6 +35,21 @@ fn text(dir: &Path, file: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewed_client_certificate_is_used_after_a_refusal() {
+    let (ours, dir) = (OURS.path(), certs(&["127.0.0.1"]));
+    let twin = Twin::secure(3, ours).await;
+    let install = |file| std::fs::copy(ours.join(file), dir.path().join(file)).unwrap();
+    install("ca.crt");
+    let (rpc, via) = (rpc(Secure::certs_dir(dir.path(), "root")), twin.via(1));
+    fails(rpc.status(&via, &[NodeId(1)], DEADLINE).await);
+    // The certificate does not match the old key.
+    install("client.root.crt");
+    fails(rpc.status(&via, &[NodeId(1)], DEADLINE).await);
+    install("client.root.key");
+    assert!(rpc.status(&via, &[NodeId(1)], DEADLINE).await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn root_and_node_are_taken_and_nobody_else() {
     let ours = &*OURS;
     let twin = Twin::secure(4, ours.path()).await;

@@ -15,6 +15,8 @@ use crate::topology::HostName;
 
 /// A certificate that ends sooner is a warning.
 const SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// The same for the caller's certificates, which only have to outlast an operation.
+const OWN_SOON: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The certificates without which a node does not start. kwbase passes over a damaged one of a client (seen on V3.2.1).
 const OF_NODE: [&str; 2] = ["ca", "node"];
@@ -227,6 +229,20 @@ pub(super) fn ending(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
     found
+}
+
+pub(super) fn own_ending(cx: &Context<'_>) -> Vec<Problem> {
+    let (Some(details), Fact::Known(now)) = (cx.details, &cx.obs.server_time) else { return Vec::new() };
+    let ending = details
+        .configuration
+        .client_certificates
+        .iter()
+        .filter(|(_, end)| end.duration_since(*now) < OWN_SOON);
+    let problem = |(user, end)| {
+        Problem::new(format!("your client certificate for {user} expires at {end}; after that an operation cannot reach the cluster"))
+            .cure("renew it in time; a running operation reads the new files")
+    };
+    ending.map(problem).collect()
 }
 
 pub(super) fn open_keys(cx: &Context<'_>) -> Vec<Problem> {

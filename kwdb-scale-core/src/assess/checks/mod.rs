@@ -385,6 +385,8 @@ static CATALOGUE: &[Check] = table! {
         "members keep their time-series data where the configuration says", "kv_node_status.args";
     "seeds", [WARN WARN WARN WARN], addresses::seeds,
         "every seed is a member", "the caller's configuration";
+    "client-certificate-end", [WARN WARN WARN NO], certificates::own_ending,
+        "your own client certificates do not expire within 7 days", "new connections fail with an expired certificate (observed)";
     "locality-tiers", [WARN NO WARN NO], configuration::other_tiers,
         "a new host has the same locality tiers as most members, in the same order", "DiversityScore (roachpb/metadata.go)";
     // The notes of the page.
