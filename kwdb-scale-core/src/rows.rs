@@ -5,6 +5,8 @@
 //! them, and core alone makes an [`Observation`](crate::observation::Observation) of them. A column that is SQL
 //! NULL, or that a release does not have, is `None`: unknown, never zero.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -349,12 +351,15 @@ pub struct StartFlagsRow {
     pub store: Option<String>,
     /// The value of its first `--ts-store`.
     pub ts_store: Option<String>,
+    /// For each of its stores, the attributes of the store and of the node. Empty if they are unknown.
+    #[serde(default)]
+    pub attributes: Vec<BTreeSet<String>>,
 }
 
 impl StartFlagsRow {
     /// Creates a row.
     pub fn new(node_id: NodeId, flags: Fact<SharedFlags>) -> Self {
-        Self { node_id, flags, store: None, ts_store: None }
+        Self { node_id, flags, store: None, ts_store: None, attributes: Vec::new() }
     }
 }
 

@@ -74,9 +74,10 @@ impl Constraint {
         locality.has(&self.key, &self.value)
     }
 
-    /// Whether a node with `locality` satisfies it. An attribute cannot be judged by locality: `None`.
-    pub(crate) fn allows(&self, locality: &Locality) -> Option<bool> {
-        (!self.key.is_empty()).then(|| self.names(locality) == (self.kind == ConstraintKind::Required))
+    /// Returns `true` if a store satisfies it, or `None` if that depends on unknown attributes.
+    fn allows(&self, locality: &Locality, attributes: Option<&BTreeSet<String>>) -> Option<bool> {
+        let has = if self.key.is_empty() { attributes?.contains(&self.value) } else { self.names(locality) };
+        Some(has == (self.kind == ConstraintKind::Required))
     }
 }
 
@@ -100,11 +101,11 @@ pub(crate) struct ConstraintGroup {
 }
 
 impl ConstraintGroup {
-    /// Whether a node with `locality` satisfies all of them; `None` when an attribute leaves that open.
-    pub(crate) fn allows(&self, locality: &Locality) -> Option<bool> {
+    /// Returns `true` if a store satisfies all of them, or `None` if that depends on unknown attributes.
+    pub(crate) fn allows(&self, locality: &Locality, attributes: Option<&BTreeSet<String>>) -> Option<bool> {
         let mut open = false;
         for constraint in &self.constraints {
-            match constraint.allows(locality) {
+            match constraint.allows(locality, attributes) {
                 Some(false) => return Some(false),
                 Some(true) => {}
                 None => open = true,

@@ -79,20 +79,20 @@ fn observed_constraints() {
     assert_eq!(groups.len(), 1);
     assert_eq!(groups[0].count, Some(1));
     assert_eq!(join(&groups[0].constraints, ","), "+region=NODE1,+zone=x");
-    assert_eq!(groups[0].allows(&"region=NODE1,zone=x".into()), Some(true));
-    assert_eq!(groups[0].allows(&"region=NODE1".into()), Some(false));
+    assert_eq!(groups[0].allows(&"region=NODE1,zone=x".into(), None), Some(true));
+    assert_eq!(groups[0].allows(&"region=NODE1".into(), None), Some(false));
 
     let attribute = zone(&set, "PARTITION b OF INDEX app.public.pt@primary");
     let groups = attribute.constraints.known().unwrap();
     assert_eq!(groups[0].count, None);
-    assert_eq!(groups[0].allows(&"region=NODE1".into()), None);
+    assert_eq!(groups[0].allows(&"region=NODE1".into(), None), None);
     assert_eq!(join(&attribute.lease_preferences.known().unwrap()[0].constraints, ","), "+region=NODE1");
 
     let prohibited = zone(&set, "PARTITION \"Pa rt\" OF INDEX \"My DB\".public.pt2@primary");
     let groups = prohibited.constraints.known().unwrap();
     assert_eq!(join(&groups[0].constraints, ","), "-zone=x,-region=NODE3");
-    assert_eq!(groups[0].allows(&"region=NODE3".into()), Some(false));
-    assert_eq!(groups[0].allows(&"region=NODE2".into()), Some(true));
+    assert_eq!(groups[0].allows(&"region=NODE3".into(), None), Some(false));
+    assert_eq!(groups[0].allows(&"region=NODE2".into(), None), Some(true));
 }
 
 #[test]

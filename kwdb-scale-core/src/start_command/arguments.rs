@@ -1,5 +1,7 @@
 //! The parser of `kwbase start` command lines.
 
+use std::collections::BTreeSet;
+
 use crate::topology::{Address, StartMode, advertised};
 
 /// Flags that do not take the next word as their value.
@@ -93,6 +95,16 @@ impl Arguments {
             .map(|path| path.trim_end_matches('/'))
     }
 
+    /// Returns the attributes of each store, together with those of the node. Without `--store` there is one default store.
+    pub(crate) fn attributes(&self) -> Vec<BTreeSet<String>> {
+        let with_node = |of_store: Option<&str>| {
+            let all = self.get("attrs").into_iter().chain(of_store).flat_map(|list| list.split(':'));
+            all.filter(|attribute| !attribute.is_empty()).map(str::to_owned).collect()
+        };
+        let stores: Vec<_> = self.all("store").map(|store| with_node(store_field(store, "attrs"))).collect();
+        if stores.is_empty() { vec![with_node(None)] } else { stores }
+    }
+
     /// Returns the address that the node advertises, or `None` if no flag names its host.
     pub(crate) fn address(&self) -> Option<Address> {
         let at = |name| self.get(name).map(Address::new);
@@ -132,6 +144,18 @@ mod tests {
 
     fn parse(line: &str) -> Arguments {
         Arguments::parse(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn each_store_has_its_own_attributes_and_the_nodes() {
+        let of = |line| {
+            Vec::from_iter(parse(line).attributes().into_iter().map(|all| Vec::from_iter(all).join(" ")))
+        };
+        assert_eq!(
+            of("kwbase start --attrs gpu:x --store=path=/a,attrs=ssd:fast -s /b"),
+            ["fast gpu ssd x", "gpu x"]
+        );
+        assert_eq!(of("kwbase start"), [""]);
     }
 
     #[test]

@@ -251,12 +251,17 @@ pub(super) fn start_flags(c: &Cells<'_>) -> Result<StartFlagsRow, StatementError
         flags: SharedFlags::parse(&args),
         store: first("store"),
         ts_store: first("ts-store"),
+        attributes: arguments.attributes(),
     })
 }
 
 pub(super) fn start_flags_cells(r: &StartFlagsRow) -> Vec<Option<String>> {
     let stores = [("store", &r.store), ("ts-store", &r.ts_store)];
     let stores = stores.iter().filter_map(|(name, value)| Some(format!("--{name}={}", value.as_ref()?)));
+    // A simulated node has the same attributes on all its stores.
+    let attributes = r.attributes.first().filter(|all| !all.is_empty());
+    let stores = stores
+        .chain(attributes.map(|all| format!("--attrs={}", Vec::from_iter(all.iter().cloned()).join(":"))));
     let args = r.flags.known().map(|flags| flags.command().into_iter().chain(stores).collect::<Vec<_>>());
     vec![Some(r.node_id.0.to_string()), args.and_then(|args| serde_json::to_string(&args).ok())]
 }

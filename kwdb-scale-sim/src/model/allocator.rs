@@ -313,8 +313,9 @@ impl Cluster {
     fn meets_constraints(&self, range: usize, store: StoreId, stay: &[StoreId]) -> bool {
         let policy = self.ranges.get(range).and_then(|r| self.policies.get(r.policy));
         let Some(policy) = policy.filter(|p| !p.constraints.is_empty()) else { return true };
-        let fits =
-            |c: &super::zones::Constraint, s: StoreId| self.owner(s).is_some_and(|m| c.allows(&m.locality));
+        let fits = |c: &super::zones::Constraint, s: StoreId| {
+            self.owner(s).is_some_and(|m| c.allows(&m.locality, self.attributes.get(&m.address)))
+        };
         let possible = |c: &super::zones::Constraint| {
             self.stores.iter().any(|s| self.is_open(s.id, FULL_FOR_REPAIR) && fits(c, s.id))
         };

@@ -75,6 +75,8 @@ pub struct Cluster {
     pub(crate) streams: BTreeMap<String, StreamRow>,
     /// Flags of the next process at each RPC address, if they are not the defaults.
     pub(crate) start_flags: BTreeMap<Address, SharedFlags>,
+    /// Attributes of all stores of the node at each RPC address.
+    pub(crate) attributes: BTreeMap<Address, std::collections::BTreeSet<String>>,
     /// Nodes without the decommissioning bit, dead ones counted.
     pub(crate) counted_nodes: usize,
     pub(crate) replicas_added: u64,
@@ -106,6 +108,7 @@ impl Cluster {
             jobs: Vec::new(),
             streams: BTreeMap::new(),
             start_flags: BTreeMap::new(),
+            attributes: BTreeMap::new(),
             counted_nodes: 0,
             replicas_added: 0,
             config,

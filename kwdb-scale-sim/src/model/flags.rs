@@ -11,6 +11,11 @@ impl Cluster {
         self.start_flags.insert(address.clone(), flags);
     }
 
+    /// Sets the attributes, such as `ssd`, of all stores of the node at an RPC address.
+    pub fn set_attributes(&mut self, address: &Address, attributes: &[&str]) {
+        self.attributes.insert(address.clone(), attributes.iter().map(|&name| name.to_owned()).collect());
+    }
+
     /// Returns the flags with which a process would start at an RPC address.
     pub(crate) fn start_flags(&self, address: &Address) -> SharedFlags {
         self.start_flags.get(address).cloned().unwrap_or_default()

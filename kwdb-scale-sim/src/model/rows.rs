@@ -69,7 +69,9 @@ impl Cluster {
             Query::StartFlags => {
                 let row = |m: &Member| {
                     let flags = self.processes.get(m.process as usize)?.flags.clone();
-                    Some(StartFlagsRow::new(m.id, Fact::Known(flags)))
+                    let mut row = StartFlagsRow::new(m.id, Fact::Known(flags));
+                    row.attributes = vec![self.attributes.get(&m.address).cloned().unwrap_or_default()];
+                    Some(row)
                 };
                 Rows::StartFlags(self.members.iter().filter_map(row).collect())
             }

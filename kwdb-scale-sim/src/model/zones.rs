@@ -1,6 +1,6 @@
 //! Zone configurations: which number of replicas and which constraints hold for a range.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use kwdb_scale_core::topology::Locality;
@@ -26,7 +26,7 @@ pub(crate) struct Policy {
     pub(crate) lenient: bool,
 }
 
-/// `+key=value` or `-key=value`.
+/// `+key=value` or `-key=value`. The key of an attribute is empty.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Constraint {
     pub(crate) prohibited: bool,
@@ -38,8 +38,9 @@ pub(crate) struct Constraint {
 
 impl Constraint {
     /// Whether a replica may be at this locality, as far as this constraint goes for all replicas.
-    pub(crate) fn allows(&self, locality: &Locality) -> bool {
-        locality.has(&self.key, &self.value) != self.prohibited
+    pub(crate) fn allows(&self, locality: &Locality, attributes: Option<&BTreeSet<String>>) -> bool {
+        let has_attribute = self.key.is_empty() && attributes.is_some_and(|all| all.contains(&self.value));
+        (has_attribute || locality.has(&self.key, &self.value)) != self.prohibited
     }
 }
 
@@ -121,7 +122,8 @@ pub(crate) fn parse_constraints(text: &str) -> Option<Vec<Constraint>> {
         };
         let rule = rule.trim_matches(['"', '\'']);
         let prohibited = rule.starts_with('-');
-        let (key, value) = rule.strip_prefix(['+', '-'])?.split_once('=')?;
+        let rule = rule.strip_prefix(['+', '-'])?;
+        let (key, value) = rule.split_once('=').unwrap_or(("", rule));
         all.push(Constraint { prohibited, key: key.to_owned(), value: value.to_owned(), replicas });
     }
     Some(all)
@@ -135,7 +137,9 @@ mod tests {
     fn constraints_are_read_in_both_forms() {
         let list = parse_constraints("[-region=NODE3]").unwrap();
         assert!(list[0].prohibited && list[0].replicas.is_none());
-        assert!(!list[0].allows(&"region=NODE3".into()) && list[0].allows(&"region=NODE1".into()));
+        assert!(
+            !list[0].allows(&"region=NODE3".into(), None) && list[0].allows(&"region=NODE1".into(), None)
+        );
         let map = parse_constraints("{\"+region=NODE1\": 1, \"+region=NODE2\": 2}").unwrap();
         assert_eq!(map[1].replicas, Some(2));
         assert_eq!(parse_constraints("region"), None);

@@ -9,7 +9,7 @@ use kwdb_scale::core::start_command::SharedFlags;
 use kwdb_scale::core::topology::{Address, StartMode};
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster};
-use kwdb_scale_sim::model::Config;
+use kwdb_scale_sim::model::{Config, TableSpec, ZoneTarget};
 
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -109,4 +109,29 @@ fn simulated_members_panic_when_a_node_with_another_offset_starts() {
     world.cluster().start_node(start).unwrap();
     world.advance(Duration::from_secs(30));
     assert!((1..=3).all(|host| !world.cluster().listening(&address(host))));
+}
+
+#[tokio::test]
+async fn constraints_on_attributes_are_checked_against_the_members_flags() {
+    // Without node 4, three members are needed for the table.
+    for (constraint, with_ssd, is_refused) in
+        [("[+ssd]", 1..=4, false), ("[+ssd]", 2..=4, true), ("[-hdd]", 2..=4, false)]
+    {
+        let world = World::started(4);
+        with_ssd.for_each(|host| world.cluster().set_attributes(&address(host), &["ssd"]));
+        world
+            .cluster()
+            .create_table(TableSpec { partitions: vec!["p".into()], ..TableSpec::new("app", "kv", 20) })
+            .unwrap();
+        let table =
+            ZoneTarget::Partition { database: "app".into(), table: "kv".into(), partition: "p".into() };
+        world.cluster().configure_zone(table, Some(3), Some(constraint)).unwrap();
+        world.advance(PATIENCE);
+        let cluster = Cluster::simulated(&world);
+        match cluster.plan_within(Change::remove(["n4"]), PATIENCE).await {
+            Ok(plan) if !is_refused => drop(cluster.start(plan).await.unwrap().wait().await.unwrap()),
+            Err(error) if is_refused => assert!(error.to_string().contains(constraint), "{error}"),
+            other => panic!("{constraint}: {other:?}"),
+        }
+    }
 }

@@ -103,14 +103,25 @@ pub(super) fn grows(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).evidence(lines)]
 }
 
-/// Whether a node may hold a replica under these constraints: it satisfies one of the groups, or fewer replicas
-/// are constrained than wanted (`allocateConstraintsCheck`, allocator_scorer.go). An attribute is not known of a
-/// node, so a group with one is taken for unsatisfied.
-fn eligible(groups: &[ConstraintGroup], factor: u32, locality: &Locality) -> bool {
+/// Returns `true` if a store of the node is known to satisfy a group of constraints.
+fn satisfies(cx: &Context<'_>, node: &Node, group: &ConstraintGroup) -> bool {
+    let Fact::Known(locality) = &node.locality else { return false };
+    let rows = cx.details.and_then(|details| details.start_flags.as_ref()?.known());
+    let row = || rows.into_iter().flatten().find(|row| row.node_id == node.id);
+    group.allows(locality, None).unwrap_or_else(|| {
+        row().is_some_and(|row| {
+            row.attributes.iter().any(|store| group.allows(locality, Some(store)) == Some(true))
+        })
+    })
+}
+
+/// Returns `true` if a node may hold a replica: it satisfies one of the groups, or fewer replicas are constrained than needed
+/// (`allocateConstraintsCheck`, allocator_scorer.go).
+fn eligible(cx: &Context<'_>, node: &Node, groups: &[ConstraintGroup], factor: u32) -> bool {
     let counted = groups.iter().map(|g| g.count).sum::<Option<u32>>();
     groups.is_empty()
         || counted.is_some_and(|sum| sum < factor)
-        || groups.iter().any(|g| g.allows(locality) == Some(true))
+        || groups.iter().any(|group| satisfies(cx, node, group))
 }
 
 fn hindrance(cx: &Context<'_>, groups: &[ConstraintGroup], factor: u32) -> Option<(String, Vec<String>)> {
@@ -122,7 +133,7 @@ fn hindrance(cx: &Context<'_>, groups: &[ConstraintGroup], factor: u32) -> Optio
             nodes.iter().map(|n| n.id.to_string()).collect::<Vec<_>>().join(", ")
         }
     };
-    let may = |n: &&&Node| n.locality.known().is_some_and(|l| eligible(groups, factor, l));
+    let may = |n: &&&Node| n.locality.known().is_some() && eligible(cx, n, groups, factor);
     let able: Vec<_> = cx.staying.iter().filter(may).collect();
     if able.len() < usize::try_from(need).unwrap_or(usize::MAX) {
         let why = format!("allows {} of the remaining members, but needs {need} of them", able.len());
@@ -130,7 +141,7 @@ fn hindrance(cx: &Context<'_>, groups: &[ConstraintGroup], factor: u32) -> Optio
     }
     for group in groups {
         let Some(count) = group.count else { continue };
-        let fits = |n: &&&Node| n.locality.known().is_some_and(|l| group.allows(l) == Some(true));
+        let fits = |n: &&&Node| satisfies(cx, n, group);
         let left: Vec<_> = cx.staying.iter().filter(fits).collect();
         let gone = cx.leaving.iter().any(|n| fits(&n));
         if gone && left.len() < usize::try_from(count).unwrap_or(usize::MAX) {
