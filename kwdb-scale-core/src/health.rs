@@ -60,7 +60,7 @@ pub struct RangeHealth {
     /// Ranges with a learner: a move is under way.
     pub with_learners: usize,
     /// Ranges with a replica on a store that belongs to no known node, or to a node whose liveness is unknown.
-    /// Such a replica counts neither as live nor as dead.
+    /// Such a replica counts neither as live nor as dead. A replica on a lost store, which its node no longer reports, counts as dead.
     pub unmapped: Vec<RangeId>,
 }
 
@@ -89,9 +89,14 @@ pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<St
     let replicates = obs.start_mode().known() != Some(&StartMode::SingleReplica);
     let zones = ZoneSet::build(rows);
     let live = live_stores(obs, now);
+    let newest = newest_store(obs);
+    let is_live = |store: &StoreId| match live.get(store) {
+        Some(live) => *live,
+        None => (Some(*store) < newest).then_some(false),
+    };
     let mut health = RangeHealth { total: ranges.len(), ..RangeHealth::default() };
     for range in ranges {
-        let known: Vec<bool> = range.replicas.iter().filter_map(|s| live.get(s).copied().flatten()).collect();
+        let known: Vec<bool> = range.replicas.iter().filter_map(is_live).collect();
         let have = known.iter().filter(|live| **live).count();
         let open = range.replicas.len() - known.len();
         let quorum = range.replicas.len() / 2 + 1;
@@ -120,6 +125,26 @@ pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<St
         }
     }
     Fact::Known(health)
+}
+
+/// Returns the highest store id, if every node has reported its stores.
+///
+/// Ids only grow, so an older store that no node reports is lost: its node was restarted without that disk. A newer one may just not be
+/// reported yet.
+fn newest_store(obs: &Observation) -> Option<StoreId> {
+    let is_complete =
+        obs.nodes.values().all(|node| node.class == NodeClass::Removed || !node.stores.is_empty());
+    obs.nodes
+        .values()
+        .filter_map(|node| node.stores.keys().next_back().copied())
+        .max()
+        .filter(|_| is_complete)
+}
+
+/// Returns those of `stores` that are lost.
+pub(crate) fn lost_stores(obs: &Observation, stores: BTreeSet<StoreId>) -> Vec<StoreId> {
+    let newest = newest_store(obs);
+    stores.into_iter().filter(|store| Some(*store) < newest && obs.node_of_store(*store).is_none()).collect()
 }
 
 /// Liveness of the node of each store; `None` where the record's expiration is unknown.

@@ -122,3 +122,27 @@ fn the_pages_query_counts_live_nodes_with_fresh_rows() {
     null.store_row(1).ranges_unavailable = None;
     assert!(page_health(&null.observe(), age).why_unknown().is_some());
 }
+
+#[test]
+fn replicas_on_a_replaced_disk_are_missing() {
+    let mut cluster = Cluster::with_stores(4, 2);
+    let lost = StoreId(141);
+    let replicas = cluster.ranges.iter().filter(|range| range.replicas.contains(&lost)).count();
+    cluster.stores.iter_mut().find(|store| store.store_id == lost).unwrap().store_id = StoreId(200);
+    let found = health(&cluster, 4, &[]);
+    assert!(replicas > 0 && found.unmapped.is_empty(), "{found:?}");
+    assert_eq!(found.under_replicated.len(), replicas);
+    let refusal = cluster
+        .assess(scale_in(&[4]))
+        .refusals()
+        .find(|f| f.check == "ranges-replicated")
+        .unwrap()
+        .to_string();
+    assert!(
+        refusal.contains("s141 is lost") && refusal.contains("server.time_until_store_dead"),
+        "{refusal}"
+    );
+    // It may belong to a node that has not written its status yet.
+    cluster.stores.retain(|store| store.node_id.0 != 1);
+    assert!(health(&cluster, 4, &[]).under_replicated.is_empty());
+}

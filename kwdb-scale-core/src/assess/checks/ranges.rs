@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Problem, some};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
-use crate::health::{UnderReplicated, live_nodes, page_health, stale_status};
+use crate::health::{UnderReplicated, live_nodes, lost_stores, page_health, stale_status};
+use crate::policy::TIME_UNTIL_DEAD;
 use crate::rows::RangeRow;
 use crate::topology::{NodeId, RangeId, StoreId};
 
@@ -86,10 +87,21 @@ pub(super) fn replicated(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     let message = format!("under-replicated ranges: {} of {}", health.under_replicated.len(), health.total);
+    let names = Names::of(cx);
+    let stores = health.under_replicated.iter().flat_map(|short| names.stores(short.range));
+    let lost = lost_stores(cx.obs, stores.copied().collect());
+    let cure = match lost.is_empty() {
+        true => "wait until the cluster has replicated them; restart nodes that are down".to_owned(),
+        false => format!(
+            "restart the node with its missing store, or wait: KWDB replaces a lost store's replicas after {TIME_UNTIL_DEAD}"
+        ),
+    };
+    let lost = lost.iter().map(|store| format!("{store} is lost: no node reports it"));
     vec![
         Problem::new(message)
+            .evidence(lost)
             .evidence(short(cx, &health.under_replicated))
-            .cure("wait until the cluster has replicated them; bring back nodes that are down")
+            .cure(cure)
             .after_secs(60),
     ]
 }
