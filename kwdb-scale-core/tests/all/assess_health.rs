@@ -4,7 +4,9 @@ use crate::support;
 use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
+use kwdb_scale_core::assess::assess;
 use kwdb_scale_core::health::{RangeHealth, page_health, range_health};
+use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::topology::{RangeId, StartMode, StoreId};
 use support::*;
 
@@ -145,4 +147,21 @@ fn replicas_on_a_replaced_disk_are_missing() {
     // It may belong to a node that has not written its status yet.
     cluster.stores.retain(|store| store.node_id.0 != 1);
     assert!(health(&cluster, 4, &[]).under_replicated.is_empty());
+}
+
+#[test]
+fn a_batch_may_not_hold_all_replicas_of_a_range_that_shrinks() {
+    let refusal = |members: u32, remaining: u32, batch: Option<u32>| {
+        let cluster = Cluster::new(members);
+        let mut request = cluster.request(scale_in(&Vec::from_iter(remaining + 1..=members)));
+        request.options.batch = batch.and_then(std::num::NonZeroU32::new);
+        let found = assess(&cluster.observe(), &request, &Policy::default());
+        found.refusals().find(|f| f.check == "batch-too-large").and_then(|f| f.cure.clone())
+    };
+    // After a first batch of seven, five members remain, and only one more leaves.
+    assert_eq!(refusal(12, 4, None).unwrap(), "remove 7 nodes at a time (--batch 7)");
+    assert_eq!(refusal(8, 3, None).unwrap(), "remove 4 nodes at a time (--batch 4)");
+    for (members, remaining, batch) in [(12, 4, Some(7)), (12, 4, Some(4)), (12, 5, None), (7, 3, None)] {
+        assert_eq!(refusal(members, remaining, batch), None, "{members} to {remaining}");
+    }
 }

@@ -181,6 +181,12 @@ impl<'a> Truth<'a> {
                         .iter()
                         .any(|f| need(*f, self.counted_after()) > self.live_after())
             }
+            "batch-too-large" => {
+                let (batch, after) =
+                    (self.number(|n| self.leaves(n) && self.member(n)), self.counted_after());
+                let strands = |f: &u32| (need(*f, after) + 1..=batch).contains(&need(*f, after + batch));
+                [5, self.spec.default_factor].iter().any(strands)
+            }
             "ranges-available" => ranges
                 .into_iter()
                 .any(|r| self.live_voters(r) * 2 <= u32::try_from(self.c.ranges[r].replicas.len()).unwrap()),

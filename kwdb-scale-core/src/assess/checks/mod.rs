@@ -223,6 +223,8 @@ static CATALOGUE: &[Check] = table! {
         "at least 3 live members remain", PAGE;
     "zone-need", [NO REFUSE REFUSE NO], zones::need,
         "enough members remain for the replicas of every zone", "GetNeededReplicas (allocator.go)";
+    "batch-too-large", [NO REFUSE REFUSE NO], zones::batch,
+        "the nodes that leave together cannot hold all replicas of a range that will have fewer", "removeDecommissioning (replicate_queue.go)";
     "factor-shrinks", [NO INFO INFO NO], zones::shrinks,
         "zones whose ranges will have fewer replicas", "GetNeededReplicas (allocator.go)";
     "factor-grows", [INFO NO INFO NO], zones::grows,

@@ -1,6 +1,6 @@
 //! Checks on zones: factors that the members can meet, constraints that let replicas leave.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::subjects::name;
 use super::{Problem, gone, known_or};
@@ -9,7 +9,7 @@ use crate::fact::Fact;
 use crate::health::{needed, tolerates};
 use crate::observation::Node;
 use crate::rows::{RangeKind, RangeRow};
-use crate::topology::Locality;
+use crate::topology::{Locality, NodeClass};
 use crate::version::Version;
 use crate::zone::{ConstraintGroup, Cure, Zone, ZoneObject, ZoneSet};
 
@@ -101,6 +101,38 @@ pub(super) fn grows(cx: &Context<'_>) -> Vec<Problem> {
         lines.len()
     );
     vec![Problem::new(message).evidence(lines)]
+}
+
+/// Finds a batch that may hold all replicas of a range that has to shrink.
+///
+/// Such a range drops replicas before it gets any new one. When the leaseholder's turn comes, no store may take the lease, and the range
+/// is stuck (`removeDecommissioning`, replicate_queue.go).
+pub(super) fn batch(cx: &Context<'_>) -> Vec<Problem> {
+    let (Fact::Known(zones), false) = (&cx.zones, cx.is_gone() || cx.request.operation.is_one_by_one())
+    else {
+        return Vec::new();
+    };
+    let factors: BTreeSet<u32> = zones.iter().filter_map(|zone| zone.num_replicas.known().copied()).collect();
+    let marked: Vec<_> = cx.leaving.iter().filter(|node| node.class == NodeClass::Member).collect();
+    // Returns the number of replicas of a range that a batch of this size can strand.
+    let stranded = |size: usize| {
+        let mut members = cx.counted_after() + marked.len();
+        marked.chunks(size).find_map(|batch| {
+            let before = members;
+            members -= batch.len();
+            let shrinking =
+                factors.iter().filter(|factor| needed(**factor, members) < needed(**factor, before));
+            shrinking.map(|factor| needed(*factor, before)).find(|had| *had as usize <= batch.len())
+        })
+    };
+    let size = cx.request.at_a_time(cx.leaving.len());
+    let Some(replicas) = stranded(size) else { return Vec::new() };
+    let most = (1..size).rev().find(|size| stranded(*size).is_none()).unwrap_or(1);
+    let message = format!(
+        "with {size} nodes leaving at a time, a range may have all its {replicas} replicas on them, and KWDB cannot move such a range \
+         while it reduces its replicas"
+    );
+    vec![Problem::new(message).cure(format!("remove {most} nodes at a time (--batch {most})"))]
 }
 
 /// Returns `true` if a store of the node is known to satisfy a group of constraints.
