@@ -51,9 +51,15 @@ struct Count {
 pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let has_ranges = std::mem::take(&mut work.lists_ranges);
     if let (true, Fact::Known(ranges)) = (has_ranges, &ctx.obs.ranges) {
-        work.watch.copying(ctx.at, ranges);
+        // Copies to old members go on for ever in a cluster that is in use.
+        let is_new = |store: &StoreId| {
+            ctx.obs
+                .node_of_store(*store)
+                .is_some_and(|node| ctx.state.ledger.joined.values().any(|id| *id == node.id))
+        };
+        work.watch.copying(ctx.at, ranges.iter().filter(|range| range.learners.iter().all(is_new)));
     }
-    match spread(ctx, work) {
+    match spread(ctx, work, has_ranges && ctx.obs.ranges.known().is_some()) {
         // The counts are those of all ranges, and relational ones alone can make them even.
         Verdict::Done(_) if !has_ranges && !ctx.state.ledger.joined.is_empty() => {
             work.lists_ranges = true;
@@ -98,7 +104,8 @@ fn with_series(ctx: &Ctx<'_>, note: String) -> String {
     }
 }
 
-fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
+/// `knows_copies` is `true` if this poll has listed the ranges. A copy from an earlier poll may have finished long ago.
+fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdict {
     let counts = match counts(ctx) {
         Ok(counts) => counts,
         Err(why) => {
@@ -143,7 +150,7 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         }
     };
     if !even && ctx.at.duration_since(since) >= policy.settled_after {
-        if let Some((range, store)) = work.watch.copies().under_way() {
+        if let Some((range, store)) = work.watch.copies().under_way().filter(|_| knows_copies) {
             // The counts change when it has arrived.
             work.best = Some((uneven, ctx.at));
             return Verdict::Wait(format!("{range} to be copied to {store}, for an even spread: {figures}"));

@@ -484,6 +484,22 @@ fn a_node_that_says_that_it_is_not_ready_has_not_joined() {
 }
 
 #[test]
+fn only_a_running_copy_to_the_new_node_prolongs_the_wait_for_balance() {
+    let seconds = |node: u32, copy_takes: i64| {
+        let mut world = World::new(3);
+        let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
+        let began = world.now;
+        world.copying = Some((node, began + jiff::SignedDuration::from_secs(copy_takes)));
+        let (world, end, _) = Run::new(world, plan).run(&[]);
+        assert!(matches!(end, End::Done(_)), "{end:?}");
+        world.now.duration_since(began).as_secs()
+    };
+    let without = seconds(4, 0);
+    assert!((300..300 + without).contains(&seconds(4, 300)), "{} s", seconds(4, 300));
+    assert_eq!(seconds(1, 100_000), without);
+}
+
+#[test]
 fn where_the_queues_fill_servers_are_asked_less() {
     let asked = |filling: bool| {
         let mut world = World::new(4);

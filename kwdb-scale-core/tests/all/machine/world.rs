@@ -52,6 +52,8 @@ pub(crate) struct World {
     pub(crate) moving: bool,
     /// The text of each `Progress::Detail`.
     pub(crate) details: Vec<String>,
+    /// Every range is being copied to this node until this time.
+    pub(crate) copying: Option<(u32, Timestamp)>,
     /// Of the only zone.
     pub(crate) factor: u32,
     /// Acts that go on although nobody waits for them, with the time when they are done.
@@ -108,6 +110,7 @@ impl World {
             ranges,
             moving: true,
             details: Vec::new(),
+            copying: None,
             factor: 3,
             orphans: Vec::new(),
             silent: BTreeSet::new(),
@@ -199,7 +202,12 @@ impl World {
             table: Some("kv".into()),
             index: None,
             replicas: r.iter().map(|n| StoreId(n + 100)).collect(),
-            learners: Vec::new(),
+            learners: self
+                .copying
+                .iter()
+                .filter(|(_, until)| self.now < *until)
+                .map(|(node, _)| StoreId(node + 100))
+                .collect(),
         };
         match query {
             Query::Cluster => Rows::Cluster(ClusterRow {
