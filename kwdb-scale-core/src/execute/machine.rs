@@ -4,7 +4,7 @@
 //! judgement starts from what is true now, taking up an operation after a crash needs nothing special: the journal
 //! is replayed and the step at hand looks again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -16,6 +16,7 @@ use super::steps::{self, limits};
 use super::work::{Removal, Work};
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
+use crate::plan::Step;
 use crate::ports::Gateway;
 use crate::time::later;
 use crate::topology::Address;
@@ -165,6 +166,7 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
         Verdict::Again => look(state, at, effects),
         Verdict::Wait(waiting_for) => {
             state.pacing.reason = None;
+            let waiting_for = outage(state, looked).unwrap_or(waiting_for);
             wait(state, at, waiting_for, effects);
         }
         Verdict::Moving(reason) => {
@@ -230,6 +232,32 @@ fn sight(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
         evidence,
         next: Vec::new(),
     })
+}
+
+/// Describes the wait if no member answers. The step's own reason would hide that.
+fn outage(state: &State, looked: &Looked) -> Option<String> {
+    let since = state.run.blind_since.filter(|_| answered(looked).is_none())?;
+    let errors: BTreeMap<&Address, &String> = looked
+        .replies
+        .iter()
+        .rev()
+        .filter_map(|reply| Some((&reply.gateway, reply.result.as_ref().err()?)))
+        .collect();
+    let errors: Vec<String> = errors
+        .iter()
+        .map(|(at, why)| if why.contains(at.as_str()) { (*why).clone() } else { format!("{at}: {why}") })
+        .collect();
+    let suspect = match state.step_at_hand() {
+        Some(Step::Join { host, .. }) if state.ledger.started.contains(host) => {
+            format!("; a node was just started on host {host}, so stop that node first")
+        }
+        _ => String::new(),
+    };
+    Some(format!(
+        "a member to answer: none has since {}, so clients are probably affected ({}){suspect}",
+        since.strftime("%H:%M:%S UTC"),
+        errors.join("; ")
+    ))
 }
 
 /// A gateway none of whose answers came is left alone for a while.

@@ -500,6 +500,37 @@ fn only_a_running_copy_to_the_new_node_prolongs_the_wait_for_balance() {
 }
 
 #[test]
+fn an_outage_is_reported_at_once_with_each_error() {
+    let mut world = World::new(3);
+    let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
+    world.moving = false;
+    let (mut run, mut event) = (Run::new(world, plan), Event::Start);
+    let waiting_for = loop {
+        event = match run.feed(event).unwrap() {
+            Effect::Look(look) => Event::Looked(run.world.answer(&look)),
+            Effect::Act(order) => {
+                run.world.silent.extend(1..=4);
+                Event::Acted(run.world.act(&order))
+            }
+            Effect::Sleep { waiting_for, .. } if !run.world.silent.is_empty() => break waiting_for,
+            Effect::Sleep { until, .. } => {
+                run.world.now = until;
+                Event::Woke
+            }
+            other => panic!("{other:?}"),
+        };
+    };
+    for words in [
+        "none has since",
+        "clients are probably affected",
+        address(&host(1)).as_str(),
+        "host h7, so stop that node first",
+    ] {
+        assert!(waiting_for.contains(words), "{words}: {waiting_for}");
+    }
+}
+
+#[test]
 fn where_the_queues_fill_servers_are_asked_less() {
     let asked = |filling: bool| {
         let mut world = World::new(4);
