@@ -7,6 +7,7 @@ use jiff::SignedDuration;
 use kwdb_scale_core::assess::assess;
 use kwdb_scale_core::health::{RangeHealth, page_health, range_health};
 use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::request::Finish;
 use kwdb_scale_core::topology::{RangeId, StartMode, StoreId};
 use support::*;
 
@@ -163,5 +164,24 @@ fn a_batch_may_not_hold_all_replicas_of_a_range_that_shrinks() {
     assert_eq!(refusal(8, 3, None).unwrap(), "remove 4 nodes at a time (--batch 4)");
     for (members, remaining, batch) in [(12, 4, Some(7)), (12, 4, Some(4)), (12, 5, None), (7, 3, None)] {
         assert_eq!(refusal(members, remaining, batch), None, "{members} to {remaining}");
+    }
+}
+
+#[test]
+fn the_effects_of_a_removal_on_sql_are_named() {
+    let cluster = Cluster::new(4);
+    for (finish, drain, expected) in [
+        (Finish::Stop, true, &["note-rebalance"][..]),
+        (Finish::LeaveDrained, true, &["drained-schedules"]),
+        (Finish::LeaveDrained, false, &[]),
+    ] {
+        let mut request = cluster.request(scale_in(&[4]));
+        (request.options.finish, request.options.drain) = (finish, drain);
+        let found = assess(&cluster.observe(), &request, &Policy::default()).findings;
+        let names = found
+            .iter()
+            .map(|f| f.check.as_str())
+            .filter(|name| ["note-rebalance", "drained-schedules"].contains(name));
+        assert_eq!(Vec::from_iter(names), expected, "{finish:?}");
     }
 }

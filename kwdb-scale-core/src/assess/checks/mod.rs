@@ -402,6 +402,10 @@ static CATALOGUE: &[Check] = table! {
     "note-single-replica", [INFO NO NO NO], notes::single_replica,
         "existing data of a single-replica cluster stays where it is", PAGE;
     "note-clients", [NO INFO INFO NO], notes::clients, "clients must leave a node before it stops", PAGE;
+    "drained-schedules", [NO WARN WARN NO], notes::schedules,
+        "no node is drained and then left running", "such a node fires SQL schedules and cannot run them (observed)";
+    "note-rebalance", [NO INFO INFO NO], notes::rebalance,
+        "`CONFIGURE ZONE USING REBALANCE` is refused for a while after a removal", "observed on V3.2.1";
     "note-rejoin", [NO INFO INFO NO], notes::rejoin, "a removed node comes back only as a new one", PAGE;
 };
 

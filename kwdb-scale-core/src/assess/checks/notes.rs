@@ -3,7 +3,7 @@
 use super::Problem;
 use crate::assess::Context;
 use crate::fact::Fact;
-use crate::policy::TS_REBALANCE;
+use crate::policy::{TIME_UNTIL_DEAD, TS_REBALANCE};
 use crate::request::{Finish, Redistribution};
 use crate::version::Capabilities;
 
@@ -130,6 +130,32 @@ pub(super) fn moves(cx: &Context<'_>) -> Vec<Problem> {
             percent(expected(1), together)
         )),
     }
+}
+
+pub(super) fn schedules(cx: &Context<'_>) -> Vec<Problem> {
+    let options = &cx.request.options;
+    if cx.is_gone() || !options.drain || options.finish != Finish::LeaveDrained {
+        return Vec::new();
+    }
+    let message = "a drained node that keeps running still fires SQL schedules but cannot run them, which can block a schedule";
+    vec![Problem::new(message).cure("stop the node soon, or leave it running without draining it")]
+}
+
+pub(super) fn rebalance(cx: &Context<'_>) -> Vec<Problem> {
+    if cx.is_gone() || cx.request.options.finish != Finish::Stop {
+        return Vec::new();
+    }
+    let value = cx
+        .obs
+        .setting(TIME_UNTIL_DEAD)
+        .known()
+        .copied()
+        .flatten()
+        .map(|value| format!(" ({value})"))
+        .unwrap_or_default();
+    note(format!(
+        "KWDB refuses CONFIGURE ZONE USING REBALANCE until {TIME_UNTIL_DEAD}{value} has passed after a node was stopped"
+    ))
 }
 
 pub(super) fn rejoin(_: &Context<'_>) -> Vec<Problem> {
