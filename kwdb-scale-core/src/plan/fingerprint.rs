@@ -156,6 +156,8 @@ impl Fingerprint {
                     note(what("start mode"), was.start_mode.to_string(), is.start_mode.to_string());
                     note(what("build"), was.build.to_string(), is.build.to_string());
                 }
+                // It was on its way out, and no plan counts on it.
+                (Some(was), None) if was.class == NodeClass::Leaving => {}
                 (Some(was), None) => note(what("class"), was.class.to_string(), "gone".into()),
                 (None, Some(is)) => note(what("class"), "not there".into(), is.class.to_string()),
                 (None, None) => {}

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use jiff::SignedDuration;
 use kwdb_scale_core::assess::assess;
 use kwdb_scale_core::health::{RangeHealth, page_health, range_health};
+use kwdb_scale_core::plan::Fingerprint;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::Finish;
 use kwdb_scale_core::topology::{RangeId, StartMode, StoreId};
@@ -184,4 +185,17 @@ fn the_effects_of_a_removal_on_sql_are_named() {
             .filter(|name| ["note-rebalance", "drained-schedules"].contains(name));
         assert_eq!(Vec::from_iter(names), expected, "{finish:?}");
     }
+}
+
+#[test]
+fn a_leaving_node_that_becomes_removed_is_no_drift() {
+    let print = |cluster: &Cluster| Fingerprint::of(&cluster.observe(), &[]);
+    let mut cluster = Cluster::new(5);
+    let member = print(&cluster);
+    cluster.mark(5);
+    cluster.empty(5);
+    let leaving = print(&cluster);
+    cluster.remove(5);
+    assert_eq!(leaving.drift(&print(&cluster)), []);
+    assert_eq!(member.drift(&print(&cluster)).len(), 1);
 }
