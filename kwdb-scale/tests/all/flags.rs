@@ -135,3 +135,22 @@ async fn constraints_on_attributes_are_checked_against_the_members_flags() {
         }
     }
 }
+
+#[tokio::test]
+async fn the_raft_store_is_refused_on_a_release_without_it() {
+    for (version, is_refused) in [("V3.0.0", true), ("V3.0.1", false)] {
+        let world = World::started_with(
+            Config { version: version.into(), ..Config::default() },
+            StartMode::MultiReplica,
+            3,
+        );
+        set_flags(&world, 4, "--use-raft-store");
+        world.add_host(SimHost::numbered(4));
+        let error = Cluster::simulated(&world).plan_within(Change::add(["n4"]), PATIENCE).await.err();
+        assert_eq!(
+            error.is_some_and(|error| error.to_string().contains("V3.0.0 does not have")),
+            is_refused,
+            "{version}"
+        );
+    }
+}

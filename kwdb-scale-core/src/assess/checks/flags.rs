@@ -9,6 +9,9 @@ use crate::host_facts::HostFacts;
 use crate::observation::Observation;
 use crate::start_command::SharedFlags;
 use crate::topology::{NodeClass, NodeId, ids};
+use crate::version::Version;
+
+const RAFT_STORE_SINCE: Version = Version::new(3, 0, 1);
 
 /// A reason not to start a node.
 pub(crate) enum FlagConflict {
@@ -95,6 +98,14 @@ pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFa
                 show(theirs)
             ),
             cure: format!("{fix} {}", place("extra_flags")),
+        });
+    }
+    if let Some(version) =
+        obs.version().known().filter(|version| own.use_raft_store && **version < RAFT_STORE_SINCE)
+    {
+        conflicts.push(FlagConflict::Host {
+            message: format!("host {name} would start with --use-raft-store, which {version} does not have"),
+            cure: format!("remove it {}", place("use_raft_store")),
         });
     }
     conflicts

@@ -64,7 +64,7 @@ pub struct KwbaseHost {
     /// `--ts-store`, one flag each: directories of time-series data outside the first store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ts_store: Vec<String>,
-    /// `--use-raft-store` (from V3.1.0); must stay the same for a store's whole life.
+    /// `--use-raft-store` (from V3.0.1); must stay the same for a store's whole life.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub use_raft_store: bool,
     /// `--pid-file`.
