@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{Cancel, Changed, End, JournalRecord, Ledger, Record, StopReason};
 use kwdb_scale_core::plan::Plan;
@@ -212,9 +214,16 @@ impl Past {
     }
 }
 
-/// The id of a new journal. It begins with the time, and says who begins the operation: a journal's records have no place for that.
-pub(crate) fn id(plan: &Plan, began: Timestamp, by: &str) -> String {
-    format!("{}-{}-{}-{}", began.strftime("%Y%m%dT%H%M%S.%3fZ"), plan.kind(), plan.id, name(by))
+/// Returns the id of a new journal. It includes the initiator, because a journal's records have no place for that.
+///
+/// Operations are ordered by id, so the new one sorts after `older` even if the clock has stepped back.
+pub(crate) fn id(plan: &Plan, began: Timestamp, by: &str, older: &[String]) -> String {
+    let after = |id: &String| {
+        let time = DateTime::strptime("%Y%m%dT%H%M%S%.fZ", id.split('-').next()?).ok()?;
+        TimeZone::UTC.to_timestamp(time).ok()?.checked_add(SignedDuration::from_millis(1)).ok()
+    };
+    let time = older.iter().filter_map(after).fold(began, Timestamp::max);
+    format!("{}-{}-{}-{}", time.strftime("%Y%m%dT%H%M%S.%3fZ"), plan.kind(), plan.id, name(by))
 }
 
 /// A name as journals keep it.

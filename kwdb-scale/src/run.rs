@@ -45,7 +45,8 @@ impl Cluster {
         let Start { plan, consent, by } = order;
         let began = self.ports().clock.now();
         let by = by.unwrap_or_else(operator);
-        let id = history::id(&plan, began, &by);
+        let older = self.0.journals.list().await.map_err(|e| Error::port("the journals", e))?;
+        let id = history::id(&plan, began, &by, &older);
         let journal = self.journal(&id).await?;
         let ports = self.acting(&plan.gateways, journal).await?;
         let (clock, means) = (ports.clock.clone(), ports.control.means());

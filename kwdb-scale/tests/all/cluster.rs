@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use kwdb_scale::core::assess::{Finding, Severity};
 use kwdb_scale::core::execute::{Act, End, Progress, StopReason};
-use kwdb_scale::core::ports::PortErrorKind;
+use kwdb_scale::core::ports::{Journals as _, PortErrorKind};
 use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{MemJournals, SimHost, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, Event, Operation, Plan, Why};
@@ -468,4 +468,21 @@ async fn an_undo_after_a_failed_stop_reports_the_mark_that_it_takes_back() {
     let undone = operation.undo().await.unwrap().to_string();
     assert!(undone.contains("recommissioned n5 (node 5)"), "{undone}");
     assert_eq!(cluster.observe().await.unwrap().nodes[&NodeId(5)].class, NodeClass::Member);
+}
+
+#[tokio::test]
+async fn a_new_operation_is_the_newest_after_the_clock_has_stepped_back() {
+    let (world, journals) = (world(), Arc::new(MemJournals::default()));
+    let cluster = ClusterBuilder::simulated(&world).journals(journals.clone()).build().await.unwrap();
+    let first = begin(&cluster).await;
+    first.undo().await.unwrap();
+    // The same operation, as a machine with a clock far ahead would have named it.
+    let future = journals.open("20991231T235959.999Z-scale-in").await.unwrap();
+    for record in journals.open(&first.id()).await.unwrap().records().await.unwrap() {
+        future.append(&record).await.unwrap();
+    }
+    let second = begin(&cluster).await;
+    second.stop().await.unwrap_err();
+    assert!(second.id().starts_with("21000101T000000.000Z-"), "{}", second.id());
+    assert_eq!(cluster.history().await.unwrap().newest_unfinished().unwrap().unwrap().id(), second.id());
 }
