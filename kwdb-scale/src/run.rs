@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -366,7 +367,7 @@ impl Cluster {
     /// Returns [`Error::Port`] if the event log beside the operation lock cannot be read.
     pub fn running(&self) -> Result<Option<Snapshot>, Error> {
         match self.reader()? {
-            Some(mut reader) => reader.snapshot().map_err(unreadable),
+            Some(mut reader) => reader.snapshot().map_err(|e| self.unreadable(&e)),
             None => Ok(self.0.last.running().map(|operation| operation.snapshot())),
         }
     }
@@ -380,7 +381,7 @@ impl Cluster {
     /// See [`running`](Self::running).
     pub async fn follow(&self) -> Result<Option<Events>, Error> {
         let Some(reader) = self.reader()? else { return Ok(None) };
-        reader.follow().map_err(unreadable)
+        reader.follow().map_err(|e| self.unreadable(&e))
     }
 
     /// Why a change is refused. While an operation runs, its marks are not to be taken back; one that was cut off can be resumed.
@@ -441,7 +442,19 @@ impl Cluster {
 
     fn reader(&self) -> Result<Option<Reader>, Error> {
         let Some(directory) = self.journal_directory() else { return Ok(None) };
-        Reader::open(directory).map_err(unreadable)
+        Reader::open(directory).map_err(|e| self.unreadable(&e))
+    }
+
+    fn unreadable(&self, error: &io::Error) -> Error {
+        let directory = self.journal_directory().unwrap_or(Path::new(".")).display();
+        let cure = match error.kind() {
+            io::ErrorKind::PermissionDenied => {
+                "; run this as the user who owns it, or give it and its files to your user (chown -R)"
+            }
+            _ => "",
+        };
+        let error = PortError::new(PortErrorKind::Other, format!("{error}{cure}"));
+        Error::port(format!("the event log in the journal directory {directory} cannot be read"), error)
     }
 
     /// The lock is held: by whom, and for what.
@@ -589,7 +602,23 @@ fn damaged(journal: &Damaged) -> Error {
     Error::port(format!("the journal {}", journal.id), error)
 }
 
-fn unreadable(error: io::Error) -> Error {
-    let error = PortError::new(PortErrorKind::Other, error.to_string());
-    Error::port("the events of the running operation cannot be read", error)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_journal_directory_of_another_user_is_named_with_the_cure() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("cluster.toml");
+        std::fs::write(&file, "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\n").unwrap();
+        let error = Cluster::open(&file)
+            .await
+            .unwrap()
+            .unreadable(&io::ErrorKind::PermissionDenied.into())
+            .to_string();
+        assert!(
+            error.contains(dir.path().join("kwscale-journal").to_str().unwrap()) && error.contains("chown"),
+            "{error}"
+        );
+    }
 }
