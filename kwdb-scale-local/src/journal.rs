@@ -1,7 +1,7 @@
 //! The journal of an operation as a file of JSON lines.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,6 +12,7 @@ use kwdb_scale_core::ports::{Journal, PortError, PortErrorKind, async_trait};
 
 use crate::error::{blocking, file_error};
 use crate::files::{make_directory, sync_directory};
+use crate::text::{LARGEST_MIB, read_up_to};
 
 pub(crate) const EXTENSION: &str = "jsonl";
 
@@ -210,9 +211,7 @@ fn not_created(path: &Path, error: io::Error) -> PortError {
 
 fn read_all(file: &mut File) -> io::Result<Vec<u8>> {
     file.seek(SeekFrom::Start(0))?;
-    let mut content = Vec::new();
-    file.read_to_end(&mut content)?;
-    Ok(content)
+    read_up_to(file, LARGEST_MIB)
 }
 
 pub(crate) fn decode_bytes(path: &Path, content: &[u8]) -> Result<Vec<JournalRecord>, PortError> {

@@ -1,7 +1,7 @@
 //! The journals of a directory.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, ErrorKind};
+use std::io::{BufRead as _, BufReader, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use tokio::sync::OnceCell;
 
 use crate::error::{blocking, file_error};
 use crate::journal::{EXTENSION, FileJournal, decode_bytes};
+use crate::text::LARGEST_MIB;
 
 /// Keeps journals as files `<id>.jsonl` in a directory. A file is made with its journal's first record, so what was refused
 /// leaves none.
@@ -68,7 +69,8 @@ impl Journals for FileJournals {
         let path = self.checked(id)?;
         blocking(move || {
             let mut line = Vec::new();
-            let read = File::open(&path).and_then(|file| BufReader::new(file).read_until(b'\n', &mut line));
+            let read = File::open(&path)
+                .and_then(|file| BufReader::new(file.take(LARGEST_MIB << 20)).read_until(b'\n', &mut line));
             match read {
                 Ok(_) => Ok(decode_bytes(&path, &line)?.into_iter().next()),
                 Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),

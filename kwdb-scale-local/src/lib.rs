@@ -84,5 +84,5 @@ pub use journal::FileJournal;
 pub use journals::FileJournals;
 pub use lock::FileLock;
 pub use operator::operator;
-pub use text::read_text;
+pub use text::{read_text, read_text_up_to};
 pub use transport::LocalTransport;

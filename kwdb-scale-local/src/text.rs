@@ -1,16 +1,43 @@
 //! Text files as people save them.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::Path;
 
-/// Reads a text file: UTF-8, with or without a byte-order mark, or UTF-16 with its mark.
+/// The limit for plans and journals, in MiB.
+pub(crate) const LARGEST_MIB: u64 = 256;
+
+/// Reads a text file of up to 256 MiB: UTF-8, with or without a byte-order mark, or UTF-16 with its mark.
 ///
-/// Mends what conversions and joined files leave: line ends of CR alone or CR CR LF, and a mark at the start of a later line.
+/// Repairs line ends of CR alone or CR CR LF, and removes a byte-order mark at the start of a later line.
 ///
 /// # Errors
-/// What the system says; [`InvalidData`](io::ErrorKind::InvalidData) for another encoding.
+/// Returns the system's error, or [`InvalidData`](io::ErrorKind::InvalidData) for another encoding or a larger file.
 pub fn read_text(file: &Path) -> io::Result<String> {
-    decode(std::fs::read(file)?)
+    read_text_up_to(file, LARGEST_MIB)
+}
+
+/// Like [`read_text`], but with a limit of `mib` MiB.
+///
+/// # Errors
+/// See [`read_text`].
+pub fn read_text_up_to(file: &Path, mib: u64) -> io::Result<String> {
+    decode(read_up_to(&File::open(file)?, mib)?)
+}
+
+/// Reads the rest of a file, unless it is larger than `mib` MiB.
+pub(crate) fn read_up_to(file: &File, mib: u64) -> io::Result<Vec<u8>> {
+    let (limit, mut content) = (mib.saturating_mul(1 << 20), Vec::new());
+    // A pipe or a device has no length.
+    if file.metadata()?.len() > limit
+        || file.take(limit.saturating_add(1)).read_to_end(&mut content)? as u64 > limit
+    {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("it is larger than the limit of {mib} MiB; check that it is the right file"),
+        ));
+    }
+    Ok(content)
 }
 
 fn decode(bytes: Vec<u8>) -> io::Result<String> {
@@ -39,7 +66,18 @@ fn utf16(bytes: &[u8], read: fn([u8; 2]) -> u16) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::decode;
+    use super::*;
+
+    #[test]
+    fn a_file_above_the_limit_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, vec![b'x'; 1 << 20]).unwrap();
+        assert_eq!(read_text_up_to(file.path(), 1).unwrap().len(), 1 << 20);
+        file.as_file().set_len(4 << 30).unwrap();
+        for error in [read_text(file.path()), read_text_up_to(Path::new("/dev/zero"), 1)] {
+            assert!(error.unwrap_err().to_string().contains("larger than the limit"));
+        }
+    }
 
     #[test]
     fn every_way_to_save_a_text() {

@@ -81,7 +81,7 @@ impl Ui {
 
     /// A line of talk.
     pub(crate) fn say(&self, text: impl Display) {
-        let text = for_screen(&text.to_string(), self.talk_page(), self.colour_err);
+        let text = for_screen(&clipped(&text.to_string()), self.talk_page(), self.colour_err);
         let live = LIVE.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let write = || drop(writeln!(std::io::stderr().lock(), "{text}"));
         match live {
@@ -166,6 +166,18 @@ fn size_of(stream: impl AsFd) -> Option<Size> {
     Some(Size { columns: or(size.ws_col, 80), lines: or(size.ws_row, 24) })
 }
 
+/// Cuts the middle out of very long lines, such as an error that quotes a whole file. The cure is at the end.
+fn clipped(text: &str) -> String {
+    const KEPT: usize = 1500;
+    let clip = |line: &str| match (line.char_indices().nth(KEPT), line.char_indices().nth_back(KEPT)) {
+        (Some((from, _)), Some((to, _))) if from < to => {
+            format!("{} … {}", line.split_at(from).0, line.split_at(to).1)
+        }
+        _ => line.to_owned(),
+    };
+    text.split_inclusive('\n').map(clip).collect()
+}
+
 /// Text as a terminal takes it; for anything else as it is.
 fn for_screen(text: &str, size: Option<Size>, colour: bool) -> String {
     let Some(size) = size else { return text.to_owned() };
@@ -231,6 +243,16 @@ mod tests {
         assert_eq!(
             for_screen(text, size, true),
             "\u{1b}[31mrefused\u{1b}[0m [x]\n  a\\u001b[2J b\nrefusedly\n"
+        );
+    }
+
+    #[test]
+    fn a_very_long_line_keeps_its_beginning_and_its_end() {
+        let text = clipped(&format!("short\nerror: {}; cure\nshort", "数".repeat(1_000_000)));
+        assert!(
+            text.starts_with("short\nerror: 数")
+                && text.ends_with("数; cure\nshort")
+                && text.chars().count() < 3100
         );
     }
 }

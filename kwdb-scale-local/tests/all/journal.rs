@@ -178,3 +178,11 @@ async fn the_second_holder_is_refused() {
     drop(held);
     assert_eq!(fs::read(lock.path()).unwrap(), b"", "nobody is named when nobody holds it");
 }
+
+#[tokio::test]
+async fn an_oversized_journal_is_refused() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    file.as_file().set_len(4 << 30).unwrap();
+    let error = FileJournal::open(file.path()).await.unwrap_err().chain();
+    assert!(error.contains(file.path().to_str().unwrap()) && error.contains("limit of 256 MiB"), "{error}");
+}

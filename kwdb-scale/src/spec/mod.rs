@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::topology::{Address, HostName};
-use kwdb_scale_local::read_text;
+use kwdb_scale_local::read_text_up_to;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
@@ -210,7 +210,7 @@ impl ClusterSpec {
 
 /// Reads a file. What its values mean is checked by [`Resolved::of`].
 pub(crate) fn read(file: &Path) -> Result<(ClusterSpec, Source), SpecError> {
-    let text = read_text(file).map_err(|e| match e.kind() {
+    let text = read_text_up_to(file, 4).map_err(|e| match e.kind() {
         io::ErrorKind::InvalidData => SpecError::in_file(file, None, e.to_string()),
         _ => SpecError::unreadable(file, e),
     })?;

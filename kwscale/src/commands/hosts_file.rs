@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use kwdb_scale_core::topology::{Address, HostName};
-use kwdb_scale_local::read_text;
+use kwdb_scale_local::read_text_up_to;
 
 use crate::failure::Failure;
 
@@ -63,7 +63,7 @@ impl Target {
 /// Reads the file; the error names it, the line, the reason and the cure.
 pub(crate) fn read(path: &Path) -> Result<Vec<Target>, Failure> {
     let shown = path.display();
-    let text = read_text(path).map_err(|e| match e.kind() {
+    let text = read_text_up_to(path, 4).map_err(|e| match e.kind() {
         ErrorKind::InvalidData => Failure::usage(format!("the file of hosts {shown}: {e}")),
         _ => Failure::unreadable("the file of hosts", path, &e),
     })?;
