@@ -178,9 +178,9 @@ fn clipped(text: &str) -> String {
     text.split_inclusive('\n').map(clip).collect()
 }
 
-/// Text as a terminal takes it; for anything else as it is.
+/// Escapes control characters, also for a pipe, which often ends on a terminal. Wraps and colours the text for a terminal.
 fn for_screen(text: &str, size: Option<Size>, colour: bool) -> String {
-    let Some(size) = size else { return text.to_owned() };
+    let Some(size) = size else { return safe(text) };
     let text = wrap(&safe(text), size.columns);
     if colour { text.split_inclusive('\n').map(painted).collect() } else { text }
 }
@@ -238,7 +238,7 @@ mod tests {
     #[test]
     fn only_a_terminal_gets_colours_and_short_lines() {
         let text = "refused [x] a\u{1b}[2J b\nrefusedly\n";
-        assert_eq!(for_screen(text, None, true), text);
+        assert_eq!(for_screen(text, None, true), "refused [x] a\\u001b[2J b\nrefusedly\n");
         let size = Some(Size { columns: 20, lines: 24 });
         assert_eq!(
             for_screen(text, size, true),
