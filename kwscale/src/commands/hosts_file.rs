@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::path::Path;
 
 use kwdb_scale_core::topology::{Address, HostName};
@@ -34,7 +35,15 @@ impl Target {
 
     fn parse(text: &str) -> Result<Self, &'static str> {
         let (host, port) = match text.strip_prefix('[').map(|rest| rest.split_once(']')) {
-            Some(Some((host, ""))) => (host, None),
+            Some(Some((host, "")))
+                if host.split('%').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok()) =>
+            {
+                (host, None)
+            }
+            // Skipping it would run the command on the hosts of all groups.
+            Some(Some((_, ""))) => {
+                return Err("it looks like a group of an inventory, and groups are not supported");
+            }
             Some(Some((host, rest))) => (host, Some(rest.strip_prefix(':').ok_or("it has text after ']'")?)),
             Some(None) => return Err("its '[' is not closed"),
             None => match text.split_once(':') {
@@ -126,6 +135,8 @@ mod tests {
             ("a:0", "between 1 and 65535"),
             ("a:99999", "between 1 and 65535"),
             ("a:ssh", "between 1 and 65535"),
+            ("[db]\na", "line 1: '[db]' cannot be used: it looks like a group"),
+            ("a\n[db:vars]", "group"),
             ("[::1", "not closed"),
             ("[::1]22", "after ']'"),
             (":22", "line 1"),
