@@ -8,9 +8,17 @@ returns() {
   label=$("$@" inspect --type container -f '{{index .Config.Labels "PODMAN_SYSTEMD_UNIT"}}' "$box" 2>/dev/null </dev/null)
   policy=$("$@" inspect --type container -f '{{.HostConfig.RestartPolicy.Name}}' "$box" 2>/dev/null </dev/null) ||
     policy=unknown
+  user=
+  case "$(id -u) $*" in 0\ * | *' sudo '*) ;; *) user=--user ;; esac
+  # podman-compose sets the label also where its unit is not installed.
   case $label in
   '' | '<no value>') ;;
-  *) again="unit $label owns it; name that unit as the owner of the node (owner = systemd)"; return ;;
+  *)
+    case $(systemctl $user show -p LoadState -- "$label" 2>/dev/null </dev/null) in
+    *LoadState=not-found*) ;;
+    *) again="unit $label owns it; name that unit as the owner of the node (owner = systemd)"; return ;;
+    esac
+    ;;
   esac
   others="container-$box.service"
   # KWDB's installer runs its container by a unit.
@@ -19,8 +27,6 @@ returns() {
   '' | no) ;;
   *) "$@" update --help 2>/dev/null </dev/null | grep -q -e --restart || kept=podman-restart.service ;;
   esac
-  user=
-  case "$(id -u) $*" in 0\ * | *' sudo '*) ;; *) user=--user ;; esac
   for other in $others $kept; do
     case $(systemctl $user is-enabled "$other" 2>/dev/null </dev/null) in
     enabled | enabled-runtime)

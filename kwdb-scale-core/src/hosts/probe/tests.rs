@@ -401,6 +401,13 @@ fn service_container_deploy_script_and_leftovers() {
         container.returns.as_ref().unwrap().starts_with("unit kw.service owns it; name"),
         "{container:?}"
     );
+    unit("printf 'LoadState=not-found\\n'");
+    let machine = look(&["sh"], &question, Path::new(&home)).machine;
+    assert_eq!(
+        machine.container.known().unwrap().as_ref().unwrap().returns,
+        None,
+        "its unit is not installed"
+    );
     engine(
         "echo 'Cannot connect to the Docker daemon at unix:///x. Is the docker daemon running?' >&2; exit 1",
     );
