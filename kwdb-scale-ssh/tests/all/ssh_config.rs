@@ -35,8 +35,8 @@ Host revoked
   RevokedHostKeys {}
 Host commanded
   ProxyCommand nc %h %p
-Host circle
-  ProxyJump circle
+Host cycle
+  ProxyJump cycle
 Host *
   HostName 127.0.0.1
   User {user}
