@@ -1,5 +1,6 @@
 //! What the checks look at, worked out once.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use crate::details::{Configuration, Details};
@@ -11,6 +12,7 @@ use crate::request::Request;
 use crate::topology::{Locality, NodeClass, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
+use super::flow::{Flow, Members};
 use super::{Change, Disks, leaving_first};
 
 /// The input of a [`Check`](super::Check).
@@ -42,6 +44,7 @@ pub(crate) struct Context<'a> {
     pub(crate) staying: Vec<&'a Node>,
     /// Live Members that can be asked when the change begins: where nodes are replaced one by one, also those that leave later.
     pub(crate) at_first: Vec<&'a Node>,
+    flow: OnceCell<Flow>,
 }
 
 impl<'a> Context<'a> {
@@ -69,6 +72,7 @@ impl<'a> Context<'a> {
             leaving: obs.nodes.values().filter(|n| leaves(n)).collect(),
             staying: obs.of_class(NodeClass::Member).filter(|n| !leaves(n)).collect(),
             at_first: obs.of_class(NodeClass::Member).filter(|n| !first.contains(&n.id)).collect(),
+            flow: OnceCell::new(),
         }
     }
 
@@ -115,6 +119,21 @@ impl<'a> Context<'a> {
     /// Stores of the leaving nodes.
     pub(crate) fn leaving_stores(&self) -> BTreeSet<StoreId> {
         self.leaving.iter().flat_map(|n| n.stores.keys().copied()).collect()
+    }
+
+    /// Returns where the replicas of the leaving nodes can go. Nothing moves if the ranges or zones are unknown, which other checks refuse.
+    pub(super) fn flow(&self) -> &Flow {
+        self.flow.get_or_init(|| {
+            let (Fact::Known(ranges), Fact::Known(zones)) = (&self.obs.ranges, &self.zones) else {
+                return Flow::default();
+            };
+            let (joining, counted) = (self.change.add.len(), self.counted_after());
+            Flow::new(
+                ranges,
+                zones,
+                &Members { leaving: &self.leaving, staying: &self.staying, joining, counted },
+            )
+        })
     }
 
     /// The disks of the nodes.

@@ -39,6 +39,12 @@ impl Disk {
         self.used as f64 / self.room as f64
     }
 
+    /// Returns the sum of two disks.
+    pub(crate) fn and(self, other: Self) -> Self {
+        let (used, room) = (self.used.saturating_add(other.used), self.room.saturating_add(other.room));
+        Self { used, room, size: self.size.saturating_add(other.size) }
+    }
+
     pub(crate) fn with(self, more: u64) -> Self {
         Self { used: self.used.saturating_add(more), ..self }
     }

@@ -8,6 +8,7 @@ mod choice;
 mod context;
 mod disks;
 mod finding;
+mod flow;
 mod remedy;
 mod resolve;
 mod rounds;

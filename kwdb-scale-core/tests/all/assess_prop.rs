@@ -224,7 +224,7 @@ fn need(factor: u32, members: u32) -> u32 {
 }
 
 /// Checks whose findings the generated clusters cannot bring about, or that the request alone decides.
-const OTHERS: [&str; 35] = [
+const OTHERS: [&str; 36] = [
     "targets-known",
     "hosts-known",
     "cluster-readable",
@@ -256,6 +256,7 @@ const OTHERS: [&str; 35] = [
     "script-join",
     "script-mark",
     "process-owner",
+    "disk-projected",
     "ts-disk-full",
     // `assess` has its cases.
     "gone-down",

@@ -113,7 +113,7 @@ pub(super) fn alias(cx: &Context<'_>) -> Vec<Problem> {
             }
         };
         let message = format!("host {host} has the address {address}, {what}");
-        Problem { only_warns: !refuses, ..Problem::new(message).cure(cure) }
+        Problem::new(message).cure(cure).warn_if(!refuses)
     };
     aliases(cx).into_iter().map(problem).collect()
 }

@@ -19,6 +19,7 @@ mod notes;
 mod owner;
 mod ranges;
 mod script;
+mod series_disks;
 mod settings;
 mod stores;
 mod streams;
@@ -129,6 +130,12 @@ impl Problem {
 
     fn retry(mut self, retry: Retry) -> Self {
         self.retry = retry;
+        self
+    }
+
+    /// Makes this a warning if `is_mild`, although its check can refuse.
+    fn warn_if(mut self, is_mild: bool) -> Self {
+        self.only_warns = is_mild;
         self
     }
 
@@ -355,14 +362,14 @@ static CATALOGUE: &[Check] = table! {
         "how nodes are decommissioned and stopped, and why so", "the caller's configuration";
     // Disks.
     "disk-full", [NO REFUSE REFUSE NO], capacity::full,
-        "every disk that remains is less than 95 % full", "maxFractionUsedThreshold (allocator_scorer.go)";
-    "disk-projected", [NO WARN NO NO], capacity::projected,
-        "the disks that remain will be less than 92.5 % full", "rebalanceToMaxFractionUsedThreshold (allocator_scorer.go)";
+        "every disk that remains is less than 95 % full; only a warning with `--gone`", "maxFractionUsedThreshold (allocator_scorer.go)";
+    "disk-projected", [NO REFUSE REFUSE NO], capacity::projected,
+        "the data that moves [fits into the stores](#disk-space) that can take it", "maxFractionUsedThreshold (allocator_scorer.go)";
     "disk-unknown", [NO WARN WARN NO], capacity::unknown,
         "how full the disks are is known", "unknown is never zero";
-    "ts-disk-full", [REFUSE REFUSE REFUSE NO], capacity::series_full,
+    "ts-disk-full", [REFUSE REFUSE REFUSE NO], series_disks::full,
         "the time-series disks of remaining members and new hosts have room for their share", "KWDB guards no such disk outside a store (storage/mvcc.go)";
-    "ts-disk-unknown", [NO WARN WARN NO], capacity::series_unknown,
+    "ts-disk-unknown", [NO WARN WARN NO], series_disks::unknown,
         "how full the disks for time-series data are is known", "unknown is never zero";
     // Time-series settings.
     "settings-known", [WARN WARN WARN NO], settings::known,

@@ -1,5 +1,8 @@
 //! Disks: of stores, and of time-series data alone.
 
+use kwdb_scale_core::request::NodeRef;
+use kwdb_scale_core::rows::RangeRow;
+
 use super::*;
 
 /// A file system for time-series data alone, of 1000 GiB, as full as that.
@@ -11,10 +14,29 @@ fn series(scene: &mut Scene, node: u32, mount: &str, used: u64) {
     scene.machine(node).file_systems.push(FileSystem { directory, purpose, space: Fact::Known(space) });
 }
 
+/// Replaces the ranges of tables with one range on each set of three members, so that all members get equal shares of what leaves.
+fn spread_evenly(scene: &mut Scene, kind: RangeKind) {
+    let members: Vec<u32> = scene
+        .cluster
+        .liveness
+        .iter()
+        .filter(|l| l.decommissioning == Some(false))
+        .map(|l| l.node_id.0)
+        .collect();
+    let ranges = &mut scene.cluster.ranges;
+    let model = ranges.split_off(6).remove(0);
+    for set in (0..1_u32 << members.len()).filter(|set| set.count_ones() == 3) {
+        let nodes = members.iter().enumerate().filter(|(bit, _)| set >> bit & 1 == 1);
+        let replicas = nodes.flat_map(|(_, node)| stores_of(*node, 1)).collect();
+        ranges.push(RangeRow { range_id: (100 + u64::from(set)).into(), kind, replicas, ..model.clone() });
+    }
+}
+
 #[test]
 fn time_series_disks_that_are_too_full() {
     let with = |used: [u64; 5]| {
         let mut scene = Scene::new();
+        spread_evenly(&mut scene, RangeKind::TimeSeries);
         for (node, used) in (1..).zip(used) {
             series(&mut scene, node, "/ts", used);
         }
@@ -65,7 +87,7 @@ fn time_series_data_that_leaves_a_shared_disk_needs_room_too() {
     let mut scene = Scene::new();
     series(&mut scene, 4, "/ts", 925);
     assert!(!scene.assess(scale_in(&[5])).refused(), "there is no such data");
-    scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    spread_evenly(&mut scene, RangeKind::TimeSeries);
     scene.finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
 }
 
@@ -84,7 +106,7 @@ fn three_and_a_new_host(used: u64, used_there: u64) -> Scene {
     let mut scene = Scene::new();
     scene.cluster.remove(4);
     scene.cluster.remove(5);
-    scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    spread_evenly(&mut scene, RangeKind::TimeSeries);
     (1..=3).for_each(|node| series(&mut scene, node, "/ts", used));
     series(&mut scene, NEW, "/ts", used_there);
     scene
@@ -93,6 +115,86 @@ fn three_and_a_new_host(used: u64, used_there: u64) -> Scene {
 fn lacks_room(scene: &Scene, goal: Goal) -> Vec<String> {
     let found = scene.assess(goal).findings.into_iter().filter(|f| f.check == "ts-disk-full");
     found.map(|f| f.message).collect()
+}
+
+fn gone(node: u32) -> Goal {
+    Goal::ScaleInGone { nodes: vec![NodeRef::Id(node.into())] }
+}
+
+fn severity(scene: &Scene, goal: Goal, check: &str) -> Option<Severity> {
+    scene.assess(goal).verdicts().get(check).copied()
+}
+
+#[test]
+fn a_time_series_disk_that_receives_nothing_may_be_full() {
+    // The remaining members have every range already.
+    assert_eq!(lacks_room(&three_and_a_new_host(700, 0), replace(&[3], &[NEW])), [""; 0]);
+
+    let five = |factor| {
+        let mut scene = Scene::new();
+        scene.cluster.spread_with(factor);
+        scene.cluster.ranges[6..].iter_mut().for_each(|range| range.kind = RangeKind::TimeSeries);
+        (1..=5).for_each(|node| series(&mut scene, node, "/ts", 940));
+        scene
+    };
+    assert_ne!(lacks_room(&five(3), scale_in(&[5])), [""; 0]);
+    assert_eq!(lacks_room(&five(5), scale_in(&[5])), [""; 0], "the ranges drop replicas");
+
+    let mut scene = five(3);
+    scene.cluster.kill(5);
+    assert_eq!(severity(&scene, gone(5), "ts-disk-full"), Some(Severity::Refuse));
+    scene.cluster.empty(5);
+    assert_eq!(lacks_room(&scene, gone(5)), [""; 0], "its replicas were replaced");
+}
+
+#[test]
+fn a_lost_machine_has_as_much_time_series_data_for_each_replica_as_the_others() {
+    let with = |used| {
+        let mut scene = Scene::new();
+        spread_evenly(&mut scene, RangeKind::TimeSeries);
+        (1..=4).for_each(|node| series(&mut scene, node, "/ts", used));
+        scene.cluster.kill(5);
+        scene.cluster.hosts.insert(host(5), Fact::unknown("no route to host"));
+        severity(&scene, gone(5), "ts-disk-full")
+    };
+    assert_eq!((with(730), with(750)), (None, Some(Severity::Refuse)));
+}
+
+#[test]
+fn relational_data_must_fit_into_the_stores_that_can_take_it() {
+    let with = |used: &[u64]| {
+        let mut scene = Scene::new();
+        (used.len() as u32 + 1..=5).for_each(|node| scene.cluster.remove(node));
+        spread_evenly(&mut scene, RangeKind::Relational);
+        (1..).zip(used).for_each(|(node, used)| figures(&mut scene, node, 100, 100 - used, *used));
+        scene
+    };
+    let verdict = |used: &[u64]| severity(&with(used), scale_in(&[1]), "disk-projected");
+    assert_eq!(verdict(&[60, 60, 60, 60]), None);
+    assert_eq!(verdict(&[60, 74, 60, 60]), Some(Severity::Warn));
+    // Of four members, one alone can take each range. Of five, another one steps in.
+    assert_eq!(verdict(&[60, 76, 10, 10]), Some(Severity::Refuse));
+    assert_eq!(verdict(&[60, 90, 10, 10, 10]), Some(Severity::Warn));
+    assert_eq!(verdict(&[80, 80, 80, 80, 80]), Some(Severity::Refuse));
+
+    let mut scene = with(&[60, 90, 90]);
+    for (free, expected) in [(70, None), (60, Some(Severity::Refuse))] {
+        let space = Space { source: "/dev/sda".into(), mount: "/".into(), size: 100 << 30, free: free << 30 };
+        scene.machine(NEW).file_systems[0].space = Fact::Known(space);
+        assert_eq!(severity(&scene, replace(&[1], &[NEW]), "disk-projected"), expected, "{free} GiB");
+    }
+}
+
+#[test]
+fn lack_of_room_in_a_store_does_not_block_a_repair() {
+    let mut scene = Scene::new();
+    spread_evenly(&mut scene, RangeKind::TimeSeries);
+    (1..=5).for_each(|node| figures(&mut scene, node, 100, 10, 90));
+    figures(&mut scene, 1, 100, 4, 96);
+    scene.cluster.kill(5);
+    for check in ["disk-full", "disk-projected", "ts-disk-full"] {
+        assert_eq!(severity(&scene, gone(5), check), Some(Severity::Warn), "{check}");
+    }
 }
 
 #[test]
@@ -139,7 +241,7 @@ fn time_series_data_in_a_store_is_judged_by_the_figures_of_that_store() {
     figures(&mut scene, 4, 1000, 60, 940);
     figures(&mut scene, 5, 1000, 980, 20);
     assert_eq!(refusals(&scene, scale_in(&[5])), [""; 0], "there is no such data");
-    scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    spread_evenly(&mut scene, RangeKind::TimeSeries);
     let store = scene.cluster.stores[3].store_id;
     let refusal = |place: &str| {
         format!(
@@ -156,7 +258,7 @@ fn time_series_data_in_a_store_is_judged_by_the_figures_of_that_store() {
 #[test]
 fn time_series_data_beside_the_store_is_not_in_its_figures() {
     let mut scene = Scene::new();
-    scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    spread_evenly(&mut scene, RangeKind::TimeSeries);
     series(&mut scene, 4, "/", 940);
     scene.finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
     let leaves = scene.assess(scale_in(&[4]));
@@ -196,6 +298,7 @@ fn a_large_time_series_disk_does_not_hide_the_disk_of_the_store() {
 fn nodes_of_one_machine_share_the_room_of_a_disk() {
     let with = |on_one_machine: &[u32], used: [u64; 5]| {
         let mut scene = Scene::new();
+        spread_evenly(&mut scene, RangeKind::TimeSeries);
         for (node, used) in (1..).zip(used) {
             series(&mut scene, node, "/ts", used);
         }

@@ -1,0 +1,219 @@
+//! Checks on the room for time-series data. KWDB does not protect a disk that holds only such data.
+
+use super::Problem;
+use super::capacity::{PROJECTED, PROJECTED_PERMILLE, percent, still_there, store_load, stored};
+use super::machine::amount;
+use super::stores::OldDataOf;
+use crate::assess::disks::Disk;
+use crate::assess::flow::{Data, Load, series_replicas};
+use crate::assess::{Context, Retry, SeriesDisk};
+use crate::observation::Node;
+use crate::policy::{MIN_MEMBERS, TS_REBALANCE};
+use crate::request::{OldData, Redistribution};
+use crate::topology::HostName;
+
+/// Returns the bytes on a node's separate time-series disk, if it is known to have one.
+fn separate_bytes(cx: &Context<'_>, node: &Node) -> Option<u64> {
+    let own = cx.disks().of_series(node).ok()?.filter(|disk| disk.is_own)?;
+    Some(cx.disks().series_bytes(node, &own))
+}
+
+/// Returns the most time-series data that a node can have: all on its separate disk, or else all in its stores.
+fn series_bytes(cx: &Context<'_>, node: &Node) -> u64 {
+    separate_bytes(cx, node).unwrap_or_else(|| if cx.has_series { stored(node) } else { 0 })
+}
+
+/// Estimates the time-series data of a node whose host cannot be read, from the separate disks of the remaining members.
+fn like_its_peers(cx: &Context<'_>, node: &Node) -> Option<u64> {
+    cx.disks().of_series(node).err()?;
+    let (peers, bytes): (Vec<&Node>, Vec<u64>) =
+        cx.staying.iter().filter_map(|peer| Some((*peer, separate_bytes(cx, peer)?))).unzip();
+    let ranges = cx.obs.ranges.known().filter(|_| !peers.is_empty())?;
+    let each = bytes.into_iter().fold(0, u64::saturating_add).checked_div(series_replicas(ranges, &peers))?;
+    Some(each.saturating_mul(series_replicas(ranges, &[node])))
+}
+
+fn series_load(cx: &Context<'_>, node: &Node) -> Load {
+    let bytes = like_its_peers(cx, node).unwrap_or_else(|| still_there(node, series_bytes(cx, node)));
+    // If no range is listed as time-series, assume that the data on such a disk moves like the rest.
+    Load { node: node.id, bytes, data: if cx.has_series { &[Data::Series] } else { &[Data::Relational] } }
+}
+
+/// The disk to which a node writes time-series data.
+struct Target {
+    disk: Disk,
+    /// Its host and directory, or else its node.
+    place: String,
+    /// Who has told the figures.
+    source: String,
+    /// `true` if a store is on it too.
+    is_shared: bool,
+}
+
+impl Target {
+    fn of(series: &SeriesDisk<'_>) -> Self {
+        Self {
+            disk: series.disk(),
+            place: format!("host {}, {}", series.host, series.directory),
+            source: format!("{} on {}", series.space.source, series.space.mount),
+            is_shared: !series.is_own,
+        }
+    }
+
+    /// Returns the most bytes that may be used.
+    fn limit(&self) -> u64 {
+        self.disk.room / 1000 * PROJECTED_PERMILLE
+    }
+
+    /// Returns a problem if the disk has no room for `share` more bytes, which are a share of `what`.
+    fn lacks_room(&self, owner: &str, share: u64, what: &str) -> Option<Problem> {
+        let Self { disk, place, source, .. } = self;
+        let missing = disk.with(share).used.checked_sub(self.limit()).filter(|missing| *missing > 0)?;
+        let message = format!(
+            "the time-series disk of {owner} ({place}) has too little room for its share of {what}: {missing} bytes ({}) are missing",
+            amount(missing),
+        );
+        let evidence = format!(
+            "{source}: {} of {} used, and up to {} would be added; the limit is {}",
+            amount(disk.used),
+            amount(disk.room),
+            amount(share),
+            percent(PROJECTED)
+        );
+        Some(Problem::new(message).evidence([evidence]))
+    }
+}
+
+/// Returns `None` where the node gets no time-series data, or its disk is unknown.
+fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
+    let disks = cx.disks();
+    if let Ok(Some(series)) = disks.of_series(node) {
+        return (series.is_own || cx.has_series).then(|| Target::of(&series));
+    }
+    // KWDB guards the disk of a store, so that new nodes take what it has no room for.
+    if !cx.has_series || !cx.change.add.is_empty() {
+        return None;
+    }
+    let (_, disk) = disks.of_stores(node).into_iter().next()?;
+    let place = disks.first_store(node).map(|(host, directory)| format!("host {host}, {directory}"));
+    Some(Target {
+        disk: disk?,
+        place: place.unwrap_or_else(|| node.id.to_string()),
+        source: "as reported by KWDB".to_owned(),
+        is_shared: true,
+    })
+}
+
+/// A node ends itself when its time-series disk is full. Where KWDB guards that disk, the decommission hangs instead.
+pub(super) fn full(cx: &Context<'_>) -> Vec<Problem> {
+    let mut found = if cx.leaving.is_empty() { Vec::new() } else { full_on_members(cx) };
+    found.extend(cx.change.add.iter().filter_map(|host| full_on_new_host(cx, host)));
+    found
+}
+
+fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
+    let series = cx.flow().inflow(cx.leaving.iter().map(|node| series_load(cx, node)));
+    let separate = cx.leaving.iter().filter(|node| separate_bytes(cx, node).is_some());
+    let stores = cx.leaving.iter().map(|node| store_load(cx, node));
+    let all = cx.flow().inflow(stores.chain(separate.map(|node| series_load(cx, node))));
+    let problem = |node: &&Node| {
+        let target = target(cx, node)?;
+        let inflow = if target.is_shared { &all } else { &series };
+        // Without time-series ranges, it is unknown where such data would go.
+        let may_receive = !cx.has_series && cx.change.add.is_empty() && !cx.is_gone();
+        let each = inflow.onto(Some(node.id)).map(|share| share.even).or(may_receive.then_some(0))?;
+        let share = each.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
+        let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);
+        // Where it is too full as it is, fewer bytes that come are no help.
+        let cure = match target.disk.used > target.limit() || !cx.change.add.is_empty() {
+            true => "free or add disk space there",
+            false => "free or add disk space there, scale out first, or replace instead",
+        };
+        let whose = cx.hosts.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
+        let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
+        let problem = target.lacks_room(&store, share, "the moved data")?;
+        Some(problem.cure(cure).retry(retry).warn_if(target.is_shared && cx.is_gone()))
+    };
+    cx.staying.iter().filter_map(problem).collect()
+}
+
+/// A new node starts empty, so it takes far more than an even share of what leaves: it ends with as much as every other member.
+fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
+    let disks = cx.disks();
+    let series = disks.of_new_host(host).ok()?;
+    let before = (cx.staying.len() + cx.leaving.len()).max(MIN_MEMBERS) as u64;
+    let after = (cx.staying.len() + cx.change.add.len()).max(MIN_MEMBERS) as u64;
+    let mut peers: Vec<&Node> = cx.leaving.iter().copied().filter(|node| !cx.states_gone(node)).collect();
+    // KWDB guards the disk of a store. Other members take what it has no room for, unless every node needs every range.
+    if !series.is_own && (peers.is_empty() || after > MIN_MEMBERS as u64 || !cx.has_series) {
+        return None;
+    }
+    if cx.leaving.is_empty() && !balances_series(cx) {
+        return None;
+    }
+    if peers.is_empty() {
+        peers.extend(
+            cx.staying.iter().filter(|node| matches!(disks.of_series(node), Ok(Some(disk)) if disk.is_own)),
+        );
+    }
+    let of_peer = |node: &&Node| match separate_bytes(cx, node) {
+        Some(bytes) if !series.is_own => bytes.saturating_add(stored(node)),
+        _ => series_bytes(cx, node),
+    };
+    let bytes = peers.iter().map(of_peer).fold(0, u64::saturating_add);
+    let each = bytes.checked_div(peers.len() as u64)?.saturating_mul(before) / after;
+    let new_disks = cx.change.add.iter().filter_map(|host| disks.of_new_host(host).ok());
+    let mut target = Target::of(&series);
+    if series.is_own
+        && cx.request.options.old_data == OldData::Delete
+        && OldDataOf::on(&cx.hosts, cx.request, host).is_some()
+    {
+        target.disk.used = 0;
+    }
+    let problem = target.lacks_room(
+        "the new node",
+        each.saturating_mul(disks.count_same(&series, new_disks)),
+        "the data",
+    )?;
+    Some(
+        problem
+            .cure("free or add disk space there")
+            .retry(Retry::WhenFactChanges(format!("disk of host {host}")))
+            .warn_if(target.is_shared && cx.is_gone()),
+    )
+}
+
+/// Returns `true` if KWDB moves time-series ranges to a new node although no node leaves.
+fn balances_series(cx: &Context<'_>) -> bool {
+    let is_off =
+        super::settings::is_off(cx, TS_REBALANCE) || cx.request.options.redistribution == Redistribution::Off;
+    cx.has_series && !cx.single_replica() && !is_off
+}
+
+/// Nodes whose time-series disk or data cannot be measured, on a cluster that has such data or such disks.
+pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
+    let disks = cx.disks();
+    let mut found = Vec::new();
+    // Nothing is read from a machine that is gone.
+    let leaving = cx.leaving.iter().filter(|node| !cx.states_gone(node));
+    let mut lines = disks.unknown_series(&cx.staying.iter().chain(leaving).copied().collect::<Vec<_>>());
+    if cx.has_series {
+        lines.extend(cx.change.add.iter().filter_map(|host| disks.of_new_host(host).err()));
+    }
+    if !lines.is_empty() {
+        found.push(
+            Problem::new("the usage of some time-series disks is unknown")
+                .evidence(super::some(lines, cx.policy.list_ranges))
+                .cure("configure the hosts and make them reachable, or check the disks yourself"),
+        );
+    }
+    let uncounted = cx.leaving.iter().filter_map(|node| disks.of_series(node).ok()?).filter(|d| !d.is_own);
+    found.extend(uncounted.filter(|_| cx.has_series).map(|series| {
+        Problem::new(format!(
+            "how much time-series data leaves host {} is unknown: KWDB does not count {}, which shares the disk of a store",
+            series.host, series.directory
+        ))
+        .cure("measure that directory, and check that the remaining members have room for it")
+    }));
+    found
+}
