@@ -15,30 +15,21 @@ use crate::fact::Fact;
 use crate::hosts::command::{
     CommandError, CommandLine, HostError, KwbaseHost, StatusOptions, Wait, error, output, parse,
 };
-use crate::hosts::owner::{self, Owner, StartLine};
+use crate::hosts::owner;
 use crate::hosts::probe::Also;
 use crate::hosts::probe::read::{self, RoundTrip};
 use crate::ports::{
-    BegunMark, BegunWork, ClearData, Clock, Command, CommandEnd, CommandOutput, DecommissionControl,
-    DecommissionStatus, Detached, FactSource, Gateway, HostFacts, HostTransport, NodeLifecycle, PortError,
-    PortErrorKind, PortState, ProcessState, Spawned, StartNode, StartOutcome, StopNode,
+    BegunMark, BegunWork, ClearData, Clock, Command, CommandOutput, DecommissionControl, DecommissionStatus,
+    FactSource, Gateway, HostFacts, HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState,
+    ProcessState, StartNode, StartOutcome, StopNode,
 };
 use crate::start_command::Arguments;
 use crate::topology::{Address, HostName, NodeId, StartMode};
-use crate::version::Version;
 
 /// For a command that only looks.
 pub(super) const LOOK: Duration = Duration::from_secs(30);
 /// For one attempt to connect.
 const PROBE: Duration = Duration::from_secs(3);
-/// A start in the foreground never comes back: so long is waited for it to fail.
-const FOREGROUND: Duration = Duration::from_secs(5);
-/// Of a stop's deadline, kept for what follows the drain: kwbase waits 10 s for the process to end.
-const AFTER_DRAIN: Duration = Duration::from_secs(15);
-/// A start prints some hundred bytes; its output file holds only the last start.
-const OUTPUT_MAX: usize = 1 << 20;
-/// Lines of a failed start that are shown.
-const OUTPUT_LINES: usize = 12;
 
 /// Scaling with the kwbase command line, run through a [`HostTransport`].
 ///
@@ -47,7 +38,7 @@ const OUTPUT_LINES: usize = 12;
 #[derive(Debug)]
 pub struct Kwbase<H: HostTransport + ?Sized> {
     pub(super) transport: Arc<H>,
-    hosts: BTreeMap<HostName, KwbaseHost>,
+    pub(super) hosts: BTreeMap<HostName, KwbaseHost>,
     control: Option<HostName>,
     clock: Option<Arc<dyn Clock>>,
     pub(super) authority: Option<Authority>,
@@ -170,7 +161,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         })
     }
 
-    async fn run(
+    pub(super) async fn run(
         &self,
         host: &KwbaseHost,
         line: &CommandLine,
@@ -210,25 +201,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     /// Adds the cluster's name to a command that uses the admin RPC.
-    async fn named(&self, host: &KwbaseHost, via: &Gateway, line: CommandLine) -> CommandLine {
+    pub(super) async fn named(&self, host: &KwbaseHost, via: &Gateway, line: CommandLine) -> CommandLine {
         line.in_cluster(self.cluster_name.get(host, via).await.as_deref())
-    }
-
-    /// Returns the commands with which `host` asks a remaining member before a stop.
-    async fn guard<'a>(&self, host: &KwbaseHost, node: &'a StopNode) -> Result<owner::Guard<'a>, PortError> {
-        let options = StatusOptions { decommission: true, node: Some(node.node), ..StatusOptions::default() };
-        let count = host.node_decommission(&node.via.address, &[node.node], Wait::None)?;
-        Ok(owner::Guard {
-            node: node.node,
-            address: &node.address,
-            status: host.node_status(&node.via.sql_address, options)?,
-            count: self.named(host, &node.via, count).await,
-        })
-    }
-
-    async fn build(&self, host: &KwbaseHost) -> Result<String, PortError> {
-        let output = self.run(host, &host.version(), LOOK).await?;
-        Ok(parse_version(&output.stdout)?)
     }
 
     async fn listening(&self, host: &KwbaseHost) -> Fact<Vec<Address>> {
@@ -247,66 +221,6 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             Some(why) if open.is_empty() => Fact::Unknown(why),
             _ => Fact::Known(open),
         }
-    }
-
-    /// The host of a node that is not stopped with `kwbase quit`.
-    fn owner_of(&self, node: &StopNode) -> Option<&KwbaseHost> {
-        self.host_of(node).filter(|h| !h.owner.is_quit())
-    }
-
-    /// Stops through the owner, guarded on the host itself.
-    async fn stop_owned(&self, host: &KwbaseHost, node: &StopNode) -> Result<(), PortError> {
-        let stop = owner::stop(host, &self.guard(host, node).await?, drain_wait(node.deadline).as_secs());
-        let output = self.script(host, stop, node.deadline).await?;
-        let report = match owner::read_stop(&host.name, &host.owner, &output.stdout) {
-            // A container made with --rm went with its process, and nothing is left that could start it again.
-            Err(e)
-                if e.kind() == PortErrorKind::NotFound
-                    && matches!(host.owner, Owner::Container { .. })
-                    && self.is_down(node).await =>
-            {
-                return Ok(());
-            }
-            report => report?,
-        };
-        tracing::debug!(host = %host.name, owner = %host.owner, was_down = report.was_down, "stopped");
-        if let Some(policy) = report.kept {
-            // Only podman below 5.1, without podman-restart.service.
-            tracing::warn!(host = %host.name, owner = %host.owner, policy, "the engine cannot change the restart policy");
-        }
-        Ok(())
-    }
-
-    /// Starts through the owner, whose own command line must make a node join.
-    async fn start_owned(&self, host: &KwbaseHost, node: &StartNode) -> Result<StartOutcome, PortError> {
-        let owner = &host.owner;
-        let look = (owner::start(host, false, 0), host.env.clone());
-        let found = owner::read_start(&host.name, owner, &self.script(host, look, LOOK).await?.stdout)?;
-        let command = self.probe(host, None).await?.command;
-        owner::fits(host, &node.mode, StartLine::of(&command.words).as_ref())?;
-        if found.pid.is_some_and(|pid| pid != 0) {
-            let message =
-                format!("{owner} on {} runs already, and may be a member; use another host", host.name);
-            return Err(PortError::new(PortErrorKind::Config, message));
-        }
-        let settle = node.deadline.min(FOREGROUND).as_secs();
-        let act = (owner::start(host, true, settle), host.env.clone());
-        let output = self.script(host, act, node.deadline.saturating_add(FOREGROUND)).await?;
-        match owner::read_start(&host.name, owner, &output.stdout) {
-            Ok(_) => Ok(StartOutcome::Started),
-            Err(e) if e.kind() == PortErrorKind::CommandFailed => Ok(StartOutcome::Failed(e.to_string())),
-            Err(e) => Err(e),
-        }
-    }
-
-    /// The node's host, where it is described.
-    fn host_of(&self, node: &StopNode) -> Option<&KwbaseHost> {
-        self.hosts.get(node.host.as_ref()?)
-    }
-
-    /// Nobody takes connections at the node's address: whether it is down then. Its host knows, where that is described.
-    async fn is_down(&self, node: &StopNode) -> bool {
-        self.host_of(node).is_none() || matches!(self.process(node).await, Ok(ProcessState::Stopped))
     }
 
     /// Looks on a host for processes: `what` and their ids when there are some.
@@ -389,7 +303,11 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok((facts, told))
     }
 
-    async fn probe(&self, host: &KwbaseHost, also: Option<Also>) -> Result<read::Found, PortError> {
+    pub(super) async fn probe(
+        &self,
+        host: &KwbaseHost,
+        also: Option<Also>,
+    ) -> Result<read::Found, PortError> {
         let name = &host.name;
         let key = self.authority.as_ref().and_then(|a| a.issuer.key_file());
         let key = key.filter(|(at, _)| *at == name).map(|(_, path)| path);
@@ -413,24 +331,6 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             Err(e) => return Err(e),
         })
     }
-
-    async fn failed_start(&self, host: &KwbaseHost, file: &str, end: CommandEnd) -> String {
-        let text = match self.transport.get(&host.name, file, OUTPUT_MAX).await {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Err(e) => return format!("{end}; its output in {file} could not be read: {}", e.chain()),
-        };
-        let last = output::last_lines(&text, OUTPUT_LINES);
-        let advice = output::start_failure(&text).map(|f| f.advice());
-        match (advice, last.is_empty()) {
-            (Some(advice), _) => format!("{advice}\nthe end of {file}:\n{last}"),
-            (None, false) => format!("{end}; the end of {file}:\n{last}"),
-            (None, true) => format!("{end}, and it printed nothing; see the logs in the store"),
-        }
-    }
-}
-
-fn parse_version(stdout: &str) -> Result<String, parse::ParseError> {
-    output::version(stdout).map(|v| v.build)
 }
 
 impl From<CommandError> for PortError {
@@ -452,11 +352,6 @@ pub(crate) fn first_found(
         }
     }
     result
-}
-
-/// How long a drain may try so that what follows it still fits into `deadline`.
-fn drain_wait(deadline: Duration) -> Duration {
-    deadline.saturating_sub(AFTER_DRAIN).max(deadline / 2)
 }
 
 #[async_trait]
@@ -515,47 +410,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     }
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
-        let host = self.known(&node.host)?;
-        // Refused before anything runs.
-        host.start(&node.mode, &node.join, None)?;
-        if host.owner.is_service() {
-            return self.start_owned(host, node).await;
-        }
-        let version = Version::parse(&self.build(host).await?).ok();
-        let line = host.start(&node.mode, &node.join, version)?;
-        let output_file = host.start_output();
-        // Without what an earlier start left there, which would be taken for this one's.
-        let fresh = || self.transport.put(&host.name, &output_file, b"", 0o600);
-        match (fresh().await, output_file.rsplit_once('/')) {
-            // Beside the store, whose parents kwbase makes too.
-            (Err(e), Some((parent, _)))
-                if e.kind() == PortErrorKind::NotFound && host.output_file.is_none() =>
-            {
-                let make = Command::new(["mkdir", "-p", "--", parent]).deadline(LOOK);
-                let made = self.transport.run(&host.name, &make).await?;
-                if !made.end.success() {
-                    let why = output::clean(&made.stderr);
-                    let text = format!(
-                        "{parent} cannot be made on host {}: {}; nothing was started",
-                        host.name,
-                        why.trim()
-                    );
-                    return Err(PortError::new(PortErrorKind::Denied, text));
-                }
-                fresh().await?;
-            }
-            (put, _) => put?,
-        }
-        let wait = if host.background { node.deadline } else { node.deadline.min(FOREGROUND) };
-        let detached = Detached { command: line.command(node.deadline), output_file, wait };
-        tracing::debug!(host = %host.name, command = %line, "start");
-        match self.transport.spawn(&host.name, &detached).await? {
-            Spawned::Running(pid) => Ok(StartOutcome::StillStarting(pid)),
-            Spawned::Ended(end) if end.success() => Ok(StartOutcome::Started),
-            Spawned::Ended(end) => {
-                Ok(StartOutcome::Failed(self.failed_start(host, &detached.output_file, end).await))
-            }
-        }
+        self.start_node(node).await
     }
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
@@ -578,33 +433,11 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     }
 
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
-        let host = self.runner(&node.via)?;
-        let line = host.node_drain(&node.address, Some(drain_wait(node.deadline)))?;
-        self.run(host, &self.named(host, &node.via, line).await, node.deadline).await.map(drop)
+        self.drain_node(node).await
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
-        if let Some(owned) = self.owner_of(node) {
-            return self.stop_owned(owned, node).await;
-        }
-        let host = self.runner(&node.via)?;
-        let quit = host.quit(&node.address, Some(drain_wait(node.deadline)))?;
-        let quit = self.named(host, &node.via, quit).await;
-        // The last confirmation may be a minute old.
-        let line = host.on_machine("quit", owner::quit(&self.guard(host, node).await?, &quit));
-        match self.run(host, &line, node.deadline).await {
-            Ok(output) => owner::read_quit(&host.name, &output.stdout),
-            // Refused: nothing listens there, so the node is down already, unless its host knows better. A host that does
-            // not answer at all proves nothing.
-            Err(e) if error::node_refused(&e) => {
-                if self.is_down(node).await {
-                    Ok(())
-                } else {
-                    Err(node.not_ended(&e))
-                }
-            }
-            Err(e) => Err(e),
-        }
+        self.stop_node(node).await
     }
 
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {

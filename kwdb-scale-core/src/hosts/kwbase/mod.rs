@@ -24,7 +24,9 @@ mod clear;
 mod cluster_name;
 mod inspect;
 mod running;
+mod start;
 mod start_mode;
+mod stop;
 
 pub use crate::hosts::command::{
     BRPC_ADDR, CommandError, CommandLine, HTTP_PORT, HostError, KwbaseHost, PORT, PROGRAM,

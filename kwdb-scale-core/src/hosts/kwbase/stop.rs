@@ -1,0 +1,98 @@
+//! Drains and stops a node, with `kwbase quit` or through its owner.
+
+use std::time::Duration;
+
+use super::adapter::Kwbase;
+use crate::hosts::command::{KwbaseHost, StatusOptions, Wait, error};
+use crate::hosts::owner::{self, Owner};
+use crate::ports::{HostTransport, NodeLifecycle, PortError, PortErrorKind, ProcessState, StopNode};
+
+/// Of a stop's deadline, kept for what follows the drain: kwbase waits 10 s for the process to end.
+const AFTER_DRAIN: Duration = Duration::from_secs(15);
+
+impl<H: HostTransport + ?Sized> Kwbase<H> {
+    pub(super) async fn drain_node(&self, node: &StopNode) -> Result<(), PortError> {
+        let host = self.runner(&node.via)?;
+        let line = host.node_drain(&node.address, Some(drain_wait(node.deadline)))?;
+        self.run(host, &self.named(host, &node.via, line).await, node.deadline).await.map(drop)
+    }
+
+    pub(super) async fn stop_node(&self, node: &StopNode) -> Result<(), PortError> {
+        if let Some(owned) = self.owner_of(node) {
+            return self.stop_owned(owned, node).await;
+        }
+        let host = self.runner(&node.via)?;
+        let quit = host.quit(&node.address, Some(drain_wait(node.deadline)))?;
+        let quit = self.named(host, &node.via, quit).await;
+        // The last confirmation may be a minute old.
+        let line = host.on_machine("quit", owner::quit(&self.guard(host, node).await?, &quit));
+        match self.run(host, &line, node.deadline).await {
+            Ok(output) => owner::read_quit(&host.name, &output.stdout),
+            // Refused: nothing listens there, so the node is down already, unless its host knows better. A host that does
+            // not answer at all proves nothing.
+            Err(e) if error::node_refused(&e) => {
+                if self.is_down(node).await {
+                    Ok(())
+                } else {
+                    Err(node.not_ended(&e))
+                }
+            }
+            Err(e) => Err(e),
+        }
+    }
+
+    /// Returns the commands with which `host` asks a remaining member before a stop.
+    async fn guard<'a>(&self, host: &KwbaseHost, node: &'a StopNode) -> Result<owner::Guard<'a>, PortError> {
+        let options = StatusOptions { decommission: true, node: Some(node.node), ..StatusOptions::default() };
+        let count = host.node_decommission(&node.via.address, &[node.node], Wait::None)?;
+        Ok(owner::Guard {
+            node: node.node,
+            address: &node.address,
+            status: host.node_status(&node.via.sql_address, options)?,
+            count: self.named(host, &node.via, count).await,
+        })
+    }
+
+    /// The host of a node that is not stopped with `kwbase quit`.
+    pub(super) fn owner_of(&self, node: &StopNode) -> Option<&KwbaseHost> {
+        self.host_of(node).filter(|h| !h.owner.is_quit())
+    }
+
+    /// Stops through the owner, guarded on the host itself.
+    async fn stop_owned(&self, host: &KwbaseHost, node: &StopNode) -> Result<(), PortError> {
+        let stop = owner::stop(host, &self.guard(host, node).await?, drain_wait(node.deadline).as_secs());
+        let output = self.script(host, stop, node.deadline).await?;
+        let report = match owner::read_stop(&host.name, &host.owner, &output.stdout) {
+            // A container made with --rm went with its process, and nothing is left that could start it again.
+            Err(e)
+                if e.kind() == PortErrorKind::NotFound
+                    && matches!(host.owner, Owner::Container { .. })
+                    && self.is_down(node).await =>
+            {
+                return Ok(());
+            }
+            report => report?,
+        };
+        tracing::debug!(host = %host.name, owner = %host.owner, was_down = report.was_down, "stopped");
+        if let Some(policy) = report.kept {
+            // Only podman below 5.1, without podman-restart.service.
+            tracing::warn!(host = %host.name, owner = %host.owner, policy, "the engine cannot change the restart policy");
+        }
+        Ok(())
+    }
+
+    /// The node's host, where it is described.
+    pub(super) fn host_of(&self, node: &StopNode) -> Option<&KwbaseHost> {
+        self.hosts.get(node.host.as_ref()?)
+    }
+
+    /// Nobody takes connections at the node's address: whether it is down then. Its host knows, where that is described.
+    async fn is_down(&self, node: &StopNode) -> bool {
+        self.host_of(node).is_none() || matches!(self.process(node).await, Ok(ProcessState::Stopped))
+    }
+}
+
+/// How long a drain may try so that what follows it still fits into `deadline`.
+fn drain_wait(deadline: Duration) -> Duration {
+    deadline.saturating_sub(AFTER_DRAIN).max(deadline / 2)
+}
