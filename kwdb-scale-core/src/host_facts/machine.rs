@@ -455,7 +455,7 @@ pub struct NodeProcess {
     /// `--listen-addr`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen_addr: Option<Address>,
-    /// The unit of systemd whose main process it is.
+    /// The systemd unit that started it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit: Option<String>,
     /// The id of the container that it runs in, where that is another one than the look's.

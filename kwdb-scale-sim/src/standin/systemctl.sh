@@ -37,7 +37,7 @@ main_pid() {
   if lives "$pid"; then echo "$pid"; else echo 0; fi
 }
 active() {
-  if [ "$(main_pid)" != 0 ]; then echo active
+  if [ "$(main_pid)" != 0 ] || [ -e "$state.remains" ]; then echo active
   elif [ -e "$state.keeper" ] && lives "$(cat "$state.keeper")"; then echo activating
   elif [ -e "$state.failed" ]; then echo failed
   else echo inactive; fi
@@ -70,6 +70,7 @@ launch() {
 start() {
   [ "$(main_pid)" = 0 ] || return 0
   rm -f "$state.failed" "$state.stopping"
+  [ "$(setting RemainAfterExit)" != yes ] || : >"$state.remains"
   case $(setting Restart) in
   '' | no) launch ;;
   *)
@@ -104,13 +105,13 @@ stop() {
     # KillMode=control-group.
     kill -KILL -- "-$MAINPID" 2>/dev/null
   fi
-  rm -f "$state.pid" "$state.keeper"
+  rm -f "$state.pid" "$state.keeper" "$state.remains"
 }
 
 property() {
   case $1 in
   LoadState) if exists; then echo loaded; else echo not-found; fi ;;
-  MainPID) main_pid ;;
+  MainPID) if [ "$(setting Type)" = oneshot ]; then echo 0; else main_pid; fi ;;
   ActiveState) active ;;
   SubState) if [ "$(main_pid)" != 0 ]; then echo running; else echo dead; fi ;;
   UnitFileState) if [ -e "$wants/$name.service" ]; then echo enabled; elif exists; then echo disabled; fi ;;

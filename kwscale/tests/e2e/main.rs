@@ -183,6 +183,7 @@ const SLOW: &[Entry] = &[
     both("a_join_that_fails_leaves_everything_as_it_was", |_| run(deploy::cases::a_join_that_fails())),
     both("joins_of_older_releases_return_early", |_| run(deploy::cases::joins_that_return_early())),
     both("a_unit_that_is_started_again", |_| run(deploy::kwscale::a_unit_that_is_started_again())),
+    both("a_oneshot_unit_is_stopped", |_| run(deploy::kwscale::a_oneshot_unit_is_stopped())),
     both("units_of_the_kwbase_method", |_| run(deploy::cases::units_of_the_kwbase_method())),
     both("contract_of_facts_settings_control_lifecycle", contract::facts_settings_control_lifecycle),
     both("contract_of_control_lifecycle_ranges_over_rpc", contract::control_lifecycle_ranges_over_rpc),

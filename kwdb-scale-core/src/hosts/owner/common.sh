@@ -2,7 +2,7 @@
 # the store is, for `holders`.
 kind=$1 name=$2 engine=$3
 shift 3
-root=
+root= stores=
 [ "$(id -u)" = 0 ] || root='sudo -n'
 
 # One line for the reader, whatever is in it.
@@ -35,6 +35,26 @@ process() (
   esac
 )
 
+# The node of a unit that is active without a main process, as with Type=oneshot and RemainAfterExit. It is in the unit's control group,
+# unless the unit started it in a container or a login session. Then only its store identifies it.
+adopted() (
+  group=$(unit ControlGroup)
+  found=
+  for file in $([ -z "$group" ] || grep -lsF ":$group" /proc/[0-9]*/cgroup); do
+    p=${file%/cgroup}
+    [ "$(role "${p##*/}")" != node ] || found="$found ${p##*/}"
+  done
+  held=$([ -z "$stores" ] || holders "$stores" | sed -n 's/^node \([0-9]*\) .*/\1/p' | head -n 1)
+  case "$found " in *" $held "*) [ -z "$held" ] || found=$held ;; esac
+  if [ -z "$found" ] && [ -n "$held" ]; then
+    found=$held
+    if grep -qs '\.service$' "/proc/$held/cgroup" && ! cmp -s "/proc/$held/cgroup" "/proc/$$/cgroup"; then
+      found="process $held holds the node's store, and belongs to another unit: correct the host's owner"
+    fi
+  fi
+  case $found in '') echo 0 ;; ' '*) set -- $found && echo "$1" ;; *) echo "$found" ;; esac
+)
+
 # The process of the node's owner: a number, 0 for none, - when there is no such unit or container, ? and the reason
 # when that is unclear.
 pid() {
@@ -44,7 +64,10 @@ pid() {
     loaded=$(unit LoadState)
     [ "$loaded" != not-found ] || { echo -; return; }
     p=$(unit MainPID)
-    case $p in '' | *[!0-9]*) p='systemctl does not report it' ;; esac
+    case $p in
+    '' | *[!0-9]*) p='systemctl does not report it' ;;
+    0) [ "$(unit ActiveState)" != active ] || p=$(adopted) ;;
+    esac
   else
     p=$(inside '{{.State.Pid}}')
     code=$?

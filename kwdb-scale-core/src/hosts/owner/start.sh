@@ -27,6 +27,8 @@ while :; do
 done
 case $main in
 0 | -)
+  # Such a unit may have started its node in a container.
+  [ "$kind $(state)" != 'systemd active' ] || { say pid 0; end; }
   if [ "$kind" = systemd ]; then
     said=$($root journalctl -u "$name" -n 12 -o cat 2>/dev/null)
   else

@@ -79,6 +79,12 @@ if [ "$kind" = container ]; then
 fi
 if [ "$main" = 0 ]; then
   state=$(state)
+  # The node has ended, and left its unit active. A later start of that unit would do nothing.
+  if [ "$kind $state" = 'systemd active' ]; then
+    survivor_agrees
+    said=$($root systemctl stop "$name" 2>&1) || { say failed "its node has ended, but it could not be stopped: $said"; end; }
+    state=$(state)
+  fi
   [ "$state" = down ] || { say passing "$state just now"; end; }
   say down
   if [ "$kind" = systemd ]; then disable

@@ -24,8 +24,10 @@ if [ -n "$nodes" ]; then
     grouped "$file"
     if [ -n "$box" ] && [ "$box" != "$own" ]; then emit "Kin-container $pid $box"
     elif [ -n "$service" ] && command -v systemctl >/dev/null 2>&1; then
-      main=$(bound systemctl show -p MainPID -- "$service" 2>/dev/null </dev/null)
-      if [ "$main" = "MainPID=$pid" ]; then emit "Kof-unit $pid $service"; fi
+      shown=$(bound systemctl show -p MainPID -p ExecStart -- "$service" 2>/dev/null </dev/null)
+      case $(printf '%s\n' "$shown" | sed -n 's/^MainPID=//p'),$shown in
+      "$pid",* | 0,*kwbase*) emit "Kof-unit $pid $service" ;;
+      esac
     fi
   done
   emit "Klimits $(grep -e '^Max open files' -e '^Max locked memory' $tables /dev/null 2>/dev/null)"

@@ -16,7 +16,7 @@ pub(crate) const PROCESSES: &str = include_str!("processes.sh");
 
 /// Tells the user and the limits of each process in `nodes`, and its container or unit, by its control group.
 ///
-/// A unit counts only for its main process, because a login may run in a service too. The container in which the script itself runs does
+/// A unit counts only for its main process, or if it has none and runs kwbase, because a login may run in a service too. The container in which the script itself runs does
 /// not count.
 pub(super) const KEPT: &str = include_str!("kept.sh");
 

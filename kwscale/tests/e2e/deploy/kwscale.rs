@@ -161,3 +161,24 @@ pub(crate) async fn a_unit_that_is_started_again() {
     assert!(applied.status.success(), "{}", said(&applied));
     assert_eq!(bench.processes("/d1/"), Vec::<String>::new(), "no process is left on the host");
 }
+
+/// systemd reports no main process for such a unit, and keeps it active after its node has ended.
+pub(crate) async fn a_oneshot_unit_is_stopped() {
+    let bench = bench(1, |_, _, _| {});
+    let unit = bench.file("d1", "/etc/systemd/system/kaiwudb.service");
+    let oneshot = fs::read_to_string(&unit)
+        .unwrap()
+        .replace("[Install]", "Type=oneshot\nRemainAfterExit=yes\n[Install]");
+    let seed = bench.lab.info().hosts[0].address.to_string();
+    fs::write(&unit, oneshot.replace(&format!("--join {}", bench.address("d1")), &format!("--join {seed}")))
+        .unwrap();
+    let systemctl =
+        |verb| Command::new(bench.file("d1", "/usr/bin/systemctl")).args([verb, "kaiwudb"]).output().unwrap();
+    let owned = file(&bench, |_| "owner = \"systemd\"\n".to_owned());
+    let applied = change(&bench, &owned, &["scale-out", "d1", "--no-await-balance"]);
+    assert!(applied.status.success(), "{}", said(&applied));
+    let applied = change(&bench, &owned, &["scale-in", "4"]);
+    assert!(applied.status.success(), "{}", said(&applied));
+    assert_eq!(bench.processes("/d1/"), Vec::<String>::new());
+    assert_eq!(said(&systemctl("is-active")).trim(), "inactive");
+}
