@@ -7,6 +7,7 @@ use jiff::Timestamp;
 
 use crate::fact::Fact;
 use crate::observation::{Observation, Reply};
+use crate::port_error::PortErrorKind;
 use crate::rows::{Query, Rows, StartFlagsRow, StreamRow};
 use crate::topology::{Address, HostName, Locality, NodeId};
 use crate::version::Version;
@@ -30,6 +31,9 @@ pub struct Details {
     pub stopped: BTreeSet<NodeId>,
     /// The caller's configuration, which checks compare with the cluster. `observe_details` leaves it empty.
     pub configuration: Configuration,
+    /// The leaving nodes whose [`check_stop`](crate::ports::NodeLifecycle::check_stop) failed, with the error. `observe_details` leaves it
+    /// empty.
+    pub stop_errors: BTreeMap<NodeId, (PortErrorKind, String)>,
 }
 
 /// The parts of a configuration that an [`Inventory`](crate::request::Inventory) has no fields for.

@@ -192,6 +192,15 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         }
     }
 
+    async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
+        if self.is_owned(node) {
+            return self.inner.check_stop(node).await;
+        }
+        let limit = node.deadline.min(GUARD);
+        self.rpc.status(&node.via, &[node.node], limit).await?;
+        self.rpc.drain_progress(&node.address, limit).await.map(drop)
+    }
+
     /// A call ends with its connection; a command that an earlier run left behind may go on.
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
         let told = self.inner.work_under_way(begun).await;

@@ -286,8 +286,14 @@ impl Cluster {
 
     /// Runs all checks for a request, including your [custom checks](crate::ClusterBuilder::check).
     pub async fn assess_for(&self, observation: &Observation, request: &Request) -> Assessment {
-        let mut assessment =
-            assess_with(observation, &self.details(observation).await, request, self.policy());
+        let mut details = self.details(observation).await;
+        let mut assessment = assess_with(observation, &details, request, self.policy());
+        if !assessment.refused() {
+            details.stop_errors = self.try_stops(observation, request, &assessment.change.remove).await;
+            if !details.stop_errors.is_empty() {
+                assessment = assess_with(observation, &details, request, self.policy());
+            }
+        }
         assessment.findings.extend(self.findings(observation, request));
         self.refuse_warnings(&mut assessment.findings);
         assessment.findings.sort_by_key(|finding| Reverse(finding.severity));

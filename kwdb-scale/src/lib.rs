@@ -87,6 +87,7 @@ mod run;
 mod spec;
 mod text;
 mod transport;
+mod trial;
 
 pub use kwdb_scale_core as core;
 /// Simulated clusters in memory, on a virtual clock.

@@ -191,6 +191,12 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     /// [`process`](Self::process) can confirm that the node has stopped.
     async fn stop(&self, node: &StopNode) -> Result<(), PortError>;
 
+    /// Runs the read-only part of [`stop`](Self::stop) for a node that is still a member, with the same addresses and credentials. Fails if
+    /// the stop would fail. The default returns `Ok`.
+    async fn check_stop(&self, _node: &StopNode) -> Result<(), PortError> {
+        Ok(())
+    }
+
     /// Returns a short description of earlier work if it is still running, regardless of which process waits for it. Read-only.
     ///
     /// Fails if this cannot be determined. The default always fails with `Unsupported`.

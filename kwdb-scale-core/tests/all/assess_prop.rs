@@ -224,7 +224,7 @@ fn need(factor: u32, members: u32) -> u32 {
 }
 
 /// Checks whose findings the generated clusters cannot bring about, or that the request alone decides.
-const OTHERS: [&str; 36] = [
+const OTHERS: [&str; 37] = [
     "targets-known",
     "hosts-known",
     "cluster-readable",
@@ -252,6 +252,7 @@ const OTHERS: [&str; 36] = [
     "host-reach",
     "ca-key-last",
     "stopping-host",
+    "stop-works",
     "host-clock-far",
     "script-join",
     "script-mark",

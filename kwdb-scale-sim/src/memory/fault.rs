@@ -285,6 +285,10 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
         through!(self, Stop, self.inner.stop(node).await)
     }
 
+    async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.inner.check_stop(node).await
+    }
+
     fn looks_on(&self, host: &HostName) -> bool {
         self.inner.looks_on(host)
     }

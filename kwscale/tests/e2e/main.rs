@@ -184,6 +184,10 @@ const SLOW: &[Entry] = &[
     both("joins_of_older_releases_return_early", |_| run(deploy::cases::joins_that_return_early())),
     both("a_unit_that_is_started_again", |_| run(deploy::kwscale::a_unit_that_is_started_again())),
     both("a_oneshot_unit_is_stopped", |_| run(deploy::kwscale::a_oneshot_unit_is_stopped())),
+    both(
+        "a_stop_that_cannot_work_is_refused",
+        |_| run(deploy::kwscale::a_stop_that_cannot_work_is_refused()),
+    ),
     both("units_of_the_kwbase_method", |_| run(deploy::cases::units_of_the_kwbase_method())),
     both("contract_of_facts_settings_control_lifecycle", contract::facts_settings_control_lifecycle),
     both("contract_of_control_lifecycle_ranges_over_rpc", contract::control_lifecycle_ranges_over_rpc),

@@ -6,6 +6,7 @@ use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
 use crate::observation::{Means, Node};
+use crate::port_error::PortErrorKind;
 use crate::request::{Finish, Pace};
 use crate::topology::{HostName, NodeId};
 
@@ -110,6 +111,18 @@ pub(super) fn stopping(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
     found
+}
+
+pub(super) fn stop_errors(cx: &Context<'_>) -> Vec<Problem> {
+    let errors = cx.details.into_iter().flat_map(|details| &details.stop_errors);
+    let problem = |(node, (kind, error)): (&NodeId, &(PortErrorKind, String))| {
+        let problem = Problem::new(format!("{node} could not be stopped once it is empty"))
+            .evidence([error.clone()])
+            .cure(format!("fix that error; or {}", Choice::LeaveDrained))
+            .choices([Choice::LeaveDrained]);
+        if kind.is_transient() { problem.after_secs(10) } else { problem }
+    };
+    errors.map(problem).collect()
 }
 
 /// One by one no member may stay to the end. Then the hosts of those that leave later mark the first, and the new hosts the last.

@@ -355,6 +355,8 @@ static CATALOGUE: &[Check] = table! {
         "`deploy.sh` can decommission the leaving node, and no other node with it", "deploy.sh decommission marks every node of the host's address";
     "stopping-host", [NO REFUSE REFUSE NO], means::stopping,
         "if a unit or a container keeps a leaving node: its host has `kwbase` and the certificate of root", "the stop asks a member that stays at the last moment, from there";
+    "stop-works", [NO REFUSE REFUSE NO], means::stop_errors,
+        "the read-only commands of each stop succeed; tried when no other check refuses", "a stop that fails comes after all data has moved";
     "process-owner", [REFUSE REFUSE REFUSE NO], owner::owners,
         "the unit or container of a node is configured and exists; that of a new node starts it as configured and joins a member; \
          nothing starts a leaving node again", "systemd, or the engine, starts and stops it by that name";

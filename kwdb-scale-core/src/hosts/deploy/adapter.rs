@@ -523,6 +523,10 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         Ok(())
     }
 
+    async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.kwbase.check_stop(node).await
+    }
+
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
         if let BegunWork::Start(host) = begun
             && let Some(deploy) = self.hosts.get(host)

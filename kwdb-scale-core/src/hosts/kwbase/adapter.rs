@@ -29,7 +29,7 @@ use crate::topology::{Address, HostName, NodeId, StartMode};
 /// For a command that only looks.
 pub(super) const LOOK: Duration = Duration::from_secs(30);
 /// For one attempt to connect.
-const PROBE: Duration = Duration::from_secs(3);
+pub(super) const PROBE: Duration = Duration::from_secs(3);
 
 /// Scaling with the kwbase command line, run through a [`HostTransport`].
 ///
@@ -438,6 +438,10 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
         self.stop_node(node).await
+    }
+
+    async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.try_stop(node).await
     }
 
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {

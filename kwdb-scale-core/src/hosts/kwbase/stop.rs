@@ -2,13 +2,22 @@
 
 use std::time::Duration;
 
-use super::adapter::Kwbase;
+use super::adapter::{Kwbase, PROBE};
 use crate::hosts::command::{KwbaseHost, StatusOptions, Wait, error};
 use crate::hosts::owner::{self, Owner};
-use crate::ports::{HostTransport, NodeLifecycle, PortError, PortErrorKind, ProcessState, StopNode};
+use crate::ports::{
+    HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState, StopNode,
+};
 
 /// Of a stop's deadline, kept for what follows the drain: kwbase waits 10 s for the process to end.
 const AFTER_DRAIN: Duration = Duration::from_secs(15);
+
+/// Selects between a stop and its read-only part.
+#[derive(Clone, Copy)]
+enum Mode {
+    Stop,
+    Trial,
+}
 
 impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(super) async fn drain_node(&self, node: &StopNode) -> Result<(), PortError> {
@@ -18,14 +27,18 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     pub(super) async fn stop_node(&self, node: &StopNode) -> Result<(), PortError> {
+        self.run_stop(node, Mode::Stop).await
+    }
+
+    async fn run_stop(&self, node: &StopNode, mode: Mode) -> Result<(), PortError> {
         if let Some(owned) = self.owner_of(node) {
-            return self.stop_owned(owned, node).await;
+            return self.stop_owned(owned, node, mode).await;
         }
         let host = self.runner(&node.via)?;
         let quit = host.quit(&node.address, Some(drain_wait(node.deadline)))?;
         let quit = self.named(host, &node.via, quit).await;
         // The last confirmation may be a minute old.
-        let line = host.on_machine("quit", owner::quit(&self.guard(host, node).await?, &quit));
+        let line = host.on_machine("quit", owner::quit(&self.guard(host, node, mode).await?, &quit));
         match self.run(host, &line, node.deadline).await {
             Ok(output) => owner::read_quit(&host.name, &output.stdout),
             // Refused: nothing listens there, so the node is down already, unless its host knows better. A host that does
@@ -41,15 +54,41 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
     }
 
+    pub(super) async fn try_stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.run_stop(node, Mode::Trial).await?;
+        // kwbase has no read-only command for the admin RPC, so only its ports are tried.
+        let (host, target) = match self.owner_of(node) {
+            Some(host) => (host, &node.via.address),
+            None => (self.runner(&node.via)?, &node.address),
+        };
+        // A container may have a network of its own.
+        if host.exec_prefix.is_empty()
+            && let Ok(PortState::Closed | PortState::NoAnswer) =
+                self.transport.probe(&host.name, target, PROBE).await
+        {
+            let message = format!("host {} cannot connect to {target}", host.name);
+            return Err(PortError::new(PortErrorKind::Unreachable, message));
+        }
+        Ok(())
+    }
+
     /// Returns the commands with which `host` asks a remaining member before a stop.
-    async fn guard<'a>(&self, host: &KwbaseHost, node: &'a StopNode) -> Result<owner::Guard<'a>, PortError> {
+    async fn guard<'a>(
+        &self,
+        host: &KwbaseHost,
+        node: &'a StopNode,
+        mode: Mode,
+    ) -> Result<owner::Guard<'a>, PortError> {
         let options = StatusOptions { decommission: true, node: Some(node.node), ..StatusOptions::default() };
         let count = host.node_decommission(&node.via.address, &[node.node], Wait::None)?;
         Ok(owner::Guard {
             node: node.node,
             address: &node.address,
             status: host.node_status(&node.via.sql_address, options)?,
-            count: self.named(host, &node.via, count).await,
+            count: match mode {
+                Mode::Stop => Some(self.named(host, &node.via, count).await),
+                Mode::Trial => None,
+            },
         })
     }
 
@@ -59,8 +98,9 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     /// Stops through the owner, guarded on the host itself.
-    async fn stop_owned(&self, host: &KwbaseHost, node: &StopNode) -> Result<(), PortError> {
-        let stop = owner::stop(host, &self.guard(host, node).await?, drain_wait(node.deadline).as_secs());
+    async fn stop_owned(&self, host: &KwbaseHost, node: &StopNode, mode: Mode) -> Result<(), PortError> {
+        let stop =
+            owner::stop(host, &self.guard(host, node, mode).await?, drain_wait(node.deadline).as_secs());
         let output = self.script(host, stop, node.deadline).await?;
         let report = match owner::read_stop(&host.name, &host.owner, &output.stdout) {
             // A container made with --rm went with its process, and nothing is left that could start it again.

@@ -1,4 +1,4 @@
-# Wants id, address, status and count as the script has them that goes on only when a survivor agrees.
+# Needs the variables id, address, status and count. With an empty count, the script is a trial and changes nothing.
 
 # Host names ignore case.
 lower() { printf '%s' "$1" | LC_ALL=C tr A-Z a-z; }
@@ -17,6 +17,7 @@ survivor_agrees() {
   table=$(eval "$status" 2>&1) || { say unasked "a remaining member did not report the status of node $id: $table"; end; }
   where=$(printf '%s\n' "$table" | awk -F, -v id="$id" '$1 == id { print $2 }')
   [ "$(lower "$where")" = "$(lower "$address")" ] || { say refused "a remaining member knows node $id at '$where', not at $address"; end; }
+  [ -n "$count" ] || end
   bit=$(printf '%s\n' "$table" | field is_decommissioning)
   [ "$bit" = true ] || { say refused "a remaining member reports that node $id is not marked as decommissioning ('$bit')"; end; }
   table=$(eval "$count" 2>&1) || { say unasked "a remaining member did not count the replicas of node $id: $table"; end; }

@@ -65,8 +65,9 @@ pub(crate) struct Guard<'a> {
     pub(crate) address: &'a Address,
     /// `node status ID --decommission --format=csv` of the node, through a survivor.
     pub(crate) status: CommandLine,
-    /// `node decommission ID --wait=none --format=csv` of it, through the same.
-    pub(crate) count: CommandLine,
+    /// `node decommission ID --wait=none --format=csv` of it, through the same. That command marks the node. Without it the script is a
+    /// trial, which ends after the status.
+    pub(crate) count: Option<CommandLine>,
 }
 
 impl Guard<'_> {
@@ -76,7 +77,7 @@ impl Guard<'_> {
             self.address.to_string(),
             // The script gives these to `eval`: what the one quoting function made means exactly the argv.
             quote::line(self.status.argv()),
-            quote::line(self.count.argv()),
+            self.count.as_ref().map(|count| quote::line(count.argv())).unwrap_or_default(),
         ]
     }
 }

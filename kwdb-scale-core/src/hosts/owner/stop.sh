@@ -87,6 +87,7 @@ if [ "$main" = 0 ]; then
   fi
   [ "$state" = down ] || { say passing "$state just now"; end; }
   say down
+  [ -n "$count" ] || end
   if [ "$kind" = systemd ]; then disable
   else unpolicy || say failed "it does not run, and its restart policy could not be set to no: $said"; fi
   end
@@ -97,6 +98,12 @@ ours "$main" || {
 }
 [ -z "$stores" ] || holds_the_stores
 
+if [ -z "$count" ] && [ "$kind" = systemd ] && [ -n "$root" ]; then
+  said=$(sudo -n -l systemctl stop "$name" 2>&1 </dev/null) || {
+    say refused "the login may not run sudo systemctl stop $name without a password${said:+ ($said)}: set sudo = true for the host"
+    end
+  }
+fi
 survivor_agrees
 [ "$(pid)" = "$main" ] || { say unclear "its process changed from $main while a remaining member was asked"; end; }
 

@@ -182,3 +182,32 @@ pub(crate) async fn a_oneshot_unit_is_stopped() {
     assert_eq!(bench.processes("/d1/"), Vec::<String>::new());
     assert_eq!(said(&systemctl("is-active")).trim(), "inactive");
 }
+
+/// The host's kwbase reports its version, but cannot query the cluster.
+pub(crate) async fn a_stop_that_cannot_work_is_refused() {
+    let bench = bench(1, |_, _, _| {});
+    bench.join("d1").await;
+    let works = file(&bench, |_| "owner = \"systemd\"\n".to_owned());
+    let check = |more: &[&str]| kwscale(&works, &[&["check", "scale-in", "4"], more].concat());
+    assert!(check(&["--wait-healthy", "90s"]).status.success());
+    let (real, wrapper) = (program(&bench.standins["d1"]), bench.tmp.path().join("kwbase"));
+    fs::write(
+        &wrapper,
+        format!("#!/bin/sh\n[ $1 = version ] || {{ echo no route >&2; exit 1; }}\nexec {real} version\n"),
+    )
+    .unwrap();
+    fs::set_permissions(&wrapper, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    fs::write(&works, fs::read_to_string(&works).unwrap().replace(&real, wrapper.to_str().unwrap())).unwrap();
+    let refused = check(&[]);
+    let text = said(&refused);
+    assert!(
+        refused.status.code() == Some(3) && text.contains("[stop-works]") && text.contains("no route"),
+        "{text}"
+    );
+    assert!(check(&["--finish", "leave-drained"]).status.success());
+    let status = said(&kwscale(&works, &["status", "--format", "json"]));
+    assert!(
+        !status.contains("leaving") && bench.processes("/d1/").len() == 1,
+        "the trials changed something: {status}"
+    );
+}
