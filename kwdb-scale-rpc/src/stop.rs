@@ -134,6 +134,10 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         self.inner.start(node).await
     }
 
+    async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
+        self.inner.log_end(host).await
+    }
+
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         self.inner.clear_data(job).await
     }

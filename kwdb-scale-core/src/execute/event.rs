@@ -101,6 +101,8 @@ pub struct Look {
     pub nudges_at_once: usize,
     /// Acts that were begun and whose end is not known: whether they still go on.
     pub begun: Vec<(Act, Begun)>,
+    /// Those of `hosts` whose node's log is read too.
+    pub(crate) logs: Vec<HostName>,
 }
 
 /// An act whose outcome is unknown; the port that began it can tell whether it goes on.

@@ -127,7 +127,7 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
         return end(state, End::Done(notes), effects);
     }
     let mut look = steps::look(state, at);
-    look.begun = steps::begun::look(state, at);
+    look.begun.extend(steps::begun::look(state, at));
     effects.push(Effect::Look(look));
 }
 
@@ -292,7 +292,8 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
     let limit = limit.saturating_add(steps::begun::patience(state));
     if at >= later(entered, limit) {
         let message = format!("timed out after {limit:#} while waiting for {waiting_for}");
-        return stop(state, Stopped::new(StopReason::Deadline, message), effects);
+        let evidence = if let Work::Join(work) = &state.work { work.started.log.clone() } else { Vec::new() };
+        return stop(state, Stopped { evidence, ..Stopped::new(StopReason::Deadline, message) }, effects);
     }
     // Scans of the meta ranges take at most a tenth of the time. A drain spaces its scans by itself, so that its
     // cheap questions are asked more often; and when it ends soon that is noticed soon.

@@ -162,7 +162,11 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
     // They scan the meta ranges, too.
     looked.scan_took += ports.clock.now().duration_since(begun);
     let hosts = look.hosts.iter().map(|host| async move {
-        let facts = ports.lifecycle.inspect(host).await;
+        let mut facts = ports.lifecycle.inspect(host).await;
+        if let (Ok(facts), true) = (&mut facts, look.logs.contains(host)) {
+            let log = ports.lifecycle.log_end(host).await;
+            facts.log_end = log.unwrap_or_else(|e| vec![format!("(it cannot be read: {})", e.chain())]);
+        }
         (host.clone(), facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
     });
     looked.hosts = join_all(hosts).await.into_iter().collect();

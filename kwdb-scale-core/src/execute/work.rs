@@ -54,7 +54,7 @@ impl Work {
     pub(super) fn acted(&mut self) {
         match self {
             Self::Certify(work) => *work = Certifying::default(),
-            Self::Join(work) => work.inspects_host = false,
+            Self::Join(work) => (work.inspects_host, work.started) = (false, Started::default()),
             _ => {}
         }
     }
@@ -71,7 +71,21 @@ pub(super) struct Certifying {
 pub(super) struct Joining {
     pub inspects_host: bool,
     pub reads_health: bool,
+    pub started: Started,
     pub moves: Moves,
+}
+
+/// A node that was started and has not appeared in the cluster. See `steps::started`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Started {
+    pub polls: u32,
+    /// The next poll looks at its host.
+    pub is_due: bool,
+    /// Number of consecutive inspections that found no process.
+    pub absences: u32,
+    /// The end of its log, with a heading.
+    pub log: Vec<String>,
+    pub is_reported: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -246,6 +246,9 @@ pub struct HostFacts {
     /// Unknown flags cause a refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_flags: Option<Fact<SharedFlags>>,
+    /// The end of the node's log. Read only while a started node has not joined.
+    #[serde(skip)]
+    pub(crate) log_end: Vec<String>,
 }
 
 impl HostFacts {
@@ -265,6 +268,7 @@ impl HostFacts {
             users: not_looked_at(),
             machine: None,
             start_flags: None,
+            log_end: Vec::new(),
         }
     }
 

@@ -155,6 +155,12 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     /// node.
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError>;
 
+    /// Returns the last lines of the log of the node on `host`, for a person who wonders why it has not joined. Read-only. The default
+    /// returns no lines.
+    async fn log_end(&self, _host: &HostName) -> Result<Vec<String>, PortError> {
+        Ok(Vec::new())
+    }
+
     /// Moves directories aside or deletes their contents, and returns a one-line summary. Clears only directories in the host's
     /// configuration that no running process uses. May be repeated: cleared directories stay cleared. If a directory cannot be cleared, the
     /// error names it, and those before it have been cleared.

@@ -264,6 +264,10 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
         through!(self, Start, self.inner.start(node).await)
     }
 
+    async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
+        self.inner.log_end(host).await
+    }
+
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         through!(self, ClearData, self.inner.clear_data(job).await)
     }

@@ -305,6 +305,17 @@ impl NodeLifecycle for SimLifecycle {
         }
     }
 
+    async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
+        let host = self.0.host(host)?;
+        Ok(match self.0.cluster().process(&host.address).map(|view| view.phase) {
+            Some(Phase::Exited { message, .. }) => message.lines().map(str::to_owned).collect(),
+            Some(Phase::Waiting) => vec![
+                "no stores bootstrapped and --join flag specified, awaiting init command or join".to_owned(),
+            ],
+            _ => Vec::new(),
+        })
+    }
+
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         let host = self.0.host(&job.host)?;
         self.0.advance(CALL);

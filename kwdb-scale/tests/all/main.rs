@@ -5,5 +5,6 @@
 mod cluster;
 mod flags;
 mod forecast;
+mod joins;
 mod streams;
 mod wipe;

@@ -11,8 +11,9 @@ use jiff::Timestamp;
 use super::super::event::Look;
 use super::super::nudge::Moving;
 use super::super::state::State;
-use super::super::work::{Joining, Moves};
+use super::super::work::{Joining, Moves, Started};
 use super::names::{names, verb};
+use super::started;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{ask, counted, health_queries, replicated, seen, trouble_and_short};
 use crate::assess::{FlagConflict, flag_conflicts};
@@ -45,6 +46,7 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
     if work.inspects_host {
         look.hosts.push(host.clone());
     }
+    started::look(&work.started, state.step_at_hand(), &mut look);
     work.moves.ask_for_short(at, &state.gateways(at), &mut look);
     look
 }
@@ -121,17 +123,27 @@ fn start(
     let act =
         Act::Start { host: host.clone(), address: address.clone(), mode: mode.clone(), join: join.to_vec() };
     let appear = || Verdict::Wait(format!("the node on host {host} to appear at {address} in the cluster"));
+    let tried = ctx.state.ledger.attempted;
+    let has_exited = tried && started::has_exited(ctx, &mut work.started, host, &act);
+    let failed = |message: String, evidence: Vec<String>| {
+        let next = vec![
+            format!("read the start output and the node's log on host {host}, and fix the cause"),
+            format!("{CLEAR_NEW}; then resume the operation, or make another plan"),
+        ];
+        Verdict::stop_with(StopReason::ActFailed, message, evidence, next)
+    };
     match &ctx.state.ledger.last {
+        Some((Act::Start { .. }, ActResult::Done(_) | ActResult::Counted(_))) if has_exited => {
+            return failed(
+                format!("the node on host {host} exited before it joined"),
+                work.started.log.clone(),
+            );
+        }
         Some((Act::Start { .. }, ActResult::Done(_) | ActResult::Counted(_))) => return appear(),
         Some((Act::Start { .. }, ActResult::Failed { kind, message }))
             if !kind.may_have_been_done() && !kind.is_transient() =>
         {
-            let next = vec![
-                format!("read the start output on host {host}, and fix the cause"),
-                format!("{CLEAR_NEW}; then resume the operation, or make another plan"),
-            ];
-            let message = format!("the node on host {host} did not start: {message}");
-            return Verdict::stop_with(StopReason::ActFailed, message, Vec::new(), next);
+            return failed(format!("the node on host {host} did not start: {message}"), Vec::new());
         }
         _ => {}
     }
@@ -152,7 +164,6 @@ fn start(
             return verdict::gate(ctx, vec![format!("ports of host {host} are unknown: {why}")]);
         }
     };
-    let tried = ctx.state.ledger.attempted;
     let mut in_use = Vec::new();
     for store in &facts.stores {
         match &store.content {
@@ -170,7 +181,7 @@ fn start(
     // would fight with it.
     let since = ctx.state.pacing.acted_at.unwrap_or_else(|| ctx.entered());
     let is_over = ctx.state.run.over.iter().any(|(a, why_unseen)| *a == act && why_unseen.is_none());
-    if tried && !is_over && ctx.at.duration_since(since) < ctx.state.policy().start_deadline {
+    if tried && !is_over && !has_exited && ctx.at.duration_since(since) < ctx.state.policy().start_deadline {
         return Verdict::Wait(format!("a start on host {host}, which may be in progress, to appear"));
     }
     if !listening.is_empty() || !in_use.is_empty() {
@@ -179,6 +190,7 @@ fn start(
         evidence.extend(in_use);
         let users = facts.users.known().map_or(&[][..], Vec::as_slice);
         evidence.extend(users.iter().map(|user| format!("in use by {user}")));
+        evidence.extend(work.started.log.iter().cloned());
         let (reason, message) = if tried {
             (
                 StopReason::ActFailed,
@@ -235,7 +247,7 @@ fn prove(
     let id = row.node_id;
     let name = format!("{host} ({id})");
     // The waits that follow may take hours, and need nothing from the host.
-    work.inspects_host = false;
+    (work.inspects_host, work.started) = (false, Started::default());
     let not_yet = |what: String| Verdict::Wait(format!("{name} {what}"));
     if let Some(other) = row.start_mode.as_ref().filter(|m| *m != mode) {
         let message = format!("{name} joined with '{other}', the cluster runs with '{mode}'");

@@ -16,6 +16,7 @@ mod preflight;
 mod rivals;
 mod setting;
 mod stall;
+mod started;
 mod stop;
 mod streams;
 pub(super) mod undo;

@@ -88,7 +88,7 @@ pub fn diagnostics(stderr: &str) -> Diagnostics {
 }
 
 /// `E261123 13:14:50.452520 28 rpc/context.go:1029  …`
-fn is_log_line(line: &str) -> bool {
+pub(crate) fn is_log_line(line: &str) -> bool {
     let mut chars = line.chars();
     let severity = chars.next().is_some_and(|c| "IWEF".contains(c));
     severity && chars.by_ref().take(6).filter(char::is_ascii_digit).count() == 6 && chars.next() == Some(' ')

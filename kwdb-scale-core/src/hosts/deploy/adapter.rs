@@ -492,6 +492,10 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         self.kwbase.reach(host, to, deadline).await
     }
 
+    async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
+        self.machines.log_end(host).await
+    }
+
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         let Some(deploy) = self.hosts.get(&job.host) else { return self.kwbase.clear_data(job).await };
         let kwbase = self.kwbase.known(&job.host)?;

@@ -413,6 +413,10 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         self.start_node(node).await
     }
 
+    async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
+        self.read_log(self.known(host)?).await
+    }
+
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         let host = self.known(&job.host)?;
         let config = |e: HostError| PortError::new(PortErrorKind::Config, e.to_string());

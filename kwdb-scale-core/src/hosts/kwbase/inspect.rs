@@ -62,6 +62,7 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Found) -> HostFacts {
     };
     HostFacts {
         start_flags: Some(start_flags),
+        log_end: Vec::new(),
         host: host.name.clone(),
         build: found.build,
         stores: found.stores,

@@ -23,6 +23,7 @@ mod certificates;
 mod clear;
 mod cluster_name;
 mod inspect;
+mod log;
 mod running;
 mod start;
 mod start_mode;

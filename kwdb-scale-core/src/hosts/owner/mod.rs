@@ -121,6 +121,11 @@ pub(crate) fn start(host: &KwbaseHost, act: bool, settle: u64) -> Vec<String> {
     script(&[COMMON, START], arguments(host).into_iter().chain(more))
 }
 
+/// Returns the command line that prints the last output of a unit or container.
+pub(crate) fn log(host: &KwbaseHost) -> Vec<String> {
+    script(&[COMMON, START], arguments(host).into_iter().chain(["log".to_owned()]))
+}
+
 /// One line of an answer.
 fn lines(stdout: &str) -> Vec<(&str, &str)> {
     stdout.lines().filter_map(reply::line).map(|(word, text)| (word, text.trim())).collect()

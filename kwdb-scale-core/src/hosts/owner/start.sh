@@ -1,5 +1,14 @@
-# Arguments: look or start, and for how many seconds the process is watched after a start.
+# Arguments: look, log or start, and for how many seconds the process is watched after a start.
 act=$1 settle=$2
+
+output() {
+  if [ "$kind" = systemd ]; then
+    $root journalctl -u "$name" -n 12 -o cat 2>/dev/null </dev/null
+  else
+    $as "$engine" logs --tail 12 "$name" 2>&1 </dev/null
+  fi
+}
+[ "$act" != log ] || { output; exit 0; }
 
 main=$(pid)
 case $main in
@@ -29,12 +38,7 @@ case $main in
 0 | -)
   # Such a unit may have started its node in a container.
   [ "$kind $(state)" != 'systemd active' ] || { say pid 0; end; }
-  if [ "$kind" = systemd ]; then
-    said=$($root journalctl -u "$name" -n 12 -o cat 2>/dev/null)
-  else
-    said=$($as "$engine" logs --tail 12 "$name" 2>&1 </dev/null)
-  fi
-  say failed "its process ended at once: $said"
+  say failed "its process ended at once: $(output)"
   end
   ;;
 '?'*) say failed "it was started, and its process could not be found: ${main#??}"; end ;;

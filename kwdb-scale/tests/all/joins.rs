@@ -1,0 +1,55 @@
+//! New nodes that start and do not join.
+
+use std::time::Duration;
+
+use kwdb_scale::core::execute::{End, Operation, StopReason};
+use kwdb_scale::core::plan::plan;
+use kwdb_scale::core::policy::Policy;
+use kwdb_scale::core::topology::StartMode;
+use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::{Change, Cluster};
+use kwdb_scale_sim::model::{Config, Security};
+
+/// Starts a node on n4 whose certificate the members reject, calls `meanwhile` a minute later, and returns the stop and its time in seconds.
+async fn stranded(meanwhile: impl FnOnce(&World)) -> (StopReason, String, i64) {
+    let signed_by = |ca: &str, number| SimHost {
+        security: Security::Ca(ca.into()),
+        node_certificate: true,
+        root_certificate: true,
+        ..SimHost::numbered(number)
+    };
+    let world = World::new(Config { security: Security::Ca("ours".into()), ..Config::default() });
+    world.start_all(&StartMode::MultiReplica, (1..=3).map(|number| signed_by("ours", number)).collect());
+    world.add_host(signed_by("another", 4));
+    let request = Cluster::simulated(&world).request(Change::add(["n4"])).unwrap();
+    let plan = plan(&world.ports().observe(&request).await.unwrap(), &request, &Policy::default()).unwrap();
+    let mut operation = Operation::begin(plan, world.ports()).await.unwrap();
+    let begun = world.now();
+    operation.advance(Duration::from_secs(60)).await;
+    meanwhile(&world);
+    let End::Stopped(stopped) = operation.run().await else { panic!("the node joined") };
+    (
+        stopped.reason,
+        format!("{}\n{}", stopped.message, stopped.evidence.join("\n")),
+        world.now().duration_since(begun).as_secs(),
+    )
+}
+
+#[tokio::test]
+async fn a_node_that_does_not_join_is_awaited_and_its_log_is_shown() {
+    let (reason, text, seconds) = stranded(|_| {}).await;
+    assert!(
+        reason == StopReason::Deadline && seconds > 900 && text.contains("awaiting init command or join"),
+        "{seconds} s: {text}"
+    );
+}
+
+#[tokio::test]
+async fn the_wait_ends_when_the_process_has_exited() {
+    let (reason, text, seconds) =
+        stranded(|world| assert!(world.cluster().kill_node(&SimHost::numbered(4).address))).await;
+    assert!(
+        reason == StopReason::ActFailed && seconds < 90 && text.contains("exited before it joined"),
+        "{seconds} s: {text}"
+    );
+}
