@@ -5,11 +5,13 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use jiff::SignedDuration;
+use kwdb_scale_core::kwbase::StoreSpec;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_sim::lab::{INSTALL_DIR, Lab, LabError, LabHost, LabInfo, LabOptions, Login, NO_REPORTS};
+use toml::{Table, Value};
 
 /// Name of the file in a lab's directory.
 pub(crate) const CLUSTER_FILE: &str = "cluster.toml";
@@ -22,8 +24,8 @@ pub(crate) const JOURNAL_DIR: &str = "kwscale-journal";
 ///
 /// # Errors
 /// [`LabError`]; what was started is ended again.
-pub(crate) fn up(options: LabOptions) -> Result<Lab, LabError> {
-    let lab = Lab::up(options)?;
+pub(crate) fn up(options: LabOptions, flags: Vec<String>) -> Result<Lab, LabError> {
+    let lab = Lab::up_with_flags(options, flags)?;
     let written = write_file(&lab);
     match written {
         Ok(()) => Ok(lab),
@@ -168,59 +170,73 @@ fn text(info: &LabInfo) -> String {
 }
 
 fn host_table(info: &LabInfo, host: &LabHost) -> String {
-    let mut text = String::from("\n[[host]]\n");
-    let mut line = |key: &str, value: &str| {
-        let _ = writeln!(text, "{key} = {}", string(value));
-    };
-    line("name", host.name.as_str());
+    let mut keys: Vec<(&str, Value)> = vec![("name", host.name.as_str().into())];
+    let path = |path: &Path| Value::from(path.display().to_string());
+    match &info.net {
+        Some(_) => keys.push(("transport", "ssh".into())),
+        None => keys.extend([("transport", "local".into()), ("program", path(&info.kwbase))]),
+    }
+    keys.extend([
+        ("listen_addr", host.address.as_str().into()),
+        ("http_addr", host.http_address.as_str().into()),
+        ("brpc_addr", host.brpc_address.as_str().into()),
+    ]);
+    // Machines of their own have the rest where KWDB's packages put it, which is the default.
+    let is_machine = info.net.is_some();
+    let flags =
+        flag_keys(host.extra_flags.iter().filter(|flag| !is_machine || !flag.starts_with("--pid-file=")));
+    keys.extend(flags.iter().map(|(key, value)| (key.as_str(), value.clone())));
     if let Some(net) = &info.net {
-        // The rest is where KWDB's packages put it, which is the default.
-        line("transport", "ssh");
-        line("listen_addr", host.address.as_str());
-        line("http_addr", host.http_address.as_str());
-        line("brpc_addr", host.brpc_address.as_str());
-        line("cache", "256MiB");
-        line("max_sql_memory", "256MiB");
-        if let Some(dir) = info.host_certs_dir() {
-            line("certs_dir", &dir.display().to_string());
-        }
+        keys.extend(info.host_certs_dir().map(|dir| ("certs_dir", path(&dir))));
         if net.deploy {
-            line("method", "deploy.sh");
-            line("install_dir", INSTALL_DIR);
+            keys.extend([("method", "deploy.sh".into()), ("install_dir", INSTALL_DIR.into())]);
         }
-        if host.stores.len() > 1 {
-            stores(&mut text, host);
-        }
-        if net.login != Login::Root {
-            text.push_str("sudo = true\n");
-        }
-        return text;
+    } else {
+        keys.push(("output_file", path(&host.output_file)));
     }
-    line("transport", "local");
-    line("program", &info.kwbase.display().to_string());
-    line("listen_addr", host.address.as_str());
-    line("http_addr", host.http_address.as_str());
-    line("brpc_addr", host.brpc_address.as_str());
-    line("cache", "256MiB");
-    line("max_sql_memory", "256MiB");
-    line("pid_file", &host.pid_file.display().to_string());
-    line("output_file", &host.output_file.display().to_string());
-    stores(&mut text, host);
+    if !flags.contains_key("stores") && (!is_machine || host.stores.len() > 1) {
+        keys.push(("stores", host.stores.iter().map(|store| path(store)).collect::<Vec<_>>().into()));
+    }
+    if info.net.as_ref().is_some_and(|net| net.login != Login::Root) {
+        keys.push(("sudo", true.into()));
+    }
     // Machines of their own have no way out.
-    if info.real {
+    if info.real && !is_machine {
         let (name, value) = NO_REPORTS;
-        let _ = writeln!(text, "env = {{ {name} = {} }}", string(value));
+        keys.push(("env", Table::from_iter([(name.to_owned(), value.into())]).into()));
     }
-    text
+    keys.iter().fold("\n[[host]]\n".to_owned(), |text, (key, value)| format!("{text}{key} = {value}\n"))
 }
 
-fn stores(text: &mut String, host: &LabHost) {
-    let stores: Vec<String> = host.stores.iter().map(|s| string(&s.display().to_string())).collect();
-    let _ = writeln!(text, "stores = [{}]", stores.join(", "));
+/// Returns the keys of a host that stand for flags of `kwbase start`.
+fn flag_keys<'a>(flags: impl Iterator<Item = &'a String>) -> Table {
+    let mut keys = Table::new();
+    for flag in flags {
+        let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
+        let key = name.trim_start_matches('-').replace('-', "_");
+        let mut push = |key: &str, value: Value| {
+            if let Value::Array(list) = keys.entry(key).or_insert_with(|| Value::Array(Vec::new())) {
+                list.push(value);
+            }
+        };
+        match key.as_str() {
+            "store" => {
+                push("stores", Value::try_from(StoreSpec::from_flag(value)).unwrap_or_else(|_| value.into()))
+            }
+            "ts_store" => push("ts_store", value.into()),
+            "attrs" => value.split(':').for_each(|attribute| push("attrs", attribute.into())),
+            "use_raft_store" => drop(keys.insert(key, (value == "true").into())),
+            "cache" | "max_sql_memory" | "max_offset" | "pid_file" | "locality" | "sql_addr" => {
+                keys.insert(key, value.into());
+            }
+            _ => push("extra_flags", flag.as_str().into()),
+        }
+    }
+    keys
 }
 
 fn string(text: &str) -> String {
-    toml::Value::String(text.to_owned()).to_string()
+    Value::String(text.to_owned()).to_string()
 }
 
 #[cfg(test)]

@@ -158,6 +158,9 @@ impl Client {
             let e = format!("connection error: desc = \"transport: Error while dialing {e}\"");
             return Err(format!("{DIAL}{}", failed(&e)));
         };
+        if process.address != address {
+            return Err(failed("connection closed"));
+        }
         match (&self.security, &process.security) {
             (Security::Insecure, Security::Ca(_)) => Err(format!(
                 "server closed the connection.\nIs this a KwDB node?\n\nIf the node is configured to require secure connections,\nremove --insecure and configure secure credentials instead.\n\n{}",

@@ -32,7 +32,7 @@ use self::args::{Args, CLIENT, Flag};
 use self::connect::Client;
 use crate::model::Cluster;
 
-pub(crate) use start::shared_flags;
+pub(crate) use start::register_flags;
 pub use start::{StartArgs, WAITING, insecure_warning, store_key};
 
 /// Where a command runs: what it finds on its machine.

@@ -184,8 +184,12 @@ impl StartArgs {
     }
 }
 
-/// Reads the flags that nodes compare from a command line that begins with the sub-command.
-pub(crate) fn shared_flags(words: &[String]) -> Result<SharedFlags, String> {
+/// Gives the model the attributes and the flags that nodes compare, from a command line that begins with the sub-command.
+pub(crate) fn register_flags(
+    cluster: &mut Cluster,
+    address: &Address,
+    words: &[String],
+) -> Result<(), String> {
     let args = Args::parse(words.get(1..).unwrap_or_default(), &[FLAGS]).map_err(|BadFlag(text)| text)?;
     let mut flags = SharedFlags::default();
     if let Some(text) = args.get("max-offset") {
@@ -197,7 +201,15 @@ pub(crate) fn shared_flags(words: &[String]) -> Result<SharedFlags, String> {
     flags.cluster_name = args.get("cluster-name").map(str::to_owned);
     flags.disable_cluster_name_verification = args.is_set("disable-cluster-name-verification");
     flags.use_raft_store = args.is_set("use-raft-store");
-    Ok(flags)
+    cluster.set_start_flags(address, flags);
+    let stores = args.all("store");
+    let of_stores =
+        stores.iter().flat_map(|store| store.split(',')).filter_map(|field| field.strip_prefix("attrs="));
+    let attributes: Vec<&str> = of_stores.chain(args.get("attrs")).flat_map(|list| list.split(':')).collect();
+    if !attributes.is_empty() {
+        cluster.set_attributes(address, &attributes);
+    }
+    Ok(())
 }
 
 /// The model's key of a store path on a machine.
@@ -235,9 +247,8 @@ pub(crate) fn begin(cluster: &mut Cluster, words: &[String], env: &ClientEnv, ou
         Ok(args) => args,
         Err(text) => return fail(out, &text),
     };
-    match shared_flags(words) {
-        Ok(flags) => cluster.set_start_flags(&args.advertise, flags),
-        Err(text) => return fail(out, &text),
+    if let Err(text) = register_flags(cluster, &args.advertise, words) {
+        return fail(out, &text);
     }
     let certs = args.certs_dir.as_ref().map(|dir| env.certs.get(dir));
     let ca = match certs {

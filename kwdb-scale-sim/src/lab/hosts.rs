@@ -119,7 +119,7 @@ impl Lab {
         })?;
         let name = format!("n{}", index + 1);
         let at = |port: u16| Address::new(format!("{address}:{port}"));
-        let host = LabHost {
+        let mut host = LabHost {
             name: HostName::new(&name),
             address: at(26257),
             sql_address: at(26257),
@@ -135,6 +135,7 @@ impl Lab {
                 .map(str::to_owned)
                 .to_vec(),
         };
+        super::flags::apply(&self.info.flags, &mut host, Path::new(STORE), Some(at(26258)))?;
         self.info.hosts.push(host.clone());
         self.save()?;
         let dir = self.info.dir.clone();

@@ -90,6 +90,8 @@ pub struct LabInfo {
     pub(super) executable: PathBuf,
     pub(super) block: u16,
     pub(super) stores_per_node: usize,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) flags: Vec<String>,
 }
 
 impl LabInfo {
@@ -131,7 +133,7 @@ pub struct LabHost {
     pub name: HostName,
     /// RPC address (`--listen-addr`).
     pub address: Address,
-    /// SQL address: the RPC address.
+    /// SQL address: the RPC address, unless the lab has `--sql-addr`.
     pub sql_address: Address,
     /// HTTP address (`--http-addr`).
     pub http_address: Address,
@@ -143,7 +145,7 @@ pub struct LabHost {
     pub pid_file: PathBuf,
     /// Takes the node's output when the lab starts it; a path of this machine.
     pub output_file: PathBuf,
-    /// Further flags of the start command: small caches and the pid file, without which [`Lab::kill`](super::Lab::kill) and
+    /// Further flags of the start command: those given to the lab, small caches, and the pid file, without which [`Lab::kill`](super::Lab::kill) and
     /// [`Lab::down`](super::Lab::down) do not find the node (on a machine of its own they do).
     pub extra_flags: Vec<String>,
 }

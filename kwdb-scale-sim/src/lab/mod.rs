@@ -51,6 +51,7 @@
 //! # Ok(()) }
 //! ```
 
+mod flags;
 mod hosts;
 mod info;
 mod netns;
@@ -103,8 +104,20 @@ impl Lab {
     /// # Errors
     /// The directory is not empty; a node does not come up; the deadline.
     pub fn up(options: LabOptions) -> Result<Self, LabError> {
+        Self::up_with_flags(options, Vec::new())
+    }
+
+    /// Like [`up`](Self::up), but every node, also one that is added later, gets further flags of `kwbase start`.
+    ///
+    /// Each flag is `--name` or `--name=value`. In a value, `{n}` is the number of the host, `{dir}` its own directory, and `{sql}` a free
+    /// address for `--sql-addr`. `--store` flags replace the default stores.
+    ///
+    /// # Errors
+    /// Returns the errors of [`up`](Self::up), and [`LabError::Unfit`] for a flag that the lab sets itself.
+    pub fn up_with_flags(options: LabOptions, flags: Vec<String>) -> Result<Self, LabError> {
+        flags::validate(&options, &flags)?;
         let end = Instant::now() + options.deadline;
-        let (mut lab, _ports) = Self::prepare(&options)?;
+        let (mut lab, _ports) = Self::prepare(&options, flags)?;
         match lab.start_all(&options, end) {
             Ok(()) => Ok(lab),
             Err(error) => {
@@ -162,7 +175,7 @@ impl Lab {
             n => (1..=n).map(|i| home.join(format!("store{i}"))).collect(),
         };
         let pid_file = home.join("pid");
-        let host = LabHost {
+        let mut host = LabHost {
             name: HostName::new(name),
             sql_address: rpc.clone(),
             address: rpc,
@@ -177,6 +190,7 @@ impl Lab {
             ],
             pid_file,
         };
+        flags::apply(&self.info.flags, &mut host, &home, ports::spare(self.info.block, index).map(address))?;
         self.info.hosts.push(host.clone());
         self.save()?;
         Ok(host)
@@ -378,8 +392,9 @@ fn listen_flag(host: &LabHost) -> String {
     format!("--listen-addr={}", host.address)
 }
 
+/// Returns the flag by which a SQL command reaches a host.
 fn host_flag(host: &LabHost) -> String {
-    format!("--host={}", host.address)
+    format!("--host={}", host.sql_address)
 }
 
 fn remove(removed: io::Result<()>) -> Result<(), LabError> {

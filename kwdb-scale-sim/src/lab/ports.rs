@@ -79,6 +79,11 @@ pub(super) fn of_node(block: u16, index: usize) -> Option<[u16; 3]> {
     (first + PER_NODE <= BLOCK).then_some([block + first, block + first + 1, block + first + 2])
 }
 
+/// Returns a fourth port for one of the first ten nodes, from the end of the block.
+pub(super) fn spare(block: u16, index: usize) -> Option<u16> {
+    u16::try_from(index).ok().filter(|index| *index < 10).map(|index| block + BLOCK - 1 - index)
+}
+
 /// Whether nothing listens at the port.
 pub(super) fn is_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()

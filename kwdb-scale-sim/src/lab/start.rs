@@ -42,7 +42,10 @@ fn must_be_kwbase(program: &Path) -> Result<(), LabError> {
 
 impl Lab {
     /// The lab, and its ports, which are to be held until something listens there.
-    pub(super) fn prepare(options: &LabOptions) -> Result<(Self, ports::Block), LabError> {
+    pub(super) fn prepare(
+        options: &LabOptions,
+        flags: Vec<String>,
+    ) -> Result<(Self, ports::Block), LabError> {
         let least = if options.single_replica { 1 } else { MIN_MEMBERS };
         if options.nodes < least {
             return Err(LabError::TooFewNodes(options.nodes));
@@ -95,6 +98,7 @@ impl Lab {
                 executable,
                 block: block.first,
                 stores_per_node: options.stores_per_node,
+                flags,
                 dir,
             },
         };
@@ -120,7 +124,13 @@ impl Lab {
             self.go_on()?;
             self.start(host)?;
             if index == 0 {
-                self.kwbase(&["init", &host_flag(host)], left(end))?;
+                let rpc = format!("--host={}", host.address);
+                let name = host
+                    .extra_flags
+                    .iter()
+                    .map(String::as_str)
+                    .filter(|flag| flag.starts_with("--cluster-name="));
+                self.kwbase(&Vec::from_iter(["init", &rpc].into_iter().chain(name)), left(end))?;
             }
             self.until(end, &format!("{} did not join", host.name), || Ok(self.live_nodes()? > index))?;
         }
@@ -243,7 +253,9 @@ impl Lab {
         let join: Vec<String> = self.info.join().iter().map(ToString::to_string).collect();
         let mut args = vec![self.info.start_mode.as_str().to_owned()];
         args.extend(security_flags(self.info.host_certs_dir().as_deref()));
-        args.extend(host.stores.iter().map(|store| format!("--store={}", store.display())));
+        if !host.extra_flags.iter().any(|flag| flag.starts_with("--store=")) {
+            args.extend(host.stores.iter().map(|store| format!("--store={}", store.display())));
+        }
         args.extend([
             listen_flag(host),
             format!("--http-addr={}", host.http_address),

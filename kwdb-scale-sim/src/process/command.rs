@@ -7,6 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kwdb_scale_core::topology::Address;
+
 use super::hub::Front;
 use super::wire::{ClientEvent, ClientHello, send};
 use crate::cli::{Certs, CliReply, ClientEnv, Next, Session, run};
@@ -34,7 +36,12 @@ pub(super) fn locally(args: &[String]) -> CliReply {
 
 impl Front {
     /// Runs a client's command and sends what it prints as it comes.
-    pub(super) async fn command<S: Stream>(&self, stream: &mut S, hello: ClientHello) -> io::Result<()> {
+    pub(super) async fn command<S: Stream>(
+        &self,
+        stream: &mut S,
+        hello: ClientHello,
+        at: &Address,
+    ) -> io::Result<()> {
         send(stream, &ClientEvent::Accepted).await?;
         let mut args = hello.args;
         if args.first().is_some_and(|command| command == "sql") {
@@ -48,7 +55,7 @@ impl Front {
             args.push("--format=table".to_owned());
         }
         // It has reached this node, under whatever name: a node at 0.0.0.0 is at 127.0.0.1 too.
-        args.push(format!("--host={}", self.address()));
+        args.push(format!("--host={at}"));
         let (mut session, mut poll) = {
             let mut cluster = self.hub().cluster();
             let env = there(&args, &cluster.config().security);

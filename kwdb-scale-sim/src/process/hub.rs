@@ -319,7 +319,8 @@ impl Front {
     ) -> io::Result<()> {
         let first = stream.read_u8().await?;
         // With `--sql-addr`, each port speaks only its own protocol. `K` is a command of the simulated kwbase, which checks that itself.
-        if self.sql_address != self.address && (first == 0) != is_sql_port && first != b'K' {
+        // It may come under TLS.
+        if self.sql_address != self.address && (first == 0) != is_sql_port && ![b'K', 0x16].contains(&first) {
             return Ok(());
         }
         let mut stream = pgwire::with_prefix(vec![first], stream);
@@ -335,8 +336,10 @@ impl Front {
                 let first = stream.read_u8().await?;
                 let stream = pgwire::with_prefix(vec![first], stream);
                 match first {
-                    b'K' => self.serve_command(stream, name).await,
-                    b'P' => self.serve_rpc(stream, Caller::new(name)).await,
+                    b'K' => self.serve_command(stream, name, is_sql_port).await,
+                    b'P' if self.sql_address == self.address || !is_sql_port => {
+                        self.serve_rpc(stream, Caller::new(name)).await
+                    }
                     _ => Ok(()),
                 }
             }
@@ -345,7 +348,7 @@ impl Front {
                 stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await?;
                 linger(stream).await
             }
-            (b'K', None) => self.serve_command(stream, Some("root".to_owned())).await,
+            (b'K', None) => self.serve_command(stream, Some("root".to_owned()), is_sql_port).await,
             (b'P', None) => self.serve_rpc(stream, Caller::Root).await,
             (0, tls) => pgwire::serve(stream, tls.map(|tls| tls.sql), Arc::clone(&self)).await,
             _ => Ok(()),
@@ -370,7 +373,12 @@ impl Front {
         }
     }
 
-    async fn serve_command<S: Stream>(&self, stream: S, user: Option<String>) -> io::Result<()> {
+    async fn serve_command<S: Stream>(
+        &self,
+        stream: S,
+        user: Option<String>,
+        is_sql_port: bool,
+    ) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
         let mut magic = vec![0; CLIENT_MAGIC.len()];
         stream.read_exact(&mut magic).await?;
@@ -388,7 +396,7 @@ impl Front {
         }
         let mut phase = self.phase.subscribe();
         tokio::select! {
-            ended = self.command(&mut stream, hello) => ended?,
+            ended = self.command(&mut stream, hello, if is_sql_port { &self.sql_address } else { &self.address }) => ended?,
             // A quit ends its own node, and is still to say so.
             () = async {
                 pgwire::reached(&mut phase, Phase::Closed).await;

@@ -288,8 +288,8 @@ impl Lab {
         if let Some(store) = start.stores.first().filter(|_| registration.has_mode) {
             cluster.write_start_mode(store, &start.mode);
         }
-        let flags = crate::cli::shared_flags(&registration.args).map_err(|text| format!("ERROR: {text}"))?;
-        cluster.set_start_flags(&address, flags);
+        crate::cli::register_flags(&mut cluster, &address, &registration.args)
+            .map_err(|text| format!("ERROR: {text}"))?;
         let reply = cluster.start_node(start).map_err(|error| error.to_string())?;
         drop(cluster);
         self.hub.started_by(reply.process, registration.told);

@@ -57,6 +57,12 @@ pub(crate) struct UpArgs {
     /// The number of stores on each node.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
     pub(crate) stores_per_node: u32,
+    /// Start every node with this flag of kwbase too, such as --flag=--max-offset=1s. May be repeated.
+    ///
+    /// In its value, {n} is the number of the host, {dir} the host's own directory, and {sql} a free address for --sql-addr. --store
+    /// replaces the default stores.
+    #[arg(long = "flag", value_name = "FLAG", allow_hyphen_values = true)]
+    pub(crate) flags: Vec<String>,
     /// How many times faster than real time the simulated nodes run.
     #[arg(long, value_name = "X", default_value_t = 1.0)]
     pub(crate) speed: f64,

@@ -86,7 +86,7 @@ pub(crate) async fn scale_in(ui: &Ui, args: &ScaleInArgs) -> Result<Exit, Failur
     }
     ui.say(format_args!("making {NODES} nodes with {} ranges in {} …", args.ranges, args.dir.display()));
     let mut signals = StopSignals::watch()?;
-    let made = match make(options, &mut signals).await {
+    let made = match make(options, Vec::new(), &mut signals).await {
         Ok(made) => made,
         Err(failure) => {
             if let Ok(left) = Lab::open(&args.dir) {

@@ -99,7 +99,7 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
         ..LabOptions::new(&args.dir)
     };
     ui.say(format_args!("starting {} nodes in {} …", args.nodes, args.dir.display()));
-    let made = make(options, &mut StopSignals::watch()?).await?;
+    let made = make(options, args.flags.clone(), &mut StopSignals::watch()?).await?;
     let info = made.info();
     let file = lab::cluster_file(info);
     if ui.json() {
@@ -135,9 +135,13 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
 }
 
 /// Makes a lab; what was started is ended again when that is interrupted.
-pub(super) async fn make(options: LabOptions, signals: &mut StopSignals) -> Result<Lab, Failure> {
+pub(super) async fn make(
+    options: LabOptions,
+    flags: Vec<String>,
+    signals: &mut StopSignals,
+) -> Result<Lab, Failure> {
     let (dir, cancel) = (options.dir.clone(), Arc::clone(&options.cancel));
-    let mut making = std::pin::pin!(blocking(move || lab::up(options)));
+    let mut making = std::pin::pin!(blocking(move || lab::up(options, flags)));
     tokio::select! {
         made = &mut making => made,
         () = signals.next() => {

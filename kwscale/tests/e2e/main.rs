@@ -18,6 +18,7 @@ mod addresses;
 mod certificates;
 mod change;
 mod compat;
+mod configured;
 mod container;
 mod contract;
 mod deploy;
@@ -82,6 +83,11 @@ const QUICK: &[Entry] = &[
     both("out_by_two_then_factor_five_shrinks", change::out_by_two_then_factor_five_shrinks),
     both("two_of_six_at_once", change::two_of_six_at_once),
     twin(
+        "flags_that_the_lab_needs_are_refused",
+        configured::flags_that_the_lab_needs_are_refused,
+        NO_CLUSTER,
+    ),
+    twin(
         "compat_plans_keep_every_field_and_their_id",
         compat::files::plans_keep_every_field_and_their_id,
         NO_CLUSTER,
@@ -126,6 +132,7 @@ const QUICK: &[Entry] = &[
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
     twin("operations_page", operations_page::every_situation, TWIN_GUIDE),
+    both("nothing_is_default", configured::nothing_is_default),
     both("pasted_on_a_secure_cluster", pasted::secure),
     both("pasted_on_an_insecure_cluster", pasted::insecure),
     both("gone_replaced_then_removed", gone::replaced_then_removed),

@@ -1,0 +1,74 @@
+//! Further start flags for every node of a lab.
+
+use std::path::Path;
+
+use kwdb_scale_core::kwbase::StoreSpec;
+use kwdb_scale_core::topology::Address;
+
+use super::{Hosts, LabError, LabHost, LabOptions};
+
+/// Flags by which the lab finds and reaches its nodes.
+const RESERVED: [&str; 10] = [
+    "--listen-addr",
+    "--advertise-addr",
+    "--advertise-sql-addr",
+    "--http-addr",
+    "--brpc-addr",
+    "--join",
+    "--pid-file",
+    "--certs-dir",
+    "--insecure",
+    "--background",
+];
+
+/// Rejects flags with which the lab could not work.
+pub(super) fn validate(options: &LabOptions, flags: &[String]) -> Result<(), LabError> {
+    for flag in flags {
+        let (name, value) = flag.split_once('=').unwrap_or((flag, ""));
+        let (what, cure) = match name {
+            _ if matches!(&options.hosts, Hosts::Netns(hosts) if hosts.deploy) => {
+                ("cannot be added to the unit of deploy.sh", "use the kwbase method")
+            }
+            _ if !name.starts_with("--") || name.contains(' ') => {
+                ("is not a flag", "write --name or --name=value")
+            }
+            _ if RESERVED.contains(&name) => ("is set by the lab", "leave it out"),
+            "--sql-addr" if value != "{sql}" => ("needs a free port for each node", "write --sql-addr={sql}"),
+            "--store" | "--ts-store" if !StoreSpec::from_flag(value).path.starts_with("{dir}/") => {
+                ("needs a directory for each node", "begin its path with {dir}/")
+            }
+            _ => continue,
+        };
+        return Err(LabError::Unfit { what: format!("'{}' {what}", flag.escape_debug()), cure });
+    }
+    Ok(())
+}
+
+/// Adds the flags to a host. `dir` is its own directory, and `sql` a free address, if there is one.
+pub(super) fn apply(
+    flags: &[String],
+    host: &mut LabHost,
+    dir: &Path,
+    sql: Option<Address>,
+) -> Result<(), LabError> {
+    if flags.iter().any(|flag| flag.starts_with("--sql-addr=")) {
+        host.sql_address = sql.ok_or(LabError::Unfit {
+            what: "a lab with --sql-addr has ports for 10 hosts".to_owned(),
+            cure: "make another lab, or one with --hosts netns",
+        })?;
+    }
+    let number = host.name.as_str().trim_start_matches('n');
+    let expand = |flag: &String| {
+        flag.replace("{n}", number)
+            .replace("{sql}", host.sql_address.as_str())
+            .replace("{dir}", &dir.display().to_string())
+    };
+    let flags: Vec<String> = flags.iter().map(expand).collect();
+    let stores = flags.iter().filter_map(|flag| flag.strip_prefix("--store="));
+    let stores: Vec<_> = stores.map(|store| StoreSpec::from_flag(store).path.into()).collect();
+    if !stores.is_empty() {
+        host.stores = stores;
+    }
+    host.extra_flags.extend(flags);
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! Every kind of change on a cluster in which nothing is default.
+
+use std::fs;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::support::{Case, TestLab};
+
+const FLAGS: [&str; 8] = [
+    "--flag=--sql-addr={sql}",
+    "--flag=--cluster-name=orders",
+    "--flag=--max-offset=750ms",
+    "--flag=--store=path={dir}/fast,attrs=ssd",
+    "--flag=--store=path={dir}/large,attrs=hdd,size=20GiB",
+    "--flag=--ts-store={dir}/series1",
+    "--flag=--ts-store={dir}/series2",
+    "--flag=--locality=region=east,rack=r{n}",
+];
+
+/// Issues the certificates of the nodes and of the user `ops` from an intermediate CA, and has the running nodes reload theirs.
+const INTERMEDIATE: &str = r#"
+cd "$1/certs"
+issue() {
+  openssl req -new -newkey rsa:2048 -nodes -keyout "$1.key" -subj "/CN=$2" |
+    openssl x509 -req -CA "$3.crt" -CAkey "$3.key" -set_serial "$RANDOM" -days 365 -extfile <(printf '%b\n' "$4") -out "$1.crt"
+}
+issue ../issuing Issuing ca 'basicConstraints=critical,CA:TRUE\nkeyUsage=keyCertSign'
+issue node node ../issuing 'subjectAltName=IP:127.0.0.1,DNS:localhost\nextendedKeyUsage=serverAuth,clientAuth'
+issue client.ops ops ../issuing 'extendedKeyUsage=clientAuth'
+tee -a node.crt client.ops.crt <../issuing.crt
+rm ../issuing.*
+kill -HUP $(cat ../nodes/*/pid)
+"#;
+
+fn configured(case: &Case) -> TestLab<'_> {
+    let lab = case.lab(3, 20, &[&["--secure", "--ranges", "8"], &FLAGS[..]].concat());
+    lab.sql(&[
+        "CREATE USER ops",
+        "GRANT admin TO ops",
+        "SET CLUSTER SETTING server.shutdown.drain_wait = '5s'",
+        "SET CLUSTER SETTING server.time_until_store_dead = '2m'",
+        "CREATE TABLE app.orders (id INT, city STRING, PRIMARY KEY (city, id)) PARTITION BY LIST (city) \
+         (PARTITION north VALUES IN ('a'), PARTITION south VALUES IN ('b'))",
+        "ALTER PARTITION north OF TABLE app.orders CONFIGURE ZONE USING num_replicas = 3, constraints = '[+ssd]'",
+    ]);
+    case.run(Path::new("bash"), &["-ec", INTERMEDIATE, "bash", lab.inside("").to_str().unwrap()]).exit(0);
+    lab.rewrite(|text| text.replace("user = \"root\"", "user = \"ops\""));
+    lab
+}
+
+/// `init` finds every setting of the lab's own file.
+fn init(lab: &TestLab<'_>) {
+    let read = |path: &str| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
+    let (own, file, certs) = (read(&lab.cluster_file()), lab.path("found.toml"), lab.inside("certs"));
+    let seed = own["host"][0]["sql_addr"].as_str().unwrap();
+    lab.with(&file, &["init", "--seed", seed, "--certs", certs.to_str().unwrap(), "--user", "ops"]).exit(0);
+    let found = read(&file);
+    for index in 0..3 {
+        for key in ["sql_addr", "extra_flags", "max_offset", "stores", "ts_store", "locality"] {
+            let value = found["host"][index].get(key).or_else(|| found["defaults"].get(key));
+            assert_eq!(value, Some(&own["host"][index][key]), "{key}");
+        }
+    }
+    lab.with(&file, &["status"]).exit(0);
+}
+
+fn add(lab: &TestLab<'_>) -> String {
+    lab.lab("add", &[]).stdout.trim().to_owned()
+}
+
+pub(crate) fn nothing_is_default(case: &Case) {
+    let lab = configured(case);
+    init(&lab);
+    for (control, owner) in
+        [("rpc", "quit"), ("rpc", "pid"), ("command-line", "quit"), ("command-line", "pid")]
+    {
+        let host = add(&lab);
+        lab.control(control);
+        let name = format!("name = \"{host}\"\n");
+        lab.rewrite(|text| text.replace(&name, &format!("{name}owner = \"{owner}\"\n")));
+        lab.change(&["scale-out", &host, "--no-await-balance"]);
+        lab.change(&["scale-in", &host]);
+        let status = lab.status();
+        assert!(status.members() == [1, 2, 3] && status.good(), "{control}, {owner}");
+    }
+    lab.control("auto");
+    lab.change(&["replace", "n3", "--with", &add(&lab), "--no-await-balance"]);
+    lab.change(&["scale-out", &add(&lab), "--no-await-balance"]);
+    // Until the new members have heard of every store, a repair waits for `server.time_until_store_dead`.
+    sleep(Duration::from_secs(if case.real.is_some() { 60 } else { 4 }));
+    lab.lab("kill", &["n2"]);
+    case.until("it is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
+    lab.change(&["scale-in", "n2", "--gone"]);
+    let status = lab.status();
+    assert!(status.members() == [1, 8, 9] && status.good());
+}
+
+pub(crate) fn flags_that_the_lab_needs_are_refused(case: &Case) {
+    let dir = case.place().path("lab");
+    for (flag, cure) in [
+        ("--join=db1", "set by the lab"),
+        ("max-offset=1s", "--name=value"),
+        ("--sql-addr=:26258", "--sql-addr={sql}"),
+        ("--store=/data", "{dir}/"),
+    ] {
+        case.kwscale(&["lab", "up", "--dir", &dir, "--nodes", "3", "--flag", flag])
+            .exit(2)
+            .says(&[flag, cure]);
+        assert!(!Path::new(&dir).exists());
+    }
+}
