@@ -22,7 +22,7 @@ pub use machine::{
     Space, System, UNIT, Unit, Writable,
 };
 pub use network::{LocalNetwork, PortState};
-pub use start::{Described, Owner, StartLine};
+pub use start::{Described, Owner, Placement, StartLine};
 pub use users::{DirectoryHold, DirectoryUser};
 pub(crate) use words::{TEXT, same_path, text};
 
@@ -246,6 +246,9 @@ pub struct HostFacts {
     /// Unknown flags cause a refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_flags: Option<Fact<SharedFlags>>,
+    /// The locality and attributes with which a new node would start there. Without them, the host meets no zone constraint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<Placement>,
     /// The end of the node's log. Read only while a started node has not joined.
     #[serde(skip)]
     pub(crate) log_end: Vec<String>,
@@ -268,6 +271,7 @@ impl HostFacts {
             users: not_looked_at(),
             machine: None,
             start_flags: None,
+            placement: None,
             log_end: Vec::new(),
         }
     }

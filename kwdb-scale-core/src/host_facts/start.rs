@@ -1,5 +1,6 @@
 //! What starts the process of a node, and the command line with which it does.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -137,6 +138,25 @@ pub struct Described {
     /// `--locality`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locality: Option<Locality>,
+}
+
+/// The locality and the attributes of a new node, which zone constraints select.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Placement {
+    /// The value of `--locality`. Empty without that flag.
+    pub locality: Locality,
+    /// For each store, its attributes and those of the node.
+    pub attributes: Vec<BTreeSet<String>>,
+}
+
+impl Placement {
+    /// Returns `None` if the command is empty.
+    pub(crate) fn of(words: &[String]) -> Option<Self> {
+        let arguments = Arguments::parse(words);
+        let locality = arguments.get("locality").map(text).map(Locality::from).unwrap_or_default();
+        (!words.is_empty()).then(|| Self { locality, attributes: arguments.attributes() })
+    }
 }
 
 impl Described {

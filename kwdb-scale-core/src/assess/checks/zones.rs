@@ -7,9 +7,10 @@ use super::{Problem, gone, known_or};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::health::{needed, tolerates};
+use crate::host_facts::Placement;
 use crate::observation::Node;
 use crate::rows::{RangeKind, RangeRow};
-use crate::topology::{Locality, NodeClass};
+use crate::topology::{HostName, Locality, NodeClass};
 use crate::version::Version;
 use crate::zone::{ConstraintGroup, Cure, Zone, ZoneObject, ZoneSet};
 
@@ -135,54 +136,72 @@ pub(super) fn batch(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(format!("remove {most} nodes at a time (--batch {most})"))]
 }
 
-/// Returns `true` if a store of the node is known to satisfy a group of constraints.
-fn satisfies(cx: &Context<'_>, node: &Node, group: &ConstraintGroup) -> bool {
-    let Fact::Known(locality) = &node.locality else { return false };
-    let rows = cx.details.and_then(|details| details.start_flags.as_ref()?.known());
-    let row = || rows.into_iter().flatten().find(|row| row.node_id == node.id);
-    group.allows(locality, None).unwrap_or_else(|| {
-        row().is_some_and(|row| {
-            row.attributes.iter().any(|store| group.allows(locality, Some(store)) == Some(true))
-        })
-    })
+/// A member or a new host, as constraints see it.
+struct Candidate<'a> {
+    name: String,
+    locality: &'a Locality,
+    /// The attributes of each store. Empty if they are unknown.
+    attributes: &'a [BTreeSet<String>],
 }
 
-/// Returns `true` if a node may hold a replica: it satisfies one of the groups, or fewer replicas are constrained than needed
-/// (`allocateConstraintsCheck`, allocator_scorer.go).
-fn eligible(cx: &Context<'_>, node: &Node, groups: &[ConstraintGroup], factor: u32) -> bool {
-    let counted = groups.iter().map(|g| g.count).sum::<Option<u32>>();
-    groups.is_empty()
-        || counted.is_some_and(|sum| sum < factor)
-        || groups.iter().any(|group| satisfies(cx, node, group))
+impl<'a> Candidate<'a> {
+    fn of_node(cx: &Context<'a>, node: &'a Node) -> Option<Self> {
+        let rows = cx.details.and_then(|details| details.start_flags.as_ref()?.known());
+        let row = rows.into_iter().flatten().find(|row| row.node_id == node.id);
+        let attributes = row.map_or(&[][..], |row| &row.attributes);
+        Some(Self { name: node.id.to_string(), locality: node.locality.known()?, attributes })
+    }
+
+    fn of_host(cx: &Context<'a>, host: &HostName) -> Option<Self> {
+        let Placement { locality, attributes } = cx.obs.hosts.get(host)?.known()?.placement.as_ref()?;
+        Some(Self { name: format!("host {host}"), locality, attributes })
+    }
+
+    /// Returns `true` if one of its stores is known to satisfy a group of constraints.
+    fn satisfies(&self, group: &ConstraintGroup) -> bool {
+        let allows = |store| group.allows(self.locality, store);
+        allows(None).unwrap_or_else(|| self.attributes.iter().any(|store| allows(Some(store)) == Some(true)))
+    }
+
+    /// Returns `true` if it may hold a replica: it satisfies one of the groups, or fewer replicas are constrained than needed
+    /// (`allocateConstraintsCheck`, allocator_scorer.go).
+    fn is_eligible(&self, groups: &[ConstraintGroup], factor: u32) -> bool {
+        let counted = groups.iter().map(|g| g.count).sum::<Option<u32>>();
+        groups.is_empty()
+            || counted.is_some_and(|sum| sum < factor)
+            || groups.iter().any(|group| self.satisfies(group))
+    }
 }
 
 fn hindrance(cx: &Context<'_>, groups: &[ConstraintGroup], factor: u32) -> Option<(String, Vec<String>)> {
     let need = needed(factor, cx.counted_after());
-    let names = |nodes: &[&&Node]| {
-        if nodes.is_empty() {
-            "none".to_owned()
-        } else {
-            nodes.iter().map(|n| n.id.to_string()).collect::<Vec<_>>().join(", ")
-        }
+    let members = cx.staying.iter().filter_map(|node| Candidate::of_node(cx, node));
+    let after: Vec<Candidate<'_>> =
+        members.chain(cx.change.add.iter().filter_map(|host| Candidate::of_host(cx, host))).collect();
+    let those = |fits: &dyn Fn(&Candidate<'_>) -> bool| -> Vec<&str> {
+        after.iter().filter(|candidate| fits(candidate)).map(|candidate| candidate.name.as_str()).collect()
     };
-    let may = |n: &&&Node| n.locality.known().is_some() && eligible(cx, n, groups, factor);
-    let able: Vec<_> = cx.staying.iter().filter(may).collect();
+    let list = |names: &[&str]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+    let able = those(&|candidate| candidate.is_eligible(groups, factor));
     if able.len() < usize::try_from(need).unwrap_or(usize::MAX) {
         let why = format!("allows {} of the remaining members, but needs {need} of them", able.len());
-        return Some((why, vec![format!("may hold its replicas: {}", names(&able))]));
+        return Some((why, vec![format!("may hold its replicas: {}", list(&able))]));
     }
     for group in groups {
         let Some(count) = group.count else { continue };
-        let fits = |n: &&&Node| satisfies(cx, n, group);
-        let left: Vec<_> = cx.staying.iter().filter(fits).collect();
-        let gone = cx.leaving.iter().any(|n| fits(&n));
+        let left = those(&|candidate| candidate.satisfies(group));
+        let gone = cx
+            .leaving
+            .iter()
+            .filter_map(|node| Candidate::of_node(cx, node))
+            .any(|node| node.satisfies(group));
         if gone && left.len() < usize::try_from(count).unwrap_or(usize::MAX) {
             let text: Vec<String> = group.constraints.iter().map(ToString::to_string).collect();
             let why = format!(
                 "needs {count} of its replicas at {}, but too few members remain there",
                 text.join(",")
             );
-            return Some((why, vec![format!("remaining there: {}", names(&left))]));
+            return Some((why, vec![format!("remaining there: {}", list(&left))]));
         }
     }
     None
@@ -237,10 +256,12 @@ fn blocked<'a>(cx: &Context<'_>, zones: &'a ZoneSet) -> Vec<Blocked<'a>> {
             let mut problem = Problem::new(format!("{} {} {why}", zone.target, zone.constraints_text()))
                 .evidence(lines)
                 .retry(Retry::WhenFactChanges(format!("constraints of {}", zone.target)));
-            // The locality of a host is known only when its node has joined.
-            let first = match cx.change.add.is_empty() {
-                true => "",
-                false => "new hosts are not counted: if they meet the constraint, scale out first; else ",
+            let first = match cx.change.add.as_slice() {
+                [] => "",
+                hosts if hosts.iter().all(|host| Candidate::of_host(cx, host).is_some()) => {
+                    "give a new host the locality or attributes that the constraint needs; else "
+                }
+                _ => "new hosts are not counted: if they meet the constraint, scale out first; else ",
             };
             problem.cure =
                 zone.constraint_cure(&localities, all).map(|c| format!("{first}{}", cure_text(&c)));

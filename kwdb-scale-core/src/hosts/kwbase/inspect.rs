@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::host_facts::{DirectoryUse, HostFacts, Listener};
+use crate::host_facts::{DirectoryUse, HostFacts, Listener, Placement};
 use crate::hosts::command::{CommandLine, KwbaseHost, Security};
 use crate::hosts::owner;
 use crate::hosts::probe::read::Found;
@@ -54,13 +54,19 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Found) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
     found.machine.clashes = host.clashes(version);
     let listening = found.machine.ports.as_ref().map(|ports| listening(host.listening_addresses(), ports));
-    let start_flags = match host.owner.is_service() {
-        true => found.command.shared_flags(&host.program),
-        false => SharedFlags::parse(
-            &[vec![host.program.clone(), "start".to_owned()], host.start_options()].concat(),
-        ),
+    let (start_flags, placement) = if host.owner.is_service() {
+        (found.command.shared_flags(&host.program), Placement::of(&found.command.words))
+    } else {
+        let stores = host.stores.iter().map(|store| format!("--store={}", store.value()));
+        let words: Vec<String> = [host.program.clone(), "start".to_owned()]
+            .into_iter()
+            .chain(stores)
+            .chain(host.start_options())
+            .collect();
+        (SharedFlags::parse(&words), Placement::of(&words))
     };
     HostFacts {
+        placement,
         start_flags: Some(start_flags),
         log_end: Vec::new(),
         host: host.name.clone(),

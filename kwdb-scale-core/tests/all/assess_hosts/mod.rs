@@ -555,3 +555,17 @@ fn what_could_not_be_told_is_told_once() {
     scene.cluster.host_mut(NEW).machine = None;
     scene.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["its machine was not inspected"]);
 }
+
+#[test]
+fn a_new_host_counts_for_the_constraints_that_it_meets() {
+    let with = |locality: &str| {
+        let mut scene = Scene::new();
+        scene.cluster.zones.push(partition(1, "north", 3, "constraints = '{+region=NODE5: 1}'"));
+        let mut placement = Placement::default();
+        placement.locality = locality.into();
+        scene.cluster.host_mut(NEW).placement = Some(placement);
+        checks(&scene.assess(replace(&[5], &[NEW])), Severity::Refuse)
+    };
+    assert_eq!(with("region=other"), ["constraints-block"]);
+    assert_eq!(with("region=NODE5"), [""; 0]);
+}
