@@ -66,6 +66,8 @@ pub struct ConfiguredHost {
     pub ts_stores: Vec<String>,
     /// The locality of a new node.
     pub locality: Option<Locality>,
+    /// The command that starts its node, if the configuration says explicitly that no service manager does.
+    pub start_command: Option<String>,
 }
 
 impl Details {

@@ -87,6 +87,8 @@ pub mod health;
 pub mod host_facts;
 mod hosts;
 pub mod journal;
+#[doc(hidden)]
+pub mod logout;
 pub mod observation;
 pub mod plan;
 pub mod policy;

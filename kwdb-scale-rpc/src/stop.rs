@@ -134,6 +134,10 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         self.inner.start(node).await
     }
 
+    async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {
+        self.inner.enable(host, deadline).await
+    }
+
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
         self.inner.log_end(host).await
     }

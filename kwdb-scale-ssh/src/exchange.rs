@@ -321,7 +321,11 @@ impl Exchange {
             (.., true) => {
                 let why =
                     said.unwrap_or_else(|| "it may be missing, require a password, or not allow it".to_owned());
-                (PortErrorKind::Denied, format!("sudo did not run it{end}: {why}"))
+                let cure = match privilege.password() {
+                    Some(_) => "",
+                    None => "; if sudo needs a password, configure one (sudo_password_file in [ssh] of cluster.toml)",
+                };
+                (PortErrorKind::Denied, format!("sudo did not run it{end}: {why}{cure}"))
             }
             _ => {
                 let said = said.map(|said| format!("; it printed '{said}'")).unwrap_or_default();

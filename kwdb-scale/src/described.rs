@@ -9,7 +9,7 @@ use kwdb_scale_core::assess::{Finding, check_configuration};
 use kwdb_scale_core::details::{Configuration, ConfiguredHost, Details};
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::request::{Goal, Options, Request};
-use kwdb_scale_core::topology::Address;
+use kwdb_scale_core::topology::{Address, NodeClass, StartMode};
 
 use crate::cluster::Cluster;
 use crate::spec::Reach;
@@ -53,6 +53,18 @@ impl Cluster {
             configured.stores = host.stores.iter().map(|store| store.path.clone()).collect();
             configured.ts_stores.clone_from(&host.ts_store);
             configured.locality.clone_from(&host.locality);
+            if spec.names_owner.contains(&host.name) && !host.owner.is_service() {
+                let members =
+                    observation.of_class(NodeClass::Member).filter_map(|node| node.address.known().cloned());
+                let mode = observation.start_mode().known().cloned().unwrap_or(StartMode::MultiReplica);
+                let line = host.start(
+                    &mode,
+                    &Vec::from_iter(members.take(5)),
+                    observation.version().known().copied(),
+                );
+                configured.start_command =
+                    Some(line.map_or_else(|_| "kwbase start".to_owned(), |line| line.text()));
+            }
             config.hosts.insert(host.name.clone(), configured);
         }
         if spec.names_seeds {

@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 
 pub use checks::{Check, catalogue};
 pub(crate) use checks::{
-    FlagConflict, OldDataOf, SWITCH_STREAMS_OFF, enabled_streams, flag_conflicts, ignores_streams,
-    is_foreign, switches_rebalance_off, switches_repair_on,
+    FlagConflict, OldDataOf, SWITCH_STREAMS_OFF, enabled_streams, enables_unit, flag_conflicts,
+    ignores_streams, is_foreign, switches_rebalance_off, switches_repair_on,
 };
 pub use choice::Choice;
 pub(crate) use context::Context;

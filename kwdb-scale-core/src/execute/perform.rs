@@ -311,6 +311,10 @@ pub(super) async fn perform_act(ports: &Ports, order: &Order) -> Result<ActResul
             ports.lifecycle.write_start_mode(host, mode, deadline).await?;
             Ok(ActResult::Done(format!("{mode} is recorded on host {host}")))
         }
+        Act::Enable { host } => {
+            ports.lifecycle.enable(host, deadline).await?;
+            Ok(ActResult::Done("enabled".into()))
+        }
         Act::ClearData { host, directories } => {
             let job = ClearData { host: host.clone(), directories: directories.clone(), deadline };
             ports.lifecycle.clear_data(&job).await.map(ActResult::Done)

@@ -8,6 +8,7 @@
 mod certificates;
 mod machine;
 mod network;
+mod setup;
 mod start;
 mod users;
 mod words;
@@ -22,6 +23,7 @@ pub use machine::{
     Space, System, UNIT, Unit, Writable,
 };
 pub use network::{LocalNetwork, PortState};
+pub(crate) use setup::Setup;
 pub use start::{Described, Owner, Placement, StartLine};
 pub use users::{DirectoryHold, DirectoryUser};
 pub(crate) use words::{TEXT, same_path, text};
@@ -252,6 +254,8 @@ pub struct HostFacts {
     /// The end of the node's log. Read only while a started node has not joined.
     #[serde(skip)]
     pub(crate) log_end: Vec<String>,
+    #[serde(skip)]
+    pub(crate) setup: Setup,
 }
 
 impl HostFacts {
@@ -273,7 +277,13 @@ impl HostFacts {
             start_flags: None,
             placement: None,
             log_end: Vec::new(),
+            setup: Setup::default(),
         }
+    }
+
+    /// Returns the name that the machine gives itself (`uname -n`), if it was read. A saved observation does not have it.
+    pub fn machine_name(&self) -> Option<&str> {
+        self.setup.name.as_deref()
     }
 
     /// Returns the certificate directory, if it is there and could be read.

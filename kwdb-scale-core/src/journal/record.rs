@@ -104,6 +104,11 @@ pub enum Act {
         /// The sub-command.
         mode: StartMode,
     },
+    /// Enable the unit of a node that has joined.
+    Enable {
+        /// The node's host.
+        host: HostName,
+    },
 }
 
 impl Act {
@@ -624,6 +629,7 @@ impl Ledger {
             | Act::RestoreCertificates { .. }
             | Act::CleanCertificates { .. }
             | Act::WriteStartMode { .. }
+            | Act::Enable { .. }
             | Act::Confirm { .. }
             | Act::Recommission { .. }
             | Act::Drain { .. } => {}

@@ -13,8 +13,8 @@ impl Plan {
         nodes.flatten().copied().collect()
     }
 
-    /// Returns what must never be started again once this plan is carried out, one a line. Empty unless nodes are
-    /// [`gone`](Self::gone).
+    /// Returns what a person must do once this plan is carried out, one a line: keep [`gone`](Self::gone) nodes from starting, and
+    /// correct `--join` lists.
     pub fn never_again(&self) -> Vec<String> {
         let gone = self.gone();
         let mut lines: Vec<String> =
@@ -28,7 +28,9 @@ impl Plan {
             .filter(taken)
             .map(|l| l.address.to_string())
             .collect();
-        if !addresses.is_empty() {
+        if let Some(stale) = self.findings.iter().find(|finding| finding.check == "join-lists") {
+            lines.extend(stale.cure.clone());
+        } else if !addresses.is_empty() {
             lines.push(format!("take {} out of the --join lists of all other nodes", addresses.join(", ")));
         }
         lines

@@ -177,6 +177,11 @@ pub enum Step {
         /// The nodes.
         nodes: Vec<NodeId>,
     },
+    /// Enable the unit of a node that has joined, so that it starts at boot.
+    Enable {
+        /// The node's host.
+        host: HostName,
+    },
 }
 
 /// A directory with a removed node's data.
@@ -219,6 +224,7 @@ impl Step {
             Self::ClearData { .. } => "clear-data",
             Self::Certify { .. } => "certify",
             Self::Join { .. } => "join",
+            Self::Enable { .. } => "enable",
             Self::AwaitBalance => "await-balance",
             Self::Mark { .. } => "mark",
             Self::AwaitEmpty { .. } => "await-empty",

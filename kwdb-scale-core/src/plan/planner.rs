@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::assess::{
     Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, assess, assess_with,
-    is_foreign, leaving_first, rounds, switches_rebalance_off, switches_repair_on,
+    enables_unit, is_foreign, leaving_first, rounds, switches_rebalance_off, switches_repair_on,
 };
 use crate::details::Details;
 use crate::fact::Fact;
@@ -322,6 +322,7 @@ fn steps(
         Some(facts) => Some(need(facts, "the CA that issues certificates")?.fingerprint),
         None => return Err("the CA that issues certificates: it was not inspected".to_owned()),
     };
+    let hosts = HostMap::new(observation, &request.inventory);
     let mut members = Members::new(gateways, change);
     for Round { join, leave } in rounds(request, change) {
         members.leave(&leave);
@@ -333,7 +334,8 @@ fn steps(
                 steps.push(Step::Certify { host: host.clone(), method, authority: authority.clone() });
             }
             let (address, mode) = (entry.address.clone(), mode.clone());
-            steps.push(Step::Join { host, address, mode, join: members.join_list() });
+            steps.push(Step::Join { host: host.clone(), address, mode, join: members.join_list() });
+            steps.extend(enables_unit(&hosts, &host).then_some(Step::Enable { host }));
             if request.operation.is_one_by_one() {
                 members.stay.push(entry.address.clone());
             }

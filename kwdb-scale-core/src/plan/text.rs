@@ -212,6 +212,7 @@ impl fmt::Display for Line<'_> {
             Step::Join { host, address, .. } => {
                 write!(f, "start a node on {host} ({address}), and wait until it is a healthy member")
             }
+            Step::Enable { host } => write!(f, "enable the unit on {host}, so that its node starts at boot"),
             Step::AwaitBalance => write!(f, "wait until the data is spread evenly, or stops moving"),
             Step::Mark { nodes } => write!(f, "mark {} as decommissioning", self.names(nodes)),
             Step::AwaitEmpty { nodes } => {

@@ -155,6 +155,14 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     /// node.
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError>;
 
+    /// Makes the node of `host` start at boot. Called after it has joined, if a unit owns it. May be repeated.
+    ///
+    /// The default fails with `Unsupported`.
+    async fn enable(&self, host: &HostName, _deadline: Duration) -> Result<(), PortError> {
+        let message = format!("the program's NodeLifecycle cannot enable the unit on host {host}");
+        Err(PortError::new(PortErrorKind::Unsupported, message))
+    }
+
     /// Returns the last lines of the log of the node on `host`, for a person who wonders why it has not joined. Read-only. The default
     /// returns no lines.
     async fn log_end(&self, _host: &HostName) -> Result<Vec<String>, PortError> {

@@ -133,6 +133,7 @@ fn plans() -> Vec<Plan> {
     }
     let odd = &mut plans[2];
     odd.request.operation = odd.request.operation.with(ExtraOptions::default().streams(Streams::Ignore));
+    odd.steps.push(Step::Enable { host: host(5) });
     odd.gateways[0].host = None;
     odd.leaving[0].host = None;
     odd.request.inventory.hosts.get_mut(&host(1)).unwrap().sql_address = Some(address(501));
@@ -368,6 +369,7 @@ fn acts() -> Vec<Act> {
             mode: StartMode::MultiReplica,
             join: vec![address(1), address(2)],
         },
+        Act::Enable { host: host(5) },
         Act::Mark { nodes: nodes(&[4, 5]) },
         Act::MarkGone { nodes: nodes(&[4, 5]) },
         Act::Confirm { nodes: nodes(&[4]) },

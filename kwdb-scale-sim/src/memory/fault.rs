@@ -264,6 +264,10 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
         through!(self, Start, self.inner.start(node).await)
     }
 
+    async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {
+        self.inner.enable(host, deadline).await
+    }
+
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
         self.inner.log_end(host).await
     }

@@ -37,6 +37,8 @@ pub(crate) struct Resolved {
     pub(crate) seeds: Vec<Address>,
     /// `true` if the description itself names seeds; else they are its hosts.
     pub(crate) names_seeds: bool,
+    /// The hosts that have an explicit `owner`.
+    pub(crate) names_owner: Vec<HostName>,
     pub(crate) secure: bool,
     /// Directory with `ca.crt` and client certificates.
     pub(crate) certs: Option<PathBuf>,
@@ -112,6 +114,12 @@ impl Resolved {
                 .replace(char::is_control, " "),
             seeds,
             names_seeds: access.seeds.as_ref().is_some_and(|seeds| !seeds.is_empty()),
+            names_owner: Vec::from_iter(
+                spec.host
+                    .iter()
+                    .filter(|host| host.owner.or(spec.defaults.owner).is_some())
+                    .filter_map(|host| host.name.clone()),
+            ),
             secure: access.secure,
             certs,
             control_host: access.control_host.clone(),

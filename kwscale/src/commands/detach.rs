@@ -4,11 +4,12 @@ use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use kwdb_scale::{Cluster, Snapshot};
+use kwdb_scale_core::logout::{self, Logout};
 use rustix::process::{Pid, Signal, kill_process, setsid};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -47,7 +48,7 @@ pub(crate) async fn detach(
     let said = create(&log)?;
     let printed = if ui.json() { create(&result)? } else { clone(&said)? };
     let program = std::env::current_exe().map_err(|e| failed("this program cannot be found", &e))?;
-    let mut command = Command::new(program);
+    let mut command = outliving_login(program)?;
     command.arg("--cluster").arg(&global.cluster).args(["--format", if ui.json() { "json" } else { "text" }]);
     command.args(words).args(["--yes", "--own-session"]);
     if let Some(journal) = journal {
@@ -81,6 +82,26 @@ pub(crate) async fn detach(
             () = tokio::time::sleep(POLL) => {}
         }
     }
+}
+
+/// Returns a command for `program` that keeps running after a logout.
+fn outliving_login(program: PathBuf) -> Result<Command, Failure> {
+    let asked = Command::new("sh")
+        .args(["-c", &format!("{}at_logout", logout::SCRIPT)])
+        .stdin(Stdio::null())
+        .output();
+    let output = asked.map_err(|e| failed("sh cannot be started", &e))?;
+    let fate = Logout::parse(&String::from_utf8_lossy(&output.stdout));
+    if fate == Logout::Killed {
+        return Err(Failure::usage(
+            "this machine ends your processes when you log out (KillUserProcesses=yes), so --detach would not keep the operation \
+             running; run `sudo loginctl enable-linger $USER` once, then repeat the command",
+        ));
+    }
+    let Some((first, rest)) = fate.prefix().split_first() else { return Ok(Command::new(program)) };
+    let mut command = Command::new(first);
+    command.args(rest).arg(program);
+    Ok(command)
 }
 
 /// The cluster was compared with the plan, and still fits. An undo begins without that.

@@ -68,6 +68,15 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
         }
         Some(Fact::Unknown(why)) => {
             let message = format!("certificates were requested ({method}), but cannot be made: {why}");
+            let has_key =
+                |facts: &HostFacts| facts.certificates().is_some_and(|dir| dir.file("ca.key").is_some());
+            let others = cx.obs.hosts.iter().filter(|(host, facts)| {
+                cx.request.inventory.authority.as_ref() != Some(*host) && facts.known().is_some_and(has_key)
+            });
+            let cure = match others.map(|(host, _)| host.as_str()).collect::<Vec<_>>().as_slice() {
+                [] => cure,
+                hosts => format!("set ca_host to a host that has a ca.key too: {}", hosts.join(", ")),
+            };
             vec![Problem::new(message).cure(cure).choices([Choice::AuthorityKey]).retry(retry())]
         }
         Some(Fact::Known(facts)) => of_authority(cx, facts),
@@ -147,7 +156,7 @@ fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
         Fact::Known(true) => {}
         Fact::Known(false) => found.push(
             Problem::new(format!("the CA's private key cannot be read on {place}"))
-                .cure("name the file that holds ca.key, and reach the host as a user that may read it")
+                .cure("name the file that holds ca.key, and set sudo = true for its host if the login may not read it")
                 .retry(retry()),
         ),
         Fact::Unknown(why) => {

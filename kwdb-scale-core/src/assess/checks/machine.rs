@@ -175,25 +175,6 @@ pub(super) fn running(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// A scale-in disables the unit of what it stops; a join only starts it.
-pub(super) fn unit_disabled(cx: &Context<'_>) -> Vec<Problem> {
-    let mut found = Vec::new();
-    for new in machines(cx).into_iter().filter(|new| new.facts.by_service) {
-        if let Fact::Known(Some(unit)) = &new.machine.unit
-            && unit.enabled == "disabled"
-        {
-            found.push(
-                Problem::new(format!(
-                    "the unit that starts the node of host {} is disabled, so the node would not start after a reboot",
-                    new.host
-                ))
-                .cure("systemctl enable it there, unless that is wanted"),
-            );
-        }
-    }
-    found
-}
-
 pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in machines(cx) {
@@ -307,7 +288,12 @@ fn files(new: &Joining<'_>, (each, more): (u64, u64)) -> u64 {
 }
 
 fn too_few(new: &Joining<'_>, wanted: u64) -> Option<u64> {
-    new.machine.limits.open_files.known()?.hard.filter(|hard| *hard < wanted)
+    let limit = if new.facts.by_service {
+        new.facts.setup.open_files.as_ref()
+    } else {
+        new.machine.limits.open_files.known()
+    };
+    limit?.hard.filter(|hard| *hard < wanted)
 }
 
 /// kwbase raises its own limit as far as the hard one allows, so that the soft one does not matter (seen on V3.2.1).
@@ -335,7 +321,9 @@ pub(super) fn limits(cx: &Context<'_>) -> Vec<Problem> {
     let mut found: Vec<(Vec<String>, Vec<&HostName>)> = Vec::new();
     // Where the script starts the node, that is the service of its installation, which sets all three at every start.
     for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
-        let limits = &new.machine.limits;
+        let (limits, setup) = (&new.machine.limits, &new.facts.setup);
+        let locked_memory =
+            if new.facts.by_service { setup.locked_memory.as_ref() } else { limits.locked_memory.known() };
         let mut lines = Vec::new();
         let good = files(&new, FILES_GOOD);
         // Less than the least is a finding of its own.
@@ -344,13 +332,14 @@ pub(super) fn limits(cx: &Context<'_>) -> Vec<Problem> {
         {
             lines.push(format!("open files: {hard}; kwbase recommends {good}"));
         }
-        if let Fact::Known(memory) = &limits.locked_memory
+        if let Some(memory) = locked_memory
             && memory.hard.is_some()
         {
             lines.push(format!("locked memory: {} bytes; KWDB's service has no limit", count(memory.hard)));
         }
         if let Fact::Known(maps) = &limits.max_map_count
             && *maps < MAPS
+            && !(new.facts.by_service && setup.sets_map_count)
         {
             lines.push(format!("vm.max_map_count: {maps}; KWDB's service sets {MAPS}"));
         }
@@ -366,7 +355,7 @@ pub(super) fn limits(cx: &Context<'_>) -> Vec<Problem> {
         Problem::new(format!("limits of {which} {hosts} are lower than KWDB's service sets them"))
             .evidence(lines)
             .cure(format!(
-                "raise them for the user that runs kwbase, or start the node with {UNIT}, which sets them"
+                "raise them in the node's unit, or for the user that runs kwbase; the installer's {UNIT} sets them"
             ))
     };
     found.into_iter().map(problem).collect()

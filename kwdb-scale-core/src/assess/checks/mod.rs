@@ -20,6 +20,7 @@ mod owner;
 mod ranges;
 mod script;
 mod series_disks;
+mod service;
 mod settings;
 mod stores;
 mod streams;
@@ -27,6 +28,7 @@ mod subjects;
 mod zones;
 
 pub(crate) use flags::{FlagConflict, flag_conflicts};
+pub(crate) use service::enables_unit;
 pub(crate) use settings::{switches_rebalance_off, switches_repair_on};
 pub(crate) use stores::{OldDataOf, is_foreign};
 pub(crate) use streams::{SWITCH_STREAMS_OFF, enabled_streams, ignores_streams};
@@ -323,10 +325,18 @@ static CATALOGUE: &[Check] = table! {
         "new hosts and members reach each other on the brpc port", "--brpc-addr; its addresses are the inventory's";
     "host-writable", [REFUSE NO REFUSE NO], machine::writable,
         "the node's user can write in the store directories and in that of `output_file`", "a node makes its store at the first start";
+    "host-owner", [REFUSE NO REFUSE NO], service::owner,
+        "if units run the members, a new host has an `owner`; only a warning with `owner = \"quit\"`", "a node without a unit does not survive a reboot";
+    "host-logout", [REFUSE NO REFUSE NO], service::logout,
+        "a node that no service manager starts outlives the login", "KillUserProcesses (logind.conf)";
+    "host-store-owner", [REFUSE NO REFUSE NO], service::store_owner,
+        "a node does not run as root on a store that another user owns", "its unit could not start it afterwards (observed)";
+    "host-unit-broken", [REFUSE NO REFUSE NO], service::broken_unit,
+        "the unit of a new host has the program that sets `vm.max_map_count`", "create_service (kaiwudb_install.sh) on Debian";
     "host-installed", [WARN NO WARN NO], machine::installed,
         "commands run the way KWDB is installed on a new host: bare or in a container", "/etc/kaiwudb/info/MODE, line 1 (kaiwudb_install.sh)";
-    "host-unit-disabled", [WARN NO WARN NO], machine::unit_disabled,
-        "the unit that starts a new node is enabled", "a scale-in disables the unit of what it stops";
+    "host-unit-disabled", [WARN NO WARN NO], service::unit_disabled,
+        "the cluster survives a reboot: a member's unit is enabled, and so a new one will be", "KWDB's installer enables no unit";
     "host-disk-small", [WARN NO WARN NO], machine::disk_small,
         "a new host's disk is not much smaller than the members' (`min_disk_percent`)", "the allocator counts replicas, not bytes";
     "host-limits", [WARN NO WARN NO], machine::limits,
@@ -335,6 +345,8 @@ static CATALOGUE: &[Check] = table! {
         "a new host's clock agrees with those of the members' hosts", "nodes end themselves at 80 % of --max-offset (500 ms)";
     "host-certificates-end", [WARN NO WARN NO], certificates::ending,
         "no certificate of a new host expires within 30 days", "a node does not start with one that has ended";
+    "join-lists", [NO WARN WARN NO], service::join_lists,
+        "the `--join` of every remaining unit still names a member", "the installer names only its own node";
     "ca-key-last", [NO REFUSE REFUSE NO], holders::last_holder,
         "no leaving host may hold the only copy of the CA's private key, or of the installer's `NODE` file", "only the initial deployment node has them (KWDB deployment pages)";
     "ca-key-unseen", [NO WARN WARN NO], holders::unseen_dead,

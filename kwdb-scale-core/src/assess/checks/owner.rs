@@ -96,6 +96,12 @@ fn keeper(facts: &HostFacts) -> Option<(String, String)> {
 
 /// Why the node that one starts would not be the described one, or none of the cluster, and the cure.
 fn astray(cx: &Context<'_>, facts: &HostFacts, there: &There<'_>) -> Option<(String, &'static str)> {
+    if facts.setup.needs_reload {
+        return Some((
+            "was changed on disk, and systemd still has the old version".to_owned(),
+            "run systemctl daemon-reload",
+        ));
+    }
     let Some(described) = facts.machine.as_deref().and_then(|m| m.described.as_ref()) else {
         let what = "was not compared with the host's configuration".to_owned();
         return Some((what, "inspect the host again"));

@@ -70,6 +70,7 @@ fn question(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
         Act::SetSetting { .. }
         | Act::RestoreSetting { .. }
         | Act::WriteStartMode { .. }
+        | Act::Enable { .. }
         | Act::Certify { .. }
         | Act::RestoreCertificates { .. }
         | Act::CleanCertificates { .. } => None,

@@ -30,6 +30,7 @@ pub(in super::super) fn deadline(state: &State) -> SignedDuration {
         }
         Some(Step::Drain { .. }) => policy.stop_deadline.saturating_add(policy.act_deadline),
         Some(Step::Certify { .. } | Step::Mark { .. } | Step::Verify { .. }) => policy.join_deadline,
+        Some(Step::Enable { .. }) => policy.act_deadline.saturating_mul(8),
         Some(Step::SetSetting { .. } | Step::RestoreSetting { .. }) | None => {
             policy.act_deadline.saturating_mul(4)
         }

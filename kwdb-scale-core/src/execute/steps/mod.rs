@@ -6,6 +6,7 @@ pub(super) mod certify;
 mod clear;
 mod down;
 mod emptiness;
+mod enable;
 mod gone;
 pub(super) mod guard;
 mod join;
@@ -72,6 +73,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::Join { host, address, mode, join }), Work::Join(work)) => {
             join::judge(ctx, work, host, address, mode, join)
         }
+        (Some(Step::Enable { host }), _) => enable::judge(ctx, host),
         (Some(Step::AwaitBalance), Work::Balance(work)) => balance::judge(ctx, work),
         (Some(Step::Mark { nodes }), Work::Gated(gate)) => leave::judge_mark(ctx, gate, nodes),
         (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::judge(ctx, work, nodes),

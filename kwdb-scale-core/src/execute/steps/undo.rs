@@ -277,6 +277,10 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
     }
     for (host, node) in &state.ledger.joined {
         lines.push(format!("{node} on host {host} has joined and stays a member"));
+        let mut pending = state.ledger.plan.steps.iter().skip(state.ledger.cursor);
+        if pending.any(|step| matches!(step, Step::Enable { host: there } if there == host)) {
+            lines.push(format!("the unit on host {host} is not enabled yet: run systemctl enable there"));
+        }
     }
     lines
 }

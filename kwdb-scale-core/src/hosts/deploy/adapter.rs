@@ -492,6 +492,10 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         self.kwbase.reach(host, to, deadline).await
     }
 
+    async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {
+        self.machines.enable(host, deadline).await
+    }
+
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
         self.machines.log_end(host).await
     }

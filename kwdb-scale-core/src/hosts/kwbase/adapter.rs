@@ -2,7 +2,7 @@
 //! [`NodeLifecycle`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -18,6 +18,7 @@ use crate::hosts::command::{
 use crate::hosts::owner;
 use crate::hosts::probe::Also;
 use crate::hosts::probe::read::{self, RoundTrip};
+use crate::logout::Logout;
 use crate::ports::{
     BegunMark, BegunWork, ClearData, Clock, Command, CommandOutput, DecommissionControl, DecommissionStatus,
     FactSource, Gateway, HostFacts, HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState,
@@ -43,6 +44,8 @@ pub struct Kwbase<H: HostTransport + ?Sized> {
     clock: Option<Arc<dyn Clock>>,
     pub(super) authority: Option<Authority>,
     cluster_name: ClusterName,
+    /// The result of the last inspection of each host, which an operation makes just before a start.
+    pub(super) logouts: Arc<Mutex<BTreeMap<HostName, Logout>>>,
 }
 
 impl<H: HostTransport + ?Sized> Clone for Kwbase<H> {
@@ -54,6 +57,7 @@ impl<H: HostTransport + ?Sized> Clone for Kwbase<H> {
             clock: self.clock.clone(),
             authority: self.authority.clone(),
             cluster_name: self.cluster_name.clone(),
+            logouts: self.logouts.clone(),
         }
     }
 }
@@ -75,6 +79,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             clock: None,
             authority: None,
             cluster_name: ClusterName::default(),
+            logouts: Arc::default(),
         })
     }
 
@@ -293,6 +298,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     ) -> Result<(HostFacts, Fact<Vec<String>>), PortError> {
         let host = self.known(name)?;
         let found = self.probe(host, also).await?;
+        self.logouts.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone(), found.setup.logout);
         let told = found.also.clone();
         let mut facts = inspect::facts(host, found);
         // Only a machine without Linux's table of sockets is asked in another way. A prefix may lead into a container
@@ -411,6 +417,12 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
         self.start_node(node).await
+    }
+
+    async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {
+        let host = self.known(host)?;
+        let output = self.script(host, (owner::action(host, "enable"), host.env.clone()), deadline).await?;
+        owner::read_start(&host.name, &host.owner, &output.stdout).map(drop)
     }
 
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {

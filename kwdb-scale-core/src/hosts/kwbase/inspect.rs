@@ -69,6 +69,7 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Found) -> HostFacts {
         placement,
         start_flags: Some(start_flags),
         log_end: Vec::new(),
+        setup: found.setup,
         host: host.name.clone(),
         build: found.build,
         stores: found.stores,

@@ -24,7 +24,11 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         {
             return Ok(excerpt(&log.stdout));
         }
-        let argv = if host.owner.is_service() { owner::log(host) } else { tail(host.start_output()).into() };
+        let argv = if host.owner.is_service() {
+            owner::action(host, "log")
+        } else {
+            tail(host.start_output()).into()
+        };
         Ok(excerpt(&self.script(host, (argv, host.env.clone()), LOOK).await?.stdout))
     }
 }

@@ -1,5 +1,6 @@
 //! Starts a node, directly or through its owner.
 
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use super::adapter::{Kwbase, LOOK};
@@ -51,7 +52,10 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             (put, _) => put?,
         }
         let wait = if host.background { node.deadline } else { node.deadline.min(FOREGROUND) };
-        let detached = Detached { command: line.command(node.deadline), output_file, wait };
+        let logout = self.logouts.lock().unwrap_or_else(PoisonError::into_inner).get(&host.name).copied();
+        let mut command = line.command(node.deadline);
+        command.argv.splice(..0, logout.unwrap_or_default().prefix().iter().map(|word| (*word).to_owned()));
+        let detached = Detached { command, output_file, wait };
         tracing::debug!(host = %host.name, command = %line, "start");
         match self.transport.spawn(&host.name, &detached).await? {
             Spawned::Running(pid) => Ok(StartOutcome::StillStarting(pid)),

@@ -12,6 +12,9 @@ use crate::ports::{
 /// Of a stop's deadline, kept for what follows the drain: kwbase waits 10 s for the process to end.
 const AFTER_DRAIN: Duration = Duration::from_secs(15);
 
+/// The longest drain before a unit is stopped.
+const BEFORE_UNIT_STOP: Duration = Duration::from_secs(90);
+
 /// Selects between a stop and its read-only part.
 #[derive(Clone, Copy)]
 enum Mode {
@@ -99,8 +102,10 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
     /// Stops through the owner, guarded on the host itself.
     async fn stop_owned(&self, host: &KwbaseHost, node: &StopNode, mode: Mode) -> Result<(), PortError> {
-        let stop =
-            owner::stop(host, &self.guard(host, node, mode).await?, drain_wait(node.deadline).as_secs());
+        let grace = drain_wait(node.deadline);
+        let drain = host.node_drain(&node.address, Some(BEFORE_UNIT_STOP.min(grace / 2)))?;
+        let drain = self.named(host, &node.via, drain).await;
+        let stop = owner::stop(host, &self.guard(host, node, mode).await?, &drain, grace.as_secs());
         let output = self.script(host, stop, node.deadline).await?;
         let report = match owner::read_stop(&host.name, &host.owner, &output.stdout) {
             // A container made with --rm went with its process, and nothing is left that could start it again.

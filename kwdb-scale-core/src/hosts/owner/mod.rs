@@ -93,6 +93,7 @@ fn script(parts: &[&str], arguments: impl IntoIterator<Item = String>) -> Vec<St
 pub(crate) fn stop(
     host: &KwbaseHost,
     guard: &Guard<'_>,
+    drain: &CommandLine,
     grace: u64,
 ) -> (Vec<String>, BTreeMap<String, String>) {
     let stores = described(host).stores;
@@ -101,7 +102,7 @@ pub(crate) fn stop(
         true => String::new(),
         false => users::places(&host.prefix(), stores.iter().map(String::as_str)),
     };
-    let more = guard.arguments().into_iter().chain([grace.to_string(), places]);
+    let more = guard.arguments().into_iter().chain([grace.to_string(), places, quote::line(drain.argv())]);
     let argv = script(&[COMMON, RETURNS, GUARD, STOP], arguments(host).into_iter().chain(more));
     // Its own: what a prefix enters has another one.
     (argv, host.env.clone())
@@ -121,9 +122,9 @@ pub(crate) fn start(host: &KwbaseHost, act: bool, settle: u64) -> Vec<String> {
     script(&[COMMON, START], arguments(host).into_iter().chain(more))
 }
 
-/// Returns the command line that prints the last output of a unit or container.
-pub(crate) fn log(host: &KwbaseHost) -> Vec<String> {
-    script(&[COMMON, START], arguments(host).into_iter().chain(["log".to_owned()]))
+/// Returns the command line that prints the last output of a unit or container (`log`), or enables a unit (`enable`).
+pub(crate) fn action(host: &KwbaseHost, action: &str) -> Vec<String> {
+    script(&[COMMON, START], arguments(host).into_iter().chain([action.to_owned()]))
 }
 
 /// One line of an answer.

@@ -1,4 +1,4 @@
-# Arguments: look, log or start, and for how many seconds the process is watched after a start.
+# Arguments: look, log, enable or start, and for how many seconds the process is watched after a start.
 act=$1 settle=$2
 
 output() {
@@ -9,6 +9,11 @@ output() {
   fi
 }
 [ "$act" != log ] || { output; exit 0; }
+if [ "$act" = enable ]; then
+  said=$($root systemctl enable "$name" 2>&1 </dev/null)
+  [ "$(systemctl is-enabled "$name" 2>/dev/null)" = enabled ] || say failed "it could not be enabled: $said"
+  end
+fi
 
 main=$(pid)
 case $main in

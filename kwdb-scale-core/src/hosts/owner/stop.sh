@@ -1,6 +1,6 @@
-# Arguments: node id, its address, the shell lines that ask a survivor for its status and its count, seconds of grace, and where its
-# stores are, for `holders`, or nothing.
-id=$1 address=$2 status=$3 count=$4 grace=$5 stores=$6
+# Arguments: node id, its address, the shell lines that ask a survivor for its status and its count, seconds of grace, where its
+# stores are, for `holders`, or nothing, and the shell line that drains it.
+id=$1 address=$2 status=$3 count=$4 grace=$5 stores=$6 drain=$7
 
 # Succeeds if the process's command line names the node's address, or the address is one of this machine's.
 ours() {
@@ -113,6 +113,9 @@ birth=$(born "$main")
 
 signal() { kill -TERM "$main" 2>/dev/null || said=$($root kill -TERM "$main" 2>&1); }
 if [ "$kind" = systemd ]; then
+  # The installer's ExecStop returns at once, so systemd sends a second SIGTERM, on which KWDB exits without draining. The node is
+  # empty, so a drain that fails costs only its clients' open transactions.
+  eval "$drain" >/dev/null 2>&1 </dev/null
   said=$($root systemctl stop "$name" 2>&1)
 elif [ "$kind" = pid ]; then
   signal

@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::told::Facts;
 use crate::fact::Fact;
-use crate::host_facts::text;
+use crate::host_facts::{Limit, Setup, text};
+use crate::logout::Logout;
 use crate::start_command::{Arguments, Environment, SharedFlags, is_in_shell, split};
 
 /// Defines the shell function `environment`.
@@ -77,6 +78,27 @@ impl Launch {
             launch.doubt = Some("its unit was changed on disk; run systemctl daemon-reload".to_owned());
         }
         launch
+    }
+}
+
+/// Reads what the probe reported about the unit and the login.
+pub(super) fn setup(facts: &Facts<'_>) -> Setup {
+    let limit = |property| {
+        let value = facts.unit(property)?;
+        let hard = value.parse().ok().filter(|number| *number != u64::MAX);
+        Some(Limit { soft: hard, hard })
+    };
+    let before_start = facts.all("unit").iter().filter_map(|line| line.strip_prefix("ExecStartPre="));
+    let map_count: Vec<&str> = before_start.filter(|command| command.contains("vm.max_map_count=")).collect();
+    Setup {
+        name: facts.one("name").map(text).filter(|name| !name.is_empty()),
+        logout: Logout::parse(facts.one("logout").unwrap_or_default()),
+        needs_reload: facts.unit("NeedDaemonReload") == Some("yes"),
+        open_files: limit("LimitNOFILE"),
+        locked_memory: limit("LimitMEMLOCK"),
+        sets_map_count: !map_count.is_empty(),
+        lacks_sysctl: map_count.iter().any(|command| command.contains("sudo -w ")),
+        join_files: facts.all("join-file").iter().map(|file| text(file)).collect(),
     }
 }
 

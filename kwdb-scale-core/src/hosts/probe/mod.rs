@@ -169,8 +169,18 @@ impl Question {
             dir => dir.to_owned(),
         };
         let also = self.also.as_ref().map(Also::part).unwrap_or_default();
-        let mut argv: Vec<String> =
-            sh(&[CLOCK, MAY_ROOT, &also, RETURNS, launch::SCRIPT, SEES_ALL, users::USERS, OUTSIDE]).into();
+        let mut argv: Vec<String> = sh(&[
+            CLOCK,
+            MAY_ROOT,
+            &also,
+            RETURNS,
+            launch::SCRIPT,
+            crate::logout::SCRIPT,
+            SEES_ALL,
+            users::USERS,
+            OUTSIDE,
+        ])
+        .into();
         argv.extend(self.also.iter().flat_map(|also| also.arguments.iter().cloned()));
         let (mut engines, mut container, mut unit) = (ENGINES, CONTAINER, UNIT);
         match &self.owner {

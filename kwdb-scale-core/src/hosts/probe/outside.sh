@@ -18,6 +18,8 @@ machine=$(uname -rm)
 emit "Kkernel ${machine% *}"
 emit "Karch ${machine##* }"
 emit "Kuser $(id -un)"
+emit "Kname $(uname -n)"
+emit "Klogout $(at_logout </dev/null)"
 emit "Ksudo $may_root"
 if [ -n "$output" ]; then
   if [ ! -d "$output" ]; then emit 'Koutput absent'
@@ -32,11 +34,14 @@ done
 emit 'Kdeploy-looked yes'
 if ! command -v systemctl >/dev/null 2>&1; then emit 'Kunit-state absent'
 elif unit=$(bound systemctl show -p LoadState -p ActiveState -p UnitFileState -p MainPID -p User -p ExecStart \
-  -p Environment -p EnvironmentFiles -p UnsetEnvironment -p NeedDaemonReload -- "$service" 2>/dev/null </dev/null) &&
+  -p Environment -p EnvironmentFiles -p UnsetEnvironment -p NeedDaemonReload -p ExecStartPre -p LimitNOFILE -p LimitMEMLOCK \
+  -p FragmentPath -p DropInPaths -- "$service" 2>/dev/null </dev/null) &&
   [ -n "$unit" ]; then
   emit 'Kunit-state there'
   printf '%s\n' "$unit" | while IFS= read -r text; do emit "Kunit $text"; done
   environment "$unit"
+  files=$(printf '%s\n' "$unit" | sed -n -E 's/^(FragmentPath|DropInPaths|EnvironmentFiles?)=([^(]*).*/\2/p')
+  grep -ls -e '^[^#;]*--join' -- $files /dev/null </dev/null | while IFS= read -r text; do emit "Kjoin-file $text"; done
 elif [ ! -d /run/systemd/system ]; then emit 'Kunit-state absent'
 else emit 'Kunit-state denied'; fi
 # A rootless container is its user's, and whoever is in docker's group needs nobody else: root is asked for what the
@@ -91,7 +96,7 @@ if stat -c %a / >/dev/null 2>&1; then
   for path in /tmp/kaiwudb_certs /tmp/kaiwudb_certs.tar.gz "${HOME:-/root}"/kaiwudb_certs.tar.gz "${HOME:-/root}"/kaiwudb_certs \
     "${HOME:-/root}"/*/kaiwudb_certs.tar.gz "${HOME:-/root}"/kaiwudb_files/certs /home/*/kaiwudb_certs.tar.gz \
     /home/*/*/kaiwudb_certs.tar.gz /opt/*/kaiwudb_certs.tar.gz /usr/local/kaiwudb/kaiwudb_certs.tar.gz \
-    /etc/kaiwudb/certs/kaiwudb_certs.tar.gz /etc/kaiwudb/before-join; do
+    /home/*/kaiwudb_files/certs /etc/kaiwudb/certs/kaiwudb_certs.tar.gz /etc/kaiwudb/certs/kw-certs.tar.gz /etc/kaiwudb/before-join; do
     [ -e "$path" ] && emit "Kleft $(stat -c '%a %U' "$path") $path"
   done
   emit 'Kleft-looked yes'

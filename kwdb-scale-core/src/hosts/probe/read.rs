@@ -15,8 +15,8 @@ use super::{Question, users};
 use crate::fact::Fact;
 use crate::host_facts::{
     ClockOffset, Container, DirectoryUse, DirectoryUser, FileSystem, Installed, KeyMatch, Leftover, Limits,
-    Listener, Machine, Owner, Rights, Space, StartLine, StoreContent, StoreFacts, System, Unit, Writable,
-    text,
+    Listener, Machine, Owner, Rights, Setup, Space, StartLine, StoreContent, StoreFacts, System, Unit,
+    Writable, text,
 };
 use crate::hosts::command::output;
 use crate::hosts::reply::{self, Reply};
@@ -42,6 +42,7 @@ pub(crate) struct Found {
     pub(crate) machine: Machine,
     /// The command of the container if one owns the node, and otherwise of the unit.
     pub(crate) command: Launch,
+    pub(crate) setup: Setup,
     /// Who uses the directories of its node.
     pub(crate) users: Fact<Vec<DirectoryUser>>,
     /// The items of the script that the question added; none where it added none.
@@ -169,6 +170,7 @@ fn read_items(
             _ => can_authenticate,
         },
         machine,
+        setup: super::launch::setup(&out),
         command: if matches!(question.owner, Owner::Container { .. }) { of_container } else { of_unit },
         users: match out.one("use-looked") {
             Some(_) => users::read(out.all("use").iter().copied()),
@@ -513,7 +515,12 @@ fn octal(word: &str) -> Option<u32> {
 /// What both parts of the probe found. Nothing was left only where both have looked.
 fn leftovers(out: &Facts<'_>, within: &Facts<'_>, missing: &str) -> Fact<Vec<Leftover>> {
     let list = |facts: &Facts<'_>, silent: &str| match facts.one("left-looked") {
-        Some(_) => Fact::Known(facts.all("left").iter().filter_map(|v| leftover(v)).collect::<Vec<_>>()),
+        Some(_) => {
+            // The login's home is among all homes too.
+            let mut seen = BTreeSet::new();
+            let once = facts.all("left").iter().filter(|line| seen.insert(**line));
+            Fact::Known(once.filter_map(|v| leftover(v)).collect::<Vec<_>>())
+        }
         None if facts.is_empty() => Fact::unknown(silent),
         None => Fact::unknown("there is no `stat` on the host"),
     };

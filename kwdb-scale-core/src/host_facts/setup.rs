@@ -1,0 +1,22 @@
+//! Facts about a host's service manager. They are read again for each plan, and never saved.
+
+use super::Limit;
+use crate::logout::Logout;
+
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Setup {
+    /// The machine's own host name.
+    pub(crate) name: Option<String>,
+    pub(crate) logout: Logout,
+    /// `true` if the unit's files have changed since systemd read them.
+    pub(crate) needs_reload: bool,
+    /// The unit's limits. `None` if systemd did not report them.
+    pub(crate) open_files: Option<Limit>,
+    pub(crate) locked_memory: Option<Limit>,
+    /// `true` if the unit sets `vm.max_map_count` before each start.
+    pub(crate) sets_map_count: bool,
+    /// `true` if the command that should do so lacks its program. KWDB's installer writes that if `sysctl` is not on its `PATH`.
+    pub(crate) lacks_sysctl: bool,
+    /// The files of the unit that contain `--join`.
+    pub(crate) join_files: Vec<String>,
+}

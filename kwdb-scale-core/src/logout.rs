@@ -1,0 +1,46 @@
+//! Lets a process outlive the login that starts it.
+//!
+//! With `KillUserProcesses=yes`, logind ends every process in a session's control group at logout, also after `setsid` and `sudo`.
+
+/// Defines the shell function `at_logout`, whose output [`Logout::parse`] reads.
+pub const SCRIPT: &str = include_str!("logout.sh");
+
+/// The fate of a process when its login ends.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Logout {
+    /// It keeps running.
+    #[default]
+    Survives,
+    /// It keeps running in a scope of the system's service manager.
+    SystemScope,
+    /// It keeps running in a scope of the user's service manager, which lingers.
+    UserScope,
+    /// It is ended, and the user cannot prevent that.
+    Killed,
+}
+
+impl Logout {
+    /// Parses the output of `at_logout`.
+    pub fn parse(word: &str) -> Self {
+        match word.trim() {
+            "system" => Self::SystemScope,
+            "user" => Self::UserScope,
+            "killed" => Self::Killed,
+            _ => Self::Survives,
+        }
+    }
+
+    /// Returns the words to put before a command so that it keeps running. The command keeps their process id.
+    pub fn prefix(self) -> &'static [&'static str] {
+        match self {
+            Self::SystemScope => &["systemd-run", "--scope", "--quiet", "--"],
+            Self::UserScope => &[
+                "sh",
+                "-c",
+                r#"XDG_RUNTIME_DIR=/run/user/$(id -u) exec systemd-run --user --scope --quiet -- "$@""#,
+                "sh",
+            ],
+            Self::Survives | Self::Killed => &[],
+        }
+    }
+}
