@@ -47,6 +47,7 @@
 //! | [`rows`], [`statement`] | the fixed set of queries, their SQL, and the typed rows they return |
 //! | [`fact`], [`observation`], [`details`], [`health`] | facts derived from rows, each either known or explicitly unknown |
 //! | [`host_facts`] | the result of inspecting a host |
+//! | [`installation`] | the account and files that make a bare host a copy of a member |
 //! | [`request`], [`policy`] | the requested change; thresholds and timeouts |
 //! | [`mod@shrinking`] | ranges that drop replicas because nodes leave, and that must be monitored |
 //! | [`safety`] | checks, with evidence, that a node is safe to stop or its disks are safe to wipe |
@@ -86,6 +87,7 @@ mod gone;
 pub mod health;
 pub mod host_facts;
 mod hosts;
+pub mod installation;
 pub mod journal;
 #[doc(hidden)]
 pub mod logout;

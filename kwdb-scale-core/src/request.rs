@@ -110,10 +110,13 @@ pub enum Goal {
 }
 
 impl Goal {
-    /// Returns this goal with its options replaced by `options`. With default options, returns the plain goal.
+    /// Returns this goal with its options replaced by `options`. With default options, returns the plain goal. A scale-in drops
+    /// [`install`](ExtraOptions#structfield.install).
     #[must_use]
-    pub fn with(&self, options: ExtraOptions) -> Self {
+    pub fn with(&self, mut options: ExtraOptions) -> Self {
         let goal = self.base().clone();
+        let joins = !matches!(goal, Self::ScaleIn { .. } | Self::ScaleInGone { .. });
+        options.install = options.install.filter(|_| joins);
         if options == ExtraOptions::default() {
             goal
         } else {
@@ -389,6 +392,20 @@ pub struct ExtraOptions {
     /// Handling of enabled streams.
     #[serde(skip_serializing_if = "is_default")]
     pub streams: Streams,
+    /// If set, KWDB is installed on joining hosts that do not have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub install: Option<Install>,
+}
+
+/// Selects the member whose installation is copied to a bare host.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Install {
+    /// Any remaining member with the same architecture and system release.
+    LikeAnyMember,
+    /// The member on this host.
+    Like(HostName),
 }
 
 impl ExtraOptions {
@@ -396,6 +413,13 @@ impl ExtraOptions {
     #[must_use]
     pub fn streams(mut self, streams: Streams) -> Self {
         self.streams = streams;
+        self
+    }
+
+    /// Sets [`install`](Self#structfield.install).
+    #[must_use]
+    pub fn install(mut self, install: Option<Install>) -> Self {
+        self.install = install;
         self
     }
 }

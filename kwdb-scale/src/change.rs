@@ -1,6 +1,6 @@
 //! Requested membership changes.
 
-use kwdb_scale_core::request::{ExtraOptions, Goal, NodeRef, Options, Streams};
+use kwdb_scale_core::request::{ExtraOptions, Goal, Install, NodeRef, Options, Streams};
 use kwdb_scale_core::topology::HostName;
 use serde::Serialize;
 
@@ -89,6 +89,19 @@ impl Change {
     /// Sets what to do while a stream is enabled. By default the change is refused.
     pub fn streams(self, streams: Streams) -> Self {
         let options = self.goal.extra_options().streams(streams);
+        self.extra_options(options)
+    }
+
+    /// Installs KWDB on joining hosts that do not have it, by copying a member. These hosts need `owner = "systemd"` and root.
+    ///
+    /// ```
+    /// use kwdb_scale::{Change, Install};
+    ///
+    /// let grow = Change::add(["db4"]).install(Install::LikeAnyMember);
+    /// # let _ = grow;
+    /// ```
+    pub fn install(self, install: Install) -> Self {
+        let options = self.goal.extra_options().install(Some(install));
         self.extra_options(options)
     }
 

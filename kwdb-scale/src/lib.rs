@@ -107,7 +107,7 @@ pub use error::{Error, Refusal};
 pub use event::{Event, Events, Snapshot};
 pub use history::{Damaged, History, Overlap, Past, PastStep, Resumption, Why};
 pub use kwdb_scale_core::forecast::Forecast;
-pub use kwdb_scale_core::request::Streams;
+pub use kwdb_scale_core::request::{Install, Streams};
 pub use kwdb_scale_core::words::in_words;
 pub use operation::{Operation, Proof, Stopped};
 pub use outlook::{Obstacle, Outlook};

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub use checks::{Check, catalogue};
 pub(crate) use checks::{
     FlagConflict, OldDataOf, SWITCH_STREAMS_OFF, enabled_streams, enables_unit, flag_conflicts,
-    ignores_streams, is_foreign, switches_rebalance_off, switches_repair_on,
+    ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off, switches_repair_on,
 };
 pub use choice::Choice;
 pub(crate) use context::Context;
@@ -35,7 +35,7 @@ pub(crate) use rounds::{Round, leaving_first, rounds};
 use crate::details::Details;
 use crate::observation::Observation;
 use crate::policy::Policy;
-use crate::request::Request;
+use crate::request::{Goal, Options, Request};
 use crate::topology::{HostName, NodeClass, NodeId};
 
 /// Whether nodes join, leave, or both.
@@ -159,6 +159,24 @@ pub fn check_configuration(obs: &Observation, details: &Details, request: &Reque
     let context = Context::new(obs, Some(details), request, &policy, &change);
     let checks = catalogue().iter().filter(|check| checks::CONFIGURATION.contains(&check.name));
     checks.flat_map(|check| check.run(&context)).map(|(finding, _)| finding).collect()
+}
+
+/// Runs the checks of a new host again, after it was installed and got its certificates. Returns the refusals and warnings.
+pub(crate) fn check_installed(
+    obs: &Observation,
+    details: &Details,
+    request: &Request,
+    policy: &Policy,
+    host: &HostName,
+) -> Vec<Finding> {
+    let operation = Goal::ScaleOut { hosts: vec![host.clone()] };
+    let request = Request { operation, inventory: request.inventory.clone(), options: Options::default() };
+    let change = Change::new(vec![host.clone()], Vec::new());
+    let context = Context::new(obs, Some(details), &request, policy, &change);
+    let checks =
+        catalogue().iter().filter(|check| check.name.starts_with("host-") || check.name == "process-owner");
+    let findings = checks.flat_map(|check| check.run(&context)).map(|(finding, _)| finding);
+    findings.filter(|finding| finding.severity != Severity::Info).collect()
 }
 
 fn run_checks(

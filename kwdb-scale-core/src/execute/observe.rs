@@ -8,6 +8,7 @@ use futures_util::future::{join, join_all};
 use super::awaited::Awaited;
 use super::perform::{look_at_authority, reply};
 use super::reach::reach;
+use crate::assess::{is_installed_by, models, resolve};
 use crate::details::Details;
 use crate::fact::Fact;
 use crate::observation::{HostMap, Observation, Reply, full_survey, view_survey};
@@ -22,6 +23,8 @@ use crate::topology::{Address, HostName, NodeClass, NodeId};
 const OTHER_VIEWS: usize = 2;
 /// Hosts of members whose authority is compared with the issuer's.
 const MEMBER_HOSTS: usize = 2;
+/// Members that are tried as the model of an installation.
+const MODELS: usize = 3;
 
 impl Ports {
     /// [Observes](observe) the cluster for a request, with all that its checks judge: also whoever issues certificates, and
@@ -230,7 +233,37 @@ pub async fn observe(
     observation.reach = reached;
     observation.owned = lifecycle.map(NodeLifecycle::owned).unwrap_or_default();
     observation.authority = authority;
+    if let Some((lifecycle, request)) =
+        lifecycle.zip(request).filter(|(_, request)| request.operation.extra_options().install.is_some())
+    {
+        plan_installations(lifecycle, request, &mut observation).await;
+    }
     Ok(observation)
+}
+
+/// Adds to the facts of each bare host what has to be installed there. If no model can be copied, the first one's error counts.
+async fn plan_installations(lifecycle: &dyn NodeLifecycle, request: &Request, observation: &mut Observation) {
+    let (map, change) = (&HostMap::new(observation, &request.inventory), &resolve(observation, request).0);
+    let bare = change
+        .add
+        .iter()
+        .filter_map(|host| observation.hosts.get(host)?.known())
+        .filter(|facts| is_installed_by(request, facts));
+    let planning = bare.map(|facts| async move {
+        let mut first_error = None;
+        for model in models(map, request, change, facts).unwrap_or_default().into_iter().take(MODELS) {
+            match lifecycle.plan_install(&facts.host, model).await {
+                Ok(installation) => return (facts.host.clone(), Some(Ok(installation))),
+                Err(e) => first_error = first_error.or(Some(Err(e.chain()))),
+            }
+        }
+        (facts.host.clone(), first_error)
+    });
+    for (host, installation) in join_all(planning).await {
+        if let Some(Fact::Known(facts)) = observation.hosts.get_mut(&host) {
+            facts.setup.installation = installation;
+        }
+    }
 }
 
 /// Reads the [`Details`] of an observed cluster through the same gateway. A query that fails gives an unknown fact.

@@ -14,8 +14,10 @@ use jiff::SignedDuration;
 
 use super::event::{Begun, Look, Looked, Nudged, Order};
 use crate::fact::Fact;
+use crate::installation::InstallHost;
 use crate::journal::{Act, ActResult};
 use crate::observation::Reply;
+use crate::plan::{Plan, Step};
 use crate::ports::{
     AuthorityFacts, CertificateControl, ClearData, DecommissionStatus, PortError, PortErrorKind, Ports,
     ProcessState, StartNode, StartOutcome,
@@ -269,7 +271,7 @@ fn agreed(nodes: &[NodeId], said: &[Vec<DecommissionStatus>]) -> ActResult {
     ActResult::Counted(nodes.iter().filter_map(most).collect())
 }
 
-pub(super) async fn perform_act(ports: &Ports, order: &Order) -> Result<ActResult, PortError> {
+pub(super) async fn perform_act(ports: &Ports, plan: &Plan, order: &Order) -> Result<ActResult, PortError> {
     let via = &order.via;
     let deadline: Duration = order.deadline.unsigned_abs();
     let target = || {
@@ -310,6 +312,18 @@ pub(super) async fn perform_act(ports: &Ports, order: &Order) -> Result<ActResul
         Act::WriteStartMode { host, mode } => {
             ports.lifecycle.write_start_mode(host, mode, deadline).await?;
             Ok(ActResult::Done(format!("{mode} is recorded on host {host}")))
+        }
+        Act::Install { host, action } => {
+            let planned =
+                plan.installation(host).cloned().zip(plan.steps.iter().find_map(|step| match step {
+                    Step::Join { host: there, join, .. } if there == host => Some(join.clone()),
+                    _ => None,
+                }));
+            let unplanned =
+                || PortError::new(PortErrorKind::Config, format!("the plan installs nothing on host {host}"));
+            let (installation, join) = planned.ok_or_else(unplanned)?;
+            let job = InstallHost { host: host.clone(), installation, action: *action, join, deadline };
+            ports.lifecycle.install(&job).await.map(ActResult::Done)
         }
         Act::Enable { host } => {
             ports.lifecycle.enable(host, deadline).await?;

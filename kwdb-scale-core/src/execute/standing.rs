@@ -16,6 +16,13 @@ impl Ledger {
         if self.cursor < steps {
             lines.push(format!("current step: {}", self.plan.describe(self.cursor)));
         }
+        let removable = self
+            .installed
+            .iter()
+            .filter(|(host, removal)| removal.is_none() && !self.started.contains(*host));
+        lines.extend(removable.map(|(host, _)| {
+            format!("files and a user may have been installed on host {host}; an undo removes them")
+        }));
         for host in &self.started {
             lines.push(match self.joined.get(host) {
                 Some(node) => format!("{host} joined as {node}"),

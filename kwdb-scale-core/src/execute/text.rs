@@ -75,6 +75,7 @@ fn act(act: &Act) -> String {
         Act::WriteStartMode { host, .. } => {
             format!("record the start mode on {host}, so that its node can start again")
         }
+        Act::Install { host, action } => format!("{action} on {host}"),
         Act::Enable { host } => format!("enable the unit on {host}"),
         Act::Mark { nodes } => format!("mark {}", ids(nodes)),
         Act::MarkGone { nodes } => format!("mark {}, to be removed as dead", ids(nodes)),

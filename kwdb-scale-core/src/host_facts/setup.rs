@@ -1,6 +1,7 @@
 //! Facts about a host's service manager. They are read again for each plan, and never saved.
 
 use super::Limit;
+use crate::installation::Installation;
 use crate::logout::Logout;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -19,4 +20,6 @@ pub(crate) struct Setup {
     pub(crate) lacks_sysctl: bool,
     /// The files of the unit that contain `--join`.
     pub(crate) join_files: Vec<String>,
+    /// What has to be installed, or why that is not possible. Read only for a plan, and only for a bare host.
+    pub(crate) installation: Option<Result<Installation, String>>,
 }

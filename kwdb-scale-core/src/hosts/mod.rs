@@ -3,6 +3,7 @@
 pub mod certs;
 pub(crate) mod command;
 pub mod deploy;
+mod install;
 pub mod kwbase;
 pub mod owner;
 pub(crate) mod probe;

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::StreamGap;
+use crate::installation::InstallAction;
 use crate::plan::{OldDirectory, Plan, Step};
 use crate::port_error::PortErrorKind;
 use crate::request::{Certificates, Goal, Streams};
@@ -108,6 +109,13 @@ pub enum Act {
     Enable {
         /// The node's host.
         host: HostName,
+    },
+    /// Perform one action of the installation that the plan lists for a host.
+    Install {
+        /// The host.
+        host: HostName,
+        /// The action.
+        action: InstallAction,
     },
 }
 
@@ -380,6 +388,8 @@ pub struct Ledger {
     pub stream_gaps: Vec<StreamGap>,
     /// The goal of the plan, with the options that were changed when the operation was resumed.
     pub(crate) goal: Goal,
+    /// Hosts on which we may have installed something, each with the report of its removal once that is done.
+    pub(crate) installed: BTreeMap<HostName, Option<String>>,
 }
 
 /// A record that cannot follow the ones before it.
@@ -415,6 +425,7 @@ impl Ledger {
             ended: None,
             notes: Vec::new(),
             stream_gaps: Vec::new(),
+            installed: BTreeMap::new(),
         }
     }
 
@@ -470,6 +481,11 @@ impl Ledger {
                 })?;
                 if let (Act::RestoreSetting { name, .. }, ActResult::Done(_)) = (&act, result) {
                     self.restored.insert(name.clone());
+                }
+                if let (Act::Install { host, action: InstallAction::Remove }, ActResult::Done(report)) =
+                    (&act, result)
+                {
+                    self.installed.insert(host.clone(), Some(report.clone()));
                 }
                 if let (Act::Stop { node }, ActResult::Done(_)) = (&act, result) {
                     self.ended_there.insert(*node);
@@ -621,6 +637,9 @@ impl Ledger {
             }
             Act::Start { host, .. } => {
                 self.started.insert(host.clone());
+            }
+            Act::Install { host, .. } => {
+                self.installed.insert(host.clone(), None);
             }
             // An undo takes them back for good.
             Act::Recommission { nodes } if self.cancel != Some(Cancel::Undo) => self.withdrawn.extend(nodes),

@@ -25,6 +25,7 @@ pub use planner::{Refusal, gateways, plan, plan_assessed, plan_with};
 
 use crate::assess::{Change, Finding, OperationKind};
 use crate::canonical;
+use crate::installation::Installation;
 use crate::policy::Policy;
 use crate::request::{Certificates, Finish, Request};
 use crate::schema::{self, ReadError};
@@ -182,6 +183,13 @@ pub enum Step {
         /// The node's host.
         host: HostName,
     },
+    /// Install KWDB on a bare host by copying a member.
+    Install {
+        /// The host.
+        host: HostName,
+        /// What is created there.
+        installation: Installation,
+    },
 }
 
 /// A directory with a removed node's data.
@@ -224,6 +232,7 @@ impl Step {
             Self::ClearData { .. } => "clear-data",
             Self::Certify { .. } => "certify",
             Self::Join { .. } => "join",
+            Self::Install { .. } => "install",
             Self::Enable { .. } => "enable",
             Self::AwaitBalance => "await-balance",
             Self::Mark { .. } => "mark",
@@ -321,6 +330,14 @@ impl Plan {
     pub fn consent(&self) -> Option<String> {
         let clears = self.steps.iter().any(|s| matches!(s, Step::ClearData { .. }));
         clears.then(|| format!("clear-{}", self.id))
+    }
+
+    /// Returns what the plan installs on a host.
+    pub(crate) fn installation(&self, host: &HostName) -> Option<&Installation> {
+        self.steps.iter().find_map(|step| match step {
+            Step::Install { host: there, installation } if there == host => Some(installation),
+            _ => None,
+        })
     }
 
     /// The leaving node with this id.

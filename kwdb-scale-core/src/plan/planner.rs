@@ -5,7 +5,8 @@ use std::fmt;
 
 use crate::assess::{
     Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, assess, assess_with,
-    enables_unit, is_foreign, leaving_first, rounds, switches_rebalance_off, switches_repair_on,
+    enables_unit, is_foreign, is_installed_by, leaving_first, rounds, switches_rebalance_off,
+    switches_repair_on,
 };
 use crate::details::Details;
 use crate::fact::Fact;
@@ -205,6 +206,18 @@ fn clear_data(obs: &Observation, request: &Request, host: &HostName) -> Result<O
     }))
 }
 
+/// Returns the step that installs KWDB on `host`, if the request says so and the host is bare.
+fn install(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
+    let Some(facts) =
+        obs.hosts.get(host).and_then(Fact::known).filter(|facts| is_installed_by(request, facts))
+    else {
+        return Ok(None);
+    };
+    let unread = || format!("what to install on host {host}: the observation was not made for this request");
+    let installation = facts.setup.installation.clone().ok_or_else(unread)??;
+    Ok(Some(Step::Install { host: host.clone(), installation }))
+}
+
 /// Live members that stay and are not draining: first those on whose host a command can be run and authenticated, then by id. Where
 /// nodes are replaced one by one also those that leave later than the first.
 ///
@@ -329,6 +342,7 @@ fn steps(
         for host in join {
             let entry = request.inventory.hosts.get(&host).ok_or_else(|| format!("host {host}"))?;
             steps.extend(clear_data(observation, request, &host)?);
+            steps.extend(install(observation, request, &host)?);
             if let Some(authority) = &authority {
                 let method = options.certificates;
                 steps.push(Step::Certify { host: host.clone(), method, authority: authority.clone() });

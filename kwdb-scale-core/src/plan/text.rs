@@ -51,10 +51,11 @@ impl Plan {
         self.steps.get(index).map(|step| Line { plan: self, step }.to_string()).unwrap_or_default()
     }
 
-    /// Lists what lies in the directories that step `index` (from 0) clears, one a line. Empty for every other step.
+    /// Lists the files that step `index` (from 0) clears or installs. Empty for every other step.
     pub fn details(&self, index: usize) -> Vec<String> {
         match self.steps.get(index) {
             Some(Step::ClearData { directories, .. }) => directories.iter().flat_map(listing).collect(),
+            Some(Step::Install { installation, .. }) => installation.listing(),
             _ => Vec::new(),
         }
     }
@@ -211,6 +212,9 @@ impl fmt::Display for Line<'_> {
             }
             Step::Join { host, address, .. } => {
                 write!(f, "start a node on {host} ({address}), and wait until it is a healthy member")
+            }
+            Step::Install { host, installation } => {
+                write!(f, "install KWDB on {host}, as a copy of {}", installation.model)
             }
             Step::Enable { host } => write!(f, "enable the unit on {host}, so that its node starts at boot"),
             Step::AwaitBalance => write!(f, "wait until the data is spread evenly, or stops moving"),

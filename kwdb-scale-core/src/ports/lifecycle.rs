@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Gateway, PortError, PortErrorKind, PortState, ProcessState};
 use crate::fact::Fact;
 use crate::host_facts::HostFacts;
+use crate::installation::{InstallHost, Installation};
 use crate::plan::OldDirectory;
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
@@ -155,6 +156,22 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     /// node.
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError>;
 
+    /// Returns what has to be created on `host` to make it a copy of the member on `model`. Read-only. Fails if the model cannot be
+    /// copied safely, or if a file is in the way.
+    ///
+    /// The default fails with `Unsupported`.
+    async fn plan_install(&self, host: &HostName, _model: &HostName) -> Result<Installation, PortError> {
+        Err(cannot_install(host))
+    }
+
+    /// Performs one action of an installation, and returns a one-line summary. May be repeated. Never overwrites or removes a file that
+    /// it did not write.
+    ///
+    /// The default fails with `Unsupported`.
+    async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
+        Err(cannot_install(&job.host))
+    }
+
     /// Makes the node of `host` start at boot. Called after it has joined, if a unit owns it. May be repeated.
     ///
     /// The default fails with `Unsupported`.
@@ -235,4 +252,11 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     /// Returns the state of the node's process. Read-only. The state is unknown if the host [should be queried](Self::looks_on) but is
     /// unreachable.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError>;
+}
+
+fn cannot_install(host: &HostName) -> PortError {
+    PortError::new(
+        PortErrorKind::Unsupported,
+        format!("the program's NodeLifecycle cannot install KWDB on host {host}"),
+    )
 }

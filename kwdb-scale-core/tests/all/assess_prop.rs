@@ -224,7 +224,7 @@ fn need(factor: u32, members: u32) -> u32 {
 }
 
 /// Checks whose findings the generated clusters cannot bring about, or that the request alone decides.
-const OTHERS: [&str; 41] = [
+const OTHERS: [&str; 42] = [
     "targets-known",
     "hosts-known",
     "cluster-readable",
@@ -242,6 +242,7 @@ const OTHERS: [&str; 41] = [
     // The generated hosts are not looked at any further; `assess_hosts` has their cases.
     "host-listen-address",
     "host-mode",
+    "install",
     "host-unit-broken",
     "host-store-owner",
     "host-logout",

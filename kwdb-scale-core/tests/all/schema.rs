@@ -19,12 +19,14 @@ use kwdb_scale_core::execute::{
 };
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser, KeyMatch, ScriptFacts};
+use kwdb_scale_core::installation::InstallAction;
 use kwdb_scale_core::observation::{Observation, Reach, Service};
 use kwdb_scale_core::owner::{Described, Owner, StartLine};
 use kwdb_scale_core::plan::{OldDirectory, OldEntry, Plan, PlanError, Step};
 use kwdb_scale_core::ports::{
     AuthorityFacts, AuthorityKeyFile, HostFacts, Means, PortErrorKind, PortState, StoreContent,
 };
+use kwdb_scale_core::request::Install;
 use kwdb_scale_core::request::{
     Certificates, ExtraOptions, Finish, Goal, NodeRef, OldData, Pace, Redistribution, Streams,
 };
@@ -131,9 +133,14 @@ fn plans() -> Vec<Plan> {
         plans[i].findings.push(Finding { retry, ..finding });
         plans[i].findings.push(Finding::new("another", severity, "bare"));
     }
+    for install in [Install::LikeAnyMember, Install::Like(host(1))] {
+        let mut plan = fixture::scale_out().plan;
+        plan.request.operation = plan.request.operation.with(ExtraOptions::default().install(Some(install)));
+        plans.push(plan);
+    }
     let odd = &mut plans[2];
     odd.request.operation = odd.request.operation.with(ExtraOptions::default().streams(Streams::Ignore));
-    odd.steps.push(Step::Enable { host: host(5) });
+    odd.steps.extend([Step::Enable { host: host(5) }, fixture::install(5)]);
     odd.gateways[0].host = None;
     odd.leaving[0].host = None;
     odd.request.inventory.hosts.get_mut(&host(1)).unwrap().sql_address = Some(address(501));
@@ -370,6 +377,10 @@ fn acts() -> Vec<Act> {
             join: vec![address(1), address(2)],
         },
         Act::Enable { host: host(5) },
+        Act::Install { host: host(5), action: InstallAction::Account },
+        Act::Install { host: host(5), action: InstallAction::Programs { part: 1, of: 2 } },
+        Act::Install { host: host(5), action: InstallAction::Service },
+        Act::Install { host: host(5), action: InstallAction::Remove },
         Act::Mark { nodes: nodes(&[4, 5]) },
         Act::MarkGone { nodes: nodes(&[4, 5]) },
         Act::Confirm { nodes: nodes(&[4]) },

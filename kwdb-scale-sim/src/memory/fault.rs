@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::installation::{InstallHost, Installation};
 use kwdb_scale_core::ports::{
     AuthorityFacts, BegunMark, BegunWork, CertificateControl, CertificateFacts, CertifyHost, ClearData,
     Command, CommandOutput, DecommissionControl, DecommissionStatus, Detached, FactSource, Gateway,
@@ -262,6 +263,14 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
         through!(self, Start, self.inner.start(node).await)
+    }
+
+    async fn plan_install(&self, host: &HostName, model: &HostName) -> Result<Installation, PortError> {
+        self.inner.plan_install(host, model).await
+    }
+
+    async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
+        self.inner.install(job).await
     }
 
     async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {

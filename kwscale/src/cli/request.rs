@@ -7,7 +7,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::request::{
-    Certificates, ExtraOptions, Finish, Goal, NodeRef, OldData, Options, Pace, Redistribution, Streams,
+    Certificates, ExtraOptions, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Redistribution,
+    Streams,
 };
 use kwdb_scale_core::topology::HostName;
 
@@ -43,6 +44,9 @@ pub(crate) struct RequestOptions {
     /// How new hosts of a secure cluster get their certificates.
     #[arg(long, global = true, value_enum, default_value = "present")]
     pub(crate) certificates: CertificatesArg,
+    /// Install KWDB on new hosts that do not have it, by copying a member. HOST names that member.
+    #[arg(long, global = true, value_name = "HOST", num_args = 0..=1, require_equals = true)]
+    pub(crate) install: Option<Option<String>>,
     /// When to ask KWDB to move the ranges of leaving nodes without waiting for its scanner.
     #[arg(long, global = true, value_enum, default_value = "tail")]
     pub(crate) pace: PaceArg,
@@ -207,7 +211,11 @@ impl RequestOptions {
         };
         let (all, fit) = (written(self.options()), written(fitting(self.options(), &change.operation())));
         let idle = all.iter().filter(|option| !fit.contains(option));
-        let given: Vec<&str> = idle.filter_map(|option| option.split([' ', '=']).next()).collect();
+        let mut given: Vec<&str> = idle.filter_map(|option| option.split([' ', '=']).next()).collect();
+        given.extend(
+            (self.install.is_some() && self.goal(change).extra_options().install.is_none())
+                .then_some("--install"),
+        );
         if given.is_empty() {
             return Ok(());
         }
@@ -224,7 +232,11 @@ impl RequestOptions {
             StreamsArg::Refuse => Streams::Refuse,
             StreamsArg::Ignore => Streams::Ignore,
         };
-        change.operation().with(ExtraOptions::default().streams(streams))
+        let install = self
+            .install
+            .clone()
+            .map(|model| model.map_or(Install::LikeAnyMember, |host| Install::Like(host.into())));
+        change.operation().with(ExtraOptions::default().streams(streams).install(install))
     }
 
     pub(crate) fn options(&self) -> Options {
@@ -289,6 +301,10 @@ pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
     }];
     words.extend(goal.is_gone().then(|| "--gone".to_owned()));
     words.extend(goal.is_one_by_one().then(|| "--one-by-one".to_owned()));
+    words.extend(goal.extra_options().install.map(|install| match install {
+        Install::Like(model) => format!("--install={}", quote(model.as_str())),
+        _ => "--install".to_owned(),
+    }));
     words.extend(written(options));
     words.extend((goal.extra_options().streams == Streams::Ignore).then(|| "--streams ignore".to_owned()));
     words.join(" ")

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::collections::BTreeMap;
 
 use super::Problem;
-use super::subjects::{joining, look_again, machines};
+use super::subjects::{is_installed_by, joining, look_again, machines};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
 use crate::topology::{Address, HostName, NodeClass, is_any, with_port};
@@ -46,7 +46,7 @@ pub(super) fn version(cx: &Context<'_>) -> Vec<Problem> {
         .filter_map(|n| n.build.known())
         .collect();
     let mut found = Vec::new();
-    for (host, facts) in joining(cx) {
+    for (host, facts) in joining(cx).into_iter().filter(|(_, facts)| !is_installed_by(cx.request, facts)) {
         let retry = Retry::WhenFactChanges(format!("kwbase of host {host}"));
         match (&facts.build, cluster.first()) {
             (Fact::Unknown(why), _) => {

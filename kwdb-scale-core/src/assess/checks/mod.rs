@@ -11,6 +11,7 @@ mod flags;
 mod gone;
 mod holders;
 mod hosts;
+mod install;
 mod machine;
 mod means;
 mod members;
@@ -28,10 +29,12 @@ mod subjects;
 mod zones;
 
 pub(crate) use flags::{FlagConflict, flag_conflicts};
+pub(crate) use install::models;
 pub(crate) use service::enables_unit;
 pub(crate) use settings::{switches_rebalance_off, switches_repair_on};
 pub(crate) use stores::{OldDataOf, is_foreign};
 pub(crate) use streams::{SWITCH_STREAMS_OFF, enabled_streams, ignores_streams};
+pub(crate) use subjects::is_installed_by;
 
 use super::resolve::{ALREADY, HOSTS, TARGETS};
 use super::{Choice, Context, Finding, OperationKind, Remedy, Retry, Severity};
@@ -273,6 +276,8 @@ static CATALOGUE: &[Check] = table! {
         "every new host could be inspected", "unknown is never a pass";
     "hosts-of-members", [WARN WARN WARN NO], hosts::others,
         "every host of a member and the `control_host` could be inspected", "unknown is never a pass";
+    "install", [REFUSE NO REFUSE NO], install::possible,
+        "with `--install`: a member [can be copied](install.md) to each bare host", "what KWDB's installers leave on a host";
     "host-store-empty", [REFUSE NO REFUSE NO], stores::store_empty,
         "the store of a new host is absent or empty", PAGE;
     "old-data", [WARN NO WARN NO], stores::old_data,

@@ -137,17 +137,20 @@ fn absent(host: &HostName, owned: &Owned<'_>, cure: &str) -> Option<Problem> {
 pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     let retry = |host: &HostName, owner: &Owner| Retry::WhenFactChanges(format!("{owner} of host {host}"));
-    for new in subjects::machines(cx) {
+    for new in
+        subjects::machines(cx).into_iter().filter(|new| !subjects::is_installed_by(cx.request, new.facts))
+    {
         // A script that adds the node changes the unit before it starts it, and looks at it itself.
         let Some(owned) = of(new.facts).filter(|_| new.facts.script.is_none()) else { continue };
-        let made = match owned.owner {
-            Owner::Container { .. } => " (docker create or podman create)",
-            Owner::Systemd { .. } | Owner::Quit | Owner::Pid => "",
+        let create = match owned.owner {
+            Owner::Container { .. } => {
+                "create it with the node's full command line, including --join (docker create or podman create)"
+            }
+            Owner::Systemd { .. } | Owner::Quit | Owner::Pid => {
+                "copy a member's installation with --install, or install KWDB by hand"
+            }
         };
-        let cure = format!(
-            "create it with the node's full command line, including --join{made}, or correct its name in the configuration of host {}",
-            new.host
-        );
+        let cure = format!("{create}; or correct its name in the configuration of host {}", new.host);
         let retry = || retry(new.host, owned.owner);
         found.extend(absent(new.host, &owned, &cure).map(|p| p.retry(retry())));
         let Fact::Known(Some(there)) = &owned.there else { continue };

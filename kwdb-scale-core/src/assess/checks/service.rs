@@ -1,7 +1,7 @@
 //! Checks that a new node survives a logout and a reboot, and that the members can find each other afterwards.
 
 use super::Problem;
-use super::subjects::machines;
+use super::subjects::{is_installed_by, machines};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Owner, StoreContent, UNIT, Unit};
@@ -13,7 +13,7 @@ use crate::topology::{Address, HostName, NodeClass};
 const JOIN_LIST: usize = 5;
 
 /// Returns the unit that runs the node of a host.
-fn running_unit(facts: &HostFacts) -> Option<&Unit> {
+pub(super) fn running_unit(facts: &HostFacts) -> Option<&Unit> {
     let machine = facts.machine.as_deref()?;
     let unit = machine.unit.known()?.as_ref().filter(|unit| unit.is_up())?;
     let mut processes = machine.processes.known().into_iter().flatten();
@@ -86,7 +86,11 @@ pub(super) fn owner(cx: &Context<'_>) -> Vec<Problem> {
             }
         })
     };
-    machines(cx).iter().filter(|new| !new.facts.by_service).filter_map(|new| problem(new.host)).collect()
+    machines(cx)
+        .iter()
+        .filter(|new| !new.facts.by_service && !is_installed_by(cx.request, new.facts))
+        .filter_map(|new| problem(new.host))
+        .collect()
 }
 
 pub(super) fn logout(cx: &Context<'_>) -> Vec<Problem> {

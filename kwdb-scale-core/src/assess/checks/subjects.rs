@@ -1,8 +1,10 @@
 //! The hosts and nodes that checks speak of.
 
 use crate::assess::Context;
-use crate::host_facts::{HostFacts, Machine};
+use crate::fact::Fact;
+use crate::host_facts::{HostFacts, Machine, Owner};
 use crate::observation::{Means, Node};
+use crate::request::Request;
 use crate::topology::HostName;
 
 /// What was found on the hosts that shall join, as far as they could be looked at.
@@ -25,6 +27,14 @@ pub(super) fn machines<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
         Some(Joining { host, facts, machine: facts.machine.as_deref()? })
     });
     all.collect()
+}
+
+/// Returns `true` if the request installs KWDB on this host. Checks that need the installation run before its first start.
+pub(crate) fn is_installed_by(request: &Request, facts: &HostFacts) -> bool {
+    request.operation.extra_options().install.is_some()
+        && facts.machine.as_deref().is_some_and(|machine| {
+            machine.unit == Fact::Known(None) && !matches!(machine.owner, Owner::Container { .. })
+        })
 }
 
 /// `node 4 at 10.0.0.4:26257`

@@ -71,6 +71,7 @@ fn question(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
         | Act::RestoreSetting { .. }
         | Act::WriteStartMode { .. }
         | Act::Enable { .. }
+        | Act::Install { .. }
         | Act::Certify { .. }
         | Act::RestoreCertificates { .. }
         | Act::CleanCertificates { .. } => None,

@@ -13,14 +13,15 @@ use super::super::nudge::Moving;
 use super::super::state::State;
 use super::super::work::{Joining, Moves, Started};
 use super::names::{names, verb};
-use super::started;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{ask, counted, health_queries, replicated, seen, trouble_and_short};
+use super::{install, started};
 use crate::assess::{FlagConflict, flag_conflicts};
 use crate::details::Details;
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, START_MODE, first_names};
 use crate::journal::{Act, ActResult, Record, StopReason};
+use crate::observation::full_survey;
 use crate::ports::{Readiness, StoreContent};
 use crate::rows::{NodeRow, Query};
 use crate::topology::{Address, HostName, NodeClass, NodeId, RangeId, StartMode};
@@ -34,6 +35,9 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
     }
     if work.inspects_host {
         first.extend(Details::QUERIES);
+        if state.ledger.plan.installation(host).is_some() && !state.ledger.attempted {
+            first.extend(Vec::from_iter(full_survey().into_iter().filter(|query| !first.contains(query))));
+        }
     }
     let mut look = ask(state, at, &first, &[Query::Liveness, Query::Nodes]);
     if work.reads_health
@@ -211,7 +215,10 @@ fn start(
         }];
         return Verdict::stop_with(reason, message, evidence, next);
     }
-    if let Some(verdict) = conflicting_flags(ctx, facts).or_else(|| super::streams::closed_gate(ctx)) {
+    if let Some(verdict) = conflicting_flags(ctx, facts)
+        .or_else(|| install::refusal(ctx, host))
+        .or_else(|| super::streams::closed_gate(ctx))
+    {
         return verdict;
     }
     verdict::attempt(ctx, act, &format!("starting the node on host {host}"))

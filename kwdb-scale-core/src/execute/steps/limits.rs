@@ -30,6 +30,8 @@ pub(in super::super) fn deadline(state: &State) -> SignedDuration {
         }
         Some(Step::Drain { .. }) => policy.stop_deadline.saturating_add(policy.act_deadline),
         Some(Step::Certify { .. } | Step::Mark { .. } | Step::Verify { .. }) => policy.join_deadline,
+        // Each of its actions has a deadline, and it waits only between the tries of one.
+        Some(Step::Install { .. }) => policy.empty_deadline,
         Some(Step::Enable { .. }) => policy.act_deadline.saturating_mul(8),
         Some(Step::SetSetting { .. } | Step::RestoreSetting { .. }) | None => {
             policy.act_deadline.saturating_mul(4)
@@ -43,6 +45,7 @@ pub(in super::super) fn act_deadline(state: &State, act: &Act) -> SignedDuration
     match act {
         Act::Drain { .. } | Act::Stop { .. } => policy.stop_deadline,
         Act::Start { .. } | Act::ClearData { .. } => policy.start_deadline,
+        Act::Install { .. } => policy.start_deadline.saturating_add(policy.act_deadline.saturating_mul(4)),
         Act::Certify { .. } | Act::RestoreCertificates { .. } | Act::CleanCertificates { .. } => {
             certify::deadline(&state.ledger)
         }

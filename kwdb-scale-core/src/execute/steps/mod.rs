@@ -9,6 +9,7 @@ mod emptiness;
 mod enable;
 mod gone;
 pub(super) mod guard;
+mod install;
 mod join;
 mod leave;
 pub(super) mod limits;
@@ -73,6 +74,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::Join { host, address, mode, join }), Work::Join(work)) => {
             join::judge(ctx, work, host, address, mode, join)
         }
+        (Some(Step::Install { host, installation }), _) => install::judge(ctx, host, installation),
         (Some(Step::Enable { host }), _) => enable::judge(ctx, host),
         (Some(Step::AwaitBalance), Work::Balance(work)) => balance::judge(ctx, work),
         (Some(Step::Mark { nodes }), Work::Gated(gate)) => leave::judge_mark(ctx, gate, nodes),

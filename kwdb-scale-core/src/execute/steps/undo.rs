@@ -12,7 +12,7 @@ use super::join::candidate;
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen, successor};
-use super::{certify, setting, stop};
+use super::{certify, install, setting, stop};
 use crate::journal::{Act, ActResult, Certification, Record, StopReason};
 use crate::plan::Step;
 use crate::rows::Query;
@@ -57,7 +57,9 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         }
         return verdict::attempt(ctx, Act::Recommission { nodes: set }, &format!("recommissioning {list}"));
     }
-    if let Some(verdict) = joined_and_died(ctx).or_else(|| certify::judge_undo(ctx)) {
+    if let Some(verdict) =
+        joined_and_died(ctx).or_else(|| certify::judge_undo(ctx)).or_else(|| install::judge_undo(ctx))
+    {
         return verdict;
     }
     for name in ctx.state.ledger.wanted_back().into_keys() {
@@ -267,6 +269,7 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
             certification.host
         ));
     }
+    lines.extend(install::summary(&state.ledger));
     let back = state.ledger.wanted_back();
     for (name, saved) in &back {
         let old = saved.old.as_deref().unwrap_or("what it was");

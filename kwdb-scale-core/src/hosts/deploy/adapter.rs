@@ -20,6 +20,7 @@ use crate::hosts::kwbase::{
     first_found, quote,
 };
 use crate::hosts::reply::{self, Reply};
+use crate::installation::{self, InstallHost};
 use crate::ports::{
     BegunMark, BegunWork, ClearData, Command, CommandEnd, DecommissionControl, DecommissionStatus, Detached,
     Gateway, HostFacts, HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState,
@@ -490,6 +491,18 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         deadline: Duration,
     ) -> Result<Vec<Fact<PortState>>, PortError> {
         self.kwbase.reach(host, to, deadline).await
+    }
+
+    async fn plan_install(
+        &self,
+        host: &HostName,
+        model: &HostName,
+    ) -> Result<installation::Installation, PortError> {
+        self.machines.plan_install(host, model).await
+    }
+
+    async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
+        self.machines.install(job).await
     }
 
     async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {

@@ -15,9 +15,11 @@ use crate::fact::Fact;
 use crate::hosts::command::{
     CommandError, CommandLine, HostError, KwbaseHost, StatusOptions, Wait, error, output, parse,
 };
+use crate::hosts::install::Installer;
 use crate::hosts::owner;
 use crate::hosts::probe::Also;
 use crate::hosts::probe::read::{self, RoundTrip};
+use crate::installation::{InstallHost, Installation};
 use crate::logout::Logout;
 use crate::ports::{
     BegunMark, BegunWork, ClearData, Clock, Command, CommandOutput, DecommissionControl, DecommissionStatus,
@@ -154,6 +156,20 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(crate) fn known(&self, name: &HostName) -> Result<&KwbaseHost, PortError> {
         let message = || format!("host {name} has no configuration for running kwbase; add one");
         self.hosts.get(name).ok_or_else(|| PortError::new(PortErrorKind::Config, message()))
+    }
+
+    fn installer(
+        &self,
+        host: &HostName,
+        model: &HostName,
+        deadline: Duration,
+    ) -> Result<Installer<'_, H>, PortError> {
+        Ok(Installer {
+            transport: &*self.transport,
+            host: self.known(host)?,
+            model: self.known(model)?,
+            deadline,
+        })
     }
 
     /// The host on which a command through `via` runs.
@@ -417,6 +433,14 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
         self.start_node(node).await
+    }
+
+    async fn plan_install(&self, host: &HostName, model: &HostName) -> Result<Installation, PortError> {
+        self.installer(host, model, LOOK)?.plan().await
+    }
+
+    async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
+        self.installer(&job.host, &job.installation.model, job.deadline)?.perform(job).await
     }
 
     async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {

@@ -54,15 +54,19 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Found) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
     found.machine.clashes = host.clashes(version);
     let listening = found.machine.ports.as_ref().map(|ports| listening(host.listening_addresses(), ports));
+    let stores = host.stores.iter().map(|store| format!("--store={}", store.value()));
+    let words: Vec<String> = [host.program.clone(), "start".to_owned()]
+        .into_iter()
+        .chain(stores)
+        .chain(host.start_options())
+        .collect();
     let (start_flags, placement) = if host.owner.is_service() {
-        (found.command.shared_flags(&host.program), Placement::of(&found.command.words))
+        // A unit that is yet to be installed gets the configured values.
+        (
+            found.command.shared_flags(&host.program),
+            Placement::of(&found.command.words).or_else(|| Placement::of(&words)),
+        )
     } else {
-        let stores = host.stores.iter().map(|store| format!("--store={}", store.value()));
-        let words: Vec<String> = [host.program.clone(), "start".to_owned()]
-            .into_iter()
-            .chain(stores)
-            .chain(host.start_options())
-            .collect();
         (SharedFlags::parse(&words), Placement::of(&words))
     };
     HostFacts {

@@ -25,6 +25,9 @@ if [ "$act" = look ]; then
   end
 fi
 if [ "$kind" = systemd ]; then
+  # The node may join from here on, so no undo may remove its installation: see install/target.sh.
+  record=/var/lib/kwdb-scale-install.${name%.service}
+  [ ! -e "$record" ] || $root rm -f -- "$record"
   said=$($root systemctl start "$name" 2>&1)
 else
   said=$($as "$engine" start "$name" 2>&1 </dev/null)

@@ -53,6 +53,18 @@ pub(super) const RULES: &[Rule] = &[
         "each cleared directory belongs to one node, and is renamed within its parent",
     ),
     rule(
+        "install-as-asked",
+        REQUEST,
+        install_as_asked,
+        "KWDB is installed only if asked, as a copy of another host, on a host that joins later",
+    ),
+    rule(
+        "enable-after-join",
+        FORMAT,
+        enable_after_join,
+        "a unit is enabled only right after its node has joined",
+    ),
+    rule(
         "join-list",
         JOIN,
         join_list,
@@ -264,6 +276,30 @@ fn clear_own_directories(case: &Case<'_>, report: &mut Report) {
                 report
                     .at(index, format!("{path} would be moved out of its parent directory, or onto itself"));
             }
+        }
+    }
+}
+
+fn install_as_asked(case: &Case<'_>, report: &mut Report) {
+    for (index, step) in case.steps() {
+        let Step::Install { host, installation } = step else { continue };
+        if case.plan.request.operation.extra_options().install.is_none() {
+            report.at(index, format!("KWDB is installed on host {host} unasked"));
+        }
+        if !case.joins().any(|join| join.host == host && join.index > index) {
+            report.at(index, format!("no node joins on host {host} afterwards"));
+        }
+        if installation.model == *host || !case.inventory().hosts.contains_key(&installation.model) {
+            report.at(index, format!("host {} cannot be the model", installation.model));
+        }
+    }
+}
+
+fn enable_after_join(case: &Case<'_>, report: &mut Report) {
+    for (index, step) in case.steps() {
+        let Step::Enable { host } = step else { continue };
+        if !case.joins().any(|join| join.host == host && join.index + 1 == index) {
+            report.at(index, format!("the unit on host {host} is enabled, but its node has not just joined"));
         }
     }
 }

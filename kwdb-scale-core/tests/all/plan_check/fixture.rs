@@ -618,3 +618,13 @@ pub(crate) fn all() -> Vec<(&'static str, World)> {
         ("reach_one_by_one", reach_one_by_one()),
     ]
 }
+
+/// Returns a step that installs one path of each kind on a host.
+pub(crate) fn install(on: u32) -> Step {
+    let kinds = serde_json::json!(["directory", "data_directory", {"program": {"bytes": 9, "mode": 493}}, {"link": {"target": "/a"}}, "configuration"]);
+    let paths = Vec::from_iter(
+        kinds.as_array().unwrap().iter().map(|kind| serde_json::json!({"path": "/opt/db", "kind": kind})),
+    );
+    let installation = serde_json::json!({"model": host(1), "user": "db", "group": "db", "home": "/home/db", "paths": paths});
+    Step::Install { host: host(on), installation: serde_json::from_value(installation).unwrap() }
+}

@@ -1,0 +1,73 @@
+//! Installs KWDB on a bare host, checks the result before the first start, and removes it in an undo.
+
+use super::verdict::{self, Ctx, Verdict};
+use crate::assess::{Severity, check_installed};
+use crate::installation::{InstallAction, Installation};
+use crate::journal::{Act, ActResult, Ledger, StopReason};
+use crate::topology::HostName;
+
+fn attempt(ctx: &Ctx<'_>, host: &HostName, action: InstallAction) -> Verdict {
+    verdict::attempt(ctx, Act::Install { host: host.clone(), action }, &format!("'{action}' on host {host}"))
+}
+
+/// A resumed step begins with the first action again. Files that are complete are not copied twice.
+pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installation) -> Verdict {
+    let next = match &ctx.state.ledger.last {
+        Some((Act::Install { action, .. }, ActResult::Done(_))) => {
+            // The failures of one action do not count against the next.
+            (ctx.state.pacing.tries, ctx.state.pacing.failing_since) = (0, None);
+            installation.actions().skip_while(|done| done != action).nth(1)
+        }
+        Some((Act::Install { action, .. }, _)) => Some(*action),
+        _ => installation.actions().next(),
+    };
+    match next {
+        Some(action) => attempt(ctx, host, action),
+        None => Verdict::Done(format!("KWDB is installed on {host}, as a copy of {}", installation.model)),
+    }
+}
+
+/// Returns a stop if a check refuses a host that the operation has installed. Needs a full survey, and the facts of the host.
+pub(super) fn refusal(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verdict> {
+    let plan = ctx.plan();
+    plan.installation(host).filter(|_| !ctx.state.ledger.attempted)?;
+    let findings = check_installed(ctx.obs, &ctx.details(), &plan.request, &plan.policy, host);
+    let (refusals, warnings): (Vec<_>, Vec<_>) =
+        findings.into_iter().partition(|finding| finding.severity == Severity::Refuse);
+    for warning in
+        warnings.iter().filter(|warning| plan.findings.iter().all(|known| known.check != warning.check))
+    {
+        ctx.note(warning.to_string());
+    }
+    let message = format!("{}; the node was not started", refusals.first()?.message);
+    let cures = refusals.iter().filter_map(|finding| finding.cure.clone()).collect();
+    Some(Verdict::stop_with(
+        StopReason::GateClosed,
+        message,
+        refusals.iter().map(ToString::to_string).collect(),
+        cures,
+    ))
+}
+
+/// Removes an installation whose node was never started. Returns `None` if there is none left.
+pub(super) fn judge_undo(ctx: &Ctx<'_>) -> Option<Verdict> {
+    let ledger = &ctx.state.ledger;
+    let (host, _) = ledger
+        .installed
+        .iter()
+        .find(|(host, removal)| removal.is_none() && !ledger.started.contains(*host))?;
+    Some(attempt(ctx, host, InstallAction::Remove))
+}
+
+/// Says what an undo has done with each installation.
+pub(super) fn summary(ledger: &Ledger) -> impl Iterator<Item = String> {
+    ledger.installed.iter().map(|(host, removal)| {
+        removal.clone().unwrap_or_else(|| {
+            let listing = ledger.plan.installation(host).map(Installation::listing).unwrap_or_default();
+            format!(
+                "KWDB stays installed on host {host}, because its node was started ({})",
+                listing.join("; ")
+            )
+        })
+    })
+}

@@ -1,0 +1,114 @@
+//! The installation of a member, as `model.sh` reports it.
+
+use crate::hosts::reply::{Reply, keyed};
+
+pub(super) const SCRIPT: &str = include_str!("model.sh");
+
+/// A text file.
+#[derive(Clone)]
+pub(super) struct Text {
+    pub(super) path: String,
+    pub(super) mode: u32,
+    pub(super) text: String,
+}
+
+/// A unit with its account.
+#[derive(Clone, Default)]
+pub(super) struct Service {
+    /// The unit's file, then its drop-ins.
+    pub(super) units: Vec<Text>,
+    pub(super) environments: Vec<Text>,
+    pub(super) user: String,
+    pub(super) group: String,
+    pub(super) home: String,
+}
+
+/// The files that belong to a program.
+#[derive(Clone, Default)]
+pub(super) struct Files {
+    /// Path, permission bits and size.
+    pub(super) programs: Vec<(String, u32, u64)>,
+    /// Links beside the programs, with the paths that they finally lead to.
+    pub(super) links: Vec<(String, String)>,
+    /// Links in the system's directories that may lead to a program or script.
+    pub(super) system_links: Vec<(String, String)>,
+    /// Directories of the programs that `ld.so.conf` names.
+    pub(super) library_path: Vec<String>,
+    /// Helper scripts, and the installer's records.
+    pub(super) texts: Vec<Text>,
+    /// The directory of the programs, unless other software shares it.
+    pub(super) top: Option<String>,
+}
+
+fn mode(octal: &str) -> Option<u32> {
+    u32::from_str_radix(octal, 8).ok()
+}
+
+fn text(head: &str, text: Option<&str>) -> Option<Text> {
+    let (bits, path) = head.split_once(' ')?;
+    Some(Text { path: path.to_owned(), mode: mode(bits)?, text: text?.to_owned() })
+}
+
+const MALFORMED: &str = "its reply cannot be parsed";
+
+impl Service {
+    pub(super) fn parse(reply: &Reply<'_>) -> Result<Self, String> {
+        let mut service = Self::default();
+        let mut items = reply.items().iter().copied();
+        while let Some(item) = items.next() {
+            match (item.split_at_checked(1), keyed(item)) {
+                (Some(("U", head)), _) => service.units.push(text(head, items.next()).ok_or(MALFORMED)?),
+                (Some(("V", head)), _) => {
+                    service.environments.push(text(head, items.next()).ok_or(MALFORMED)?)
+                }
+                (_, Some(("user", name))) => name.clone_into(&mut service.user),
+                (_, Some(("group", name))) => name.clone_into(&mut service.group),
+                (_, Some(("home", path))) => path.clone_into(&mut service.home),
+                _ => {}
+            }
+        }
+        Ok(service)
+    }
+}
+
+impl Files {
+    pub(super) fn parse(reply: &Reply<'_>) -> Result<Self, String> {
+        let (mut files, mut real_top) = (Self::default(), None);
+        let mut items = reply.items().iter().copied();
+        while let Some(item) = items.next() {
+            match (item.split_at_checked(1), keyed(item)) {
+                (Some(("F", file)), _) => {
+                    let mut fields = file.splitn(3, ' ');
+                    let (bits, bytes) =
+                        (fields.next().and_then(mode), fields.next().and_then(|bytes| bytes.parse().ok()));
+                    let ((bits, bytes), path) = bits.zip(bytes).zip(fields.next()).ok_or(MALFORMED)?;
+                    files.programs.push((path.to_owned(), bits, bytes));
+                }
+                (Some(("L", path)), _) => {
+                    files.links.push((path.to_owned(), items.next().ok_or(MALFORMED)?.to_owned()))
+                }
+                (Some(("S", path)), _) => {
+                    files.system_links.push((path.to_owned(), items.next().ok_or(MALFORMED)?.to_owned()))
+                }
+                (Some(("N", path)), _) => files.library_path.push(path.trim().to_owned()),
+                (Some(("T", head)), _) => files.texts.push(text(head, items.next()).ok_or(MALFORMED)?),
+                (Some(("B", path)), _) => return Err(format!("{path} is a device")),
+                (Some(("R", path)), _) => {
+                    return Err(format!("{path} cannot be read; set sudo = true for the host"));
+                }
+                (_, Some(("top", path))) => files.top = Some(path.to_owned()),
+                (_, Some(("real-top", path))) => real_top = Some(format!("{path}/")),
+                _ => {}
+            }
+        }
+        // The directory may itself be a link. Its copy is a directory of that name.
+        if let Some((top, real_top)) = files.top.as_ref().zip(real_top) {
+            for (_, target) in &mut files.links {
+                if let Some(below) = target.strip_prefix(&real_top) {
+                    *target = format!("{top}/{below}");
+                }
+            }
+        }
+        Ok(files)
+    }
+}

@@ -1,0 +1,74 @@
+# Reads the installation of a member. The first argument selects what is read.
+PATH=$PATH:/usr/sbin:/sbin
+fail() { printf '%s\n' "$1" >&2; exit 1; }
+readable() { [ -r "$1" ] || fail "$1 cannot be read; set sudo = true for the host"; }
+text() { readable "$2"; emit "$1$(stat -L -c %a -- "$2") $2"; tr -d '\000' <"$2"; printf '\0'; }
+verb=$1
+shift
+case $verb in
+service)
+  show() { systemctl show -p "$1" -- "$unit" | sed -n "s/^$1=//p"; }
+  unit=$1
+  [ "$(show NeedDaemonReload)" != yes ] || fail "$unit was changed on disk; run systemctl daemon-reload"
+  [ -n "$(show FragmentPath)" ] || fail "there is no unit $unit"
+  text U "$(show FragmentPath)"
+  # Drop-ins for all services belong to the system.
+  for path in $(show DropInPaths); do case $path in */"$(show Id)".d/*) text U "$path" ;; esac; done
+  for path in $(show EnvironmentFiles | sed 's/ (ignore_errors=[a-z]*)$//'); do
+    if [ -e "$path" ]; then text V "$path"; elif [ -d "${path%/*}" ] && [ ! -x "${path%/*}" ]; then readable "$path"; fi
+  done
+  user=$(show User) group=$(show Group)
+  emit "Kuser $(id -un -- "${user:-0}")"
+  emit "Kgroup $(getent group "${group:-$(id -g -- "${user:-0}")}" | cut -d: -f1)"
+  emit "Khome $(getent passwd "${user:-0}" | cut -d: -f6)"
+  ;;
+files)
+  # Then the user's home and the node's data directories.
+  named=$1 home=$2 program=$1
+  shift 2
+  [ ! -L "$named" ] || { program=$(readlink -f -- "$named"); emit "L$named"; emit "$program"; }
+  bin=${program%/*}
+  top=${bin%/bin}
+  # Directories with data or secrets, and files that are logs, keys, archives, dumps or copies.
+  count=$#
+  for path; do set -- "$@" -path "${path%/}" -o; done
+  shift "$count"
+  for name in log logs certs data 'kwbase-data*' 'backup*' extern .ssh '*.log' '*.log.*' '*.out' '*.key' '*.pk8' '*.pem' '*.p12' \
+    '*.pfx' '*.jks' '*.crt' '*.tar' '*.tar.*' '*.tgz' '*.gz' '*.zip' '*.deb' '*.rpm' '*.sql' '*.csv' '*.bak' '*~' '*_history' \
+    core 'core.[0-9]*' 'core-*' deploy.cfg; do
+    set -- "$@" -iname "$name" -o
+  done
+  set -- \( "$@" -type d -exec test -e {}/CURRENT -o -e {}/kwbase.start_mode \; \) -prune -o \
+    -type f -size -128 -exec grep -qIs -e '^-----BEGIN .*PRIVATE KEY' {} \; -o \
+    -type f -name 'kw-*.sh' -o \
+    -type f ! -readable -printf 'R%p\0' -o -type f -printf 'F%m %s %p\0' -o \( -type b -o -type c \) -printf 'B%p\0' -o \
+    -type l -printf 'L%p\0' -exec readlink -mz {} \;
+  case $top in
+  '' | /usr | /usr/local | /opt | /srv | /root | "$home")
+    # Other software shares this directory.
+    for path in "$program" "$top"/lib/libkwdbts2.so "$top"/lib/libcommon.so; do [ ! -e "$path" ] || find "$path" "$@" || exit 1; done
+    ;;
+  *)
+    find -H "$top" -mindepth 1 "$@" || fail "$top cannot be read; set sudo = true for the host"
+    emit "Ktop $top"
+    emit "Kreal-top $(readlink -f -- "$top")"
+    grep -hs "^$top/" /etc/ld.so.conf.d/*.conf | while IFS= read -r path; do emit "N$path"; done
+    ;;
+  esac
+  find /usr/bin /usr/local/bin /usr/lib /usr/lib64 -maxdepth 1 -type l \( -lname "$bin/*" -o -lname "$top/lib*" \
+    -o -lname '/etc/kaiwudb/*' \) -printf 'S%p\0%l\0' 2>/dev/null
+  [ ! -d /etc/kaiwudb ] || [ -x /etc/kaiwudb ] || readable /etc/kaiwudb/info
+  for path in "$bin"/kw-*.sh /etc/kaiwudb/script/*.sh /etc/kaiwudb/info/* /etc/kaiwudb/info/.version; do
+    [ ! -f "$path" ] || text T "$path"
+  done
+  ;;
+chunk)
+  # A failure shows in the length.
+  dd if="$1" iflag=nofollow,fullblock bs="$2" skip="$3" count=1 status=none | base64 -w0
+  exit
+  ;;
+sum)
+  for path; do sum=$(sha256sum <"$path") || exit 1; emit "H${sum%% *}"; done
+  ;;
+esac
+emit E

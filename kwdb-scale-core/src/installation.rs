@@ -1,0 +1,187 @@
+//! The installation of KWDB on a bare host, as a copy of a member's.
+//!
+//! An [`Installation`] lists what will be created, and never the contents of a file. It is carried out in several
+//! [actions](InstallAction), so that each is short and can be repeated after a crash.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::topology::{Address, HostName};
+
+/// Programs are copied in chunks of this size.
+pub(crate) const CHUNK: u64 = 4 << 20;
+/// Number of chunks that one action copies.
+const CHUNKS_PER_ACTION: usize = 16;
+
+/// The account and the paths that an installation creates on a host.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Installation {
+    /// The member that is copied.
+    pub model: HostName,
+    /// The user that runs the node.
+    pub user: String,
+    /// The user's group.
+    pub group: String,
+    /// The user's home directory, or `None` if the user exists already.
+    pub home: Option<String>,
+    /// The paths, parents first.
+    pub paths: Vec<NewPath>,
+}
+
+/// A path that an [`Installation`] creates.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct NewPath {
+    /// The absolute path.
+    pub path: String,
+    /// The kind of file.
+    pub kind: PathKind,
+}
+
+/// The kinds of [`NewPath`]. All but [`DataDirectory`](Self::DataDirectory) belong to root.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum PathKind {
+    /// A directory.
+    Directory,
+    /// A directory of the node's user. If it exists and is empty, only its owner changes.
+    DataDirectory,
+    /// A program or library, which is copied unchanged.
+    Program {
+        /// Its size.
+        bytes: u64,
+        /// Its permission bits.
+        mode: u32,
+    },
+    /// A symbolic link.
+    Link {
+        /// The text of the link.
+        target: String,
+    },
+    /// A unit, script or configuration file, which is adapted to the host.
+    Configuration,
+}
+
+/// One action of an [`Installation`].
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum InstallAction {
+    /// Create the user and the directories.
+    Account,
+    /// Copy a part of the programs. A file is verified and put in place by the part that has its end.
+    Programs {
+        /// The number of the part, from 1.
+        part: usize,
+        /// The number of parts.
+        of: usize,
+    },
+    /// Create the links, try the program, and write the configuration. The unit is written last.
+    Service,
+    /// Remove what the other actions have created.
+    Remove,
+}
+
+/// A request to perform one action of an installation.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct InstallHost {
+    /// The host.
+    pub host: HostName,
+    /// The installation, as it was planned.
+    pub installation: Installation,
+    /// The action.
+    pub action: InstallAction,
+    /// The members that the node will join.
+    pub join: Vec<Address>,
+    /// Time limit.
+    pub deadline: Duration,
+}
+
+/// Up to [`CHUNK`] bytes of a program.
+#[derive(Clone, Copy)]
+pub(crate) struct Chunk<'a> {
+    pub(crate) path: &'a str,
+    /// The size of the whole file.
+    pub(crate) bytes: u64,
+    pub(crate) mode: u32,
+    pub(crate) index: u64,
+}
+
+impl Chunk<'_> {
+    pub(crate) fn is_last(&self) -> bool {
+        (self.index + 1).saturating_mul(CHUNK) >= self.bytes
+    }
+}
+
+impl Installation {
+    fn chunks(&self) -> impl Iterator<Item = Chunk<'_>> {
+        let programs = self.paths.iter().filter_map(|new| match new.kind {
+            PathKind::Program { bytes, mode } => Some((new.path.as_str(), bytes, mode)),
+            _ => None,
+        });
+        programs.flat_map(|(path, bytes, mode)| {
+            (0..bytes.div_ceil(CHUNK).max(1)).map(move |index| Chunk { path, bytes, mode, index })
+        })
+    }
+
+    /// Returns the chunks of one [`InstallAction::Programs`].
+    pub(crate) fn part(&self, part: usize) -> Vec<Chunk<'_>> {
+        self.chunks()
+            .skip(part.saturating_sub(1).saturating_mul(CHUNKS_PER_ACTION))
+            .take(CHUNKS_PER_ACTION)
+            .collect()
+    }
+
+    /// Returns the actions in order.
+    pub(crate) fn actions(&self) -> impl Iterator<Item = InstallAction> {
+        let of = self.chunks().count().div_ceil(CHUNKS_PER_ACTION);
+        let programs = (1..=of).map(move |part| InstallAction::Programs { part, of });
+        [InstallAction::Account].into_iter().chain(programs).chain([InstallAction::Service])
+    }
+
+    /// Lists what is created, one kind a line. The programs of a directory are counted if they are many.
+    pub(crate) fn listing(&self) -> Vec<String> {
+        const NAMED: usize = 12;
+        let of = |is_it: fn(&PathKind) -> bool| {
+            Vec::from_iter(self.paths.iter().filter(|new| is_it(&new.kind)).map(|new| new.path.as_str()))
+        };
+        let mut lines = Vec::from_iter(
+            self.home.as_ref().map(|_| format!("user {}, without a login or sudo", self.user)),
+        );
+        let mebibytes =
+            self.chunks().filter(Chunk::is_last).map(|chunk| chunk.bytes).sum::<u64>().div_ceil(1 << 20);
+        for (title, paths) in [
+            (format!("directories of {}", self.user), of(|kind| *kind == PathKind::DataDirectory)),
+            ("directories".to_owned(), of(|kind| *kind == PathKind::Directory)),
+            (format!("programs ({mebibytes} MiB)"), of(|kind| matches!(kind, PathKind::Program { .. }))),
+            ("links".to_owned(), of(|kind| matches!(kind, PathKind::Link { .. }))),
+            ("configuration".to_owned(), of(|kind| *kind == PathKind::Configuration)),
+        ] {
+            let named = Vec::from_iter(paths.iter().copied().take(NAMED)).join(", ");
+            match paths.len() {
+                0 => {}
+                1..=NAMED => lines.push(format!("{title}: {named}")),
+                all => lines
+                    .push(format!("{title}: {named} and {} more, which the plan's file lists", all - NAMED)),
+            }
+        }
+        lines
+    }
+}
+
+/// Describes the action, such as `copy programs (2 of 5)`.
+impl fmt::Display for InstallAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Account => f.write_str("create the user and the directories"),
+            Self::Programs { part, of } => write!(f, "copy programs ({part} of {of})"),
+            Self::Service => f.write_str("set up the service"),
+            Self::Remove => f.write_str("remove the installation"),
+        }
+    }
+}
