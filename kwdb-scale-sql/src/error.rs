@@ -15,6 +15,9 @@ pub(crate) struct Peer<'a> {
     pub(crate) secure: bool,
 }
 
+const CLOSED: &str =
+    "the node closed the connection during log-in (with --sql-addr, this may be its RPC port)";
+
 impl Peer<'_> {
     pub(crate) fn error(&self, kind: PortErrorKind, what: impl AsRef<str>) -> PortError {
         let line = what.as_ref().split_whitespace().collect::<Vec<_>>().join(" ");
@@ -75,9 +78,7 @@ impl Peer<'_> {
             return self.error(PortErrorKind::Tls, format!("TLS failed: {causes}")).with_source(error);
         }
         match cause::<io::Error>(&error) {
-            Some(io) if is_loss(io) => {
-                self.error(PortErrorKind::ConnectionLost, "the node closed the connection during log-in")
-            }
+            Some(io) if is_loss(io) => self.error(PortErrorKind::ConnectionLost, CLOSED),
             Some(io) if causes.contains("error connecting") => {
                 let why = match io.kind() {
                     io::ErrorKind::TimedOut => "no answer in time".to_owned(),
@@ -86,9 +87,7 @@ impl Peer<'_> {
                 let text = format!("cannot connect: {why} (is the node up, and is this its SQL address?)");
                 self.error(PortErrorKind::Unreachable, text)
             }
-            _ if error.is_closed() => {
-                self.error(PortErrorKind::ConnectionLost, "the node closed the connection during log-in")
-            }
+            _ if error.is_closed() => self.error(PortErrorKind::ConnectionLost, CLOSED),
             Some(io) if io.kind() == io::ErrorKind::InvalidInput => {
                 let text = format!("the answer is not that of an SQL port: {io}");
                 self.error(PortErrorKind::Malformed, text)

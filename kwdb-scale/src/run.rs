@@ -598,7 +598,8 @@ enum TakeUp {
 }
 
 fn damaged(journal: &Damaged) -> Error {
-    let error = PortError::new(PortErrorKind::Malformed, journal.why.clone());
+    const CURE: &str = "check by hand what its operation has changed, then move the journal elsewhere";
+    let error = PortError::new(PortErrorKind::Malformed, format!("{}; {CURE}", journal.why));
     Error::port(format!("the journal {}", journal.id), error)
 }
 

@@ -292,8 +292,16 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
     let limit = limit.saturating_add(steps::begun::patience(state));
     if at >= later(entered, limit) {
         let message = format!("timed out after {limit:#} while waiting for {waiting_for}");
-        let evidence = if let Work::Join(work) = &state.work { work.started.log.clone() } else { Vec::new() };
-        return stop(state, Stopped { evidence, ..Stopped::new(StopReason::Deadline, message) }, effects);
+        let mut stopped = Stopped::new(StopReason::Deadline, message);
+        if let (Work::Join(work), Some(Step::Join { host, .. })) = (&state.work, state.step_at_hand())
+            && !work.started.log.is_empty()
+        {
+            stopped.evidence.clone_from(&work.started.log);
+            stopped.next.push(format!(
+                "read logs/kwbase.log in the first store on host {host}, and fix the cause; to undo the operation, stop that node first"
+            ));
+        }
+        return stop(state, stopped, effects);
     }
     // Scans of the meta ranges take at most a tenth of the time. A drain spaces its scans by itself, so that its
     // cheap questions are asked more often; and when it ends soon that is noticed soon.

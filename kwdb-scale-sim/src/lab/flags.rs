@@ -34,6 +34,9 @@ pub(super) fn validate(options: &LabOptions, flags: &[String]) -> Result<(), Lab
             }
             _ if RESERVED.contains(&name) => ("is set by the lab", "leave it out"),
             "--sql-addr" if value != "{sql}" => ("needs a free port for each node", "write --sql-addr={sql}"),
+            "--sql-addr" if options.nodes > 10 && matches!(options.hosts, Hosts::Processes) => {
+                ("leaves ports for only 10 hosts", "make a smaller lab, or one with --hosts netns")
+            }
             "--store" | "--ts-store" if !StoreSpec::from_flag(value).path.starts_with("{dir}/") => {
                 ("needs a directory for each node", "begin its path with {dir}/")
             }

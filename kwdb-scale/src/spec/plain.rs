@@ -181,6 +181,8 @@ fn neither(message: &str, line: &str) -> Option<String> {
 /// The known name that was probably meant.
 pub(crate) fn meant<'a>(unknown: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let distance = |name: &&str| strsim::damerau_levenshtein(&unknown.to_lowercase(), name);
+    // The distance takes long to compute for a huge name.
+    let known = known.filter(|name| unknown.len() <= name.len() + 4 * NEAR);
     known.min_by_key(distance).filter(|name| distance(name) <= NEAR)
 }
 

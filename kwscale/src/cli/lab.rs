@@ -59,7 +59,7 @@ pub(crate) struct UpArgs {
     pub(crate) stores_per_node: u32,
     /// Start every node with this flag of kwbase too, such as --flag=--max-offset=1s. May be repeated.
     ///
-    /// In its value, {n} is the number of the host, {dir} the host's own directory, and {sql} a free address for --sql-addr. --store
+    /// In its value, {dir} is the host's own directory, {sql} a free address for --sql-addr, and n in such braces the host's number. --store
     /// replaces the default stores.
     #[arg(long = "flag", value_name = "FLAG", allow_hyphen_values = true)]
     pub(crate) flags: Vec<String>,

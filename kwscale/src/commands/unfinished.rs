@@ -188,17 +188,22 @@ impl<'a> Survey<'a> {
 
     /// Says what has not ended, before another operation begins.
     pub(crate) fn warn(&self, ui: &Ui) {
-        self.warn_but(ui, None);
+        // A damaged journal that may be the newest is reported as an error instead.
+        if self.newest().is_ok() {
+            self.warn_but(ui, None);
+        }
+    }
+
+    /// Names the journals that cannot be read.
+    pub(crate) fn warn_of_damage(&self, ui: &Ui) {
+        for journal in self.history.damaged() {
+            ui.say(format_args!("warning: {}", damage(journal)));
+        }
     }
 
     /// The same, but for one that was told already.
     pub(crate) fn warn_but(&self, ui: &Ui, told: Option<&Past>) {
-        // One that may be the newest is an error, and told as that.
-        if self.newest().is_ok() {
-            for journal in self.history.damaged() {
-                ui.say(format_args!("warning: {}", damage(journal)));
-            }
-        }
+        self.warn_of_damage(ui);
         for text in self.texts_but(told) {
             ui.say(format_args!("warning: {text}\n  to silence this warning, move its journal elsewhere"));
         }

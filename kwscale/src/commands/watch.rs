@@ -57,6 +57,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
     if args.events.is_none() {
         record.survey.ask(&cluster).await;
     }
+    record.survey.warn_of_damage(ui);
     let past = match &last {
         Some(last) => record.survey.history.get(&last.id),
         None => record.last(),
