@@ -1,7 +1,7 @@
 //! One host, from what the cluster tells of its node and from the command that started it.
 
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::host_facts::{NodeProcess, UNIT};
+use kwdb_scale_core::host_facts::{CertificateDirectory, NodeProcess, UNIT};
 use kwdb_scale_core::kwbase::{PORT, PROGRAM, PROGRAM_IN_CONTAINER, StoreSpec};
 use kwdb_scale_core::observation::Node;
 use kwdb_scale_core::ports::HostFacts;
@@ -9,7 +9,7 @@ use kwdb_scale_core::start_command::{BACKGROUND, StartCommand};
 use kwdb_scale_core::topology::{Address, HostName, Locality, NodeClass};
 
 use super::text;
-use crate::spec::{HostSpec, OwnerKind, Transport};
+use crate::spec::{HostSpec, OwnerKind, Sudo, Transport};
 
 /// Flags that were meant for that one start.
 const ONCE: [&str; 6] = [
@@ -30,6 +30,8 @@ pub(super) struct Found {
     pub(super) host: HostSpec,
     /// Lines for a person, without the sign of a comment.
     pub(super) notes: Vec<String>,
+    /// The path of the CA's key, if commands on the host can read one.
+    pub(super) ca_key: Option<String>,
     is_contained: bool,
 }
 
@@ -63,6 +65,13 @@ fn keeper(facts: &HostFacts, address: &Address) -> Option<Keeper> {
     })
 }
 
+/// Returns `true` if the login is not root, and may use sudo without a password.
+pub(super) fn needs_sudo(facts: &HostFacts) -> bool {
+    facts.machine.as_deref().is_some_and(|machine| {
+        machine.sudo == Fact::Known(true) && machine.user.known().is_some_and(|user| user != "root")
+    })
+}
+
 /// A comment that becomes a setting when its sign is taken away.
 fn line(setting: &str, why: &str) -> String {
     format!("{setting}  # {}", why.replace(char::is_control, " "))
@@ -85,6 +94,7 @@ impl Found {
                 ..HostSpec::default()
             },
             notes: Vec::new(),
+            ca_key: None,
             is_contained: false,
         };
         if is_here {
@@ -115,8 +125,43 @@ impl Found {
                 found.host.locality = locality.cloned();
             }
         }
+        facts.and_then(Fact::known).into_iter().for_each(|facts| found.inspected(facts));
         found.fit_addresses(address, node.sql_address.known());
         Some(found)
+    }
+
+    /// Takes over what the inspection of the host shows, other than the node's owner.
+    fn inspected(&mut self, facts: &HostFacts) {
+        let Some(machine) = facts.machine.as_deref() else { return };
+        if self.host.transport == Some(Transport::Ssh) {
+            if needs_sudo(facts) {
+                self.host.sudo = Some(Sudo::Root(true));
+            } else if machine.user != Fact::Known("root".to_owned()) {
+                self.notes.push(line(
+                    "sudo = true",
+                    "sudo is missing or needs a password: add sudo_password_file to [ssh]",
+                ));
+            }
+        }
+        let has_key = |dir: &&CertificateDirectory| {
+            dir.files.iter().any(|file| file.name == "ca.key" && matches!(file.sha256, Some(Fact::Known(_))))
+        };
+        self.ca_key = machine
+            .certificates
+            .known()
+            .and_then(Option::as_ref)
+            .filter(has_key)
+            .map(|dir| format!("{}/ca.key", dir.path));
+        if let Some((directory, _)) =
+            machine.deploy_scripts.known().and_then(|scripts| scripts.first()?.rsplit_once('/'))
+        {
+            self.notes
+                .push(line("method = \"deploy.sh\"", "optional, in place of owner: see docs/deploy-sh.md"));
+            self.notes.push(format!(
+                "install_dir = {}",
+                toml::Value::from(directory.replace(char::is_control, " "))
+            ));
+        }
     }
 
     /// Two descriptions of one address would be refused.

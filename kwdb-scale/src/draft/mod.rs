@@ -19,7 +19,7 @@ use toml::Table;
 use crate::builder::ClusterBuilder;
 use crate::described::resolve;
 use crate::error::Error;
-use crate::spec::{ClusterSpec, HostSpec};
+use crate::spec::{CertificatesSpec, ClusterSpec, HostSpec, Sudo, Transport};
 use host::Found;
 
 /// For the look at one host.
@@ -74,8 +74,29 @@ impl ClusterBuilder {
             }
         }
         let is_here = |address: &Address| here.contains(address);
-        let draft = Draft::of(spec.clone(), &observation, &commands, is_here);
-        observation.hosts = look(hosts.with_spec(draft.into_spec())).await;
+        let mut first = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
+        observation.hosts = look(hosts.clone().with_spec(first.clone())).await;
+        // The CA's key is readable only with sudo.
+        first.host.retain(|host| {
+            host.name
+                .as_ref()
+                .and_then(|name| observation.hosts.get(name)?.known())
+                .is_some_and(host::needs_sudo)
+        });
+        first.defaults.sudo = Some(Sudo::Root(true));
+        if first.cluster.secure && !first.host.is_empty() {
+            for (name, as_root) in look(hosts.with_spec(first)).await {
+                let certificates = as_root
+                    .known()
+                    .and_then(|facts| facts.machine.as_deref())
+                    .map(|machine| &machine.certificates);
+                if let (Some(Fact::Known(facts)), Some(certificates)) =
+                    (observation.hosts.get_mut(&name), certificates)
+                {
+                    facts.machine.iter_mut().for_each(|machine| machine.certificates = certificates.clone());
+                }
+            }
+        }
         Ok(Draft::of(spec, &observation, &commands, is_here))
     }
 }
@@ -120,12 +141,14 @@ impl Draft {
         let nodes: Vec<&Node> =
             observation.nodes.values().filter(|node| node.class != NodeClass::Removed).collect();
         let names = names(&nodes);
+        let machine_names = machine_names(&names, observation);
         let (mut found, mut lost) = (Vec::new(), Vec::new());
         for node in nodes {
             let command = commands.iter().find(|command| command.node_id == node.id);
             let name = names.get(&node.id).cloned().unwrap_or_else(|| by_id(node.id));
             let is_here = node.address.known().is_some_and(&is_here);
             let facts = observation.hosts.get(&name);
+            let name = machine_names.get(&node.id).cloned().unwrap_or(name);
             match Found::of(name, node, command, facts, is_here) {
                 // A new node may have the address of one that is dead.
                 Some(host) if found.iter().any(|other: &Found| other.has_address_of(&host)) => {
@@ -142,6 +165,17 @@ impl Draft {
         }
         head.push("Review the lines that begin with #: those values could not be determined.".to_owned());
         head.extend(lost.iter().map(|id| format!("{id} is left out: it has no address of its own")));
+        if spec.cluster.certs.is_some() && spec.certificates.is_none() {
+            spec.certificates = found.iter().find_map(|found| {
+                Some(CertificatesSpec {
+                    ca_host: found.host.name.clone(),
+                    ca_key: found.ca_key.clone()?.into(),
+                    ..CertificatesSpec::default()
+                })
+            });
+            let missing = "No readable ca.key was found. To issue certificates for new nodes, add [certificates] with ca_host and ca_key.";
+            head.extend(spec.certificates.is_none().then(|| missing.to_owned()));
+        }
         // Those of all hosts, which follow the members.
         spec.cluster.seeds = None;
         let shared =
@@ -207,16 +241,33 @@ fn by_id(id: NodeId) -> HostName {
     HostName::new(format!("n{}", id.0))
 }
 
+/// Returns the names that the machines give themselves. A host keeps its name in `names` if its machine's is unknown or taken.
+fn machine_names(
+    names: &BTreeMap<NodeId, HostName>,
+    observation: &Observation,
+) -> BTreeMap<NodeId, HostName> {
+    let own =
+        |name: &HostName| label(observation.hosts.get(name)?.known()?.machine_name()?).map(HostName::new);
+    let wanted: Vec<HostName> =
+        names.values().map(|name| own(name).unwrap_or_else(|| name.clone())).collect();
+    let is_unique = |name: &HostName| wanted.iter().filter(|other| *other == name).count() == 1;
+    let is_free = |id: &NodeId, name: &HostName| names.iter().all(|(other, old)| other == id || old != name);
+    let all = names.keys().zip(&wanted).filter(|(id, name)| is_unique(name) && is_free(id, name));
+    all.map(|(id, name)| (*id, name.clone())).collect()
+}
+
+/// Returns the first label of a DNS name, if it can name a host.
+fn label(name: &str) -> Option<String> {
+    let label = name.split('.').next()?.to_ascii_lowercase();
+    let is_name = name.parse::<IpAddr>().is_err() && label != "localhost";
+    let is_word = label.starts_with(|c: char| c.is_ascii_alphabetic())
+        && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+    (is_name && is_word).then_some(label)
+}
+
 /// What people call the hosts: by the first part of their names where all have names that differ there, else `n` and the node's id.
 fn names(nodes: &[&Node]) -> BTreeMap<NodeId, HostName> {
-    let label = |node: &&Node| {
-        let host = node.address.known()?.host();
-        let label = host.split('.').next()?.to_ascii_lowercase();
-        let is_name = host.parse::<IpAddr>().is_err() && label != "localhost";
-        let is_word = label.starts_with(|c: char| c.is_ascii_alphabetic())
-            && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
-        (is_name && is_word).then_some(label)
-    };
+    let label = |node: &&Node| label(node.address.known()?.host());
     let labels: BTreeSet<String> = nodes.iter().filter_map(label).collect();
     if labels.len() < nodes.len() {
         return nodes.iter().map(|node| (node.id, by_id(node.id))).collect();
@@ -228,7 +279,7 @@ fn names(nodes: &[&Node]) -> BTreeMap<NodeId, HostName> {
 fn with_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
     let mut tables: Vec<Table> = hosts.iter().map(|host| Table::try_from(host).unwrap_or_default()).collect();
     let mut defaults = Table::new();
-    for (key, _) in tables.first().cloned().unwrap_or_default() {
+    for key in BTreeSet::from_iter(tables.iter().flat_map(Table::keys).cloned()) {
         let values: Vec<toml::Value> = tables.iter().filter_map(|table| table.get(&key).cloned()).collect();
         let count = |value: &toml::Value| values.iter().filter(|other| *other == value).count();
         let Some(most) = values.iter().max_by_key(|value| count(value)).filter(|value| count(value) > 1)
@@ -237,7 +288,10 @@ fn with_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
         };
         // Those of the environment are added to the host's.
         let is_alike = key != "env" || count(most) == tables.len();
-        if values.len() == tables.len() && is_alike {
+        // Hosts without SSH ignore a default for sudo.
+        let concerned =
+            hosts.iter().filter(|host| key != "sudo" || host.transport == Some(Transport::Ssh)).count();
+        if values.len() == concerned && is_alike {
             for table in tables.iter_mut().filter(|table| table.get(&key) == Some(most)) {
                 table.remove(&key);
             }

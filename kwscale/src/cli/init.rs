@@ -9,8 +9,8 @@ use kwdb_scale_core::topology::Address;
 /// What `init` takes.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The file is written to --cluster, and an existing file is never overwritten. If all hosts have DNS names, each is named after its \
-first label (db1.example.com becomes db1). Otherwise they are named n1, n2 and so on, by node id.
+The file is written to --cluster, and an existing file is never overwritten. The hosts are inspected for their \
+names, sudo, units and the CA's key. A host without a name of its own is called n1, n2 and so on, by node id.
 
 A secure cluster:
   kwscale init --seed db1:26257 --certs /etc/kaiwudb/certs
