@@ -161,7 +161,8 @@ pub fn check_configuration(obs: &Observation, details: &Details, request: &Reque
     checks.flat_map(|check| check.run(&context)).map(|(finding, _)| finding).collect()
 }
 
-/// Runs the checks of a new host again, after it was installed and got its certificates. Returns the refusals and warnings.
+/// Runs the checks of a new host again, after it was installed and got its certificates. Returns the refusals, and the warnings
+/// that planning could not give.
 pub(crate) fn check_installed(
     obs: &Observation,
     details: &Details,
@@ -176,7 +177,12 @@ pub(crate) fn check_installed(
     let checks =
         catalogue().iter().filter(|check| check.name.starts_with("host-") || check.name == "process-owner");
     let findings = checks.flat_map(|check| check.run(&context)).map(|(finding, _)| finding);
-    findings.filter(|finding| finding.severity != Severity::Info).collect()
+    findings
+        .filter(|finding| {
+            finding.severity == Severity::Refuse
+                || ["host-limits", "host-raft-store"].contains(&finding.check.as_str())
+        })
+        .collect()
 }
 
 fn run_checks(

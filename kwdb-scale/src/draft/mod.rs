@@ -75,7 +75,7 @@ impl ClusterBuilder {
         }
         let is_here = |address: &Address| here.contains(address);
         let mut first = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
-        observation.hosts = look(hosts.clone().with_spec(first.clone())).await;
+        observation.hosts = look(hosts.with_hosts_alone().with_spec(first.clone())).await;
         // The CA's key is readable only with sudo.
         first.host.retain(|host| {
             host.name

@@ -25,6 +25,7 @@ mod deploy;
 mod disks;
 mod exec;
 mod flags;
+mod fleet;
 mod gone;
 mod guide;
 mod init;
@@ -133,6 +134,9 @@ const QUICK: &[Entry] = &[
 const SLOW: &[Entry] = &[
     twin("operations_page", operations_page::every_situation, TWIN_GUIDE),
     both("nothing_is_default", configured::nothing_is_default),
+    both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
+    both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
+    both("systemd_logout", fleet::cases::a_node_without_a_unit_outlives_the_login),
     both("pasted_on_a_secure_cluster", pasted::secure),
     both("pasted_on_an_insecure_cluster", pasted::insecure),
     both("gone_replaced_then_removed", gone::replaced_then_removed),

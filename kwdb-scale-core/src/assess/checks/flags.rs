@@ -1,7 +1,7 @@
 //! Compares the start flags of new nodes with those of the nodes that run.
 
 use super::Problem;
-use super::subjects::{is_installed_by, joining};
+use super::subjects::{joining, lacks_unit};
 use crate::assess::Context;
 use crate::details::Details;
 use crate::fact::Fact;
@@ -124,7 +124,7 @@ fn differing<'a>(
 
 pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
-    let installed = joining(cx).into_iter().filter(|(_, facts)| !is_installed_by(cx.request, facts));
+    let installed = joining(cx).into_iter().filter(|(_, facts)| !lacks_unit(facts));
     let conflicts = installed.flat_map(|(_, facts)| flag_conflicts(cx.obs, details, facts));
     let mut problems: Vec<Problem> = conflicts
         .map(|conflict| match conflict {

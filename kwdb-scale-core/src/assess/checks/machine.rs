@@ -2,7 +2,7 @@
 //! certificates stand in `certificates`, those of the network in `network`.
 
 use super::Problem;
-use super::subjects::{Joining, is_installed_by, machines};
+use super::subjects::{Joining, lacks_unit, machines};
 use crate::assess::disks::node_of;
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
@@ -320,10 +320,7 @@ pub(super) fn limits(cx: &Context<'_>) -> Vec<Problem> {
     // Hosts are often alike.
     let mut found: Vec<(Vec<String>, Vec<&HostName>)> = Vec::new();
     // Where the script starts the node, that is the service of its installation, which sets all three at every start.
-    for new in machines(cx)
-        .into_iter()
-        .filter(|new| new.facts.script.is_none() && !is_installed_by(cx.request, new.facts))
-    {
+    for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none() && !lacks_unit(new.facts)) {
         let (limits, setup) = (&new.machine.limits, &new.facts.setup);
         let locked_memory =
             if new.facts.by_service { setup.locked_memory.as_ref() } else { limits.locked_memory.known() };

@@ -29,6 +29,13 @@ pub(super) fn machines<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     all.collect()
 }
 
+/// Returns `true` if the unit that is to run a host's node does not exist.
+pub(super) fn lacks_unit(facts: &HostFacts) -> bool {
+    facts.machine.as_deref().is_some_and(|machine| {
+        machine.unit == Fact::Known(None) && matches!(machine.owner, Owner::Systemd { .. })
+    })
+}
+
 /// Returns `true` if the request installs KWDB on this host. Checks that need the installation run before its first start.
 pub(crate) fn is_installed_by(request: &Request, facts: &HostFacts) -> bool {
     request.operation.extra_options().install.is_some()

@@ -34,9 +34,7 @@ pub(super) fn refusal(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verdict> {
     let findings = check_installed(ctx.obs, &ctx.details(), &plan.request, &plan.policy, host);
     let (refusals, warnings): (Vec<_>, Vec<_>) =
         findings.into_iter().partition(|finding| finding.severity == Severity::Refuse);
-    for warning in
-        warnings.iter().filter(|warning| plan.findings.iter().all(|known| known.check != warning.check))
-    {
+    for warning in warnings {
         ctx.note(warning.to_string());
     }
     let message = format!("{}; the node was not started", refusals.first()?.message);

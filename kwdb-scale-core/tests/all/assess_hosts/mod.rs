@@ -289,9 +289,10 @@ fn limits_below_those_of_the_service() {
     let files = |hard| Fact::Known(Limit { soft: Some(1024), hard: Some(hard) });
     scene.machine(NEW).limits.open_files = files(1955);
     scene.refuses("host-open-files", &["h6 may open 1955 files", "does not start below 1956"]);
-    // A service has limits of its own, and kwbase raises the soft one.
+    // A service has limits of its own.
     scene.cluster.host_mut(NEW).by_service = true;
-    scene.warns("host-limits", &["1955; kwbase recommends 15000"]);
+    assert!(checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).is_empty());
+    // kwbase raises the soft limit.
     scene.cluster.host_mut(NEW).by_service = false;
     scene.machine(NEW).limits.open_files = Fact::Known(Limit { soft: Some(256), hard: Some(1956) });
     scene.warns("host-limits", &["1956; kwbase recommends 15000"]);

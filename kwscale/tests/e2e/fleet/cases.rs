@@ -1,0 +1,133 @@
+//! Installation, logout and reboot on hosts with a real systemd.
+
+use super::{Fleet, SECRET};
+use crate::support::Case;
+
+const INSTALL: &str = "--install --certificates issue --no-await-balance";
+/// Prints a host's accounts, and every file that an installation could change.
+const STATE: &str = "cat /etc/passwd /etc/group /etc/shadow /etc/sudoers /proc/sys/vm/max_map_count; \
+    find /etc /home /opt /usr/local /usr/bin /usr/lib/lib* /var/lib ! -path '/var/lib/s[uy]*' ! -name '*-' ! -name .pwd.lock \
+    -printf '%p %m %u %l\\n' | sort";
+
+pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
+    let Some(fleet) = Fleet::up(case) else { return };
+    fleet.has_members(&[1, 2, 3]);
+    fleet.configure(4);
+    fleet.ops("kwscale check scale-out db4 --certificates issue").exit(3).says(&["--install"]);
+    let plan = fleet.plan(&format!("scale-out db4 {INSTALL}")).says(&[
+        "as a copy of db1",
+        "user kaiwudb",
+        "kw-certs.tar.gz",
+    ]);
+    assert!(!plan.stdout.contains("host-limits"));
+    fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["starts at boot"]);
+    fleet.ops(&format!("grep -r {SECRET} .")).exit(1);
+
+    assert_eq!(fleet.root("db4", "ps -o user= -p $(systemctl show --value -p MainPID kaiwudb)"), "kaiwudb");
+    let not_roots = "find /usr/local/kaiwudb /etc/kaiwudb /etc/systemd/system ! -path '/etc/kaiwudb/certs*' ! -type l \\( ! -user root -o -perm /6022 \\)";
+    assert_eq!(
+        fleet.root("db4", &format!("{not_roots}; find /etc/kaiwudb -name ca.key -o -name '*.gz'")),
+        ""
+    );
+    fleet.root("db4", &format!("cmp /usr/lib/libkwdbts2.so /run/kwdb-lab/library; grep -q {SECRET} /etc/kaiwudb/script/kaiwudb_env"));
+    fleet.start(&["run", "db4", "runuser -u kaiwudb -- sudo -n true"]).end(case).exit(1);
+    let is_back = |members: &[u64]| {
+        fleet.reboot("db4");
+        case.until("kw-status works", 20, || {
+            fleet.start(&["ssh", "db4", "kw-status"]).end(case).code == Some(0)
+        });
+        fleet.has_members(members);
+    };
+    is_back(&[1, 2, 3, 4]);
+
+    // The logout must not end a detached operation.
+    fleet.plan("scale-in db4");
+    fleet.ops("kwscale apply plan.json --yes --detach").exit(2).says(&["enable-linger"]);
+    fleet.root("adm", "loginctl enable-linger ops");
+    fleet.ops("kwscale apply plan.json --yes --detach").exit(0);
+    fleet.ops("kwscale watch").exit(0);
+    fleet.reboot("db4");
+    assert_eq!(fleet.root("db4", "systemctl show --value -p ActiveState kaiwudb"), "inactive");
+
+    let plan = fleet.plan("scale-out db4 --install --wipe-old-data --no-await-balance").stdout;
+    assert!(!plan.contains("install KWDB"), "the host is installed already");
+    let token = plan.split_whitespace().find(|word| word.starts_with("clear-")).unwrap();
+    fleet.ops(&format!("kwscale apply plan.json --yes --consent {token}")).exit(0);
+    is_back(&[1, 2, 3, 5]);
+}
+
+/// Runs `kwscale`, and kills it as soon as it reports an action.
+fn killed_at(fleet: &Fleet<'_>, command: &str, action: &str) {
+    let wait = format!("until grep -qsF '{action}' said; do kill -0 $! || exit; sleep 0.005; done");
+    fleet
+        .ops(&format!(
+            "rm -f said; kwscale {command} --yes --verbose >said 2>&1 & {wait}; kill -9 $!; cat said"
+        ))
+        .exit(0);
+}
+
+pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
+    const ACTIONS: [&str; 4] =
+        ["create the user", "copy programs (1 of", "copy programs (2 of", "set up the service"];
+    let Some(fleet) = Fleet::up(case) else { return };
+    fleet.has_members(&[1, 2, 3]);
+    fleet.configure(5);
+    // As with a mounted disk, the store exists and belongs to root.
+    fleet.root("db5", "mkdir -p /var/lib/kaiwudb/lost+found");
+    let before = fleet.root("db5", STATE);
+    for action in ACTIONS.into_iter().chain(["make certificates"]) {
+        fleet.plan(&format!("scale-out db5 {INSTALL}"));
+        killed_at(&fleet, "apply plan.json", action);
+        fleet.ops("kwscale resume --undo --yes").exit(0).says(&["is removed"]);
+        assert_eq!(fleet.root("db5", STATE), before, "after {action}");
+    }
+
+    fleet.root("db5", "mkdir -p /usr/local/kaiwudb/bin; echo theirs >/usr/local/kaiwudb/bin/kwbase");
+    fleet
+        .ops(&format!("kwscale check scale-out db5 {INSTALL}"))
+        .exit(3)
+        .says(&["bin/kwbase exists on host db5"]);
+    fleet.root("db5", "rm -r /usr/local/kaiwudb");
+
+    fleet.start(&["cut-power", "db1"]).end(case).exit(0);
+    let replace = format!("replace db1 --with db5 --gone {INSTALL}");
+    case.until("db1 is dead", 60, || fleet.ops("kwscale status").stdout.contains(" dead "));
+    fleet.ops(&format!("kwscale check {replace}")).exit(3).says(&["ca_host", "db2, db3"]);
+    fleet.ops("sed -i '/^ca_host/s/db1/db2/' cluster.toml").exit(0);
+    fleet.plan(&replace).says(&["as a copy of db2"]);
+    for (index, action) in ACTIONS.into_iter().enumerate() {
+        killed_at(&fleet, if index == 0 { "apply plan.json" } else { "resume" }, action);
+    }
+    fleet
+        .ops("kwscale resume --yes")
+        .exit(0)
+        .says(&["--join=", "/etc/systemd/system/kaiwudb.service on host db2"]);
+    fleet.has_members(&[2, 3, 4]);
+}
+
+pub(crate) fn a_node_without_a_unit_outlives_the_login(case: &Case) {
+    let Some(fleet) = Fleet::up(case) else { return };
+    fleet.has_members(&[1, 2, 3]);
+    fleet.configure(4);
+    fleet.root("db4", "sh /run/kwdb-lab/member.sh; cp /dev/null /etc/kaiwudb/script/kaiwudb_env");
+    let check = || fleet.ops("kwscale check scale-out db4 --certificates issue");
+    fleet.root("db4", "sed -i 's,/usr/sbin/sysctl,,' /etc/systemd/system/kaiwudb.service; systemctl daemon-reload; systemctl enable kaiwudb");
+    check().exit(3).says(&["ExecStartPre=+/usr/sbin/sysctl"]);
+    fleet.root("db4", "echo >>/etc/systemd/system/kaiwudb.service");
+    check().exit(3).says(&["daemon-reload", "changed on disk"]);
+
+    fleet.ops("sed -i '/^owner/d' cluster.toml").exit(0);
+    check().exit(3).says(&["has no owner", "--install"]);
+    fleet.ops("echo 'owner = \"quit\"' >>cluster.toml").exit(0);
+    check().exit(3).says(&["would run as root"]);
+    fleet.root("db4", "chown -R root /var/lib/kaiwudb");
+    fleet
+        .plan("scale-out db4 --certificates issue --no-await-balance")
+        .says(&["will not come back after a reboot", "kwbase start"]);
+    fleet.ops("kwscale apply plan.json --yes").exit(0);
+    case.until("the login has ended", 30, || {
+        fleet.root("db4", "loginctl list-sessions --no-legend").is_empty()
+    });
+    fleet.root("db4", "kwbase node status --certs-dir=/etc/kaiwudb/certs --host=127.0.0.1");
+    fleet.has_members(&[1, 2, 3, 4]);
+}

@@ -1,0 +1,183 @@
+//! Hosts with a real systemd, on which three members are installed as `deploy.sh` does it. See `fleet.sh`.
+
+pub(crate) mod cases;
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use serde_json::json;
+
+use crate::support::{Case, KWSCALE, Out, Running, Status};
+
+const MEMBERS: [&str; 3] = ["db1", "db2", "db3"];
+/// A value in the members' environment file.
+const SECRET: &str = "not-for-plans-or-journals";
+
+fn script(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/fleet").join(name)
+}
+
+fn image() -> PathBuf {
+    Path::new(env!("CARGO_TARGET_TMPDIR")).join("fleet-image")
+}
+
+/// The hosts. They are ended when this is dropped.
+struct Fleet<'a> {
+    case: &'a Case,
+    dir: tempfile::TempDir,
+    /// The process that simulates the cluster. It ends when its standard input is closed.
+    simulator: Option<Child>,
+}
+
+impl<'a> Fleet<'a> {
+    /// Boots the hosts, starts the cluster, and runs `kwscale init`. Returns `None` outside of CI if the image is missing.
+    fn up(case: &'a Case) -> Option<Self> {
+        if !image().exists() || !rustix::process::geteuid().is_root() {
+            let why = format!(
+                "it needs root, and: FLEET_IMAGE={} {} image",
+                image().display(),
+                script("fleet.sh").display()
+            );
+            assert!(std::env::var_os("CI").is_none(), "{why}");
+            println!("not run: {why}");
+            return None;
+        }
+        let mut fleet = Self {
+            case,
+            dir: tempfile::Builder::new().prefix("kwfleet-").tempdir().unwrap(),
+            simulator: None,
+        };
+        fleet.share();
+        fleet.start(&["up"]).end(case).exit(0);
+        match std::env::var("KWDB_SCALE_DEPLOY_SH").ok().filter(|_| case.real.is_some()) {
+            Some(installer) => {
+                case.run(
+                    Path::new("cp"),
+                    &["-rT", &installer, fleet.shared("kaiwudb_install").to_str().unwrap()],
+                )
+                .exit(0);
+                // With sysctl on the path, the unit that it writes can start.
+                MEMBERS
+                    .iter()
+                    .for_each(|host| drop(fleet.root(host, "ln -s /usr/sbin/sysctl /usr/local/bin/sysctl")));
+                fleet.start(&["ssh", "db1", "sh /run/kwdb-lab/vendor.sh"]).end(case).exit(0);
+                fleet.root("db1", "cp -r /etc/kaiwudb/certs /run/kwdb-lab/certs");
+            }
+            None => MEMBERS.iter().for_each(|host| drop(fleet.root(host, "sh /run/kwdb-lab/member.sh"))),
+        }
+        if case.real.is_none() {
+            fleet.simulate();
+        }
+        for host in MEMBERS {
+            let environment = format!(
+                "'KAIWUDB_START_ARG=\"--cache=1GiB\"' KWBASE_SKIP_ENABLING_DIAGNOSTIC_REPORTING=true TOKEN={SECRET}"
+            );
+            fleet.root(host, &format!("printf '%s\\n' {environment} >/etc/kaiwudb/script/kaiwudb_env; systemctl daemon-reload; systemctl enable --now kaiwudb"));
+            if host == "db1" {
+                let init = "kwbase init --certs-dir=/run/kwdb-lab/certs --host=127.0.0.1";
+                case.until("the cluster is initialised", 60, || {
+                    fleet.start(&["run", host, init]).end(case).code == Some(0)
+                });
+            }
+            case.until("it is a member", 60, || {
+                fleet.start(&["run", host, "kw-status"]).end(case).code == Some(0)
+            });
+        }
+        fleet.root("adm", "ln -s /run/kwdb-lab/kwbase /usr/bin/kwscale; cd /run/kwdb-lab/certs; install -d -o ops ~ops/certs; install -o ops -m 600 ca.crt client.root.* ~ops/certs");
+        fleet.ops("kwscale init --seed 10.77.5.11:26257 --certs certs").exit(0).says(&["db1, db2, db3"]);
+        Some(fleet)
+    }
+
+    fn shared(&self, name: &str) -> PathBuf {
+        self.dir.path().join("shared").join(name)
+    }
+
+    /// Fills the directory that all hosts see.
+    fn share(&self) {
+        fs::create_dir(self.shared("")).unwrap();
+        fs::set_permissions(self.shared(""), fs::Permissions::from_mode(0o755)).unwrap();
+        let install = |from: &Path, name| {
+            self.case
+                .run(Path::new("install"), &[from.to_str().unwrap(), self.shared(name).to_str().unwrap()])
+                .exit(0)
+        };
+        install(Path::new(KWSCALE), "kwbase");
+        install(&script("member.sh"), "member.sh");
+        install(&script("vendor.sh"), "vendor.sh");
+        // Large enough to be copied in two actions.
+        let library = Vec::from_iter((0..66_u32 << 20).map(|n| (n % 251) as u8));
+        fs::write(self.shared("library"), library).unwrap();
+        let simulated = "#!/bin/sh\nKWDB_SCALE_SIM_PROGRAM=$0 KWDB_SCALE_SIM_ROLE=kwbase KWDB_SCALE_SIM_LAB=/run/kwdb-lab exec /run/kwdb-lab/kwbase \"$@\"\n";
+        fs::write(self.shared("simulated"), simulated).unwrap();
+        install(&self.case.real.clone().unwrap_or_else(|| self.shared("simulated")), "program");
+    }
+
+    /// Starts the simulator alone, without the hosts that a `Lab` would make.
+    fn simulate(&mut self) {
+        let config = json!({
+            "port": 0, "token": "fleet", "speed": 20.0, "seed": 1, "cluster_id": "00000000-0000-4000-8000-000000000001", "ends_with_owner": true,
+            "ca": fs::read_to_string(self.shared("certs/ca.crt")).unwrap(),
+            "hub": {"dir": self.shared(""), "seen_as": "/run/kwdb-lab"},
+        });
+        fs::write(self.dir.path().join("twin.json"), config.to_string()).unwrap();
+        let mut simulator = Command::new(KWSCALE);
+        simulator
+            .env("KWDB_SCALE_SIM_ROLE", "lab")
+            .env("KWDB_SCALE_SIM_LAB", self.dir.path())
+            .stdin(Stdio::piped());
+        self.simulator = Some(simulator.spawn().unwrap());
+        self.case.until("the simulator listens", 10, || self.dir.path().join("twin.addr").exists());
+    }
+
+    fn start(&self, words: &[&str]) -> Running {
+        let mut command = Command::new(script("fleet.sh"));
+        command.args(words).env("FLEET_DIR", self.dir.path()).env("FLEET_IMAGE", image());
+        self.case.start_command(&mut command, words.join(" "))
+    }
+
+    /// Runs a shell command as root, and returns its output. It must succeed.
+    #[track_caller]
+    fn root(&self, host: &str, line: &str) -> String {
+        self.start(&["run", host, &format!("set -e; {line}")]).end(self.case).exit(0).stdout.trim().to_owned()
+    }
+
+    /// Runs a shell command in an SSH session on the operator's machine.
+    fn ops(&self, line: &str) -> Out {
+        self.start(&["ssh", "adm", line]).end(self.case)
+    }
+
+    fn reboot(&self, host: &str) {
+        self.start(&["reboot", host]).end(self.case).exit(0);
+    }
+
+    /// Adds the table of host `db<number>` to `cluster.toml`.
+    fn configure(&self, number: u32) {
+        self.ops(&format!("printf '%s\\n' '[[host]]' 'name = \"db{number}\"' 'advertise_addr = \"10.77.5.1{number}:26257\"' >>cluster.toml")).exit(0);
+    }
+
+    #[track_caller]
+    fn plan(&self, change: &str) -> Out {
+        self.ops(&format!("kwscale plan {change} -o plan.json --wait-healthy 5m")).exit(0)
+    }
+
+    /// Waits until exactly these nodes are live members, and all ranges have their replicas.
+    #[track_caller]
+    fn has_members(&self, ids: &[u64]) {
+        self.case.until(&format!("the members are {ids:?}"), 120, || {
+            let out = self.ops("kwscale status --format json");
+            out.code == Some(0)
+                && Some(Status(out.json())).is_some_and(|status| status.members() == ids && status.good())
+        });
+    }
+}
+
+impl Drop for Fleet<'_> {
+    fn drop(&mut self) {
+        self.start(&["down"]).end(self.case);
+        if let Some(mut simulator) = self.simulator.take() {
+            let _ = simulator.wait();
+        }
+    }
+}
