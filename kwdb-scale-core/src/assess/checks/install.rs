@@ -46,11 +46,12 @@ pub(crate) fn models<'a>(
     members.extend(leaving.into_iter().rev().filter(|_| request.operation.is_one_by_one()));
     let mut members: Vec<&HostName> = members.into_iter().filter_map(|node| hosts.host_of(node)).collect();
     if let Some(Install::Like(model)) = request.operation.extra_options().install {
+        let names = Vec::from_iter(members.iter().take(5).map(|member| member.as_str())).join(", ");
         members.retain(|member| **member == model);
         if members.is_empty() {
             return Err((
                 format!("host {model} does not run a live member that remains"),
-                "name one that does, or none".to_owned(),
+                format!("name one that does ({names}), or none"),
             ));
         }
     }

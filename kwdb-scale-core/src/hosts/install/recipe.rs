@@ -142,7 +142,9 @@ fn add_directories(
         data_directories(arguments).chain(home).map(|path| (path.to_owned(), PathKind::DataDirectory)),
     );
     let working = service.working_directory().map(|path| format!("{}/*", path.trim_end_matches('/')));
-    let parents = paths.keys().chain(&working).flat_map(|path| Path::new(path).ancestors().skip(1));
+    let outputs = service.output_files();
+    let parents =
+        paths.keys().chain(&working).chain(&outputs).flat_map(|path| Path::new(path).ancestors().skip(1));
     let parents: Vec<String> =
         parents.filter_map(Path::to_str).filter(|path| path.len() > 1).map(str::to_owned).collect();
     for parent in parents {
@@ -178,10 +180,14 @@ fn helper(file: &Text, arguments: &Arguments, host: &KwbaseHost, join: &[Address
         _ => {
             let listens = arguments.get("sql-addr").map(Address::new).filter(|at| !at.host().is_empty());
             let listens = listens.or_else(|| arguments.get("listen-addr").map(Address::new));
-            let sql = host.sql_address().map(|sql| match listens.is_none_or(|at| is_any(at.host())) {
-                true => join_address("127.0.0.1", with_port(&sql).1),
-                false => sql,
-            });
+            let sql =
+                host.sql_address().map(|sql| match listens.as_ref().is_none_or(|at| is_any(at.host())) {
+                    true => join_address(
+                        "127.0.0.1",
+                        listens.and_then(|at| at.port()).unwrap_or(with_port(&sql).1),
+                    ),
+                    false => sql,
+                });
             let mut own = vec![("host", Vec::from_iter(sql.map(|sql| sql.to_string())))];
             if let Security::Certs { certs_dir } = &host.security {
                 own.push(("certs-dir", vec![certs_dir.clone()]));

@@ -98,6 +98,16 @@ impl Service {
         Some(path.trim_start_matches('-').to_owned()).filter(|path| path.starts_with('/'))
     }
 
+    /// Returns the files to which systemd writes the node's output. It does not create their directories.
+    pub(super) fn output_files(&self) -> Vec<String> {
+        let values = ["StandardOutput", "StandardError"].into_iter().filter_map(|key| self.values(key).pop());
+        values
+            .filter_map(|(value, _)| {
+                Some(value.split_once(':')?.1.to_owned()).filter(|path| path.starts_with('/'))
+            })
+            .collect()
+    }
+
     /// Returns the path of kwbase. Fails unless the unit runs it directly.
     pub(super) fn program(&self) -> Result<String, String> {
         let (start, place) = self.values("ExecStart").pop().ok_or("its unit has no ExecStart")?;

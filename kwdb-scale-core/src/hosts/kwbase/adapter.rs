@@ -495,8 +495,15 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
                     }
                     let look = (owner::start(host, false, 0), host.env.clone());
                     let output = self.script(host, look, LOOK).await?;
-                    let pid = owner::read_start(&host.name, &host.owner, &output.stdout)?.pid;
-                    return Ok(pid
+                    let found = owner::read_start(&host.name, &host.owner, &output.stdout)?;
+                    if found.restarts {
+                        return Ok(Some(format!(
+                            "{} on host {name}, which systemd keeps restarting,",
+                            host.owner
+                        )));
+                    }
+                    return Ok(found
+                        .pid
                         .filter(|pid| *pid != 0)
                         .map(|pid| format!("the node of {} on host {name} (process {pid})", host.owner)));
                 }

@@ -190,6 +190,8 @@ pub(crate) fn read_stop(
 pub(crate) struct Found {
     /// Its process, 0 when there is none.
     pub(crate) pid: Option<u32>,
+    /// `true` if the unit has no process, and systemd is about to start it again.
+    pub(crate) restarts: bool,
 }
 
 /// Reads the answer of the start script: what was found, or, after a start, the process that runs.
@@ -200,6 +202,7 @@ pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result
     for (word, rest) in lines(stdout) {
         match word {
             "pid" => found.pid = rest.parse().ok(),
+            "restarts" => found.restarts = true,
             "absent" => {
                 return fail(PortErrorKind::NotFound, format!("it does not exist ({rest}); check its name"));
             }

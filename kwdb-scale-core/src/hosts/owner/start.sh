@@ -21,6 +21,7 @@ case $main in
 '?'*) say failed "its process could not be found: ${main#??}"; end ;;
 esac
 if [ "$act" = look ]; then
+  [ "$kind $main $(state)" != 'systemd 0 activating' ] || say restarts yes
   say pid "$main"
   end
 fi
@@ -33,7 +34,13 @@ else
   said=$($as "$engine" start "$name" 2>&1 </dev/null)
 fi
 code=$?
-[ "$code" = 0 ] || { say failed "the start ended with $code: $said"; end; }
+# A unit with Restart= would try again for ever, and might join after an undo.
+fail() {
+  [ "$kind $(state)" != 'systemd activating' ] || $root systemctl stop "$name" >/dev/null 2>&1 </dev/null
+  say failed "$1"
+  end
+}
+[ "$code" = 0 ] || fail "the start ended with $code: $said"
 # A unit of type simple counts as started whatever becomes of its process.
 while :; do
   main=$(pid)
@@ -46,8 +53,7 @@ case $main in
 0 | -)
   # Such a unit may have started its node in a container.
   [ "$kind $(state)" != 'systemd active' ] || { say pid 0; end; }
-  say failed "its process ended at once: $(output)"
-  end
+  fail "its process ended at once: $(output)"
   ;;
 '?'*) say failed "it was started, and its process could not be found: ${main#??}"; end ;;
 esac
