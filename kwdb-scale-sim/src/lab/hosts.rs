@@ -131,7 +131,7 @@ impl Lab {
             },
             pid_file: "/run/kwbase.pid".into(),
             output_file: self.info.dir.join("hosts").join(&name).join("output"),
-            extra_flags: ["--cache=256MiB", "--max-sql-memory=256MiB", "--pid-file=/run/kwbase.pid"]
+            extra_flags: ["--cache=1GiB", "--max-sql-memory=256MiB", "--pid-file=/run/kwbase.pid"]
                 .map(str::to_owned)
                 .to_vec(),
         };
@@ -209,7 +209,7 @@ impl Lab {
             mode: self.info.start_mode.clone(),
             secure: self.info.certs_dir.is_some(),
             user: netns::ORDINARY_USER.to_owned(),
-            start_arg: "--cache=256MiB --max-sql-memory=256MiB".to_owned(),
+            start_arg: "--cache=1GiB --max-sql-memory=256MiB".to_owned(),
             join: first.filter(|_| role == Role::Member),
             ..Standin::new("", netns::INSTALL_DIR, netns::PROGRAM, address.to_string())
         }

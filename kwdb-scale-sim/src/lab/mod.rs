@@ -184,7 +184,8 @@ impl Lab {
             stores,
             output_file: home.join("output"),
             extra_flags: vec![
-                "--cache=256MiB".to_owned(),
+                // With 256 MiB, the block cache of a real V3.2.1 locked up in three of twelve runs.
+                "--cache=1GiB".to_owned(),
                 "--max-sql-memory=256MiB".to_owned(),
                 format!("--pid-file={}", pid_file.display()),
             ],

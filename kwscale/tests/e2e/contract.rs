@@ -99,7 +99,7 @@ fn described(info: &LabInfo, host: &LabHost) -> KwbaseHost {
         listen_addr: Some(host.address.clone()),
         http_addr: Some(host.http_address.clone()),
         brpc_addr: Some(host.brpc_address.clone()),
-        cache: Some("256MiB".to_owned()),
+        cache: Some("1GiB".to_owned()),
         max_sql_memory: Some("256MiB".to_owned()),
         pid_file: Some(host.pid_file.to_str().unwrap().to_owned()),
         ..KwbaseHost::new(

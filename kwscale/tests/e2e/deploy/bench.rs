@@ -76,7 +76,7 @@ fn make(secure: bool, hosts: usize, change: impl Fn(usize, &mut Standin, &LabInf
         standin.brpc_port = ports.brpc_address.port().unwrap();
         standin.waits = (0.2, 0.2);
         standin.secure = secure;
-        standin.start_arg = "--cache=256MiB --max-sql-memory=256MiB".to_owned();
+        standin.start_arg = "--cache=1GiB --max-sql-memory=256MiB".to_owned();
         change(index, &mut standin, info);
         standin.install().unwrap();
         described.push(kwbase_host(&name, &standin));
