@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use crate::fact::Fact;
 use crate::observation::{Observation, Reply};
 use crate::port_error::PortErrorKind;
-use crate::rows::{Query, Rows, StartFlagsRow, StreamRow};
+use crate::rows::{Query, Rows, SizeRow, StartFlagsRow, StreamRow};
 use crate::topology::{Address, HostName, Locality, NodeId};
 use crate::version::Version;
 
@@ -26,6 +26,8 @@ pub struct Details {
     pub start_flags: Option<Fact<Vec<StartFlagsRow>>>,
     /// Every stream.
     pub streams: Option<Fact<Vec<StreamRow>>>,
+    /// The uncompressed size of every store.
+    pub sizes: Option<Fact<Vec<SizeRow>>>,
     /// Nodes that an operation emptied and then stopped: the [`ended_there`](crate::execute::Ledger::ended_there) of this cluster's
     /// journals. The cluster cannot tell this, so `observe_details` leaves it empty.
     pub stopped: BTreeSet<NodeId>,
@@ -60,6 +62,8 @@ pub struct ConfiguredHost {
     pub uses_deploy_script: bool,
     /// The address at which its node listens for SQL.
     pub sql_listen_address: Option<Address>,
+    /// The address at which its node listens for other nodes.
+    pub listen_address: Option<Address>,
     /// The paths of its stores.
     pub stores: Vec<String>,
     /// Its time-series directories.
@@ -71,7 +75,7 @@ pub struct ConfiguredHost {
 }
 
 impl Details {
-    pub(crate) const QUERIES: [Query; 2] = [Query::StartFlags, Query::Streams];
+    pub(crate) const QUERIES: [Query; 3] = [Query::StartFlags, Query::Streams, Query::Sizes];
 
     /// Collects the replies of the observation's gateway.
     pub(crate) fn build(observation: &Observation, replies: &[Reply]) -> Self {
@@ -85,6 +89,10 @@ impl Details {
             streams: streams.or_else(|| has_no_streams().then(|| Fact::Known(Vec::new()))),
             start_flags: find(&replies, &Query::StartFlags, |rows| match rows {
                 Rows::StartFlags(rows) => Some(rows.clone()),
+                _ => None,
+            }),
+            sizes: find(&replies, &Query::Sizes, |rows| match rows {
+                Rows::Sizes(rows) => Some(rows.clone()),
                 _ => None,
             }),
             ..Self::default()

@@ -98,6 +98,7 @@ mod port_error;
 pub mod ports;
 #[cfg(test)]
 mod programs;
+mod rate;
 pub mod request;
 pub mod rows;
 pub mod schema;

@@ -16,7 +16,7 @@ pub use means::Means;
 
 use crate::fact::Fact;
 use crate::host_facts::{AuthorityFacts, HostFacts, PortState};
-use crate::policy::{READ_ONLY, SETTINGS, SYNC_PERIOD};
+use crate::policy::{READ_ONLY, SETTINGS, SYNC_PERIOD, TIME_BUDGET};
 use crate::request::Inventory;
 use crate::rows::{
     Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, StoreRow, ZoneRow,
@@ -25,7 +25,8 @@ use crate::schema::{self, ReadError};
 use crate::topology::{
     Address, ClusterId, Gateway, HostName, Locality, NodeClass, NodeId, RangeId, StartMode, StoreId,
 };
-use crate::version::Version;
+use crate::version::{Capabilities, Version};
+use crate::words::parse_size;
 
 /// Schema id of an observation's JSON form.
 pub const SCHEMA: &str = "kwdb-scale.observation/v1";
@@ -239,7 +240,9 @@ pub fn full_survey() -> Vec<Query> {
         Query::Ranges,
         Query::Zones,
         Query::Jobs,
-        Query::Settings(SETTINGS.into_iter().chain([SYNC_PERIOD, READ_ONLY]).map(str::to_owned).collect()),
+        Query::Settings(
+            SETTINGS.into_iter().chain([SYNC_PERIOD, READ_ONLY, TIME_BUDGET]).map(str::to_owned).collect(),
+        ),
     ]
 }
 
@@ -409,6 +412,15 @@ impl Observation {
     /// A setting in force: `None` inside a known fact when the server does not know the name.
     pub fn setting(&self, name: &str) -> Fact<Option<&str>> {
         self.settings.as_ref().map(|all| all.get(name).map(String::as_str))
+    }
+
+    /// Returns the value of a rate setting in bytes a second, or the release's default if it was not read.
+    pub(crate) fn rate(&self, name: &str) -> u64 {
+        let read =
+            self.setting(name).known().copied().flatten().and_then(parse_size).filter(|rate| *rate > 0);
+        read.unwrap_or_else(|| {
+            u64::from(Capabilities::of(self.version().known().copied()).snapshot_mib_per_s) << 20
+        })
     }
 
     /// Returns the value of [`SYNC_PERIOD`] if it is above zero. KWDB then acknowledges time-series rows before another replica has them

@@ -25,8 +25,12 @@ pub const REBALANCE_THRESHOLD: &str = "kv.allocator.range_rebalance_threshold";
 pub const RECOVERY_RATE: &str = "kv.snapshot_recovery.max_rate";
 /// Name of the setting that limits the rate of snapshots that rebalance replicas.
 pub const REBALANCE_RATE: &str = "kv.snapshot_rebalance.max_rate";
+/// Name of the setting for the shortest timeout of a queue's work on a range.
+pub const TIME_BUDGET: &str = "kv.queue.process.guaranteed_time_budget";
+/// The settings that a [`Rate`](crate::request::Rate) changes, in the order in which they are set.
+pub(crate) const RATE_SETTINGS: [&str; 3] = [TIME_BUDGET, REBALANCE_RATE, RECOVERY_RATE];
 
-/// The settings that an observation reads in addition to [`SYNC_PERIOD`] and [`READ_ONLY`].
+/// The settings that an observation reads in addition to [`SYNC_PERIOD`], [`READ_ONLY`] and [`TIME_BUDGET`].
 pub const SETTINGS: [&str; 6] =
     [TS_REBALANCE, TS_DEAD_REBALANCE, TIME_UNTIL_DEAD, REBALANCE_THRESHOLD, RECOVERY_RATE, REBALANCE_RATE];
 
@@ -53,7 +57,7 @@ pub struct Policy {
     pub act_deadline: SignedDuration,
     /// Time limit for a drain or a quit. The server itself waits 10 s for clients, and its drain loop runs for up to 10 min.
     pub stop_deadline: SignedDuration,
-    /// Total time limit for moving all replicas off the leaving nodes.
+    /// Time limit for a wait until leaving nodes are empty. It starts again whenever a replica moves.
     pub empty_deadline: SignedDuration,
     /// Time without progress after which the operation stops as stalled. The server's scanner visits a store's ranges every 10 minutes, in
     /// a different order each time, so an idle range may wait 20 minutes. A large copy that is still running counts as progress, unless

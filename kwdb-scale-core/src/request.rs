@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::rate::{Rate, RateError};
 use crate::topology::{Address, HostName, NodeId};
 
 /// A request for a membership change.
@@ -362,7 +363,8 @@ impl fmt::Display for Certificates {
 pub enum Pace {
     /// Never ask. This is the pace that KWDB documents.
     Server,
-    /// Ask for the last ranges, and when replicas move at less than half the earlier rate.
+    /// Ask for large ranges while a store that could receive one is idle. Ask for small ranges when few are left, or when they move at
+    /// less than half the earlier rate.
     #[default]
     Tail,
     /// Ask from the start.
@@ -395,6 +397,9 @@ pub struct ExtraOptions {
     /// If set, KWDB is installed on joining hosts that do not have it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub install: Option<Install>,
+    /// If set, KWDB's rate limits for copies have this value during the operation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate: Option<Rate>,
 }
 
 /// Selects the member whose installation is copied to a bare host.
@@ -420,6 +425,13 @@ impl ExtraOptions {
     #[must_use]
     pub fn install(mut self, install: Option<Install>) -> Self {
         self.install = install;
+        self
+    }
+
+    /// Sets [`rate`](Self#structfield.rate).
+    #[must_use]
+    pub fn rate(mut self, rate: Option<Rate>) -> Self {
+        self.rate = rate;
         self
     }
 }

@@ -35,7 +35,7 @@ pub enum Query {
     /// For each of these stores how many ranges name it, learners counted (a scan of the meta ranges, counted at
     /// the server). A store that no range names is answered with zero, so that its absence can be told apart.
     ReplicaCounts(Vec<StoreId>),
-    /// Up to `limit` ranges that name one of `stores`, lowest range id first: what is left of a drain.
+    /// Up to `limit` ranges that name one of `stores`: those with a learner first, then those with the lowest ids.
     RangesOn {
         /// The stores asked about.
         stores: Vec<StoreId>,
@@ -64,12 +64,26 @@ pub enum Query {
     StartFlags,
     /// Every stream, from `kwdb_internal.kwdb_streams`. Releases before V3.0.0 lack that table.
     Streams,
+    /// Up to `limit` ranges with their sizes and lease holders, which costs the server two requests for each. Selects first all ranges with
+    /// a learner, then `ranges`, then those that name one of `stores`.
+    Moves {
+        /// The stores whose ranges are listed.
+        stores: Vec<StoreId>,
+        /// Further ranges to list.
+        ranges: Vec<RangeId>,
+        /// Maximum number of rows.
+        limit: u32,
+    },
+    /// The uncompressed size of the data in every store, from `kwdb_internal.kv_store_status`.
+    Sizes,
+    /// The copies whose learner a replicate queue has removed as abandoned in the last minute, from `system.rangelog`.
+    Abandoned,
 }
 
 impl Query {
     /// Returns `true` if a source may fail this query with `Unsupported`: it is newer than some releases of this crate or of KWDB.
     pub(crate) fn is_optional(&self) -> bool {
-        matches!(self, Self::StartFlags | Self::Streams)
+        matches!(self, Self::StartFlags | Self::Streams | Self::Moves { .. } | Self::Sizes | Self::Abandoned)
     }
 }
 
@@ -102,6 +116,12 @@ pub enum Rows {
     StartFlags(Vec<StartFlagsRow>),
     /// Answer to [`Query::Streams`].
     Streams(Vec<StreamRow>),
+    /// Answer to [`Query::Moves`].
+    Moves(Vec<MoveRow>),
+    /// Answer to [`Query::Sizes`].
+    Sizes(Vec<SizeRow>),
+    /// Answer to [`Query::Abandoned`].
+    Abandoned(Vec<AbandonedRow>),
 }
 
 /// An answer, with the gateway that gave it and the server's `now()` of the same statement.
@@ -294,6 +314,37 @@ pub struct LeaseRow {
     pub range_id: RangeId,
     /// The store that holds its lease.
     pub lease_store: Option<StoreId>,
+}
+
+/// See [`Query::Moves`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MoveRow {
+    /// The range.
+    pub range: RangeRow,
+    /// The store that holds its lease.
+    pub lease_store: Option<StoreId>,
+    /// Its uncompressed size. For a time-series range this is an estimate.
+    pub bytes: Option<u64>,
+}
+
+/// See [`Query::Sizes`]. KWDB's rate limit for copies counts uncompressed bytes.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct SizeRow {
+    /// The store.
+    pub store_id: StoreId,
+    /// The uncompressed size of all its replicas.
+    pub logical_bytes: Option<u64>,
+    /// The uncompressed size of its largest replica.
+    pub largest_replica: Option<u64>,
+}
+
+/// See [`Query::Abandoned`].
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AbandonedRow {
+    /// The range.
+    pub range_id: RangeId,
+    /// The time of the removal.
+    pub at: Option<Timestamp>,
 }
 
 /// See [`Query::Jobs`].

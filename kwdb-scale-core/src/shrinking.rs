@@ -4,6 +4,7 @@
 //! nodes without the mark are left. While a range gives up replicas a node that goes down costs more than its own: KWDB
 //! removes only replicas of which it knows that they are live, and keeps the one that is down.
 
+use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
 use crate::fact::Fact;
@@ -11,6 +12,7 @@ use crate::health::needed;
 use crate::observation::Observation;
 use crate::rows::RangeKind;
 use crate::topology::{NodeClass, RangeId, StartMode, StoreId};
+use crate::words::about;
 use crate::zone::ZoneSet;
 
 /// A range that has more voters than it will need.
@@ -35,6 +37,19 @@ pub struct Shrinking {
     pub concerns_a_zone: bool,
     /// The ranges that have not given up their surplus voters yet.
     pub ranges: Vec<ShrinkingRange>,
+}
+
+/// Describes how long ranges of these kinds take to drop their surplus replicas. `is_hurried` is `true` if servers can be asked to.
+pub(crate) fn time_to_shrink(kinds: impl Iterator<Item = RangeKind>, is_hurried: bool) -> String {
+    /// Measured on a V3.2.1 whose nodes shared two cores.
+    const RANGES_A_SECOND: i64 = 5;
+    let (count, has_series) =
+        kinds.fold((0, false), |(count, has), kind| (count + 1, has || kind != RangeKind::Relational));
+    match (is_hurried, has_series) {
+        (true, false) => about(SignedDuration::from_secs(count / RANGES_A_SECOND)),
+        (true, true) => "up to 20 minutes, because time-series ranges wait for KWDB's scanner".to_owned(),
+        (false, _) => "up to 20 minutes, because they wait for KWDB's scanner".to_owned(),
+    }
 }
 
 /// Finds the ranges that have more voters than they need now that nodes are marked.

@@ -7,7 +7,7 @@
 //! Every statement has the same form: one row of the server's clock, `LEFT JOIN`ed with the rows asked for.
 //! So the clock is there even when there are no rows; column `present` is then NULL. Every column is cast to
 //! `STRING`. The dialect is that of KWDB 2.2.1 to 3.2.1 (CockroachDB 20.1); all of it is read-only, touches
-//! `kwdb_internal` and the ids of `system.zones` alone, and needs the admin role except for [`Query::Cluster`].
+//! only `kwdb_internal`, `system.rangelog` and the ids of `system.zones`, and needs the admin role except for [`Query::Cluster`].
 //!
 //! `kwdb_internal.ranges` is never used: it asks every leaseholder, and hangs on an unavailable range.
 //! `ranges_no_leases` scans the meta ranges only. It lists voters (also incoming ones of a joint configuration)
@@ -111,8 +111,28 @@ pub fn name(query: &Query) -> &'static str {
         Query::Settings(_) => "settings",
         Query::StartFlags => "start flags",
         Query::Streams => "streams",
+        Query::Moves { .. } => "moving ranges",
+        Query::Sizes => "sizes of stores",
+        Query::Abandoned => "abandoned copies",
     }
 }
+
+/// The columns of a range, followed by its lease holder and its size.
+const MOVE_COLUMNS: &[&str] = &[
+    "server_time",
+    "present",
+    "range_id",
+    "range_type",
+    "start_pretty",
+    "table_id",
+    "database_name",
+    "table_name",
+    "index_name",
+    "replicas",
+    "learner_replicas",
+    "lease_store",
+    "bytes",
+];
 
 /// The columns of the answer to [`sql`], in order.
 pub fn columns(query: &Query) -> &'static [&'static str] {
@@ -161,19 +181,10 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
             "started_at",
             "node_address",
         ],
-        Query::Ranges | Query::RangesOn { .. } => &[
-            "server_time",
-            "present",
-            "range_id",
-            "range_type",
-            "start_pretty",
-            "table_id",
-            "database_name",
-            "table_name",
-            "index_name",
-            "replicas",
-            "learner_replicas",
-        ],
+        Query::Ranges | Query::RangesOn { .. } => MOVE_COLUMNS.split_at(MOVE_COLUMNS.len() - 2).0,
+        Query::Moves { .. } => MOVE_COLUMNS,
+        Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
+        Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
         Query::ReplicaCounts(_) => &["server_time", "present", "store_id", "replicas"],
         Query::LeasesOn { .. } | Query::LeasesOf(_) => &["server_time", "present", "range_id", "lease_store"],
         Query::Zones => &[
@@ -253,7 +264,7 @@ pub fn sql(query: &Query) -> String {
             (
                 format!(
                     "SELECT {RANGE_COLUMNS} FROM kwdb_internal.ranges_no_leases \
-                     WHERE array_cat(replicas, learner_replicas) && {list} ORDER BY range_id LIMIT {limit}"
+                     WHERE array_cat(replicas, learner_replicas) && {list} ORDER BY {NO_LEARNER}, range_id LIMIT {limit}"
                 ),
                 "r.range_id",
             )
@@ -281,6 +292,34 @@ pub fn sql(query: &Query) -> String {
                 "r.range_id",
             )
         }
+        Query::Moves { stores, ranges, limit } => {
+            let (stores, ranges) = (ids(stores.iter().map(|s| s.0)), ids(ranges.iter().map(|r| r.0)));
+            (
+                format!(
+                    "SELECT {RANGE_COLUMNS}, kwdb_internal.lease_holder(start_key) AS lease_store, \
+                     (stats->>'key_bytes')::INT8 + (stats->>'val_bytes')::INT8 AS bytes \
+                     FROM (SELECT *, kwdb_internal.range_stats(start_key) AS stats \
+                     FROM (SELECT {RANGE_COLUMNS}, start_key FROM kwdb_internal.ranges_no_leases \
+                     WHERE replicas && {stores} OR range_id = ANY ({ranges}) OR NOT {NO_LEARNER} \
+                     ORDER BY {NO_LEARNER}, NOT (range_id = ANY ({ranges})), range_id LIMIT {limit}))"
+                ),
+                "r.range_id",
+            )
+        }
+        // A replaced replica is logged for the same reason, but is not the newest one of its range.
+        Query::Abandoned => (
+            "SELECT true AS present, \"rangeID\" AS range_id, timestamp AS removed_at FROM system.rangelog \
+             WHERE timestamp > timezone('UTC', now() - INTERVAL '1m') AND info LIKE '%abandoned learner%' \
+             AND (info::JSONB->'RemovedReplica'->>'replica_id')::INT8 + 1 = (info::JSONB->'UpdatedDesc'->>'next_replica_id')::INT8"
+                .to_owned(),
+            "r.range_id",
+        ),
+        Query::Sizes => (
+            "SELECT true AS present, store_id, logical_bytes, (bytes_per_replica->>'PMax')::DECIMAL::INT8 AS largest_replica \
+             FROM kwdb_internal.kv_store_status"
+                .to_owned(),
+            "r.store_id",
+        ),
         Query::Zones => (
             "WITH z AS (SELECT true AS present, zone_id, subzone_id, target, range_name, database_name, table_name, \
              index_name, partition_name, raw_config_sql, full_config_sql FROM kwdb_internal.zones) \
@@ -347,6 +386,8 @@ pub fn query_of(text: &str) -> Option<Query> {
         Query::Jobs,
         Query::StartFlags,
         Query::Streams,
+        Query::Sizes,
+        Query::Abandoned,
     ];
     if text.contains("unnest(ARRAY[") {
         candidates.extend(stores().map(Query::ReplicaCounts));
@@ -355,6 +396,12 @@ pub fn query_of(text: &str) -> Option<Query> {
         let limit = limit.split(')').next().and_then(|n| n.parse().ok());
         candidates.extend(stores().zip(limit).map(|(stores, limit)| Query::RangesOn { stores, limit }));
         candidates.extend(stores().zip(limit).map(|(stores, limit)| Query::LeasesOn { stores, limit }));
+        let ranges = text.split_once("range_id = ANY").and_then(|(_, rest)| listed(rest, RangeId));
+        candidates.extend(stores().zip(ranges).zip(limit).map(|((stores, ranges), limit)| Query::Moves {
+            stores,
+            ranges,
+            limit,
+        }));
     }
     if text.contains("WHERE range_id = ANY") {
         candidates.extend(listed(text, RangeId).map(Query::LeasesOf));
@@ -406,6 +453,9 @@ pub fn parse<C: AsRef<str>>(
         Query::Settings(_) => Rows::Settings(table.each(row::setting)?),
         Query::StartFlags => Rows::StartFlags(table.each(row::start_flags)?),
         Query::Streams => Rows::Streams(table.each(row::stream)?),
+        Query::Moves { .. } => Rows::Moves(table.each(row::moving)?),
+        Query::Sizes => Rows::Sizes(table.each(row::size)?),
+        Query::Abandoned => Rows::Abandoned(table.each(row::abandoned)?),
     };
     Ok(Answer { gateway: gateway.clone(), server_time, rows })
 }
@@ -441,6 +491,11 @@ pub fn encode(
         }
         (Query::StartFlags, Rows::StartFlags(rows)) => rows.iter().map(row::start_flags_cells).collect(),
         (Query::Streams, Rows::Streams(rows)) => rows.iter().map(row::stream_cells).collect(),
+        (Query::Moves { .. }, Rows::Moves(rows)) => rows.iter().map(row::moving_cells).collect(),
+        (Query::Sizes, Rows::Sizes(rows)) => rows.iter().map(row::size_cells).collect(),
+        (Query::Abandoned, Rows::Abandoned(rows)) => {
+            rows.iter().map(|r| vec![Some(r.range_id.0.to_string()), r.at.map(cell::timestamp)]).collect()
+        }
         _ => Vec::new(),
     };
     let mut head = vec![Some(cell::timestamp(server_time))];
@@ -466,6 +521,8 @@ pub fn encode(
 /// (store_snapshot.go).
 const QUEUEABLE: &str =
     "array_length(learner_replicas, 1) IS NULL AND range_type IS DISTINCT FROM 'TS_RANGE'";
+
+const NO_LEARNER: &str = "(array_length(learner_replicas, 1) IS NULL)";
 
 const RANGE_COLUMNS: &str = "true AS present, range_id, range_type, start_pretty, table_id, database_name, table_name, \
                              index_name, replicas, learner_replicas";

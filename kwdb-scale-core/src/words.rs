@@ -1,4 +1,4 @@
-//! Durations as people say them.
+//! Durations and sizes as people say them.
 
 use jiff::SignedDuration;
 
@@ -32,6 +32,31 @@ pub fn about(estimate: SignedDuration) -> String {
     format!("about {}", in_words(SignedDuration::from_secs(rounded.max(step))))
 }
 
+/// Writes a number of bytes as KWDB does: `512 B`, `1.5 GiB`, `16 MiB`.
+pub fn size(bytes: u64) -> String {
+    const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
+    let Some((unit, power)) = UNITS.iter().find(|(_, power)| bytes >> power > 0) else {
+        return format!("{bytes} B");
+    };
+    let amount = bytes as f64 / (1_u64 << power) as f64;
+    let digits = usize::from(amount < 9.95);
+    format!("{amount:.digits$} {unit}")
+}
+
+/// Parses a size with a unit, such as `16 MiB`, `1.5GiB` or `100MB`.
+pub fn parse_size(text: &str) -> Option<u64> {
+    let text = text.trim();
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+    let unit = unit.trim().to_ascii_lowercase();
+    let power = ["b", "k", "m", "g", "t"].iter().position(|prefix| unit.starts_with(prefix))?;
+    let base: f64 = match (power, unit.get(1..)?) {
+        (0, "") | (1.., "ib") => 1024.0,
+        (1.., "b") => 1000.0,
+        _ => return None,
+    };
+    Some((number.parse::<f64>().ok()? * base.powi(power as i32)) as u64)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -48,6 +73,19 @@ mod tests {
             (187_300, "2 d 4 h"),
         ] {
             assert_eq!(in_words(SignedDuration::from_secs(seconds)), words);
+        }
+    }
+
+    #[test]
+    fn sizes_are_read_and_written_as_kwdb_does() {
+        for (bytes, text) in
+            [(512, "512 B"), (16 << 20, "16 MiB"), (1 << 30, "1.0 GiB"), (3 << 29, "1.5 GiB")]
+        {
+            assert_eq!((size(bytes).as_str(), parse_size(text)), (text, Some(bytes)));
+        }
+        assert_eq!(parse_size("100mb"), Some(100_000_000));
+        for bad in ["", "128", "fast", "8 miles", "-1 MiB", "1M", "1 é", "1.2.3 MiB"] {
+            assert_eq!(parse_size(bad), None, "{bad}");
         }
     }
 

@@ -1,6 +1,6 @@
 //! Requested membership changes.
 
-use kwdb_scale_core::request::{ExtraOptions, Goal, Install, NodeRef, Options, Streams};
+use kwdb_scale_core::request::{ExtraOptions, Goal, Install, NodeRef, Options, Rate, Streams};
 use kwdb_scale_core::topology::HostName;
 use serde::Serialize;
 
@@ -102,6 +102,18 @@ impl Change {
     /// ```
     pub fn install(self, install: Install) -> Self {
         let options = self.goal.extra_options().install(Some(install));
+        self.extra_options(options)
+    }
+
+    /// Sets KWDB's rate limits for copies of relational ranges during the operation, and restores them afterwards.
+    ///
+    /// ```
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let shrink = kwdb_scale::Change::remove(["db4"]).rate("128MiB".parse()?);
+    /// # let _ = shrink; Ok(()) }
+    /// ```
+    pub fn rate(self, rate: Rate) -> Self {
+        let options = self.goal.extra_options().rate(Some(rate));
         self.extra_options(options)
     }
 

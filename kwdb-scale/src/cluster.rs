@@ -185,6 +185,11 @@ impl Cluster {
             ));
         }
         if let Some(request) = request {
+            if request.operation.is_gone()
+                && let Some(past) = self.gives_way_to_repair(&observation).await
+            {
+                past.ledger().assume_gave_way(&mut observation);
+            }
             let leave = resolve(&observation, request).0.remove.into_iter().collect();
             let gateways = gateways(&observation, request, &leave);
             // Without anybody to ask, the checks say what is the matter.
@@ -236,6 +241,8 @@ impl Cluster {
     }
 
     /// Observes the cluster for a request, including the hosts that will join and the means of decommissioning.
+    ///
+    /// For the removal of dead nodes, the result assumes that an operation which [gives way](Self::gives_way_to_repair) is already undone.
     ///
     /// # Errors
     /// See [`observe`](Self::observe).

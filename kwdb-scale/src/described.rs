@@ -50,6 +50,7 @@ impl Cluster {
             configured.is_local = matches!(spec.reach.get(&host.name), Some(Reach::Local));
             configured.uses_deploy_script = spec.deploy.iter().any(|deploy| deploy.name == host.name);
             configured.sql_listen_address = host.sql_addr.clone().or_else(|| host.listen_addr.clone());
+            configured.listen_address.clone_from(&host.listen_addr);
             configured.stores = host.stores.iter().map(|store| store.path.clone()).collect();
             configured.ts_stores.clone_from(&host.ts_store);
             configured.locality.clone_from(&host.locality);

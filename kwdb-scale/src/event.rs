@@ -8,7 +8,7 @@ use futures_util::Stream;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{End, Progress, WaitReason};
 use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::words::about;
+use kwdb_scale_core::words::{about, size};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -44,6 +44,9 @@ pub struct Snapshot {
     pub doing: Option<String>,
     /// The number of replicas left to move, and their number at the start of the step.
     pub replicas: Option<(u64, u64)>,
+    /// The uncompressed bytes left to move, and their number at the start of this run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<(u64, u64)>,
     /// The estimated time until they have moved, if known.
     pub eta: Option<SignedDuration>,
     /// A description of the current wait.
@@ -71,6 +74,7 @@ impl Snapshot {
             of: plan.steps.len(),
             doing: None,
             replicas: None,
+            bytes: None,
             eta: None,
             waiting_for: None,
             wait_reason: None,
@@ -86,7 +90,7 @@ impl Snapshot {
     pub(crate) fn take(&mut self, at: Timestamp, progress: &Progress) {
         match progress {
             Progress::StepStarted { step, of, what } => {
-                (self.step, self.of) = (*step, *of);
+                (self.step, self.of, self.bytes) = (*step, *of, None);
                 (self.doing, self.replicas, self.eta, self.waiting_for) =
                     (Some(what.clone()), None, None, None);
             }
@@ -94,6 +98,7 @@ impl Snapshot {
             Progress::Replicas { left, of, eta, .. } => {
                 (self.replicas, self.eta) = (Some((*left, *of)), *eta);
             }
+            Progress::Bytes { left, of, eta } => (self.bytes, self.eta) = (Some((*left, *of)), *eta),
             Progress::Waiting { waiting_for, .. } => self.waiting_for = Some(waiting_for.clone()),
             Progress::Ended { end } => {
                 self.waiting_for = None;
@@ -126,6 +131,9 @@ impl fmt::Display for Snapshot {
         match (self.replicas, &self.doing) {
             (Some((left, of)), _) => {
                 write!(f, ", {left} of {of} replicas left")?;
+                if let Some((bytes, _)) = self.bytes.filter(|_| left > 0) {
+                    write!(f, " ({})", size(bytes))?;
+                }
                 if let Some(eta) = self.eta.filter(|_| left > 0) {
                     write!(f, ", {}", about(eta))?;
                 }
@@ -243,6 +251,7 @@ mod tests {
             of: 4,
             doing: Some("wait until n5 holds no data".to_owned()),
             replicas: None,
+            bytes: None,
             eta: None,
             waiting_for: None,
             wait_reason: None,

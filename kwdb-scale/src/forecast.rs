@@ -5,7 +5,7 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::forecast::{Forecast, Former, Measured, forecast};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::rows::Query;
+use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::ClusterId;
 
 use crate::cluster::Cluster;
@@ -34,7 +34,12 @@ impl Cluster {
     /// # Ok(()) }
     /// ```
     pub async fn forecast(&self, observation: &Observation, plan: &Plan) -> Forecast {
-        let measured = Measured::by(self.removals(&plan.cluster_id).await);
+        let mut measured = Measured::by(self.removals(&plan.cluster_id).await);
+        if let Ok(Rows::Sizes(sizes)) =
+            self.ports().facts.fetch(&observation.gateway, &Query::Sizes).await.map(|answer| answer.rows)
+        {
+            measured.sizes = sizes;
+        }
         forecast(observation, plan, Some(&measured.with_clock(self.clock(observation).await)))
     }
 

@@ -29,12 +29,19 @@ pub enum Why {
     Stopped(StopReason),
     /// It is running, in this process or in another one that shares the lock.
     Running,
+    /// It was [suspended](crate::Operation::suspend): no data moves, and balancing is off until it is resumed or undone.
+    Suspended,
 }
 
 impl Why {
     /// Returns why an operation that is not running has not ended. `None` if it has ended or was refused.
     pub(crate) fn of(ledger: &Ledger) -> Option<Self> {
         match &ledger.ended {
+            None | Some(End::Stopped(_))
+                if ledger.suspended.is_some() && ledger.cancel != Some(Cancel::Undo) =>
+            {
+                Some(Self::Suspended)
+            }
             None if ledger.cancel == Some(Cancel::Leave) => Some(Self::Paused),
             None => Some(Self::Interrupted),
             Some(End::Stopped(stopped)) if stopped.reason == StopReason::Cancelled => Some(Self::Paused),

@@ -85,6 +85,7 @@ mod patience;
 mod plan;
 mod run;
 mod spec;
+mod suspend;
 mod text;
 mod transport;
 mod trial;
@@ -94,7 +95,7 @@ pub use kwdb_scale_core as core;
 #[cfg(feature = "sim")]
 pub mod sim {
     pub use kwdb_scale_sim::memory::*;
-    pub use kwdb_scale_sim::model::Config;
+    pub use kwdb_scale_sim::model::{Config, TableSpec};
 }
 pub use kwdb_scale_sql::Secure;
 
@@ -107,7 +108,7 @@ pub use error::{Error, Refusal};
 pub use event::{Event, Events, Snapshot};
 pub use history::{Damaged, History, Overlap, Past, PastStep, Resumption, Why};
 pub use kwdb_scale_core::forecast::Forecast;
-pub use kwdb_scale_core::request::{Install, Streams};
+pub use kwdb_scale_core::request::{Install, Rate, Streams};
 pub use kwdb_scale_core::words::in_words;
 pub use operation::{Operation, Proof, Stopped};
 pub use outlook::{Obstacle, Outlook};

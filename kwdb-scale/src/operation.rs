@@ -24,6 +24,7 @@ use crate::event::{Event, Events, Snapshot};
 use crate::history::Why;
 use crate::live;
 use crate::outlook::Outlook;
+use crate::suspend::{self, may_suspend};
 
 /// How long core works at a time before others of the runtime have their turn.
 const SLICE: Duration = Duration::from_millis(200);
@@ -244,6 +245,7 @@ impl Operation {
         let recording = cluster.journal_directory().map(|directory| {
             let (sender, events) = mpsc::unbounded_channel();
             recorder = Some(sender);
+            suspend::forget(directory);
             tokio::spawn(live::record(directory.to_owned(), snapshot.clone(), events))
         });
         let (end, ended) = watch::channel(None);
@@ -356,6 +358,29 @@ impl Operation {
         self.wait().await
     }
 
+    /// Asks the operation to stop so that no more data moves. This is `kwscale pause`. Use [`wait`](Self::wait) to see it stop with
+    /// [`StopReason::Suspended`].
+    ///
+    /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores the rate. KWDB still repairs
+    /// ranges, and moves them for constraints or full disks. Before that it waits for ranges that are dropping replicas, and lets a node
+    /// finish whose drain or stop has begun.
+    ///
+    /// # Errors
+    /// Returns [`Error::Port`] if the operation is being undone, or removes dead nodes: a repair never waits.
+    pub fn suspend(&self) -> Result<(), Error> {
+        self.suspend_at(Timestamp::MIN)
+    }
+
+    /// Like [`suspend`](Self::suspend), at a later time. The request ends with this process.
+    ///
+    /// # Errors
+    /// See [`suspend`](Self::suspend).
+    pub fn suspend_at(&self, when: Timestamp) -> Result<(), Error> {
+        may_suspend(&self.ledger())?;
+        self.0.canceller.suspend_at(when);
+        Ok(())
+    }
+
     /// Undoes the operation: recommissions nodes, and restores settings and the certificates of hosts that did not join. Stopped nodes stay
     /// stopped.
     ///
@@ -445,6 +470,7 @@ async fn drive(
     }
     let mut events = operation.events();
     let mut budget = SLICE;
+    let mut listening = pin!(suspend::listen(shared.cluster.journal_directory(), &shared.canceller));
     let end = loop {
         let advance = {
             let mut advancing = pin!(operation.advance(budget));
@@ -452,6 +478,7 @@ async fn drive(
                 tokio::select! {
                     biased;
                     Some(progress) = events.next() => shared.tell(clock.now(), progress),
+                    never = &mut listening => match never {},
                     advance = &mut advancing => break advance,
                 }
             }

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kwdb_scale_core::assess::Severity;
+use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::execute::{ExecuteError, Operation as CoreOperation, Remains, clean_certificates};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::{Plan, Step};
+use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::ports::{Journal, LockGuard, PortError, PortErrorKind, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{ClusterId, HostName, NodeClass, NodeId};
@@ -42,7 +42,10 @@ impl Cluster {
             sound(&order.plan, None)?;
             return Ok(Operation::nothing(order.plan, Timestamp::now(), self));
         }
-        let notes = self.prepare(&order, true).await?;
+        let mut notes = self.prepare(&order, true).await?;
+        if order.plan.request.operation.is_gone() {
+            notes.extend(self.make_way().await?);
+        }
         let Start { plan, consent, by } = order;
         let began = self.ports().clock.now();
         let by = by.unwrap_or_else(operator);
@@ -86,11 +89,13 @@ impl Cluster {
             _ => None,
         });
         self.0.access.may_certify(certified)?;
-        self.check_again(plan, clean).await?;
+        self.check_again(&plan.request, &plan.findings, clean).await?;
         // An operation that runs has a journal like one that was cut off, so the lock is held while they are read.
         let _held = self.lock("a look at older operations").await?;
         let history = self.history_of(&plan.cluster_id).await?;
-        if let Some(past) = history.newest_unfinished().map_err(damaged)? {
+        if let Some(past) =
+            history.newest_unfinished().map_err(damaged)?.filter(|_| !plan.request.operation.is_gone())
+        {
             self.nothing_to_restore(past, &*self.ports().settings).await?;
         }
         let left = if clean { self.clean(&history).await } else { Vec::new() };
@@ -98,12 +103,16 @@ impl Cluster {
     }
 
     /// Repeats the checks that the preflight cannot run: the caller's own and, with `configuration`, those of the configuration.
-    async fn check_again(&self, plan: &Plan, configuration: bool) -> Result<(), Error> {
-        let request = &plan.request;
+    async fn check_again(
+        &self,
+        request: &Request,
+        planned: &[Finding],
+        configuration: bool,
+    ) -> Result<(), Error> {
         let (observation, mut findings) =
             if !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty() {
                 let observation = self.look(Some(request)).await?;
-                let findings = [plan.findings.clone(), self.findings(&observation, request)].concat();
+                let findings = [planned.to_vec(), self.findings(&observation, request)].concat();
                 (observation, findings)
             } else if configuration
                 && self.0.access.real().is_some()
@@ -241,7 +250,7 @@ impl Cluster {
     }
 
     /// Marks the running operation, whose journal looks like that of an interrupted one.
-    async fn with_running(&self, history: History) -> History {
+    pub(crate) async fn with_running(&self, history: History) -> History {
         if history.operations().all(|past| past.ledger().ended.is_some()) {
             return history;
         }
@@ -343,9 +352,14 @@ impl Cluster {
         self.take_up(past, TakeUp::IgnoreStreams).await
     }
 
-    async fn take_up(&self, past: &Past, how: TakeUp) -> Result<Operation, Error> {
+    pub(crate) async fn take_up(&self, past: &Past, how: TakeUp) -> Result<Operation, Error> {
         let ledger = past.ledger();
         self.must_be(&ledger.plan.cluster_id).await?;
+        if let (Some(Why::Suspended), TakeUp::Resume | TakeUp::IgnoreStreams, Some(request)) =
+            (past.why(), how, ledger.next_removal())
+        {
+            self.check_again(&request, &[], true).await?;
+        }
         let journal = self.journal(past.id()).await?;
         let ports = self.acting(&ledger.gateways, journal).await?;
         let (clock, means) = (ports.clock.clone(), ports.control.means());
@@ -353,8 +367,11 @@ impl Cluster {
         let seen = Some(past.last_seen()).filter(|seen| *seen > past.last_record());
         let operation = CoreOperation::resume_by(ports, history::name(&by), seen).await;
         let mut operation = operation.map_err(|e| self.of_execution(e))?;
-        if how == TakeUp::IgnoreStreams {
-            operation.ignore_streams();
+        match how {
+            TakeUp::IgnoreStreams => operation.ignore_streams(),
+            TakeUp::Suspend => operation.canceller().suspend_at(Timestamp::MIN),
+            TakeUp::GiveWay => operation.give_way(),
+            TakeUp::Resume | TakeUp::Undo => {}
         }
         let (id, began, notes) = (past.id().to_owned(), past.began(), Vec::new());
         let run = Run { id, operation, clock, means, began, by, notes, undo: how == TakeUp::Undo };
@@ -591,10 +608,12 @@ impl Unfinished {
 
 /// How a stopped operation continues.
 #[derive(Clone, Copy, PartialEq)]
-enum TakeUp {
+pub(crate) enum TakeUp {
     Resume,
     IgnoreStreams,
     Undo,
+    Suspend,
+    GiveWay,
 }
 
 fn damaged(journal: &Damaged) -> Error {

@@ -19,7 +19,7 @@ pub(crate) use bench::{BenchCommand, ScaleInArgs};
 pub(crate) use init::{CompletionsArgs, InitArgs};
 pub(crate) use lab::{HostsArg, LoginArg, MethodArg, UpArgs};
 pub(crate) use lab::{LabAdd, LabCommand, LabNode, LabRun};
-pub(crate) use operation::{EventsArg, HistoryArgs, RunArgs, WatchArgs};
+pub(crate) use operation::{EventsArg, HistoryArgs, PauseArgs, RunArgs, WatchArgs};
 pub(crate) use request::{ChangeCommand, PaceArg, RequestOptions, change_line, fitting};
 
 /// Add, remove and replace nodes of a KWDB cluster safely.
@@ -81,6 +81,8 @@ pub(crate) enum Command {
     },
     /// Apply a plan.
     Apply(ApplyArgs),
+    /// Pause an operation so that no more data moves: recommission its nodes and switch balancing off.
+    Pause(PauseArgs),
     /// Continue or undo an unfinished operation.
     Resume(ResumeArgs),
     /// Cancel the decommissioning of nodes, and undo the stopped operation that began it.
@@ -172,7 +174,7 @@ pub(crate) struct ApplyArgs {
 #[derive(Args, Debug)]
 pub(crate) struct ResumeArgs {
     /// Undo the operation as far as possible, instead of continuing it.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "until")]
     pub(crate) undo: bool,
     /// Continue although a stream is enabled. Its target will miss rows.
     #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
@@ -326,7 +328,7 @@ mod tests {
     fn a_change_is_written_as_it_is_read() {
         for line in [
             "scale-in 4 n5 --finish leave-drained --drain --redistribution off --pace server --batch 2",
-            "scale-in 4 --gone --redistribution off-during --pace full",
+            "scale-in 4 --gone --redistribution off-during --pace full --rate 128MiB",
             "scale-out n5 n6 --certificates issue --wipe-old-data --no-await-balance",
             "replace 4 --with n5 --gone --certificates archive --wipe-old-data=delete",
             "replace 3 4 --with n5 n6 --one-by-one",
@@ -365,6 +367,9 @@ mod tests {
             "kwscale plan scale-in 4 --wait-healthy 99999999999h",
             "kwscale plan scale-in 4 --wait-healthy soon",
             "kwscale plan scale-out n5 --wipe-old-data=all",
+            "kwscale plan scale-in 4 --rate 128",
+            "kwscale plan scale-in 4 --rate 0MiB",
+            "kwscale resume --undo --until 4h",
             "kwscale ok-to-stop",
             "kwscale exec",
             "kwscale exec --hosts-file h",

@@ -9,6 +9,7 @@ pub(crate) mod hosts;
 mod hosts_file;
 pub(crate) mod init;
 pub(crate) mod lab;
+pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod recommission;
 pub(crate) mod safety;

@@ -177,7 +177,10 @@ impl Ending<'_> {
                 }
                 list("why:\n", &why);
                 if !stopped.reason.is_final() {
-                    list("current state:\n", &self.ledger.standing(stopped.reason));
+                    let recorded =
+                        stopped.evidence.iter().skip(causes(stopped, self.ledger).count()).cloned().collect();
+                    let state = Some(recorded).filter(|lines: &Vec<String>| !lines.is_empty());
+                    list("current state:\n", &state.unwrap_or_else(|| self.ledger.standing(stopped.reason)));
                 }
                 list("what to do:\n", &self.ways.advice);
             }
@@ -194,7 +197,7 @@ pub(crate) fn causes<'a>(
     ledger: &Ledger,
 ) -> impl Iterator<Item = &'a String> + use<'a> {
     let standing = ledger.standing(stopped.reason);
-    stopped.evidence.iter().filter(move |line| !standing.contains(line))
+    stopped.evidence.iter().take_while(move |line| !standing.contains(line))
 }
 
 #[cfg(test)]

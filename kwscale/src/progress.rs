@@ -17,6 +17,9 @@ const SAME: Duration = Duration::from_secs(60);
 /// The figures beside the bar have so much room, so that it does not jump.
 const FIGURES: usize = 60;
 
+/// With fewer bytes to move, the number of replicas decides how long it takes.
+const MUCH: u64 = 256 << 20;
+
 /// Shows events until the stream ends.
 pub(crate) async fn follow(ui: Ui, mut events: Events) {
     if ui.terminal {
@@ -48,6 +51,8 @@ struct Screen {
     bar: ProgressBar,
     /// Replicas that have moved, how many there are to move, and the same in words.
     replicas: Option<(u64, u64, String)>,
+    /// The same in bytes, which the bar prefers.
+    bytes: Option<(u64, u64, String)>,
     /// What else is done or waited for.
     waits: Option<String>,
     /// The last wait that was too long for the line.
@@ -69,6 +74,7 @@ impl Screen {
         Self {
             bar,
             replicas: None,
+            bytes: None,
             waits: None,
             told: String::new(),
             steps: 0,
@@ -87,11 +93,14 @@ impl Screen {
         let text = event.to_string();
         match progress {
             Progress::StepStarted { of, .. } => {
-                (self.steps, self.replicas, self.waits) = (*of, None, None);
+                (self.steps, self.replicas, self.bytes, self.waits) = (*of, None, None, None);
                 self.above(&text, columns);
             }
             Progress::Replicas { left, of, .. } => {
                 self.replicas = Some((of.saturating_sub(*left), *of, text));
+            }
+            Progress::Bytes { left, of, .. } => {
+                self.bytes = (*of >= MUCH).then_some((of.saturating_sub(*left), *of, text))
             }
             Progress::Spread { ranges, of } => self.replicas = Some((*ranges, *of, text)),
             Progress::WaitReason { .. } => (self.counted, self.waits) = (text, None),
@@ -117,7 +126,9 @@ impl Screen {
 
     /// Where the step at hand stands.
     fn line(&self, columns: usize) -> String {
-        match (&self.waits, &self.replicas) {
+        let has_left = |(moved, of, _): &&(u64, u64, String)| moved < of;
+        let bytes = self.replicas.as_ref().filter(has_left).and(self.bytes.as_ref());
+        match (&self.waits, bytes.or(self.replicas.as_ref())) {
             (Some(waits), _) => waits.clone(),
             (None, Some((_, 0, words))) => words.clone(),
             (None, Some((moved, of, words))) => {
@@ -148,19 +159,21 @@ impl Plain {
                 self.last.clear();
                 self.ui.say(text);
             }
-            Progress::Replicas { left, .. } => self.passing(&text, *left == 0),
-            Progress::Spread { .. } => self.passing(&text, false),
+            Progress::Replicas { left, .. } => self.passing("replicas", &text, *left == 0),
+            Progress::Bytes { of, .. } if *of < MUCH => {}
+            Progress::Bytes { .. } => self.passing("bytes", &text, false),
+            Progress::Spread { .. } => self.passing("spread", &text, false),
             Progress::WaitReason { .. } => self.counted = text,
             Progress::Waiting { .. } if text == self.counted => {}
             Progress::Detail { .. } if !self.ui.verbose => {}
-            Progress::Waiting { .. } => self.passing(&text, false),
+            Progress::Waiting { .. } => self.passing(&text, &text, false),
             Progress::Ended { .. } => {}
             _ => self.ui.say(format_args!("      {text}")),
         }
     }
 
-    fn passing(&mut self, text: &str, is_awaited: bool) {
-        let kind: String = text.chars().filter(|c| !c.is_ascii_digit()).take(24).collect();
+    fn passing(&mut self, kind: &str, text: &str, is_awaited: bool) {
+        let kind: String = kind.chars().filter(|c| !c.is_ascii_digit()).take(24).collect();
         let due = self.last.get(&kind).is_none_or(|(said, at)| {
             at.elapsed() >= if said == text { SAME } else { QUIET } || is_awaited && said != text
         });

@@ -90,6 +90,7 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::OkToStop { nodes } => commands::safety::ask(ui, global, Question::OkToStop, nodes).await,
         Command::SafeToWipe { nodes } => commands::safety::ask(ui, global, Question::SafeToWipe, nodes).await,
         Command::Apply(args) => commands::apply::apply(ui, global, args).await,
+        Command::Pause(args) => commands::pause::pause(ui, global, args).await,
         Command::Resume(args) => commands::apply::resume(ui, global, args).await,
         Command::Exec(args) => commands::exec::exec(ui, global, args).await,
         Command::Watch(args) => commands::watch::watch(ui, global, args).await,

@@ -1,6 +1,7 @@
 //! What people see: the text of each screen, for the room that their terminal has.
 
 mod change;
+mod disks;
 mod findings;
 mod names;
 #[cfg(test)]
@@ -8,6 +9,7 @@ pub(crate) mod tests;
 mod text;
 
 pub(crate) use change::{NO_LABEL, called, plan, question};
+pub(crate) use disks::disks;
 pub(crate) use findings::{Checked, MORE_EVIDENCE, answer};
 pub(crate) use names::Names;
 pub(crate) use text::{Size, cut, fits, quoted, safe, width, with_room, wrap};

@@ -41,13 +41,7 @@ impl Ways {
                 Cure::Undo(_) => ways.undo = Some(command_in(global, journal, "resume --undo")),
                 Cure::ReplaceIfGone(nodes) => {
                     let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-                    let first = if ways.undo.is_some() && plan.gone().is_empty() {
-                        "undo this operation, then "
-                    } else {
-                        ""
-                    };
-                    ways.advice
-                        .push(format!("if a machine is lost for good: {first}replace {nodes} with --gone"));
+                    ways.advice.push(format!("if a machine is lost for good: replace {nodes} with --gone"));
                 }
                 _ => {}
             }

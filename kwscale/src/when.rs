@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use jiff::Timestamp;
+use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 
 /// The time of day, with the date unless it is today.
 pub(crate) fn clock(at: Timestamp) -> String {
@@ -14,6 +15,27 @@ pub(crate) fn clock(at: Timestamp) -> String {
 /// Date and time to the second.
 pub(crate) fn date_and_time(at: Timestamp) -> String {
     at.to_zoned_datetime(zone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
+}
+
+/// Parses the value of `--until`.
+pub(crate) fn until(text: &str) -> Result<Timestamp, String> {
+    until_in(&zone(), text, Timestamp::now()).ok_or_else(|| {
+        "expected a local time such as 06:00, or a positive duration such as 4h or 90m".to_owned()
+    })
+}
+
+fn until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {
+    if let Ok(exact) = text.parse() {
+        return Some(exact);
+    }
+    // The parser of durations would read 06:00:00 as six hours.
+    if !text.contains(':') {
+        return now.checked_add(text.parse().ok().filter(SignedDuration::is_positive)?).ok();
+    }
+    let time = Time::strptime("%H:%M", text).or_else(|_| Time::strptime("%H:%M:%S", text)).ok()?;
+    let today = zone.to_datetime(now).date();
+    let on = |day: Date| zone.to_timestamp(day.to_datetime(time)).ok();
+    on(today).filter(|at| *at > now).or_else(|| on(today.tomorrow().ok()?))
 }
 
 fn clock_in(zone: &TimeZone, at: Timestamp, now: Timestamp) -> String {
@@ -42,6 +64,20 @@ fn file(path: &Path) -> TimeZone {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn until_is_the_next_such_time() {
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        // 23:00 local time, in the night in which the clocks go forward.
+        let until =
+            |text| until_in(&zone, text, "2027-03-27T22:00:00Z".parse().unwrap()).map(|at| at.to_string());
+        assert_eq!(until("23:30").as_deref(), Some("2027-03-27T22:30:00Z"));
+        assert_eq!(until("6:00").as_deref(), Some("2027-03-28T04:00:00Z"));
+        assert_eq!(until("4h").as_deref(), Some("2027-03-28T02:00:00Z"));
+        for bad in ["", "6", "25:00", "-1h", "0s", "soon"] {
+            assert_eq!(until(bad), None, "{bad}");
+        }
+    }
 
     #[test]
     fn the_date_is_shown_from_the_next_day_on() {

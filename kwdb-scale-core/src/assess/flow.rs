@@ -21,7 +21,7 @@ pub(crate) enum Data {
 }
 
 impl Data {
-    fn of(range: &RangeRow) -> Self {
+    pub(crate) fn of(range: &RangeRow) -> Self {
         match (range.kind, range.database.as_deref()) {
             (RangeKind::TimeSeries, _) => Self::Series,
             (_, None | Some("" | "system")) => Self::System,

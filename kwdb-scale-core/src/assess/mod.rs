@@ -26,8 +26,9 @@ pub(crate) use checks::{
 };
 pub use choice::Choice;
 pub(crate) use context::Context;
-pub(crate) use disks::{Disks, SeriesDisk};
+pub(crate) use disks::{Disk, Disks, SeriesDisk};
 pub use finding::{Finding, Retry, Severity};
+pub(crate) use flow::{Data, Flow, Load, Members};
 pub use remedy::Remedy;
 pub use resolve::resolve;
 pub(crate) use rounds::{Round, leaving_first, rounds};
@@ -111,6 +112,9 @@ pub struct Assessment {
     pub findings: Vec<Finding>,
     #[serde(skip)]
     remedies: Vec<(Finding, Vec<Remedy>)>,
+    /// The value that a higher rate needs for KWDB's shortest timeout.
+    #[serde(skip)]
+    pub(crate) time_budget: Option<String>,
 }
 
 impl Assessment {
@@ -207,7 +211,8 @@ fn run_checks(
     let mut findings: Vec<Finding> = all.iter().map(|(finding, _)| finding.clone()).collect();
     all.retain(|(_, remedies)| !remedies.is_empty());
     findings.sort_by_key(|f| (std::cmp::Reverse(f.severity), f.retry != Some(Retry::Never)));
-    Assessment { change, findings, remedies: all }
+    let time_budget = checks::time_budget(&context);
+    Assessment { change, findings, remedies: all, time_budget }
 }
 
 /// Returns `true` if a check needs enough remaining members, and would have them if those that are down came back.

@@ -59,6 +59,17 @@ impl Copies {
         }
     }
 
+    /// Takes in a list that has all ranges with a learner, and only some of the others.
+    pub(super) fn seen_some(&mut self, at: Timestamp, some: &[RangeRow]) {
+        let before = self.by_range.clone();
+        self.seen(at, some);
+        self.is_idle_series = false;
+        for (range, copy) in before {
+            let given_up = copy.given_up + u32::from(copy.to.is_some());
+            self.by_range.entry(range).or_insert(Copy { to: None, given_up, ..copy });
+        }
+    }
+
     /// How many copies have failed, of all ranges together.
     fn failures(&self) -> u32 {
         self.by_range.values().map(|copy| copy.given_up).sum()

@@ -17,7 +17,8 @@ use super::event::{ACT_MARGIN, Effect, Event, Order, Progress};
 use super::journal::JournalRecord;
 use super::machine::step_on;
 use super::perform::{perform_act, perform_look};
-use super::state::State;
+use super::requests::Running;
+use super::state::{Stage, State};
 use super::steps::guard;
 use crate::journal::{Act, ActResult, Cancel, End, Ledger, OutOfOrder, Record, StopReason, Stopped};
 use crate::plan::{Plan, Step, Violation, check};
@@ -27,6 +28,9 @@ use crate::topology::HostName;
 
 /// Rules that [`Operation::begin`] does not ask for: programs adjust the policy of a plan, and its id with it.
 const LEFT_TO_THE_CALLER: [&str; 2] = ["content-id", "policy-sane"];
+
+/// A poll that starts requests takes the place of a sleep. It waits this long for an answer, so that the next request can follow.
+const FIRST_ANSWER: SignedDuration = SignedDuration::from_millis(250);
 
 /// Why an operation could not begin, resume or go on.
 #[derive(Debug, thiserror::Error)]
@@ -102,6 +106,7 @@ impl Stream for EventStream {
 #[derive(Default)]
 struct CancelCell {
     asked: Mutex<Option<Cancel>>,
+    suspend_at: Mutex<Option<Timestamp>>,
     waker: AtomicWaker,
 }
 
@@ -130,6 +135,21 @@ impl Canceller {
         self.0.waker.wake();
     }
 
+    /// Asks the operation to stop at `when` with [`StopReason::Suspended`], after which no more data moves. The earliest time counts.
+    ///
+    /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores the rate. Before that it waits
+    /// for ranges that drop replicas, and for a drain or a stop that has begun. The removal of dead nodes ignores this request.
+    pub fn suspend_at(&self, when: Timestamp) {
+        let mut asked = self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner);
+        *asked = Some(asked.map_or(when, |before| before.min(when)));
+        drop(asked);
+        self.0.waker.wake();
+    }
+
+    fn take_suspension(&self) -> Option<Timestamp> {
+        self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
     fn take(&self) -> Option<Cancel> {
         self.0.asked.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -145,6 +165,7 @@ impl Canceller {
 
     fn is_asked(&self) -> bool {
         self.0.asked.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+            || self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 }
 
@@ -159,6 +180,7 @@ pub struct Operation {
     sleeping: Option<(Timestamp, String)>,
     event: Option<Event>,
     effects: VecDeque<Effect>,
+    requests: Running,
     canceller: Canceller,
     listeners: Vec<mpsc::UnboundedSender<Progress>>,
     lock: Box<dyn LockGuard>,
@@ -266,6 +288,7 @@ impl Operation {
             sleeping: None,
             event: Some(Event::Start),
             effects: VecDeque::new(),
+            requests: Running::default(),
             canceller: Canceller::default(),
             listeners: Vec::new(),
             lock,
@@ -278,6 +301,14 @@ impl Operation {
     pub fn ignore_streams(&mut self) {
         let mut effects = Vec::new();
         self.state.record(Record::StreamsIgnored, &mut effects);
+        self.effects.extend(effects);
+    }
+
+    /// Undoes the operation so that dead nodes can be removed. Unlike [`Cancel::Undo`], this leaves nodes marked that are down.
+    pub fn give_way(&mut self) {
+        let mut effects = Vec::new();
+        self.state.record(Record::GaveWay, &mut effects);
+        self.state.stage = Stage::Undo;
         self.effects.extend(effects);
     }
 
@@ -326,9 +357,16 @@ impl Operation {
             }
             if let Some(end) = &self.state.ledger.ended {
                 self.listeners.clear();
+                self.requests = Running::default();
                 return Advance::Ended(end.clone());
             }
             let now = self.ports.clock.now();
+            if let Some(when) =
+                self.canceller.take_suspension().filter(|_| self.state.ledger.plan.gone().is_empty())
+            {
+                let due = &mut self.state.run.suspend_at;
+                (*due, self.sleeping) = (Some(due.map_or(when, |due| due.min(when))), None);
+            }
             if let Some(how) = self.canceller.take() {
                 // The look or the sleep under way is dropped; an act never is, it was awaited in `perform`, and
                 // what came of it is recorded first.
@@ -348,7 +386,7 @@ impl Operation {
                 return Advance::Progress;
             }
             match self.sleeping.clone() {
-                Some((until, _)) if until <= now => {
+                Some((until, _)) if until <= now || self.requests.has_answers() => {
                     self.sleeping = None;
                     self.event = Some(Event::Woke);
                 }
@@ -363,16 +401,18 @@ impl Operation {
         }
     }
 
-    fn feed(&mut self, now: Timestamp, event: Event) {
+    fn feed(&mut self, now: Timestamp, mut event: Event) {
+        if let Event::Looked(looked) = &mut event {
+            looked.nudged = self.requests.take_answers();
+        }
         // The records among the effects reach the journal before anything that follows them is done; see `perform`.
         self.effects.extend(step_on(&mut self.state, now, event));
     }
 
-    async fn sleep(&self, until: Timestamp) {
-        let slept = self.ports.clock.sleep_until(until);
-        match select(pin!(self.canceller.asked()), slept).await {
-            Either::Left(_) | Either::Right(_) => {}
-        }
+    /// Sleeps until `until`, a cancellation, or the answer to a request.
+    async fn sleep(&mut self, until: Timestamp) {
+        let answered = poll_fn(|cx| self.requests.poll(cx));
+        select(select(pin!(self.canceller.asked()), answered), self.ports.clock.sleep_until(until)).await;
     }
 
     async fn perform(&mut self, effect: Effect) {
@@ -394,13 +434,19 @@ impl Operation {
             }
             Effect::Notify(progress) => self.notify(&progress),
             Effect::Look(look) => {
-                let looking = pin!(perform_look(&self.ports, &look));
+                self.requests.start(&self.ports, &look);
+                if !look.nudges.is_empty() {
+                    self.sleep(later(self.ports.clock.now(), FIRST_ANSWER)).await;
+                }
+                let looking = pin!(self.requests.beside(perform_look(&self.ports, &look)));
                 if let Either::Right((looked, _)) = select(pin!(self.canceller.asked()), looking).await {
                     self.event = Some(Event::Looked(looked));
                 }
             }
             Effect::Act(order) => {
-                let result = self.act(&order).await;
+                let mut requests = std::mem::take(&mut self.requests);
+                let result = requests.beside(self.act(&order)).await;
+                self.requests = requests;
                 self.event = Some(Event::Acted(result));
             }
             Effect::Sleep { until, waiting_for } => self.sleeping = Some((until, waiting_for)),

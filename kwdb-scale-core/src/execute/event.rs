@@ -95,14 +95,32 @@ pub struct Look {
     pub authority: Option<Vec<HostName>>,
     /// Nodes whose status the server is asked for, by the member through which it is asked.
     pub statuses: Vec<(Gateway, Vec<NodeId>)>,
-    /// Ranges that servers are to look at; it changes nothing that they would not do by themselves.
+    /// Requests to start. They may outlast this look: report each answer in the [`Looked`] of this look or of a later one.
     pub nudges: Vec<Nudge>,
     /// How many of these may be under way at once.
     pub nudges_at_once: usize,
     /// Acts that were begun and whose end is not known: whether they still go on.
     pub begun: Vec<(Act, Begun)>,
+    /// Ranges whose nudges are to be cancelled, without an answer.
+    pub cancelled: Vec<RangeId>,
+    /// The longest time that the scans of an earlier look took.
+    pub(crate) longest_scan: SignedDuration,
     /// Those of `hosts` whose node's log is read too.
     pub(crate) logs: Vec<HostName>,
+}
+
+impl Look {
+    /// Adds a query unless it is there already. Settings are read in one query.
+    pub(super) fn add(&mut self, gateway: &Address, query: Query) {
+        for (_, asked) in self.asks.iter_mut().filter(|(asked, _)| asked == gateway) {
+            match (asked, &query) {
+                (Query::Settings(names), Query::Settings(more)) => return names.extend(more.iter().cloned()),
+                (asked, _) if *asked == query => return,
+                _ => {}
+            }
+        }
+        self.asks.push((gateway.clone(), query));
+    }
 }
 
 /// An act whose outcome is unknown; the port that began it can tell whether it goes on.
@@ -161,7 +179,7 @@ pub struct Looked {
     pub statuses: Vec<(Address, Statuses)>,
     /// Whether servers can be asked to look at ranges at all.
     pub can_nudge: bool,
-    /// What became of the nudges.
+    /// The answers to nudges that have arrived since the last look.
     pub nudged: Vec<(RangeId, Nudged)>,
     /// The quickest answer to a question about liveness, which costs the server next to nothing.
     pub quickest: Option<SignedDuration>,
@@ -255,6 +273,15 @@ pub enum Progress {
     WaitReason {
         /// The reason.
         reason: WaitReason,
+    },
+    /// Data is moving off leaving nodes. Sent in addition to [`Replicas`](Self::Replicas) when the size is known.
+    Bytes {
+        /// Uncompressed bytes that are left, on all leaving nodes together.
+        left: u64,
+        /// The most that were left in this run.
+        of: u64,
+        /// Estimate of the time left.
+        eta: Option<SignedDuration>,
     },
     /// A fact for verbose displays and logs.
     Detail {

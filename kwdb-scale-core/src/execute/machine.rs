@@ -18,6 +18,7 @@ use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::Step;
 use crate::ports::Gateway;
+use crate::rows::Query;
 use crate::time::later;
 use crate::topology::Address;
 
@@ -106,7 +107,9 @@ fn cancel(state: &mut State, at: Timestamp, how: Cancel, effects: &mut Vec<Effec
 /// Ends the run. The evidence of a stop that can be resumed includes what the operation has changed.
 fn stop(state: &mut State, mut stopped: Stopped, effects: &mut Vec<Effect>) {
     if !stopped.reason.is_final() {
-        stopped.evidence.extend(standing::certificates(state).chain(state.ledger.standing(stopped.reason)));
+        stopped
+            .evidence
+            .extend(state.ledger.standing(stopped.reason).into_iter().chain(standing::certificates(state)));
     }
     end(state, End::Stopped(stopped), effects);
 }
@@ -128,13 +131,21 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
     }
     let mut look = steps::look(state, at);
     look.begun.extend(steps::begun::look(state, at));
+    let via = state.gateways(at).first().map(|gateway| gateway.sql_address.clone());
+    state.run.requests.add_to(&mut look, at, via.as_ref());
+    // A query that fails ends the queries to its gateway, so those that only serve requests come last.
+    look.asks.sort_by_key(|(_, query)| matches!(query, Query::Abandoned | Query::Moves { .. }));
+    look.longest_scan = state.run.longest_scan;
     effects.push(Effect::Look(look));
 }
 
 fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Effect>) {
     note_gateways(state, at, looked);
     state.pacing.scan_took = looked.scan_took;
+    state.run.longest_scan = state.run.longest_scan.max(looked.scan_took);
     state.pacing.wake = None;
+    effects
+        .extend(state.run.requests.answered(at, looked).map(|text| Effect::Notify(Progress::Note { text })));
     match sight(state, at, looked) {
         Sight::Enough => {}
         Sight::AskOthers => return look(state, at, effects),
@@ -147,6 +158,7 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
     obs.authority.clone_from(&looked.authority);
     obs.means.clone_from(&looked.means);
     obs.owned.clone_from(&looked.owned);
+    state.run.requests.expire(at, &obs);
     let (mut notify, mut records) = (Vec::new(), Vec::new());
     let mut work = std::mem::take(&mut state.work);
     let verdict = {
@@ -159,8 +171,27 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
     for record in records {
         state.record(record, effects);
     }
+    if !matches!(verdict, Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_)) {
+        state.run.requests.withdraw();
+    }
     if state.run.leaves_soon && may_leave(state, &verdict) {
         return cancel(state, at, Cancel::Leave, effects);
+    }
+    if state.run.suspend_at.is_some_and(|due| due <= at) {
+        if steps::suspend::is_possible(state, &verdict) {
+            state.run.requests.withdraw();
+            state.record(Record::Suspending { since: at }, effects);
+            state.enter(Stage::Suspend, at);
+            return look(state, at, effects);
+        }
+        let text =
+            "pausing as soon as no range is dropping replicas, and no node is being drained or stopped";
+        if state.stage == Stage::Step
+            && matches!(verdict, Verdict::Wait(_) | Verdict::Moving(_))
+            && state.pacing.said.insert(text.to_owned())
+        {
+            effects.push(Effect::Notify(Progress::Note { text: text.to_owned() }));
+        }
     }
     match verdict {
         Verdict::Again => look(state, at, effects),
@@ -286,7 +317,7 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
     let entered = *state.pacing.entered.get_or_insert(at);
     let limit = match state.stage {
         Stage::Step => limits::deadline(state),
-        Stage::Preflight | Stage::Undo => state.policy().join_deadline,
+        Stage::Preflight | Stage::Undo | Stage::Suspend | Stage::Continue => state.policy().join_deadline,
     };
     // What was begun before has its own time to end.
     let limit = limit.saturating_add(steps::begun::patience(state));
@@ -302,6 +333,9 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
             ));
         }
         return stop(state, stopped, effects);
+    }
+    if state.run.requests.has_due() {
+        return look(state, at, effects);
     }
     // Scans of the meta ranges take at most a tenth of the time. A drain spaces its scans by itself, so that its
     // cheap questions are asked more often; and when it ends soon that is noticed soon.
@@ -321,6 +355,7 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
     };
     // Never past the deadline, so that it is noticed in time.
     let until = later(at, pause).min(later(entered, limit));
+    let until = state.run.suspend_at.filter(|due| at < *due).map_or(until, |due| due.min(until));
     effects.push(Effect::Notify(Progress::Waiting { waiting_for: waiting_for.clone(), until }));
     effects.push(Effect::Sleep { until, waiting_for });
 }
@@ -375,8 +410,11 @@ fn order(state: &mut State, at: Timestamp, act: Act, effects: &mut Vec<Effect>) 
 
 fn done(state: &mut State, at: Timestamp, note: String, effects: &mut Vec<Effect>) {
     match state.stage {
-        Stage::Preflight => {
-            state.record(Record::Admitted, effects);
+        Stage::Preflight | Stage::Suspend | Stage::Continue => {
+            state.record(
+                if state.stage == Stage::Preflight { Record::Admitted } else { Record::Continued },
+                effects,
+            );
             effects.push(Effect::Notify(Progress::Note { text: note }));
         }
         Stage::Step => {

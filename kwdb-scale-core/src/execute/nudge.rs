@@ -1,53 +1,65 @@
-//! Asking servers to look at ranges sooner than their scanner would, those of leaving nodes and those that want a
-//! replica on a new one: which ranges, how many at once, and when rather not. See [`Pace`].
+//! Decides when to ask servers to process ranges before their scanner does. See [`Pace`].
+//!
+//! Small ranges cost the servers work, so they are requested a few at a time, and fewer when the cluster is busy. Large ranges are limited
+//! by KWDB's rate for copies, and [`receivers`] chooses them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::event::{Look, Looked, Nudge};
+use super::event::{Look, Looked};
+use super::receivers::{self, Choice, Speed};
+use super::requests::{DEADLINE, Sender};
 use super::watch::{DrainWatch, LAST};
 use crate::observation::{Observation, Store};
+use crate::policy::RECOVERY_RATE;
 use crate::ports::{Enqueued, Gateway, PortErrorKind};
 use crate::request::Pace;
-use crate::rows::{Query, Rows};
+use crate::rows::{MoveRow, Query, RangeKind, Rows};
 use crate::time::later;
 use crate::topology::{NodeId, RangeId, StoreId};
 
-/// Lease holders looked up at once; each costs the server a request.
+/// Maximum number of ranges in a list. Each costs the server a request or two.
 pub(super) const LISTED: u32 = 256;
-/// Most requests at once. The replicate queue of a store takes one range at a time.
+/// Maximum number of small ranges that servers work on.
 const MOST_AT_ONCE: usize = 8;
-/// Requests in one look, for each of those at once.
-const ROUNDS: usize = 4;
+/// An older request is waiting for its receiver, and costs nothing.
+const WORKS_FOR: SignedDuration = SignedDuration::from_secs(2);
+/// Maximum number of unanswered requests.
+const MOST_OPEN: usize = 32;
 /// An answer so many times slower than the quickest, and slower than [`SLOW_AT_LEAST`], is slow.
 const SLOWER: i32 = 8;
 const SLOW_AT_LEAST: SignedDuration = SignedDuration::from_millis(100);
-/// After a sign that the cluster has enough to do.
+/// The pause after a sign that the cluster is busy.
 const PAUSE: SignedDuration = SignedDuration::from_secs(5);
 /// So many replicas may wait for the stores' replicate queues above twice of what is usual.
 const BUSY: u64 = 16;
-/// A list of lease holders older than this is made again: the servers may have begun to move what it names.
+/// An older list is not used, because the servers may have begun to move its ranges.
 const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
-/// After so many ranges whose moves take longer than a request may, and as many as moved in time, nothing more is asked for.
-const MOST_LONG: u64 = 3;
-/// For a server to be done with one range that it was asked to look at: a snapshot may have to be sent. The rest of a look
-/// waits for it; when one takes so long, no other is begun in that look.
-pub(super) const NUDGE_DEADLINE: SignedDuration = SignedDuration::from_secs(20);
-/// How long an error of a range may be to be kept.
+/// A store queues a range by itself when it gets its lease, which a list can cause. Its copy shows within this time.
+const NEW_LEASE: SignedDuration = SignedDuration::from_millis(700);
+/// Maximum length of a server's error that is kept.
 const LONGEST_WORDS: usize = 300;
 
-/// What one wait has asked for.
+/// The requests of one wait.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Nudges {
+    /// Small ranges are requested too.
     on: bool,
-    /// Requests cannot be made.
-    off: bool,
     at_once: usize,
-    to_ask: VecDeque<(RangeId, NodeId)>,
-    listed: Option<Timestamp>,
-    /// When lease holders may be looked up again: that takes at most half of the time.
+    /// The small ranges of the last list, with their lease holders.
+    small: VecDeque<(RangeId, NodeId)>,
+    /// The last list had large ranges to move.
+    has_large: bool,
+    /// The copies of large ranges that requests have started.
+    large: BTreeMap<RangeId, Choice>,
+    /// The lease holder of each large range, and the time since which the lists show it.
+    leases: BTreeMap<RangeId, (Option<StoreId>, Timestamp)>,
+    /// The time of the last list, and how long it took.
+    listed: Option<(Timestamp, SignedDuration)>,
     list_next: Option<Timestamp>,
+    /// The number of replicas that were left at the last poll.
+    left: u64,
     paused_until: Option<Timestamp>,
     quickest: Option<SignedDuration>,
     slow: u32,
@@ -56,124 +68,180 @@ pub(super) struct Nudges {
     /// The fewest replicas that waited for the replicate queues of the members that stay.
     pending: Option<u64>,
     asked: u64,
-    processed: u64,
-    /// Ranges whose move did not end within a request. What was copied is lost with the request, so that asking again could
-    /// go on for ever: they are left to the servers' own queues.
-    long: BTreeSet<RangeId>,
     errors: BTreeMap<&'static str, u64>,
     /// Why ranges could not move, in the servers' words.
     why: BTreeMap<RangeId, String>,
 }
 
-/// A wait for replicas to move, as it stands.
+/// The state of a wait for replicas to move.
 #[derive(Clone, Copy)]
 pub(super) struct Moving<'a> {
     pub pace: Pace,
     /// Replicas left to move off leaving nodes, or ranges left that want one more.
     pub left: u64,
     pub watch: &'a DrainWatch,
-    /// Empty where nodes join: then ranges are short of replicas because of that.
+    /// The live nodes that leave. Empty for a join or a repair.
     pub leaving: &'a [NodeId],
-    /// The pause between two looks.
-    pub pause: SignedDuration,
+    /// The ranges only have to drop replicas, which copies nothing.
+    pub only_drops: bool,
+    /// Selects the ranges that may be requested.
+    pub wanted: &'a dyn Fn(&MoveRow) -> bool,
+}
+
+/// Returns the list of moving ranges, if the poll has read one.
+pub(super) fn listed(looked: &Looked) -> Option<&[MoveRow]> {
+    looked.replies.iter().find_map(|reply| match &reply.result.as_ref().ok()?.rows {
+        Rows::Moves(rows) => Some(rows.as_slice()),
+        _ => None,
+    })
 }
 
 impl Nudges {
-    /// Whether this is the time for it.
-    fn wanted(pace: Pace, left: u64, drain: &DrainWatch, at: Timestamp) -> bool {
-        match pace {
-            Pace::Server => false,
-            Pace::Full => true,
-            Pace::Tail => left <= LAST || drain.is_fading(at),
-        }
-    }
-
-    fn may_ask(&self, at: Timestamp) -> bool {
-        self.on && !self.off && self.paused_until.is_none_or(|until| until <= at)
-    }
-
-    /// Adds to a look what is asked of `via`, and what servers are asked to look at; `leases` asks for the lease holders of
-    /// what is left.
-    pub(super) fn ask(&self, at: Timestamp, via: &Gateway, leases: Query, look: &mut Look) {
-        if !self.may_ask(at) {
+    /// Adds the queries for a new list to a poll, if one is due. It has the ranges of `stores`, and `ranges`.
+    pub(super) fn ask(
+        &self,
+        at: Timestamp,
+        via: &Gateway,
+        stores: Vec<StoreId>,
+        ranges: &[RangeId],
+        look: &mut Look,
+    ) {
+        if !self.wants_list() || self.list_next.is_some_and(|next| at < next) {
             return;
         }
-        let stores = (via.sql_address.clone(), Query::Stores);
-        if !look.asks.contains(&stores) {
-            look.asks.push(stores);
-        }
-        if self.to_ask.is_empty() && self.list_next.is_none_or(|next| next <= at) {
-            look.asks.push((via.sql_address.clone(), leases));
-        }
-        let at_once = self.at_once.max(1);
-        let nudge = |(range, node): &(RangeId, NodeId)| Nudge {
-            via: via.clone(),
-            node: *node,
-            range: *range,
-            deadline: NUDGE_DEADLINE,
+        let rate = Query::Settings(vec![RECOVERY_RATE.to_owned()]);
+        let sizes = (!stores.is_empty()).then_some(Query::Sizes);
+        let moves = Query::Moves {
+            stores,
+            ranges: ranges.iter().take(LISTED as usize).copied().collect(),
+            limit: LISTED,
         };
-        look.nudges = self.to_ask.iter().take(at_once * ROUNDS).map(nudge).collect();
-        look.nudges_at_once = at_once;
+        for query in [Query::Stores, rate].into_iter().chain(sizes).chain([moves]) {
+            look.add(&via.sql_address, query);
+        }
     }
 
-    /// Takes in what a look brought. Gives what is worth telling.
-    pub(super) fn judge(
-        &mut self,
-        at: Timestamp,
-        moving: &Moving<'_>,
-        looked: &Looked,
-        obs: &Observation,
-    ) -> Option<String> {
+    /// Beside large ranges a list soon gets old, because small copies wait for their receivers.
+    fn wants_list(&self) -> bool {
+        self.small.is_empty() || self.has_large
+    }
+
+    /// Takes in the result of a poll, and sends the requests that are due.
+    pub(super) fn judge(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
+        let at = sender.at;
+        self.answers(sender);
+        let may_send = moving.pace != Pace::Server && sender.requests.are_possible(sender.looked);
+        if may_send {
+            self.pace(sender, moving);
+        }
+        let is_held = !may_send || self.paused_until.is_some_and(|until| at < until);
+        let rows = listed(sender.looked);
+        let has_asked = sender
+            .looked
+            .replies
+            .iter()
+            .any(|reply| matches!(reply.query, Query::Sizes | Query::Moves { .. }));
+        let has_moved =
+            std::mem::replace(&mut self.left, moving.left) != moving.left || !sender.looked.nudged.is_empty();
+        if has_asked {
+            self.listed = Some((at, sender.looked.leases_took));
+        }
+        if let Some(rows) = rows.filter(|_| !is_held) {
+            self.take_list(sender, moving, rows);
+        }
+        if is_held || self.listed.is_some_and(|(listed, _)| at.duration_since(listed) > LIST_LASTS) {
+            self.small.clear();
+        }
+        self.send_small(sender);
+        let Some((listed, took)) = self.listed else { return };
+        // Lists take at most half of the time for small ranges, a quarter for large ones, and a tenth if they only show progress.
+        let (share, is_needed) = match (is_held, self.on, self.has_large) {
+            (false, true, false) => (1, true),
+            (false, _, true) => (3, true),
+            _ => (9, false),
+        };
+        let (soonest, poll) = (later(listed, took.saturating_mul(share)), sender.poll);
+        if has_asked {
+            self.list_next =
+                Some(soonest.max(later(at, if is_needed { poll } else { poll.saturating_mul(5) })));
+        } else if is_needed && has_moved {
+            self.list_next = Some(soonest);
+        }
+        if let Some(next) = self.list_next.filter(|_| is_needed && self.wants_list()) {
+            sender.wake = Some(next);
+        }
+    }
+
+    /// Starts to request small ranges when their time has come, and holds back while the cluster is busy.
+    fn pace(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
         let Moving { pace, left, watch, leaving, .. } = *moving;
-        let mut tell = self.answers(at, looked);
-        self.latency(at, looked.quickest);
+        let (at, obs) = (sender.at, sender.obs);
+        self.latency(at, sender.looked.quickest);
         self.queues(at, obs, leaving);
-        if let Some(short) = short_of_replicas(obs, leaving) {
-            let before = *self.short.get_or_insert(short);
-            if short > before {
-                self.hold(at);
-                tell = tell.or_else(|| {
-                    Some(
-                        "other ranges are under-replicated: KWDB moves these at its own pace until those recover"
-                            .into(),
-                    )
-                });
-            }
+        if let Some(short) = short_of_replicas(obs, leaving)
+            && short > *self.short.get_or_insert(short)
+        {
+            self.hold(at);
+            sender.notes.push(
+                "other ranges are under-replicated: KWDB moves these at its own pace until those recover",
+            );
         }
-        for reply in &looked.replies {
-            if !matches!(reply.query, Query::LeasesOn { .. } | Query::LeasesOf(_)) {
-                continue;
-            }
-            self.list_next = Some(later(at, looked.leases_took.max(moving.pause)));
-            if let Ok(answer) = &reply.result
-                && let Rows::Leases(rows) = &answer.rows
-            {
-                let node_of =
-                    |store: StoreId| obs.nodes.values().find(|n| n.stores.contains_key(&store)).map(|n| n.id);
-                let wanted = rows.iter().filter(|r| !self.long.contains(&r.range_id));
-                self.to_ask = wanted.filter_map(|r| Some((r.range_id, node_of(r.lease_store?)?))).collect();
-                self.listed = Some(at);
-            }
-        }
-        if self.listed.is_some_and(|listed| at.duration_since(listed) > LIST_LASTS) {
-            self.to_ask.clear();
-        }
-        if !self.on && !self.off && looked.can_nudge && Self::wanted(pace, left, watch, at) {
-            self.on = true;
-            tell = tell.or_else(|| {
-                Some(match pace {
-                    Pace::Full if leaving.is_empty() => "speeding up the copies".into(),
-                    Pace::Full => "speeding up the moves".into(),
-                    _ => "speeding up the last ranges".into(),
-                })
+        if !self.on && (pace == Pace::Full || left <= LAST || watch.is_fading(at)) {
+            (self.on, self.list_next) = (true, None);
+            sender.notes.push(match pace {
+                Pace::Full if leaving.is_empty() => "speeding up the copies",
+                Pace::Full => "speeding up the moves",
+                _ => "speeding up the last ranges",
             });
         }
-        tell
     }
 
-    /// Whether there is something to ask for at once.
-    pub(super) fn has_work(&self, at: Timestamp) -> bool {
-        self.may_ask(at) && !self.to_ask.is_empty()
+    /// Requests large ranges at once, because an older list might miss a copy that the request would interrupt.
+    fn take_list(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>, rows: &[MoveRow]) {
+        let (obs, speed) = (sender.obs, Speed(sender.obs.rate(RECOVERY_RATE)));
+        // A cancelled copy of a time-series range leaves rows behind on its target.
+        let wanted =
+            rows.iter().filter(|row| row.range.kind == RangeKind::Relational && (moving.wanted)(row));
+        self.has_large = wanted.clone().any(|row| speed.is_large(row));
+        let ready =
+            wanted.filter(|row| row.range.learners.is_empty() && sender.requests.is_free(row.range.range_id));
+        let (mut large, small): (Vec<&MoveRow>, Vec<&MoveRow>) =
+            ready.partition(|row| speed.is_large(row) && !moving.only_drops);
+        let holder = |row: &&MoveRow| Some((row.range.range_id, obs.node_of_store(row.lease_store?)?.id));
+        self.small = small.iter().filter(|_| self.on).filter_map(holder).collect();
+        let since = |row: &MoveRow| {
+            self.leases
+                .get(&row.range.range_id)
+                .filter(|(store, _)| *store == row.lease_store)
+                .map_or(sender.at, |(_, since)| *since)
+        };
+        self.leases = large.iter().map(|row| (row.range.range_id, (row.lease_store, since(row)))).collect();
+        large.retain(|row| !self.large.contains_key(&row.range.range_id));
+        large.retain(|row| {
+            self.leases
+                .get(&row.range.range_id)
+                .is_some_and(|(_, since)| sender.at.duration_since(*since) >= NEW_LEASE)
+        });
+        for choice in receivers::choose(large, rows, &self.large, obs, speed) {
+            self.large.insert(choice.range, choice);
+            sender.request(
+                choice.range,
+                choice.node,
+                DEADLINE.saturating_add(choice.copy.saturating_mul(20)),
+            );
+        }
+    }
+
+    fn send_small(&mut self, sender: &mut Sender<'_>) {
+        let requests = &sender.requests;
+        let works = |(range, since): &(RangeId, Timestamp)| {
+            !self.large.contains_key(range) && sender.at.duration_since(*since) < WORKS_FOR
+        };
+        let room = self.at_once.max(1).saturating_sub(requests.open().filter(works).count());
+        let room = room.min(MOST_OPEN.saturating_sub(requests.open().count())).min(self.small.len());
+        for (range, node) in self.small.drain(..room) {
+            sender.request(range, node, DEADLINE);
+        }
     }
 
     /// What servers said of ranges that did not move.
@@ -181,68 +249,43 @@ impl Nudges {
         self.why.iter().map(|(range, words)| format!("{range}: the server reports: {words}"))
     }
 
-    /// What was asked for, to be put behind what a step proved; empty when nothing was.
+    /// Summarizes the requests, if there were any.
     pub(super) fn summary(&self) -> Option<String> {
         let kinds: Vec<String> = self.errors.iter().map(|(kind, n)| format!("{n} {kind}")).collect();
         let of_them = if kinds.is_empty() { String::new() } else { format!(" ({})", kinds.join(", ")) };
         (self.asked > 0).then(|| format!("{} requests to process a range{of_them}", self.asked))
     }
 
-    fn answers(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {
-        if looked.nudged.is_empty() {
-            return None;
-        }
-        let (mut tell, mut overload) = (None, false);
-        let done: BTreeSet<RangeId> = looked.nudged.iter().map(|(range, _)| *range).collect();
-        self.to_ask.retain(|(range, _)| !done.contains(range));
-        for (range, result) in &looked.nudged {
+    fn answers(&mut self, sender: &mut Sender<'_>) {
+        self.large.retain(|range, choice| {
+            if sender.requests.is_open(*range) {
+                return true;
+            }
+            let is_answered = sender.looked.nudged.iter().any(|(answered, _)| answered == range);
+            !is_answered && sender.at < *choice.collided_until.get_or_insert(later(sender.at, choice.copy))
+        });
+        for (range, result) in &sender.looked.nudged {
             self.why.remove(range);
+            self.asked += 1;
             let kind = match result {
-                Ok(Enqueued::Processed) => {
-                    self.processed += 1;
-                    None
-                }
+                Ok(Enqueued::Processed) => None,
                 Ok(Enqueued::Stale(_)) => Some("stale"),
                 Ok(Enqueued::Raced(_)) => Some("raced"),
                 Ok(Enqueued::Failed(words)) => {
                     self.why.insert(*range, words.chars().take(LONGEST_WORDS).collect());
                     Some("refused")
                 }
-                Err((PortErrorKind::Deadline, _)) => {
-                    overload = true;
-                    self.long.insert(*range);
-                    Some("too long")
-                }
-                Err((kind, _)) if kind.is_transient() => {
-                    overload = true;
-                    Some("unanswered")
-                }
-                Err((_, message)) => {
-                    self.off = true;
-                    tell = Some(format!("moves cannot be sped up: {message}"));
-                    Some("failed")
-                }
+                Err((PortErrorKind::Deadline, _)) => Some("too long"),
+                Err(_) => Some("unanswered"),
             };
-            self.asked += 1;
             if let Some(kind) = kind {
                 *self.errors.entry(kind).or_default() += 1;
             }
+            match result {
+                Ok(_) => self.at_once = (self.at_once.max(1) + 1).min(MOST_AT_ONCE),
+                Err(_) => self.hold(sender.at),
+            }
         }
-        let long = u64::try_from(self.long.len()).unwrap_or(u64::MAX);
-        if !self.off && long >= MOST_LONG && long >= self.processed {
-            self.off = true;
-            tell = tell.or_else(|| {
-                Some(
-                    "the ranges are too large to speed up their moves: KWDB moves them at its own pace"
-                        .into(),
-                )
-            });
-        }
-        match overload {
-            true => self.hold(at),
-            false => self.at_once = (self.at_once.max(1) + 1).min(MOST_AT_ONCE),
-        }
-        tell
     }
 
     /// The time that SQL takes stands for what clients feel.
@@ -265,7 +308,9 @@ impl Nudges {
         let least = self.pending.map_or(pending, |least| least.min(pending));
         self.pending = Some(least);
         // The gauge is older than a pause.
-        if pending > least.saturating_mul(2).saturating_add(BUSY) && self.may_ask(at) {
+        if pending > least.saturating_mul(2).saturating_add(BUSY)
+            && self.paused_until.is_none_or(|until| until <= at)
+        {
             self.hold(at);
         }
     }

@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::future::{Either, join, join_all, select};
-use futures_util::stream;
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::FutureExt as _;
+use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
-use super::event::{Begun, Look, Looked, Nudged, Order};
+use super::event::{Begun, Look, Looked, Order};
 use crate::fact::Fact;
 use crate::installation::InstallHost;
 use crate::journal::{Act, ActResult};
@@ -24,7 +23,7 @@ use crate::ports::{
 };
 use crate::rows::{Answer, Query};
 use crate::time::later;
-use crate::topology::{Address, HostName, NodeId, RangeId};
+use crate::topology::{Address, HostName, NodeId};
 
 /// For a status, which scans the meta ranges.
 const STATUS_DEADLINE: Duration = Duration::from_secs(30);
@@ -44,12 +43,21 @@ fn scans(query: &Query) -> bool {
 }
 
 fn asks_leases(query: &Query) -> bool {
-    matches!(query, Query::LeasesOn { .. } | Query::LeasesOf(_))
+    matches!(query, Query::Moves { .. } | Query::LeasesOf(_))
 }
 
 /// Answered from memory, whatever the size of the cluster. Zones and jobs are tables, which may be long.
 fn is_quick(query: &Query) -> bool {
-    matches!(query, Query::Cluster | Query::Liveness | Query::Nodes | Query::Stores | Query::Settings(_))
+    matches!(
+        query,
+        Query::Cluster
+            | Query::Liveness
+            | Query::Nodes
+            | Query::Stores
+            | Query::Sizes
+            | Query::Abandoned
+            | Query::Settings(_)
+    )
 }
 
 /// One question; `others` tells whether another member has answered everything.
@@ -58,17 +66,21 @@ async fn fetch(
     gateway: &Address,
     query: &Query,
     others: &AtomicBool,
+    longest_scan: SignedDuration,
 ) -> Result<Answer, PortError> {
     let mut fetch = ports.facts.fetch(gateway, query);
-    if !is_quick(query) {
-        return fetch.await;
-    }
+    let late = match query {
+        // A lease holder that hangs must not hold up the poll.
+        _ if asks_leases(query) => LATE.saturating_add(longest_scan.saturating_mul(2)),
+        _ if is_quick(query) => LATE,
+        _ => return fetch.await,
+    };
     loop {
-        let pause = ports.clock.sleep_until(later(ports.clock.now(), LATE));
+        let pause = ports.clock.sleep_until(later(ports.clock.now(), late));
         match select(fetch, pause).await {
             Either::Left((result, _)) => return result,
             Either::Right(_) if others.load(Ordering::Relaxed) => {
-                let text = format!("{gateway} has not answered within {LATE:#}, while others answer");
+                let text = format!("{gateway} has not answered within {late:#}, while others answer");
                 return Err(PortError::new(PortErrorKind::Deadline, text));
             }
             Either::Right(((), rest)) => fetch = rest,
@@ -116,7 +128,7 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
             (SignedDuration::ZERO, SignedDuration::ZERO, None);
         for (_, query) in look.asks.iter().filter(|(g, _)| g == gateway) {
             let begun = ports.clock.now();
-            let result = fetch(ports, gateway, query, answered).await;
+            let result = fetch(ports, gateway, query, answered, look.longest_scan.max(scan_took)).await;
             let took = ports.clock.now().duration_since(begun);
             if scans(query) {
                 scan_took += took;
@@ -138,14 +150,13 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
         (replies, scan_took, leases_took, quickest)
     });
     let mut looked = Looked::default();
-    let (answers, nudged) = join(join_all(per_gateway), perform_nudges(ports, look)).await;
-    for (replies, scan_took, leases_took, quickest) in answers {
+    for (replies, scan_took, leases_took, quickest) in join_all(per_gateway).await {
         looked.leases_took = looked.leases_took.max(leases_took);
         looked.replies.extend(replies);
         looked.scan_took = looked.scan_took.max(scan_took);
         looked.quickest = [looked.quickest, quickest].into_iter().flatten().min();
     }
-    (looked.can_nudge, looked.nudged) = (ports.queue.is_some(), nudged);
+    looked.can_nudge = ports.queue.is_some();
     looked.means = ports.control.means();
     looked.owned = ports.lifecycle.owned();
     let begun = ports.clock.now();
@@ -218,26 +229,6 @@ async fn in_time<T>(
             Err(PortError::new(PortErrorKind::Deadline, text))
         }
     }
-}
-
-async fn perform_nudges(ports: &Ports, look: &Look) -> Vec<(RangeId, Nudged)> {
-    let Some(queue) = &ports.queue else { return Vec::new() };
-    let late = &AtomicBool::new(false);
-    let asking = look.nudges.iter().map(|nudge| async move {
-        if late.load(Ordering::Relaxed) {
-            return None;
-        }
-        let deadline = nudge.deadline.unsigned_abs();
-        let result = queue.enqueue(&nudge.via, nudge.node, nudge.range, deadline).await;
-        if result.as_ref().is_err_and(|e| e.kind() == PortErrorKind::Deadline) {
-            late.store(true, Ordering::Relaxed);
-        }
-        Some((nudge.range, result.map_err(|e| (e.kind(), e.chain()))))
-    });
-    // A stream of the iterator itself would make the operation's future one that cannot be sent to another thread.
-    let asking: Vec<_> = asking.collect();
-    let asked = stream::iter(asking).buffer_unordered(look.nudges_at_once.max(1));
-    asked.filter_map(|nudged| async move { nudged }).collect().await
 }
 
 fn no_certificates() -> PortError {

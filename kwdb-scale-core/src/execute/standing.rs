@@ -41,9 +41,11 @@ impl Ledger {
                 _ if self.stopped.contains(node) => format!("{name} was told to stop"),
                 StopReason::Recommissioned => format!("{name} had been marked by this operation"),
                 _ if self.mark_failed(*node) => format!("marking {name} failed, but it may be marked anyway"),
+                _ if self.withdrawn.contains(node) && self.suspended.is_some() => format!("{name} is recommissioned for the pause"),
                 _ if self.withdrawn.contains(node) => {
                     format!("{name} was recommissioned while a member was down")
                 }
+                StopReason::Suspended if !matches!(self.plan.steps.get(self.cursor), Some(Step::AwaitEmpty { .. })) => format!("{name} is empty, and stays marked"),
                 _ if self.plan.gone().contains(node) => {
                     format!("{name} stays marked as decommissioning, and KWDB keeps rebuilding its replicas on other nodes")
                 }

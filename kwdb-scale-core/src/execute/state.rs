@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::event::{Effect, WaitReason};
+use super::requests::Requests;
 use super::work::{Undoing, Work};
 use crate::journal::{Act, Cancel, End, Ledger, Record, StopReason, Stopped};
 use crate::plan::{Plan, Step};
@@ -41,6 +42,9 @@ pub(super) enum Stage {
     Preflight,
     Step,
     Undo,
+    Suspend,
+    /// Ends a suspension.
+    Continue,
 }
 
 impl Stage {
@@ -49,6 +53,8 @@ impl Stage {
             Self::Preflight => Work::Preflight { polls: 0 },
             Self::Step => Work::of(ledger.plan.steps.get(ledger.cursor)),
             Self::Undo => Work::Undo(Undoing::default()),
+            Self::Suspend => Work::Suspend,
+            Self::Continue => Work::Continue { polls: 0, is_checked: false },
         }
     }
 }
@@ -63,6 +69,11 @@ pub(super) struct Run {
     pub unfit_since: Option<Timestamp>,
     /// The caller wants to stop as soon as no range drops replicas.
     pub leaves_soon: bool,
+    /// The operation is suspended as soon as possible from this time on.
+    pub suspend_at: Option<Timestamp>,
+    /// The longest time that the scans of one poll took.
+    pub longest_scan: SignedDuration,
+    pub requests: Requests,
     /// Nodes that were told to stop, or are down.
     pub down: BTreeMap<NodeId, Down>,
     /// Interrupted actions that are presumed finished, each with the error if that could not be checked.
@@ -103,6 +114,7 @@ impl State {
     pub fn resume(ledger: Ledger) -> Self {
         let stage = match (ledger.cancel, ledger.admitted) {
             (Some(Cancel::Undo), _) => Stage::Undo,
+            _ if ledger.suspended.is_some() => Stage::Continue,
             (_, true) => Stage::Step,
             (_, false) => Stage::Preflight,
         };

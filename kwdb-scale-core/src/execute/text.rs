@@ -7,7 +7,7 @@ use jiff::SignedDuration;
 use super::event::{Progress, WaitReason};
 use crate::journal::{Act, End, Stopped};
 use crate::topology::{HostName, ids};
-use crate::words::about;
+use crate::words::{about, size};
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -111,6 +111,10 @@ fn progress(progress: &Progress) -> String {
         Progress::StepStarted { step, of, what } => format!("[{step}/{of}] {what}"),
         Progress::Acting { act: doing } => act(doing),
         Progress::Replicas { left, of, per_minute, eta } => replicas(*left, *of, *per_minute, *eta),
+        Progress::Bytes { left, of, eta } => {
+            let eta = eta.filter(|_| *left > 0).map_or_else(String::new, |eta| format!(", {}", about(eta)));
+            format!("{} of {} left{eta}", size(*left), size(*of))
+        }
         Progress::Spread { ranges, of } => format!("{ranges} of {of} ranges on the new nodes"),
         Progress::Waiting { waiting_for, .. } => format!("waiting: {waiting_for}"),
         Progress::WaitReason { reason } => format!("waiting: {reason}"),

@@ -1,29 +1,26 @@
-//! Sends single ranges to their replicate queues at once, whatever [`Pace`](crate::request::Pace) was asked for: a range
-//! that gives up replicas, or wants them back, must not wait for the servers' scanner.
+//! Requests ranges that drop replicas or want them back, at any [`Pace`](crate::request::Pace): they must not wait for KWDB's scanner.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::event::{Look, Looked, Nudge};
+use super::event::{Look, Looked};
 use super::nudge::LISTED;
+use super::requests::{DEADLINE, Sender};
 use crate::fact::Fact;
-use crate::observation::Observation;
-use crate::ports::{Enqueued, Gateway, PortErrorKind};
+use crate::ports::Gateway;
 use crate::rows::{Query, RangeKind, Rows};
 use crate::time::later;
 use crate::topology::{NodeId, RangeId, StoreId};
 
-/// Requests at once, and in one look.
+/// Maximum number of unanswered requests.
 const AT_ONCE: usize = 8;
-const IN_ONE_LOOK: usize = 32;
-/// A range that is still wanted is sent again after this, and after a failure later.
+/// The pause before another lookup of a range that is being copied.
 const AGAIN: SignedDuration = SignedDuration::from_millis(500);
-const AFTER_FAILURE: SignedDuration = SignedDuration::from_secs(2);
-/// The server said that there is no place for a replica.
-const AFTER_REFUSAL: SignedDuration = SignedDuration::from_secs(15);
+/// An older lookup is not used, because the servers may have begun to copy its ranges.
+const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
 
-/// A range to be sent.
+/// A range to request.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Wanted {
     pub range: RangeId,
@@ -31,117 +28,91 @@ pub(super) struct Wanted {
     pub voters: Vec<StoreId>,
 }
 
-/// What was sent, and what is to be sent next.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Urgent {
-    /// Ranges whose lease holders are to be looked up.
+    /// Ranges whose lease holders the next poll looks up.
     to_list: Vec<RangeId>,
-    to_ask: Vec<(RangeId, NodeId)>,
-    /// Not before this.
-    rest: BTreeMap<RangeId, Timestamp>,
-    /// Ranges that take longer to copy than a request may last: the servers' own queues finish them.
-    too_long: BTreeSet<RangeId>,
-    /// Servers cannot be asked.
-    off: bool,
+    /// The result of the last lookup, and its time.
+    to_ask: VecDeque<(RangeId, NodeId)>,
+    listed: Option<Timestamp>,
+    /// A lookup scans the meta ranges, so lookups take at most half of the time.
+    list_next: Option<Timestamp>,
+    /// Ranges that were requested in this round. The caller's list of wanted ranges may be older than their requests.
+    seen: BTreeSet<RangeId>,
 }
 
 impl Urgent {
-    /// Adds to a look the question for lease holders, and the requests, each with `deadline`.
-    pub(super) fn ask(&self, via: &Gateway, deadline: SignedDuration, look: &mut Look) {
+    /// Adds the lookup of lease holders to a poll.
+    pub(super) fn ask(&self, via: &Gateway, look: &mut Look) {
         if !self.to_list.is_empty() {
-            // The stores tell on which node a lease is.
-            for query in [Query::Stores, Query::LeasesOf(self.to_list.clone())] {
-                let ask = (via.sql_address.clone(), query);
-                if !look.asks.contains(&ask) {
-                    look.asks.push(ask);
-                }
+            look.add(&via.sql_address, Query::Stores);
+            look.add(&via.sql_address, Query::LeasesOf(self.to_list.clone()));
+        }
+    }
+
+    /// Takes in the result of a poll, and sends the requests that are due. Time-series ranges are left to the servers.
+    pub(super) fn judge(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
+        let (at, obs) = (sender.at, sender.obs);
+        if !sender.requests.are_possible(sender.looked) {
+            return self.pause();
+        }
+        let wanted: BTreeMap<RangeId, &Wanted> =
+            wanted.iter().filter(|w| w.kind == RangeKind::Relational).map(|w| (w.range, w)).collect();
+        let leases = leases(sender.looked);
+        if !self.to_list.is_empty() {
+            (self.listed, self.list_next) = (Some(at), Some(later(at, sender.looked.leases_took)));
+        }
+        for range in self.to_list.drain(..) {
+            // Any replica takes the lease of a holder that is gone.
+            let stores = leases
+                .get(&range)
+                .zip(wanted.get(&range))
+                .into_iter()
+                .flat_map(|(holder, wanted)| holder.iter().chain(&wanted.voters));
+            let mut nodes = stores.filter_map(|store| obs.node_of_store(*store));
+            match nodes.find(|n| n.is_available == Fact::Known(true) && n.is_live != Fact::Known(false)) {
+                Some(node) => self.to_ask.push_back((range, node.id)),
+                None => sender.requests.rest(range, later(at, AGAIN)),
             }
         }
-        if self.to_ask.is_empty() {
+        let is_fresh = self.listed.is_some_and(|listed| at.duration_since(listed) <= LIST_LASTS);
+        self.to_ask.retain(|(range, _)| is_fresh && wanted.contains_key(range));
+        // A request goes on to copy a range that has dropped its replicas, and must not hold up the others then.
+        let open = sender.requests.open().filter(|(range, _)| wanted.contains_key(range)).count();
+        for (range, node) in self.to_ask.drain(..AT_ONCE.saturating_sub(open).min(self.to_ask.len())) {
+            self.seen.insert(range);
+            sender.request(range, node, DEADLINE);
+        }
+        if !self.to_ask.is_empty() {
             return;
         }
-        let nudge = |(range, node): &(RangeId, NodeId)| Nudge {
-            via: via.clone(),
-            node: *node,
-            range: *range,
-            deadline,
-        };
-        look.nudges = self.to_ask.iter().take(IN_ONE_LOOK).map(nudge).collect();
-        look.nudges_at_once = AT_ONCE;
+        if let Some(next) = self.list_next.filter(|next| at < *next) {
+            sender.wake = Some(next);
+            return;
+        }
+        let free = || wanted.keys().filter(|range| sender.requests.is_free(**range));
+        if free().all(|range| self.seen.contains(range)) {
+            self.seen.clear();
+        }
+        self.to_list =
+            free().filter(|range| !self.seen.contains(range)).take(LISTED as usize).copied().collect();
     }
 
-    /// Takes in what a look brought, and chooses what is sent next. Time-series ranges are left to the servers. Returns
-    /// what is worth telling.
-    pub(super) fn judge(
-        &mut self,
-        at: Timestamp,
-        wanted: &[Wanted],
-        looked: &Looked,
-        obs: &Observation,
-    ) -> Option<String> {
-        let mut tell = None;
-        for (range, result) in &looked.nudged {
-            let pause = match result {
-                Ok(Enqueued::Failed(_)) => AFTER_REFUSAL,
-                Ok(_) => AGAIN,
-                Err(_) => AFTER_FAILURE,
-            };
-            self.rest.insert(*range, later(at, pause));
-            match result {
-                Err((PortErrorKind::Deadline, _)) => drop(self.too_long.insert(*range)),
-                Err((kind, why)) if !kind.is_transient() => {
-                    self.off = true;
-                    tell = Some(format!("moves cannot be sped up: {why}"));
-                }
-                _ => {}
-            }
-        }
-        self.to_ask.clear();
-        if self.off || !looked.can_nudge {
-            self.to_list.clear();
-            return tell;
-        }
-        let leases = leases(looked);
-        // A range that moves has no answer now.
-        let unanswered = self.to_list.drain(..).filter(|range| !leases.contains_key(range));
-        self.rest.extend(unanswered.map(|range| (range, later(at, AGAIN))));
-        for range in wanted.iter().filter(|r| r.kind == RangeKind::Relational) {
-            let is_due = self.rest.get(&range.range).is_none_or(|until| *until <= at);
-            if !is_due || self.too_long.contains(&range.range) {
-                continue;
-            }
-            match leases.get(&range.range) {
-                Some(holder) => {
-                    // Any replica takes the lease of a holder that is gone.
-                    let stores = holder.iter().chain(&range.voters);
-                    let node = stores
-                        .filter_map(|store| obs.node_of_store(*store))
-                        .find(|n| n.is_available == Fact::Known(true) && n.is_live != Fact::Known(false));
-                    self.to_ask.extend(node.map(|node| (range.range, node.id)));
-                }
-                None if self.to_list.len() < LISTED as usize => self.to_list.push(range.range),
-                None => {}
-            }
-        }
-        tell
-    }
-
-    /// Sends nothing in the next look.
+    /// Sends nothing further.
     pub(super) fn pause(&mut self) {
         self.to_list.clear();
         self.to_ask.clear();
     }
 
-    /// `true` if the next look should not wait.
+    /// Returns `true` if the next poll should not wait.
     pub(super) fn has_work(&self) -> bool {
-        !self.to_ask.is_empty() || !self.to_list.is_empty()
+        !self.to_list.is_empty()
     }
 }
 
-/// Lease holders by the last look; those of ranges that move are not told.
+/// Returns the lease holders that the poll has read. Ranges that are being copied have no entry.
 fn leases(looked: &Looked) -> BTreeMap<RangeId, Option<StoreId>> {
-    let answers = looked.replies.iter().filter(|r| matches!(r.query, Query::LeasesOf(_)));
-    let rows = answers.filter_map(|r| match &r.result.as_ref().ok()?.rows {
+    let rows = looked.replies.iter().filter_map(|r| match &r.result.as_ref().ok()?.rows {
         Rows::Leases(rows) => Some(rows),
         _ => None,
     });

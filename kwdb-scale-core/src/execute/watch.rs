@@ -39,6 +39,12 @@ impl Samples {
 /// How far back the rate of a drain is taken.
 const RATE_WINDOW: SignedDuration = SignedDuration::from_mins(1);
 
+/// How far back the rate of bytes is taken. Large ranges arrive seldom.
+const BYTES_WINDOW: SignedDuration = SignedDuration::from_mins(5);
+
+/// Bytes a second that any disk and network can copy.
+const SURE_RATE: u64 = 16 << 20;
+
 /// Over so long it is told whether moving has become slow.
 const FADING_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 
@@ -57,6 +63,11 @@ pub(super) struct DrainWatch {
     /// The most replicas a minute over any [`FADING_WINDOW`] so far.
     best: f64,
     next_scan: Option<Timestamp>,
+    /// The bytes that were left, over time.
+    bytes: VecDeque<(Timestamp, u64)>,
+    most_bytes: u64,
+    /// KWDB's rate limit for one copy.
+    limit: u64,
 }
 
 impl DrainWatch {
@@ -138,6 +149,31 @@ impl DrainWatch {
         self.copies.seen(at, left);
     }
 
+    /// Like [`copying`](Self::copying), for a list that was cut off after the ranges with a learner.
+    pub(super) fn copying_some(&mut self, at: Timestamp, some: &[RangeRow]) {
+        self.copies.seen_some(at, some);
+    }
+
+    /// Takes in the bytes that are left, and KWDB's rate limit. Returns the most that were ever left, if the number has changed.
+    pub(super) fn sized(&mut self, at: Timestamp, left: u64, limit: u64) -> Option<u64> {
+        let has_changed = self.bytes.back().is_none_or(|(_, before)| *before != left);
+        self.bytes.push_back((at, left));
+        while self.bytes.front().is_some_and(|(t, _)| at.duration_since(*t) > BYTES_WINDOW) {
+            self.bytes.pop_front();
+        }
+        (self.most_bytes, self.limit) = (self.most_bytes.max(left), limit);
+        has_changed.then_some(self.most_bytes)
+    }
+
+    /// Estimates the time that the remaining bytes take.
+    fn time_for_bytes(&self) -> Option<SignedDuration> {
+        let ((t0, b0), (t1, b1)) = (self.bytes.front()?, self.bytes.back()?);
+        let measured = b0.saturating_sub(*b1) as f64 / t1.duration_since(*t0).as_secs_f64().max(1.0);
+        // Before the first large copy has ended, hardly any byte has moved.
+        SignedDuration::try_from_secs_f64(*b1 as f64 / measured.max(self.limit.clamp(1, SURE_RATE) as f64))
+            .ok()
+    }
+
     /// What is being copied, and what KWDB gave up.
     pub(super) fn copies(&self) -> &Copies {
         &self.copies
@@ -172,7 +208,7 @@ impl DrainWatch {
         let rate = moved as f64 / minutes;
         #[allow(clippy::cast_precision_loss)]
         let left = SignedDuration::try_from_secs_f64(*n1 as f64 / rate * 60.0).ok();
-        (rate, left)
+        (rate, left.max(self.time_for_bytes()))
     }
 }
 

@@ -5,14 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::event::Look;
-use super::nudge::{LISTED, Nudges};
+use super::nudge::Nudges;
 use super::urgent::Urgent;
 use super::watch::{DrainWatch, Samples};
 use crate::plan::Step;
 use crate::ports::Gateway;
-use crate::rows::Query;
 use crate::shrinking::Shrinking;
-use crate::topology::{NodeId, RangeId};
+use crate::topology::{NodeId, RangeId, StoreId};
 
 /// How long ranges that drop replicas wait for another operation to recommission its nodes.
 const FRESH: SignedDuration = SignedDuration::from_secs(20);
@@ -33,6 +32,11 @@ pub(super) enum Work {
     Empty(Box<Emptying>),
     Repair(Removal),
     Undo(Undoing),
+    Suspend,
+    Continue {
+        polls: u32,
+        is_checked: bool,
+    },
 }
 
 impl Work {
@@ -109,6 +113,8 @@ pub(super) struct Emptying {
     pub guard: Guard,
     /// The next count also lists the ranges that are left.
     pub lists_ranges: bool,
+    /// A remaining member was down at the last poll.
+    pub is_hindered: bool,
 }
 
 /// The progress of the proof that nodes are empty.
@@ -136,14 +142,21 @@ pub(super) struct Moves {
     pub nudges: Nudges,
     /// Ranges that lacked a replica at the last poll.
     pub short: Vec<RangeId>,
+    /// Those ranges have too many replicas instead.
+    pub only_drops: bool,
 }
 
 impl Moves {
-    /// Adds the requests for the ranges that lack a replica.
-    pub(super) fn ask_for_short(&self, at: Timestamp, gateways: &[&Gateway], look: &mut Look) {
+    /// Adds the list of the ranges that lack a replica to a poll. It also lists those on `stores`.
+    pub(super) fn ask_for_short(
+        &self,
+        at: Timestamp,
+        gateways: &[&Gateway],
+        stores: Vec<StoreId>,
+        look: &mut Look,
+    ) {
         if let Some(via) = gateways.first().filter(|_| !self.short.is_empty()) {
-            let few = usize::try_from(LISTED).unwrap_or(usize::MAX);
-            self.nudges.ask(at, via, Query::LeasesOf(self.short.iter().take(few).copied().collect()), look);
+            self.nudges.ask(at, via, stores, &self.short, look);
         }
     }
 }
@@ -160,6 +173,10 @@ pub(super) struct Guard {
     pub is_over: bool,
     /// The marks that were taken back are seen cleared.
     pub is_withdrawn: bool,
+    /// The fewest replicas that ranges have lacked since the marks were taken back.
+    pub least_lacking: Option<usize>,
+    /// The caller was told why a stop has to wait.
+    pub is_explained: bool,
     pub urgent: Urgent,
     pub rivals: Rivals,
 }

@@ -1,45 +1,15 @@
 //! How much moves, and where to.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
-use serde::{Deserialize, Serialize};
-
-use crate::assess::Disks;
+use crate::assess::{Data, Disks, Flow, Load, Members};
 use crate::fact::Fact;
 use crate::health::needed;
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::{Plan, Step};
-use crate::rows::RangeKind;
-use crate::topology::{HostName, NodeClass, NodeId, StartMode, StoreId};
+use crate::rows::{RangeKind, RangeRow, SizeRow};
+use crate::topology::{NodeClass, NodeId, StartMode, StoreId};
 use crate::zone::ZoneSet;
-
-/// The fullest disk of the members that stay.
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[non_exhaustive]
-pub struct Fullest {
-    /// The member.
-    pub node: NodeId,
-    /// Its host, where that is described.
-    pub host: Option<HostName>,
-    /// The directory of time-series data, where that is the fullest and has a disk of its own.
-    pub directory: Option<String>,
-    /// How full it will be, in percent.
-    pub percent: u32,
-}
-
-impl fmt::Display for Fullest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.host {
-            Some(host) => write!(f, "{host}'s")?,
-            None => write!(f, "that of node {}", self.node.0)?,
-        }
-        if let Some(directory) = &self.directory {
-            write!(f, " {directory}")?;
-        }
-        write!(f, ", {} % full", self.percent)
-    }
-}
 
 /// Replicas that get another place in one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -48,7 +18,7 @@ pub(super) struct Move {
     pub replicas: f64,
     /// How many of them are of time-series ranges.
     pub series: f64,
-    /// Stores that take them.
+    /// Their number divided by that on the store that takes the most.
     pub takers: f64,
     /// Replicas that each of these has afterwards: so long is the way of its scanner.
     pub on_each: f64,
@@ -65,14 +35,16 @@ pub(super) struct Moves {
     pub spread: Move,
     /// Replicas of the nodes that leave, also those that are given up.
     pub leaving: f64,
+    /// The part of all ranges that are time-series ranges, not counting KWDB's own.
+    pub series: f64,
     /// The part of the leaving nodes' data that gets another place. The rest is given up, because ranges need fewer replicas.
-    kept: f64,
+    pub kept: f64,
     /// The same data is moved so many times: more than once if nodes leave in batches.
     times: f64,
     /// The part of all members' data that goes to new nodes.
     evened: f64,
     /// The part of all members' data that is copied once more, because ranges need more replicas.
-    added: f64,
+    pub added: f64,
 }
 
 /// A count for people and JSON.
@@ -136,8 +108,10 @@ impl Moves {
             true => leaving.own_placed / leaving.own_all,
             false => part(leaving.placed, leaving.all),
         };
-        let mut moves = Self { kept, leaving: leaving.all, ..Self::default() };
-        moves.walk(obs, plan, &leaving, &wanted);
+        let count = |kind| ranges.iter().filter(|range| Data::of(range) == kind).count() as f64;
+        let series = part(count(Data::Series), count(Data::Series) + count(Data::Relational));
+        let mut moves = Self { kept, series, leaving: leaving.all, ..Self::default() };
+        moves.walk(obs, plan, &leaving, &wanted, takers(obs, plan, ranges, &zones));
         moves.times = part(moves.emptied.iter().map(|m| m.replicas).sum(), leaving.placed);
         moves.added = part(wanted.iter().sum(), all);
         moves.evened = part(moves.spread.replicas, all);
@@ -145,7 +119,7 @@ impl Moves {
     }
 
     /// Goes through the steps with the replicas of each node. What leaves a node is shared out evenly.
-    fn walk(&mut self, obs: &Observation, plan: &Plan, leaving: &Leaving, wanted: &[f64]) {
+    fn walk(&mut self, obs: &Observation, plan: &Plan, leaving: &Leaving, wanted: &[f64], takers: f64) {
         let count = |node: &Node| node.replicas.known().map_or(0.0, |n| *n as f64);
         let mut nodes: Vec<(Option<NodeId>, f64)> = obs
             .nodes
@@ -154,12 +128,13 @@ impl Moves {
             .map(|node| (Some(node.id), count(node)))
             .collect();
         let (placed, series) = (part(leaving.placed, leaving.all), part(leaving.series, leaving.placed));
-        let mut joined = wanted.iter();
+        let (mut joined, mut empty) = (wanted.iter(), 0.0);
         for step in &plan.steps {
             match step {
                 Step::Join { .. } => {
                     let replicas = joined.next().copied().unwrap_or_default();
                     nodes.push((None, replicas));
+                    empty += 1.0;
                     let on_each = mean(&nodes);
                     self.grown.push(Move { replicas, series: 0.0, takers: 1.0, on_each });
                 }
@@ -168,8 +143,10 @@ impl Moves {
                     let replicas =
                         placed * nodes.iter().filter(|node| leaves(node)).map(|(_, n)| n).sum::<f64>();
                     nodes.retain(|node| !leaves(node));
-                    let takers = nodes.len().max(1) as f64;
-                    nodes.iter_mut().for_each(|(_, n)| *n += replicas / takers);
+                    let each = replicas / nodes.len().max(1) as f64;
+                    nodes.iter_mut().for_each(|(_, n)| *n += each);
+                    // The allocator prefers the emptiest stores.
+                    let takers = Some(std::mem::take(&mut empty)).filter(|new| *new > 0.0).unwrap_or(takers);
                     let series = replicas * series;
                     self.emptied.push(Move { replicas, series, takers, on_each: mean(&nodes) });
                 }
@@ -188,6 +165,38 @@ impl Moves {
     }
 }
 
+/// Returns where the data of the leaving nodes goes, and the nodes that stay.
+pub(super) fn flow<'a>(
+    obs: &'a Observation,
+    plan: &Plan,
+    ranges: &[RangeRow],
+    zones: &ZoneSet,
+) -> (Flow, Vec<&'a Node>) {
+    let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
+    let staying: Vec<&Node> =
+        obs.of_class(NodeClass::Member).filter(|n| plan.leaving(n.id).is_none()).collect();
+    let members = Members {
+        leaving: &leaving,
+        staying: &staying,
+        joining: plan.change.add.len(),
+        counted: plan.members_after,
+    };
+    (Flow::new(ranges, zones, &members), staying)
+}
+
+/// Returns all the data that moves, divided by the part of the store that takes the most. A node with a replica of a range takes no other.
+fn takers(obs: &Observation, plan: &Plan, ranges: &[RangeRow], zones: &ZoneSet) -> f64 {
+    let (flow, staying) = flow(obs, plan, ranges, zones);
+    let inflow = flow.inflow(plan.leaving.iter().map(|l| Load {
+        node: l.node,
+        bytes: 1 << 40,
+        data: &[Data::Relational, Data::Series],
+    }));
+    let per_store =
+        |node: &&Node| Some(inflow.onto(Some(node.id))?.even as f64 / node.stores.len().max(1) as f64);
+    part(inflow.total() as f64, staying.iter().filter_map(per_store).fold(0.0, f64::max)).max(1.0)
+}
+
 fn part(of: f64, all: f64) -> f64 {
     if all > 0.0 { of / all } else { 0.0 }
 }
@@ -204,7 +213,7 @@ pub(super) struct Amount {
 }
 
 impl Amount {
-    pub(super) fn of(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Self {
+    pub(super) fn of(obs: &Observation, plan: &Plan, moves: &Fact<Moves>, sizes: &[SizeRow]) -> Self {
         let moves = match moves {
             Fact::Known(moves) => moves,
             Fact::Unknown(why) => {
@@ -225,6 +234,9 @@ impl Amount {
                 (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => Fact::Unknown(why),
             }
         };
+        let stores = |plan, node: &Node| {
+            uncompressed(obs, plan, node, sizes).map_or_else(|| stores(plan, node), Fact::Known)
+        };
         Self {
             bytes: of(&|node| stores(plan, node).map(|bytes| bytes.saturating_add(apart(obs, plan, node)))),
             relational: of(&|node| match series(obs, plan, node) {
@@ -236,7 +248,19 @@ impl Amount {
     }
 }
 
-fn total(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> {
+/// Returns the uncompressed bytes in the stores of a node, without a separate time-series disk.
+fn uncompressed(obs: &Observation, plan: &Plan, node: &Node, sizes: &[SizeRow]) -> Option<u64> {
+    let of = |store: &StoreId| sizes.iter().find(|row| row.store_id == *store)?.logical_bytes;
+    // KWDB reports zero until it has first counted.
+    let logical = node.stores.keys().map(of).sum::<Option<u64>>().filter(|bytes| *bytes > 0)?;
+    if series(obs, plan, node) == Fact::Known(0) {
+        return Some(logical);
+    }
+    // The figure includes only an estimate of the time-series data.
+    Some(logical.saturating_sub(apart(obs, plan, node)).max(stores(plan, node).known().copied().unwrap_or(0)))
+}
+
+pub(super) fn total(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> {
     let mut sum = 0_u64;
     for fact in facts {
         match fact {
@@ -248,12 +272,12 @@ fn total(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> {
 }
 
 /// How a person knows the node.
-fn name(plan: &Plan, node: &Node) -> String {
+pub(super) fn name(plan: &Plan, node: &Node) -> String {
     plan.host_of(node.id).map_or_else(|| node.id.to_string(), ToString::to_string)
 }
 
 /// Bytes in the stores of a node. KWDB tells 0 in the first minute of a process.
-fn stores(plan: &Plan, node: &Node) -> Fact<u64> {
+pub(super) fn stores(plan: &Plan, node: &Node) -> Fact<u64> {
     let name = || name(plan, node);
     if node.stores.is_empty() {
         return Fact::unknown(format!("{} has not reported its stores", name()));
@@ -287,61 +311,6 @@ fn series(obs: &Observation, plan: &Plan, node: &Node) -> Fact<u64> {
 }
 
 /// Bytes of time-series data that are not among those of the stores; 0 where they are, or where that is unknown.
-fn apart(obs: &Observation, plan: &Plan, node: &Node) -> u64 {
+pub(super) fn apart(obs: &Observation, plan: &Plan, node: &Node) -> u64 {
     series(obs, plan, node).known().copied().unwrap_or_default()
-}
-
-/// Finds the fullest disk of the members that stay, each with its share of what leaves.
-pub(super) fn fullest(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fact<Fullest> {
-    let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
-    let staying: Vec<&Node> =
-        obs.of_class(NodeClass::Member).filter(|n| plan.leaving(n.id).is_none()).collect();
-    let hosts = HostMap::new(obs, &plan.request.inventory);
-    let disks = Disks::new(&hosts);
-    if let Some(why) = disks.unknown_series(&staying).into_iter().next() {
-        return Fact::Unknown(format!("a time-series disk was not read: {why}"));
-    }
-    let new = plan.change.add.len();
-    let kept = match moves {
-        Fact::Known(moves) => moves.kept,
-        Fact::Unknown(why) => return Fact::Unknown(why.clone()),
-    };
-    let coming = match total(leaving.iter().map(|node| stores(plan, node))) {
-        Fact::Known(bytes) => bytes as f64 * kept,
-        Fact::Unknown(why) => return Fact::Unknown(why),
-    };
-    let series = leaving.iter().map(|node| apart(obs, plan, node)).fold(0, u64::saturating_add) as f64 * kept;
-    let takers: usize = staying.iter().map(|node| node.stores.len()).sum::<usize>() + new;
-    // New nodes take their part of what the others have, unless it is the place of others that they take.
-    let eased = match leaving.is_empty() {
-        true => staying.len() as f64 / (staying.len() + new).max(1) as f64,
-        false => 1.0,
-    };
-    let mut found: Option<(f64, Fullest)> = None;
-    let mut add = |node: &Node, directory: Option<&str>, fraction: f64| {
-        if found.as_ref().is_none_or(|(most, _)| fraction > *most) {
-            let percent = whole(fraction * 100.0).try_into().unwrap_or(u32::MAX);
-            let directory = directory.map(str::to_owned);
-            found = Some((
-                fraction,
-                Fullest { node: node.id, host: plan.host_of(node.id).cloned(), directory, percent },
-            ));
-        }
-    };
-    for node in &staying {
-        for (_, disk) in disks.of_stores(node) {
-            let Some(disk) = disk else {
-                return Fact::unknown(format!("{} does not report its disk usage", name(plan, node)));
-            };
-            add(node, None, (disk.used as f64 * eased + coming / takers.max(1) as f64) / disk.room as f64);
-        }
-        if let Ok(Some(own)) = disks.of_series(node)
-            && own.is_own
-        {
-            let sharing = disks.sharing(node, staying.iter().copied()) as f64;
-            let (disk, share) = (own.disk(), sharing * series / (staying.len() + new).max(1) as f64);
-            add(node, Some(own.directory), (disk.used as f64 * eased + share) / disk.room.max(1) as f64);
-        }
-    }
-    Fact::from_option(found.map(|(_, fullest)| fullest), "no remaining member has reported its disks")
 }

@@ -7,8 +7,8 @@
 //! | bound by | formula |
 //! |---|---|
 //! | the servers' scanners, where servers are not asked to hurry | nearly two rounds: a store looks at a replica a second, and at all in 10 minutes |
-//! | the work on each change, which small ranges wait for | 5 replicas a second |
-//! | the bytes | `kv.snapshot_recovery.max_rate` for each store that takes some |
+//! | the work on each change, which small ranges wait for | 8 replicas a second |
+//! | the uncompressed bytes | those of the store that receives the most, at `kv.snapshot_recovery.max_rate` |
 //!
 //! On top comes what does not depend on data: the samples that must agree, and the time until the other members hold a node for gone, as the
 //! policy and the release say.
@@ -42,13 +42,13 @@ const SCAN_ROUND: f64 = 600.0;
 /// Rounds until the last range was seen: it may have come first in the round of the mark, and come last in the next one.
 const SCAN_ROUNDS: f64 = 1.8;
 /// Replicas a second that leave a node when servers are asked to hurry: 6 to 13 on a real V3.2.1 whose nodes shared two processors.
-const CHANGES: f64 = 5.0;
+const CHANGES: f64 = 8.0;
 /// Seconds of the caller's clock until it sees that the scanners alone are slow.
 const HURRY_AFTER: f64 = 30.0;
 /// So few replicas are the last, for which servers are asked to hurry at once.
 const LAST: f64 = 32.0;
-/// How much longer than with an even share the store takes that sends the most.
-const UNEVEN: f64 = 1.75;
+/// How much longer copies take than the rate allows, because receivers are idle at times: without and with requests.
+const IDLE: (f64, f64) = (1.75, 1.3);
 /// Seconds for a node to start and to join.
 const JOIN: f64 = 10.0;
 /// Seconds for a node to end its process.
@@ -84,7 +84,8 @@ impl Speed {
             }
             Pace::Full => step.replicas / CHANGES,
         };
-        let copied = step.replicas * self.bytes_per_replica / (self.rate * step.takers.max(1.0)) * UNEVEN;
+        let idle = if self.pace == Pace::Server { IDLE.0 } else { IDLE.1 };
+        let copied = step.replicas * self.bytes_per_replica / (self.rate * step.takers.max(1.0)) * idle;
         // Nobody is asked to hurry with time-series ranges.
         moved.max(scanned(step.series)).max(copied)
     }
@@ -95,21 +96,6 @@ fn hurry_after(drops: bool, measured: &Measured) -> f64 {
     measured.clock * if drops { HURRY_AFTER / 2.0 } else { HURRY_AFTER }
 }
 
-/// Reads a size as KWDB prints it, such as `16 MiB`.
-fn bytes(text: &str) -> Option<f64> {
-    let (number, unit) = text.trim().split_once(' ').unwrap_or((text.trim(), "B"));
-    let power = match unit.trim() {
-        "B" => 0,
-        "KiB" => 10,
-        "MiB" => 20,
-        "GiB" => 30,
-        "TiB" => 40,
-        _ => return None,
-    };
-    let number: f64 = number.parse().ok()?;
-    (number > 0.0).then_some(number * (1_u64 << power) as f64)
-}
-
 /// How long the plan takes, and on what that rests.
 pub(super) fn of(
     obs: &Observation,
@@ -117,6 +103,7 @@ pub(super) fn of(
     moves: &Fact<Moves>,
     amount: &Amount,
     measured: &Measured,
+    rate: u64,
 ) -> (Fact<SignedDuration>, String) {
     let (moves, copied) = match (moves, &amount.bytes) {
         (Fact::Known(moves), Fact::Known(bytes)) => (moves, *bytes as f64),
@@ -128,14 +115,19 @@ pub(super) fn of(
         return (Fact::Known(SignedDuration::ZERO), "the plan, which has no steps".to_owned());
     }
     let release = Capabilities::of(obs.version().known().copied());
-    let told = obs.setting(RECOVERY_RATE).known().copied().flatten().and_then(bytes);
+    let series = match &amount.series {
+        Fact::Known(series) => *series as f64 / copied.max(1.0),
+        Fact::Unknown(_) => moves.series,
+    };
+    // The rate does not apply to time-series data.
+    let seconds_per_byte = (1.0 - series) / rate as f64 + series / obs.rate(RECOVERY_RATE) as f64;
     let speed = Speed {
         // Without the admin RPC nobody can be asked to hurry.
         pace: match obs.means {
             Some(Means::CommandLine { .. }) => Pace::Server,
             _ => plan.request.options.pace,
         },
-        rate: told.unwrap_or_else(|| f64::from(release.snapshot_mib_per_s) * f64::from(1 << 20)),
+        rate: 1.0 / seconds_per_byte,
         bytes_per_replica: copied / moves.replicas().max(1.0),
         hurry_after: hurry_after(drops(plan), measured),
     };
@@ -223,15 +215,4 @@ fn correction(speed: &Speed, moves: &Moves, drops: bool, measured: &Measured) ->
         in_words(former.took)
     );
     Some((factor, basis))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn sizes_are_read_as_the_server_prints_them() {
-        assert_eq!(super::bytes("16 MiB"), Some(16.0 * 1024.0 * 1024.0));
-        assert_eq!(super::bytes("1.5 GiB"), Some(1.5 * 1024.0 * 1024.0 * 1024.0));
-        assert_eq!(super::bytes("512 B"), Some(512.0));
-        assert_eq!((super::bytes("0 B"), super::bytes("fast"), super::bytes("8 miles")), (None, None, None));
-    }
 }

@@ -9,6 +9,7 @@ use crate::journal::{Act, ActResult, JournalRecord, Record};
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::request::Pace;
+use crate::rows::SizeRow;
 use crate::topology::ClusterId;
 
 /// What was measured on a cluster.
@@ -19,11 +20,14 @@ pub struct Measured {
     pub former: Vec<Former>,
     /// Seconds of the servers' clocks in a second of the caller's: 1, but for a simulated cluster whose time goes faster.
     pub clock: f64,
+    /// The uncompressed sizes of the stores. Without them the forecast uses the bytes on disk, which may be far fewer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sizes: Vec<SizeRow>,
 }
 
 impl Default for Measured {
     fn default() -> Self {
-        Self { former: Vec::new(), clock: 1.0 }
+        Self { former: Vec::new(), clock: 1.0, sizes: Vec::new() }
     }
 }
 
@@ -61,7 +65,8 @@ pub struct Former {
 }
 
 impl Former {
-    /// Reads the journal of an operation. `None` if it removed no live node, did not get that far, or was interrupted meanwhile.
+    /// Reads the journal of an operation. `None` if it removed no live node, did not get that far, was interrupted meanwhile, or
+    /// changed the rate.
     pub fn of(records: &[JournalRecord]) -> Option<Self> {
         let Record::Begun { plan } = &records.first()?.record else { return None };
         let batches = plan.steps.iter().filter(|step| matches!(step, Step::AwaitEmpty { .. })).count();
@@ -86,7 +91,7 @@ impl Former {
             }
         }
         let replicas = counted.values().fold(0_u64, |sum, count: &&u64| sum.saturating_add(**count));
-        if done < batches || replicas == 0 {
+        if done < batches || replicas == 0 || plan.request.operation.extra_options().rate.is_some() {
             return None;
         }
         Some(Self {

@@ -4,6 +4,7 @@
 //! rests on, and its limits. A plan does not hold its forecast, because the same plan takes longer on a busier day.
 
 mod data;
+mod disks;
 mod duration;
 mod measured;
 
@@ -12,21 +13,26 @@ use std::fmt;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
-pub use data::Fullest;
+pub use disks::{DiskUse, Fullest, Role};
 pub use measured::{Former, Measured};
 
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::plan::Plan;
-use crate::words::about;
+use crate::policy::RECOVERY_RATE;
+use crate::request::Rate;
+use crate::words::{about, size};
 
-/// What a plan costs. Prints as two lines.
+/// A longer plan is compared with one at a higher rate.
+const LONG: SignedDuration = SignedDuration::from_mins(10);
+
+/// What a plan costs. Prints as two lines, or three for a long plan.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Forecast {
     /// How many replicas get another place.
     pub replicas: Fact<u64>,
-    /// Bytes that are copied, by the servers' figures of their stores. They hold the time-series data that shares a disk with a store.
+    /// Bytes that are copied, uncompressed if [`Measured::sizes`] is known. They include time-series data.
     pub bytes: Fact<u64>,
     /// Bytes of relational data among them.
     pub relational_bytes: Fact<u64>,
@@ -38,6 +44,22 @@ pub struct Forecast {
     pub duration: Fact<SignedDuration>,
     /// What the duration is judged by, such as a former removal. Empty if the duration is unknown.
     pub basis: String,
+    /// The fullest disk of each node and each joining host. Empty if that is unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<DiskUse>,
+    /// The duration at four times the rate, if the plan takes over ten minutes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub faster: Option<Faster>,
+}
+
+/// The duration of a plan at a higher rate, provided that disks and network allow that rate.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Faster {
+    /// The rate.
+    pub rate: Rate,
+    /// The duration.
+    pub duration: SignedDuration,
 }
 
 /// Tells what carrying out `plan` costs on the cluster of `observation`.
@@ -54,33 +76,25 @@ pub struct Forecast {
 pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measured>) -> Forecast {
     let measured = measured.cloned().unwrap_or_default();
     let moves = data::Moves::of(observation, plan);
-    let amount = data::Amount::of(observation, plan, &moves);
-    let (duration, basis) = duration::of(observation, plan, &moves, &amount, &measured);
+    let amount = data::Amount::of(observation, plan, &moves, &measured.sizes);
+    let at = |rate: u64| duration::of(observation, plan, &moves, &amount, &measured, rate);
+    let asked = plan.request.operation.extra_options().rate;
+    let rate = asked.map_or_else(|| observation.rate(RECOVERY_RATE), Rate::bytes_per_second);
+    let (duration, basis) = at(rate);
+    let higher = Rate::new(rate.saturating_mul(4))
+        .filter(|_| duration.known().is_some_and(|duration| *duration > LONG));
+    let disks = disks::of(observation, plan, &moves);
     Forecast {
-        fullest: data::fullest(observation, plan, &moves),
+        faster: higher
+            .and_then(|rate| Some(Faster { rate, duration: *at(rate.bytes_per_second()).0.known()? })),
+        fullest: disks::fullest(&disks),
+        disks: disks.known().cloned().unwrap_or_default(),
         replicas: moves.map(|moves| data::whole(moves.replicas())),
         bytes: amount.bytes,
         relational_bytes: amount.relational,
         time_series_bytes: amount.series,
         duration,
         basis,
-    }
-}
-
-/// A number of bytes with a unit that suits it.
-struct Bytes(u64);
-
-impl fmt::Display for Bytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
-        match UNITS.iter().find(|(_, power)| self.0 >> power > 0) {
-            Some((unit, power)) => {
-                let amount = self.0 as f64 / (1_u64 << power) as f64;
-                let digits = usize::from(amount < 9.95);
-                write!(f, "{amount:.digits$} {unit}")
-            }
-            None => write!(f, "{} bytes", self.0),
-        }
     }
 }
 
@@ -92,15 +106,15 @@ impl fmt::Display for Forecast {
         f.write_str("moves ")?;
         match (&self.bytes, &self.relational_bytes, &self.time_series_bytes) {
             (_, Fact::Known(relational), Fact::Known(0)) => {
-                write!(f, "{} of relational data", Bytes(*relational))?
+                write!(f, "{} of relational data", size(*relational))?
             }
             (_, Fact::Known(relational), Fact::Known(series)) => {
-                write!(f, "{} of relational and {} of time-series data", Bytes(*relational), Bytes(*series))?;
+                write!(f, "{} of relational and {} of time-series data", size(*relational), size(*series))?;
             }
             (Fact::Known(bytes), _, Fact::Unknown(why)) => {
-                write!(f, "{} of data; time-series: unknown, because {why}", Bytes(*bytes))?;
+                write!(f, "{} of data; time-series: unknown, because {why}", size(*bytes))?;
             }
-            (Fact::Known(bytes), ..) => write!(f, "{} of data", Bytes(*bytes))?,
+            (Fact::Known(bytes), ..) => write!(f, "{} of data", size(*bytes))?,
             (Fact::Unknown(why), ..) => write!(f, "data of unknown size, because {why}")?,
         }
         match &self.fullest {
@@ -110,7 +124,17 @@ impl fmt::Display for Forecast {
         }
         match &self.duration {
             Fact::Known(duration) => {
-                writeln!(f, "takes {}, based on {}", about(*duration), self.basis)
+                writeln!(f, "takes {}, based on {}", about(*duration), self.basis)?;
+                let Some(faster) = &self.faster else { return Ok(()) };
+                match about(faster.duration) {
+                    takes if takes == about(*duration) => f.write_str("a higher rate would save nothing")?,
+                    takes => write!(
+                        f,
+                        "with --rate {} it takes {takes}",
+                        faster.rate.to_string().replace(' ', "")
+                    )?,
+                }
+                writeln!(f, "; time-series data is not affected by the rate")
             }
             Fact::Unknown(why) if self.bytes.why_unknown() == Some(why) => {
                 writeln!(f, "takes an unknown time")

@@ -1,4 +1,6 @@
-//! Facts about a host's service manager. They are read again for each plan, and never saved.
+//! Facts about a host that are read again for each plan, and never saved.
+
+use std::collections::BTreeMap;
 
 use super::Limit;
 use crate::installation::Installation;
@@ -20,6 +22,8 @@ pub(crate) struct Setup {
     pub(crate) lacks_sysctl: bool,
     /// The files of the unit that contain `--join`.
     pub(crate) join_files: Vec<String>,
+    /// The bytes of each file system that are neither used nor available, by mount point.
+    pub(crate) reserved: BTreeMap<String, u64>,
     /// What has to be installed, or why that is not possible. Read only for a plan, and only for a bare host.
     pub(crate) installation: Option<Result<Installation, String>>,
 }

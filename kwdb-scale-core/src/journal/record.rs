@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::StreamGap;
 use crate::installation::InstallAction;
 use crate::plan::{OldDirectory, Plan, Step};
+use crate::policy::RATE_SETTINGS;
 use crate::port_error::PortErrorKind;
 use crate::request::{Certificates, Goal, Streams};
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId, StartMode};
@@ -199,6 +200,8 @@ pub enum StopReason {
     Yielded,
     /// A stream is enabled, and the next join or stop would leave rows out of its target.
     Streams,
+    /// The caller suspended the operation: balancing is off, and nodes that still hold data are recommissioned.
+    Suspended,
 }
 
 impl StopReason {
@@ -209,7 +212,15 @@ impl StopReason {
 
     /// Whether trying to resume makes sense without a person's help.
     pub fn is_resumable(self) -> bool {
-        matches!(self, Self::Cancelled | Self::Deadline | Self::GateClosed | Self::Journal | Self::Streams)
+        matches!(
+            self,
+            Self::Cancelled
+                | Self::Deadline
+                | Self::GateClosed
+                | Self::Journal
+                | Self::Streams
+                | Self::Suspended
+        )
     }
 }
 
@@ -316,6 +327,15 @@ pub enum Record {
     },
     /// From here on, enabled streams do not stop the operation.
     StreamsIgnored,
+    /// The operation is being suspended. The actions that follow are not those of the current step.
+    Suspending {
+        /// The time.
+        since: Timestamp,
+    },
+    /// The settings are as before the suspension, and the current step continues.
+    Continued,
+    /// The operation is undone, so that dead nodes can be removed. Marked nodes that are down stay marked.
+    GaveWay,
 }
 
 impl Record {
@@ -366,7 +386,7 @@ pub struct Ledger {
     pub held: BTreeMap<NodeId, u64>,
     /// Nodes whose bit we may have set.
     pub marked: BTreeSet<NodeId>,
-    /// Nodes among them whose mark was taken back while a member was down, until it can be set again.
+    /// Nodes among them whose mark was taken back for a suspension or while a member was down, until it can be set again.
     pub withdrawn: BTreeSet<NodeId>,
     /// Nodes of another operation, to which this one yields.
     pub yielded_to: BTreeSet<NodeId>,
@@ -386,6 +406,12 @@ pub struct Ledger {
     pub notes: Vec<String>,
     /// The streams whose targets may lack rows.
     pub stream_gaps: Vec<StreamGap>,
+    /// The time since which the operation is suspended, or was when its undo began.
+    pub suspended: Option<Timestamp>,
+    /// The settings that the suspension may have changed.
+    pub(crate) switched_off: BTreeSet<String>,
+    /// The operation is undone for the sake of a repair.
+    pub(crate) gives_way: bool,
     /// The goal of the plan, with the options that were changed when the operation was resumed.
     pub(crate) goal: Goal,
     /// Hosts on which we may have installed something, each with the report of its removal once that is done.
@@ -426,6 +452,9 @@ impl Ledger {
             notes: Vec::new(),
             stream_gaps: Vec::new(),
             installed: BTreeMap::new(),
+            suspended: None,
+            switched_off: BTreeSet::new(),
+            gives_way: false,
         }
     }
 
@@ -532,6 +561,18 @@ impl Ledger {
             Record::StreamsIgnored => {
                 self.goal = self.goal.with(self.goal.extra_options().streams(Streams::Ignore));
             }
+            Record::Suspending { since } => {
+                self.suspended.get_or_insert(*since);
+                self.last = None;
+            }
+            Record::Continued => {
+                for name in std::mem::take(&mut self.switched_off) {
+                    self.saved.remove(&name);
+                    self.restored.remove(&name);
+                }
+                (self.suspended, self.last) = (None, None);
+            }
+            Record::GaveWay => (self.cancel, self.gives_way) = (Some(Cancel::Undo), true),
             Record::Ended { end } => self.ended = Some(end.clone()),
         }
         Ok(())
@@ -602,7 +643,8 @@ impl Ledger {
     /// The same with those that were put back already.
     pub(crate) fn wanted_back(&self) -> BTreeMap<String, SavedSetting> {
         let wanted_back = |name: &str| {
-            self.plan.steps.iter().any(|s| matches!(s, Step::RestoreSetting { name: n } if n == name))
+            self.switched_off.contains(name)
+                || self.plan.steps.iter().any(|s| matches!(s, Step::RestoreSetting { name: n } if n == name))
         };
         let saved = self.saved.iter().filter(|(name, _)| wanted_back(name));
         saved.map(|(name, setting)| (name.clone(), setting.clone())).collect()
@@ -618,7 +660,13 @@ impl Ledger {
     fn intend(&mut self, act: &Act) {
         match act {
             Act::SetSetting { name, value, old } => {
-                self.restored.remove(name);
+                if self.restored.remove(name) {
+                    self.saved.remove(name);
+                }
+                let is_planned = self.saved.contains_key(name) || RATE_SETTINGS.contains(&name.as_str());
+                if self.suspended.is_some() && !is_planned {
+                    self.switched_off.insert(name.clone());
+                }
                 // The first value found is the one to go back to, also when the act is repeated.
                 self.saved
                     .entry(name.clone())
@@ -653,7 +701,7 @@ impl Ledger {
             | Act::Recommission { .. }
             | Act::Drain { .. } => {}
         }
-        self.attempted = true;
+        self.attempted |= self.suspended.is_none();
         if !self.begun.contains(act) {
             self.begun.push(act.clone());
         }

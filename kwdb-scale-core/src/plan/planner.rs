@@ -14,7 +14,7 @@ use crate::gone::started_at;
 use crate::host_facts::{HostFacts, StoreContent, StoreFacts};
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::{Fingerprint, Leaving, OldDirectory, OldEntry, Plan, SCHEMA, Step};
-use crate::policy::{Policy, TS_DEAD_REBALANCE, TS_REBALANCE};
+use crate::policy::{Policy, RATE_SETTINGS, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::{Finish, OldData, Redistribution, Request};
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId, StartMode};
 
@@ -90,11 +90,11 @@ pub fn plan_assessed(
     request: &Request,
     policy: &Policy,
 ) -> Result<Plan, Refusal> {
-    let Assessment { change, mut findings, .. } = assessment;
+    let Assessment { change, mut findings, time_budget, .. } = assessment;
     if findings.iter().any(|f| f.severity == Severity::Refuse) {
         return Err(Refusal { findings });
     }
-    match build(observation, request, policy, change, &findings) {
+    match build(observation, request, policy, change, &findings, time_budget) {
         Ok(mut plan) => {
             plan.findings = findings;
             match plan.content_id() {
@@ -136,6 +136,7 @@ fn build(
     policy: &Policy,
     change: Change,
     findings: &[Finding],
+    time_budget: Option<String>,
 ) -> Result<Plan, String> {
     let cluster_id = need(&observation.cluster_id, "cluster id")?;
     let start_mode = need(&observation.start_mode(), "start mode")?;
@@ -156,7 +157,7 @@ fn build(
     let members_after = (members_before + change.add.len()).saturating_sub(leave);
     let steps = match change.kind {
         OperationKind::Nothing => Vec::new(),
-        _ => steps(observation, request, &change, &start_mode, &gateways, &leaving)?,
+        _ => steps(observation, request, &change, &start_mode, &gateways, &leaving, time_budget)?,
     };
     Ok(Plan {
         schema: SCHEMA.to_owned(),
@@ -318,6 +319,7 @@ fn steps(
     mode: &StartMode,
     gateways: &[Gateway],
     leaving: &[Leaving],
+    time_budget: Option<String>,
 ) -> Result<Vec<Step>, String> {
     let options = &request.options;
     let mut steps = Vec::new();
@@ -330,6 +332,11 @@ fn steps(
     if repairs {
         steps.push(Step::SetSetting { name: TS_DEAD_REBALANCE.to_owned(), value: "true".to_owned() });
     }
+    let rate = request.operation.extra_options().rate.map(String::from);
+    let values = RATE_SETTINGS.into_iter().zip([time_budget, rate.clone(), rate]);
+    let rates: Vec<(String, String)> =
+        values.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+    steps.extend(rates.iter().cloned().map(|(name, value)| Step::SetSetting { name, value }));
     let authority = match &observation.authority {
         _ if options.certificates.is_present() || change.add.is_empty() => None,
         Some(facts) => Some(need(facts, "the CA that issues certificates")?.fingerprint),
@@ -368,6 +375,7 @@ fn steps(
     if options.await_balance && !change.add.is_empty() && *mode == StartMode::MultiReplica {
         steps.push(Step::AwaitBalance);
     }
+    steps.extend(rates.into_iter().rev().map(|(name, _)| Step::RestoreSetting { name }));
     if repairs {
         steps.push(Step::RestoreSetting { name: TS_DEAD_REBALANCE.to_owned() });
     }

@@ -4,8 +4,8 @@ use super::StatementError;
 use super::cell::{self, Cells};
 use crate::fact::Fact;
 use crate::rows::{
-    ClusterRow, JobRow, LeaseRow, LivenessRow, NodeRow, RangeKind, RangeRow, ReplicaCountRow, SettingRow,
-    StartFlagsRow, StoreRow, StreamRow, ZoneRow,
+    AbandonedRow, ClusterRow, JobRow, LeaseRow, LivenessRow, MoveRow, NodeRow, RangeKind, RangeRow,
+    ReplicaCountRow, SettingRow, SizeRow, StartFlagsRow, StoreRow, StreamRow, ZoneRow,
 };
 use crate::start_command::{Arguments, SharedFlags};
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
@@ -181,6 +181,37 @@ pub(super) fn lease(c: &Cells<'_>) -> Result<LeaseRow, StatementError> {
 
 pub(super) fn lease_cells(row: &LeaseRow) -> Vec<Option<String>> {
     vec![Some(row.range_id.0.to_string()), row.lease_store.map(|store| store.0.to_string())]
+}
+
+pub(super) fn moving(c: &Cells<'_>) -> Result<MoveRow, StatementError> {
+    Ok(MoveRow {
+        range: range(c)?,
+        lease_store: c.number("lease_store")?.map(StoreId),
+        bytes: c.count("bytes")?,
+    })
+}
+
+pub(super) fn moving_cells(row: &MoveRow) -> Vec<Option<String>> {
+    let more = [row.lease_store.map(|store| store.0.to_string()), row.bytes.map(|n| n.to_string())];
+    range_cells(&row.range).into_iter().chain(more).collect()
+}
+
+pub(super) fn size(c: &Cells<'_>) -> Result<SizeRow, StatementError> {
+    Ok(SizeRow {
+        store_id: StoreId(c.required_number("store_id")?),
+        logical_bytes: c.count("logical_bytes")?,
+        largest_replica: c.count("largest_replica")?,
+    })
+}
+
+pub(super) fn size_cells(row: &SizeRow) -> Vec<Option<String>> {
+    [Some(row.store_id.0.into()), row.logical_bytes, row.largest_replica]
+        .map(|n| n.map(|n| n.to_string()))
+        .into()
+}
+
+pub(super) fn abandoned(c: &Cells<'_>) -> Result<AbandonedRow, StatementError> {
+    Ok(AbandonedRow { range_id: RangeId(c.required_number("range_id")?), at: c.timestamp("removed_at")? })
 }
 
 pub(super) fn zone(c: &Cells<'_>) -> Result<ZoneRow, StatementError> {

@@ -212,6 +212,10 @@ fn statements_read_as_intended() {
         Query::Settings(vec!["server.time_until_store_dead".into(), "it's".into()]),
         Query::StartFlags,
         Query::Streams,
+        Query::Sizes,
+        Query::Abandoned,
+        Query::Moves { stores: vec![StoreId(4)], ranges: vec![RangeId(7), RangeId(9)], limit: 20 },
+        Query::Moves { stores: Vec::new(), ranges: Vec::new(), limit: 1 },
     ]
     .iter()
     .map(|q| format!("-- {}\n{};", name(q), sql(q)))

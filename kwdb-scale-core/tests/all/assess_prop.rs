@@ -224,7 +224,8 @@ fn need(factor: u32, members: u32) -> u32 {
 }
 
 /// Checks whose findings the generated clusters cannot bring about, or that the request alone decides.
-const OTHERS: [&str; 42] = [
+const OTHERS: [&str; 43] = [
+    "rate-lowered",
     "targets-known",
     "hosts-known",
     "cluster-readable",

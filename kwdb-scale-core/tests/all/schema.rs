@@ -421,6 +421,9 @@ fn records() -> Vec<Record> {
         )
         .unwrap(),
         Record::StreamsIgnored,
+        Record::Suspending { since: now() },
+        Record::Continued,
+        Record::GaveWay,
         Record::ResumedBy { by: "ops@bastion".into(), seen: Some(Timestamp::UNIX_EPOCH) },
     ]);
     records.extend(acts().into_iter().map(|act| Record::Intent { step: 0, act }));
@@ -444,6 +447,7 @@ fn events() -> Vec<Progress> {
         Progress::WaitReason { reason: WaitReason::Spread { nodes: [("n6".into(), NodeId(6))].into() } },
         Progress::Note { text: "t".into() },
         Progress::Detail { text: "t".into() },
+        Progress::Bytes { left: 1 << 30, of: 1 << 40, eta: None },
         Progress::StepDone { step: 1, note: "n".into() },
     ];
     events.extend(acts().into_iter().map(|act| Progress::Acting { act }));

@@ -1,5 +1,8 @@
 //! Facts, settings, decommissioning, processes and time.
 
+use std::future::poll_fn;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,12 +19,15 @@ use kwdb_scale_core::topology::{Address, HostName, NodeId, RangeId, StartMode};
 use kwdb_scale_rpc::EnqueueError;
 
 use super::World;
-use crate::model::{Enqueue, Phase, QueryError, RpcError};
+use crate::model::{Enqueue, EnqueueRun, Phase, QueryError, RpcError};
 
 /// What a query costs.
 const QUERY: Duration = Duration::from_millis(8);
 /// What a call of the admin service costs.
 const CALL: Duration = Duration::from_millis(20);
+
+/// Time passes in these steps while requests are open.
+const STEP: Duration = Duration::from_millis(50);
 
 /// The process id of a process of the model.
 fn pid(number: u64) -> u32 {
@@ -69,6 +75,11 @@ impl Clock for SimClock {
     }
 
     async fn sleep_until(&self, until: Timestamp) {
+        // Requests end while the caller sleeps, and may wake it.
+        while self.0.requests().load(Ordering::Relaxed) > 0 && self.0.now() + STEP < until {
+            self.0.advance(STEP);
+            give_way().await;
+        }
         self.0.advance_to(until);
     }
 }
@@ -203,27 +214,58 @@ impl ReplicateQueue for SimControl {
             skip_should_queue: true,
         };
         let until = self.world.now() + deadline;
-        self.world.advance(CALL);
         let begun = self.world.cluster().enqueue_range(&via.address, &job);
-        let mut runs = begun.map_err(|e| rpc_error(&self.world, &via.address, &e, deadline))?;
+        let runs = begun.map_err(|e| rpc_error(&self.world, &via.address, &e, deadline))?;
+        self.world.requests().fetch_add(1, Ordering::Relaxed);
+        let mut request = Request { world: &self.world, runs };
         loop {
-            let mut ended = true;
-            for run in &mut runs {
-                self.world.cluster().enqueue_goes_on(run);
-                ended &= run.ended.is_some();
+            // Time passes when others sleep or read. If nobody does, this call is the only one.
+            let before = self.world.now();
+            for _ in 0..3 {
+                if self.world.now() == before {
+                    give_way().await;
+                }
             }
-            if ended {
+            if self.world.now() == before {
+                self.world.advance(STEP);
+            }
+            request.runs.iter_mut().for_each(|run| self.world.cluster().enqueue_goes_on(run));
+            if request.runs.iter().all(|run| run.ended.is_some()) {
                 break;
             }
             if self.world.now() >= until {
-                runs.iter().for_each(|run| self.world.cluster().enqueue_left(run));
                 return Err(PortError::new(PortErrorKind::Deadline, "the queue is not done with the range"));
             }
-            self.world.advance(Duration::from_millis(50));
         }
-        let words = runs.into_iter().find_map(|run| run.ended.filter(|words| !words.is_empty()));
+        let words = request.runs.iter().find_map(|run| run.ended.clone().filter(|words| !words.is_empty()));
         words.map_or(Ok(Enqueued::Processed), |words| EnqueueError::new(&words).into_outcome())
     }
+}
+
+/// A request to a replicate queue. Dropping it abandons its copy.
+struct Request<'a> {
+    world: &'a World,
+    runs: Vec<EnqueueRun>,
+}
+
+impl Drop for Request<'_> {
+    fn drop(&mut self) {
+        self.runs.iter().for_each(|run| self.world.cluster().enqueue_left(run));
+        self.world.requests().fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Lets the other futures of the task run.
+async fn give_way() {
+    let mut has_yielded = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 impl SimLifecycle {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -148,6 +149,8 @@ struct Inner {
     files: Mutex<BTreeMap<(HostName, String), Vec<u8>>>,
     certificates: Mutex<BTreeMap<HostName, Installed>>,
     journals: MemJournals,
+    /// The number of unanswered requests to replicate queues.
+    requests: AtomicUsize,
 }
 
 impl fmt::Debug for World {
@@ -176,6 +179,7 @@ impl World {
                 files: Mutex::new(BTreeMap::new()),
                 certificates: Mutex::new(BTreeMap::new()),
                 journals: MemJournals::default(),
+                requests: AtomicUsize::new(0),
             }),
         }
     }
@@ -248,6 +252,10 @@ impl World {
     /// The cluster, to share with other faces.
     pub fn shared(&self) -> Shared {
         Arc::clone(&self.inner.cluster)
+    }
+
+    pub(super) fn requests(&self) -> &AtomicUsize {
+        &self.inner.requests
     }
 
     /// The virtual clock.

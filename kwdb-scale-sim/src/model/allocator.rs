@@ -70,7 +70,7 @@ impl Cluster {
         let lenient = self.policies.get(r.policy).is_some_and(|p| p.lenient);
         let held_back = |setting| r.kind == RangeKind::TimeSeries && !lenient && !self.flag(setting);
         match self.action_by(range, store) {
-            Action::None => false,
+            Action::None => self.is_copied_by_request(range),
             Action::Replace(old) | Action::Remove(old) if self.status_by(store, old) == StoreStatus::Dead => {
                 !held_back("kv.allocator.ts_store_dead_rebalance.enabled")
             }
@@ -82,6 +82,14 @@ impl Cluster {
         }
     }
 
+    /// Returns `true` if a snapshot is on its way that no store's queue has started.
+    fn is_copied_by_request(&self, range: usize) -> bool {
+        self.ranges
+            .get(range)
+            .and_then(|r| r.change)
+            .is_some_and(|change| change.queue.is_none() && self.now < change.arrives)
+    }
+
     /// The replicate queue takes the range of the highest priority.
     pub(crate) fn work(&mut self, process: usize, store: StoreId) {
         if !self.works(process) || self.is_mpp() {
@@ -91,6 +99,10 @@ impl Cluster {
             let Some(s) = self.store_mut(store).filter(|s| s.busy.is_none()) else { return };
             let Some(range) = s.queue.pop() else { return };
             s.purgatory.remove(&range);
+            if self.is_copied_by_request(range) {
+                // The queue takes the learner for an abandoned one. The snapshot keeps its receiver busy to the end.
+                self.abandon(range);
+            }
             if self.process_range(range, store, false) {
                 return;
             }

@@ -80,6 +80,9 @@ pub struct Cluster {
     /// Nodes without the decommissioning bit, dead ones counted.
     pub(crate) counted_nodes: usize,
     pub(crate) replicas_added: u64,
+    pub(crate) bytes_abandoned: u64,
+    /// When a queue last removed a learner of each range, by range id.
+    pub(crate) abandoned: std::collections::BTreeMap<u64, Nanos>,
 }
 
 impl Cluster {
@@ -111,6 +114,8 @@ impl Cluster {
             attributes: BTreeMap::new(),
             counted_nodes: 0,
             replicas_added: 0,
+            bytes_abandoned: 0,
+            abandoned: Default::default(),
             config,
         };
         cluster.read_settings = ReadSettings::of(&cluster.settings);

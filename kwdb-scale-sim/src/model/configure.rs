@@ -50,6 +50,10 @@ impl Cluster {
                 });
             }
             print_duration(new)
+        } else if name.ends_with(".max_rate") {
+            kwdb_scale_core::words::size(
+                kwdb_scale_core::words::parse_size(value).ok_or_else(|| bad("byte size"))?,
+            )
         } else {
             value.to_owned()
         };

@@ -4,7 +4,7 @@
 use kwdb_scale_core::topology::{Address, NodeId, StoreId};
 
 use super::cluster::Cluster;
-use super::time::nanos;
+use super::time::{Nanos, nanos};
 use super::types::RpcError;
 
 /// The queues of a store's scanner.
@@ -46,6 +46,9 @@ pub struct EnqueueRun {
     store: StoreId,
     /// The change of replicas that it waits for.
     change: u64,
+    /// When its snapshot has arrived, and the number of snapshots before it.
+    arrives: Nanos,
+    retries: u32,
     /// The change is somebody else's, and the run would have removed that store.
     other: Option<Option<StoreId>>,
 }
@@ -81,10 +84,18 @@ impl Cluster {
             return;
         }
         let Some(range) = self.ranges.get(run.range) else { return };
-        if range.change.is_some_and(|change| change.number == run.change) {
+        if range.change.is_some_and(|change| change.number == run.change) || self.now < run.arrives {
             return;
         }
         let id = range.id;
+        if range.change.is_some_and(|change| change.queue.is_some() && self.now < change.arrives)
+            && run.other.is_none()
+            && run.retries < 5
+        {
+            // Its snapshot has failed, so it tries again, and takes the queue's learner for an abandoned one.
+            run.retries += 1;
+            return self.process_run(run);
+        }
         match run.other {
             Some(wanted) => {
                 // Somebody else's change came first: what this run planned no longer fits.
@@ -107,7 +118,14 @@ impl Cluster {
     pub fn enqueue_left(&mut self, run: &EnqueueRun) {
         let own = run.ended.is_none() && run.other.is_none();
         let change = self.ranges.get(run.range).and_then(|r| r.change);
-        if own && change.is_some_and(|change| change.number == run.change) {
+        if let Some(change) = change.filter(|change| own && change.number == run.change) {
+            // The receiver is free at once, unless others wait behind this snapshot.
+            let now = self.now;
+            if let Some(store) =
+                self.store_mut(change.add).filter(|store| store.receives_until == change.arrives)
+            {
+                store.receives_until = now;
+            }
             self.break_off(run.range);
         }
     }
@@ -121,6 +139,8 @@ impl Cluster {
             range: usize::MAX,
             store: StoreId(0),
             change: 0,
+            arrives: 0,
+            retries: 0,
             other: None,
         };
         if self.process_of(node).is_none() {
@@ -177,7 +197,7 @@ impl Cluster {
             // The first thing that a run does about a learner, also about one to which data is being sent
             // (`AllocatorRemoveLearner`, allocator.go).
             self.note(run, "removing learner replicas");
-            self.break_off(run.range);
+            self.abandon(run.range);
         }
         let Some(r) = self.ranges.get(run.range) else { return };
         if let Some(change) = r.change {
@@ -210,8 +230,8 @@ impl Cluster {
         loop {
             let before = self.ranges.get(run.range).map_or(0, |r| r.voters.len());
             if self.process_range(run.range, run.store, true) {
-                run.change =
-                    self.ranges.get(run.range).and_then(|r| r.change).map_or(0, |change| change.number);
+                let change = self.ranges.get(run.range).and_then(|r| r.change);
+                (run.change, run.arrives) = change.map_or((0, 0), |change| (change.number, change.arrives));
                 return self.note(run, &format!("change replicas of r{id}"));
             }
             let Some(r) = self.ranges.get(run.range) else { return };

@@ -417,6 +417,7 @@ impl Cluster {
             purgatory: BTreeSet::new(),
             refuses_series: false,
             throttled_until: 0,
+            receives_until: 0,
         });
         let start_mode = self.disks.get(key).map_or_else(|| Some(mode.clone()), |d| d.start_mode.clone());
         self.disks.insert(key.to_owned(), Disk { start_mode, identity: Some((node, id)) });

@@ -5,10 +5,11 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kwdb_scale_core::rows::RangeKind;
 use kwdb_scale_core::topology::{NodeId, StoreId};
+use kwdb_scale_core::version::{Capabilities, Version};
 
 use super::cluster::{Cluster, Event};
 use super::state::Change;
-use super::time::nanos;
+use super::time::{Nanos, nanos};
 
 /// A store to which a copy failed is no target for so long (`server.failed_reservation_timeout`).
 const FAILED: Duration = Duration::from_secs(5);
@@ -124,9 +125,10 @@ impl Cluster {
     ) {
         self.next_change += 1;
         let (number, began) = (self.next_change, self.now);
+        let arrives = self.receive(range, add);
         let Some(r) = self.ranges.get_mut(range) else { return };
         r.learners.push(add);
-        r.change = Some(Change { number, add, remove, queue, began });
+        r.change = Some(Change { number, add, remove, queue, began, arrives });
         let bytes = r.bytes;
         if let Some(s) = queue.and_then(|store| self.store_mut(store)) {
             s.busy = Some(number);
@@ -136,10 +138,35 @@ impl Cluster {
             s.bytes += bytes;
         }
         self.store_changed(add);
-        let rate = self.config.timings.snapshot_bytes_per_second.max(1);
-        let transfer = Duration::from_secs_f64(bytes as f64 / rate as f64);
-        let at = self.now + self.rng.between(self.config.timings.change) + nanos(transfer);
+        let at = arrives + self.rng.between(self.config.timings.change);
         self.events.push(at, Event::Finish { range, number });
+    }
+
+    /// Returns when a snapshot of `range` has arrived. A store receives one at a time, except empty ones (`reserveSnapshot`).
+    fn receive(&mut self, range: usize, store: StoreId) -> Nanos {
+        let Some(r) = self.ranges.get(range).filter(|r| r.bytes > 0) else { return self.now };
+        // Time-series snapshots ignore the settings.
+        let factor = if r.kind == RangeKind::TimeSeries {
+            1.0
+        } else {
+            self.read_settings.snapshot_rate as f64 / self.default_rate()
+        };
+        let rate = (self.config.timings.snapshot_bytes_per_second as f64 * factor).max(1.0);
+        let (now, transfer) = (self.now, nanos(Duration::from_secs_f64(r.bytes as f64 / rate)));
+        self.store_mut(store).map_or(now, |s| {
+            s.receives_until = s.receives_until.max(now) + transfer;
+            s.receives_until
+        })
+    }
+
+    fn default_rate(&self) -> f64 {
+        f64::from(Capabilities::of(Version::parse(&self.config.version).ok()).snapshot_mib_per_s)
+            * f64::from(1 << 20)
+    }
+
+    /// Returns the number of bytes in all copies that were interrupted.
+    pub fn bytes_abandoned(&self) -> u64 {
+        self.bytes_abandoned
     }
 
     pub(crate) fn finish(&mut self, range: usize, number: u64) {
@@ -199,8 +226,19 @@ impl Cluster {
     /// Takes a change's learner away, and with it what was copied so far. Whoever made the change sees it fail.
     pub(crate) fn break_off(&mut self, range: usize) {
         let Some(change) = self.ranges.get_mut(range).and_then(|r| r.change.take()) else { return };
+        self.bytes_abandoned += self.ranges.get(range).map_or(0, |r| r.bytes);
         self.drop_learner(range, change.add);
         self.free_queue(&change);
+        // A queue tries again.
+        if let Some(store) = change.queue {
+            self.enqueue(range, store, 1);
+        }
+    }
+
+    /// Removes the learner of a change as a queue does, which `system.rangelog` records.
+    pub(crate) fn abandon(&mut self, range: usize) {
+        self.abandoned.extend(self.ranges.get(range).map(|r| (r.id, self.now)));
+        self.break_off(range);
     }
 
     pub(crate) fn drop_learner(&mut self, range: usize, store: StoreId) {

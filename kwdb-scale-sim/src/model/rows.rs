@@ -2,8 +2,8 @@
 
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::rows::{
-    Answer, ClusterRow, LeaseRow, LivenessRow, NodeRow, Query, RangeRow, ReplicaCountRow, Rows, SettingRow,
-    StartFlagsRow, StoreRow,
+    AbandonedRow, Answer, ClusterRow, LeaseRow, LivenessRow, MoveRow, NodeRow, Query, RangeRow,
+    ReplicaCountRow, Rows, SettingRow, SizeRow, StartFlagsRow, StoreRow,
 };
 use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
 
@@ -40,8 +40,8 @@ impl Cluster {
             Query::RangesOn { stores, limit } => {
                 let names =
                     |r: &&Range| stores.iter().any(|s| r.voters.contains(s) || r.learners.contains(s));
-                let rows = self.ranges.iter().filter(names).take(*limit as usize);
-                Rows::Ranges(rows.map(|r| self.range_row(r)).collect())
+                let rows = first(self.ranges.iter().filter(names), *limit, |r| r.learners.is_empty());
+                Rows::Ranges(rows.into_iter().map(|r| self.range_row(r)).collect())
             }
             Query::LeasesOn { stores, limit } => {
                 let names = |r: &&Range| r.may_be_queued() && stores.iter().any(|s| r.voters.contains(s));
@@ -50,6 +50,49 @@ impl Cluster {
             Query::LeasesOf(ranges) => {
                 let named = |r: &&Range| r.may_be_queued() && ranges.contains(&RangeId(r.id));
                 Rows::Leases(self.ranges.iter().filter(named).map(lease).collect())
+            }
+            Query::Moves { stores, ranges, limit } => {
+                let is_named = |r: &Range| ranges.contains(&RangeId(r.id));
+                let is_listed = |r: &&Range| {
+                    !r.learners.is_empty() || is_named(r) || stores.iter().any(|s| r.voters.contains(s))
+                };
+                let rows = first(self.ranges.iter().filter(is_listed), *limit, |r| {
+                    (r.learners.is_empty(), !is_named(r))
+                });
+                let row = |r: &Range| MoveRow {
+                    range: self.range_row(r),
+                    lease_store: r.leaseholder,
+                    bytes: Some(r.bytes),
+                };
+                Rows::Moves(rows.into_iter().map(row).collect())
+            }
+            Query::Sizes => {
+                let row = |status: &StoreRow| {
+                    let store = self.store(status.store_id)?;
+                    let largest = store
+                        .replicas
+                        .iter()
+                        .filter_map(|range| self.ranges.get(*range))
+                        .map(|r| r.bytes)
+                        .max();
+                    Some(SizeRow {
+                        store_id: store.id,
+                        logical_bytes: Some(store.bytes),
+                        largest_replica: largest.or(Some(0)),
+                    })
+                };
+                Rows::Sizes(self.store_rows().iter().filter_map(row).collect())
+            }
+            Query::Abandoned => {
+                let recent = self
+                    .abandoned
+                    .iter()
+                    .filter(|(_, at)| self.now - **at < nanos(std::time::Duration::from_secs(60)));
+                Rows::Abandoned(
+                    recent
+                        .map(|(id, at)| AbandonedRow { range_id: RangeId(*id), at: Some(self.micros(*at)) })
+                        .collect(),
+                )
             }
             Query::Zones => Rows::Zones(self.zone_rows()),
             Query::Jobs => {
@@ -213,6 +256,19 @@ impl Cluster {
             learners: sorted(&r.learners),
         }
     }
+}
+
+/// Returns the first `limit` ranges by `key`, in the order of their ids.
+fn first<'a, K: Ord>(
+    ranges: impl Iterator<Item = &'a Range>,
+    limit: u32,
+    key: impl Fn(&Range) -> K,
+) -> Vec<&'a Range> {
+    let mut ranges: Vec<&Range> = ranges.collect();
+    ranges.sort_by_key(|r| (key(r), r.id));
+    ranges.truncate(limit as usize);
+    ranges.sort_by_key(|r| r.id);
+    ranges
 }
 
 fn table_of_key(key: &str) -> Option<u64> {

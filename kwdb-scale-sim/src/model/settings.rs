@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kwdb_scale_core::version::{Capabilities, Version};
+use kwdb_scale_core::words::{parse_size, size};
 
 /// Defaults for the release of that build tag.
 pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
     let can = Capabilities::of(Version::parse(build).ok());
-    let rate = format!("{} MiB", can.snapshot_mib_per_s);
+    let rate = size(u64::from(can.snapshot_mib_per_s) << 20);
     let mut all: BTreeMap<String, String> = [
         ("cluster.organization", ""),
         ("default_transaction_read_only.enabled", "false"),
@@ -19,6 +20,7 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
         ("kv.allocator.ts_consider_rebalance.enabled", "true"),
         ("kv.atomic_replication_changes.enabled", "true"),
         ("kv.kvserver.ts_leaseholder_transfer_strict.mode", "0"),
+        ("kv.queue.process.guaranteed_time_budget", "5m0s"),
         ("kv.range_merge.queue_enabled", "true"),
         ("kv.range_merge.queue_interval", "1s"),
         ("kv.replication_reports.interval", "1m0s"),
@@ -47,6 +49,7 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
 pub(crate) struct ReadSettings {
     pub(crate) time_until_store_dead: Duration,
     pub(crate) rebalance_threshold: f64,
+    pub(crate) snapshot_rate: u64,
 }
 
 impl ReadSettings {
@@ -56,6 +59,7 @@ impl ReadSettings {
             time_until_store_dead: parse_duration(text("server.time_until_store_dead"))
                 .unwrap_or(Duration::from_secs(1800)),
             rebalance_threshold: text("kv.allocator.range_rebalance_threshold").parse().unwrap_or(0.05),
+            snapshot_rate: parse_size(text("kv.snapshot_recovery.max_rate")).unwrap_or(16 << 20),
         }
     }
 }

@@ -117,6 +117,8 @@ pub(crate) struct Store {
     pub(crate) refuses_series: bool,
     /// After a copy that failed it is no target until then (`server.failed_reservation_timeout`).
     pub(crate) throttled_until: Nanos,
+    /// When the snapshots that it is receiving, one after another, have arrived.
+    pub(crate) receives_until: Nanos,
 }
 
 /// A scanner's way through the replicas of a store. Each cycle goes through those that were there when it began, in an
@@ -175,6 +177,8 @@ pub(crate) struct Change {
     /// The store whose replicate queue is busy with it; none when a call began it, beside the queues.
     pub(crate) queue: Option<StoreId>,
     pub(crate) began: Nanos,
+    /// When its snapshot has arrived.
+    pub(crate) arrives: Nanos,
 }
 
 /// One range.

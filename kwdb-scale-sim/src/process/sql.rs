@@ -244,10 +244,11 @@ fn admin_table(query: &Query) -> Option<&'static str> {
     match query {
         Query::Liveness => Some("gossip_liveness"),
         Query::Nodes => Some("gossip_nodes"),
-        Query::Stores => Some("kv_store_status"),
+        Query::Stores | Query::Sizes => Some("kv_store_status"),
         Query::Ranges
         | Query::RangesOn { .. }
         | Query::LeasesOn { .. }
+        | Query::Moves { .. }
         | Query::LeasesOf(_)
         | Query::ReplicaCounts(_) => Some("ranges_no_leases"),
         Query::StartFlags => Some("kv_node_status"),

@@ -185,18 +185,23 @@ async fn it_tells_bytes_time_and_the_fullest_disk_in_two_lines() {
     let text = whole.to_string();
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines.len() == 2 && lines.iter().all(|line| line.len() <= 100), "{text}");
-    assert!(lines[0].starts_with("moves 10 GiB of relational data; "), "{text}");
+    assert!(
+        lines[0].starts_with(&format!("moves {} of relational data; ", kwdb_scale_core::words::size(moved))),
+        "{text}"
+    );
     assert!(lines[0].ends_with(" % full") && lines[1].starts_with("takes about "), "{text}");
     let json = serde_json::to_string(&whole).unwrap();
     assert_eq!(serde_json::from_str::<Forecast>(&json).unwrap(), whole);
 
-    // A member that is nearly full, and what leaves.
+    // A member whose disk is nearly full of other files.
     let store =
         |observation: &mut Observation, node: u32, edit: &dyn Fn(&mut kwdb_scale_core::rows::StoreRow)| {
             let stores = &mut observation.nodes.get_mut(&NodeId(node)).unwrap().stores;
             stores.values_mut().for_each(|store| edit(&mut store.status));
         };
-    store(&mut observation, 2, &|row| (row.used, row.available) = (Some(800 * moved), Some(200 * moved)));
+    store(&mut observation, 2, &|row| {
+        (row.capacity, row.available) = (Some(1000 * moved), Some(205 * moved))
+    });
     let full = forecast(&observation, &plan, None);
     let fullest = full.fullest.known().unwrap();
     assert_eq!((fullest.node, fullest.percent), (NodeId(2), 80), "{full}");

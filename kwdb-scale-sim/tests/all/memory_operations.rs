@@ -218,28 +218,6 @@ fn with_large_ranges(kind: RangeKind, ranges: u32, seconds: u64) -> World {
     world
 }
 
-/// A server that is asked to look at a range takes away the learner to which it is being copied, and what a request began ends
-/// with the request: with ranges that take longer than one, asking again and again would keep every copy from being finished.
-#[tokio::test]
-async fn ranges_that_take_longer_than_a_request_are_left_to_the_servers() {
-    for pace in [Pace::Tail, Pace::Full] {
-        let world = with_large_ranges(RangeKind::Relational, 10, 60);
-        let ports = world.ports();
-        let options = Options { pace, ..Options::default() };
-        let plan = planned_with(&world, &ports, scale_in(&[5]), options).await.unwrap();
-        let mut operation = Operation::begin(plan, ports).await.unwrap();
-        let events = operation.events();
-        let end = operation.run().await;
-        drop(operation);
-        assert!(matches!(end, End::Done(_)), "{pace:?}: {end:?}");
-        let detail = async |event| if let Progress::Detail { text } = event { Some(text) } else { None };
-        let proof = events.filter_map(detail).collect::<Vec<_>>().await.join("\n");
-        let (before, _) = proof.split_once(" too long").unwrap_or_else(|| panic!("{pace:?}: {proof}"));
-        let long: usize = before.rsplit([' ', '(']).next().unwrap().parse().unwrap();
-        assert!(long <= 10, "{pace:?}: each is asked for once: {proof}");
-    }
-}
-
 /// One range that takes longer to copy than a stall may last, as time-series ranges do that are not split any more.
 #[tokio::test]
 async fn a_copy_that_goes_on_is_no_stall() {

@@ -6,5 +6,7 @@ mod cluster;
 mod flags;
 mod forecast;
 mod joins;
+mod large;
 mod streams;
+mod suspend;
 mod wipe;

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use kwdb_scale_core::request::Rate;
+use kwdb_scale_core::words::parse_size;
 
 use super::PaceArg;
 
@@ -25,10 +27,26 @@ pub(crate) struct ScaleInArgs {
     /// Create a table with this many ranges.
     #[arg(long, value_name = "N", default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) ranges: u32,
+    /// Fill each range with this much data, such as 128MiB. The leaving node gets a replica of all but one in twelve.
+    #[arg(long, value_name = "BYTES", value_parser = range_size)]
+    pub(crate) range_size: Option<u64>,
+    /// Repeat both ways this many times, and report the median runs.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=25))]
+    pub(crate) runs: u32,
+    /// The --rate that kwscale uses.
+    #[arg(long, value_name = "BYTES")]
+    pub(crate) rate: Option<Rate>,
     /// The --pace that kwscale uses.
     #[arg(long, value_enum, default_value = "full")]
     pub(crate) pace: PaceArg,
     /// Use a secure cluster.
     #[arg(long)]
     pub(crate) secure: bool,
+}
+
+/// KWDB splits a range at 512 MiB.
+fn range_size(text: &str) -> Result<u64, String> {
+    parse_size(text)
+        .filter(|bytes| (1 << 20..=500 << 20).contains(bytes))
+        .ok_or_else(|| "expected a size from 1MiB to 500MiB".to_owned())
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use jiff::Timestamp;
 
 /// How events are printed.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -20,9 +21,23 @@ pub(crate) struct RunArgs {
     /// Run the operation in the background, where it survives this terminal. Follow it with watch.
     #[arg(long, conflicts_with = "events")]
     pub(crate) detach: bool,
+    /// Pause at this local time (06:00) or after this duration (4h), with exit code 4.
+    #[arg(long, value_name = "TIME", value_parser = crate::when::until, allow_hyphen_values = true)]
+    pub(crate) until: Option<Timestamp>,
     /// Given by --detach to the process that runs the operation: leave the terminal.
     #[arg(long, hide = true, conflicts_with = "detach")]
     pub(crate) own_session: bool,
+}
+
+/// The arguments of `pause`.
+#[derive(Args, Debug)]
+pub(crate) struct PauseArgs {
+    /// Do not ask for confirmation if the pause makes ranges grow again.
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// The directory of journals. The default is kwscale-journal beside cluster.toml.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) journal: Option<PathBuf>,
 }
 
 /// What `watch` takes.

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::request::{
-    Certificates, ExtraOptions, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Redistribution,
+    Certificates, ExtraOptions, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
     Streams,
 };
 use kwdb_scale_core::topology::HostName;
@@ -50,6 +50,9 @@ pub(crate) struct RequestOptions {
     /// When to ask KWDB to move the ranges of leaving nodes without waiting for its scanner.
     #[arg(long, global = true, value_enum, default_value = "tail")]
     pub(crate) pace: PaceArg,
+    /// Set KWDB's rate limits for copies of relational ranges during the operation, such as 128MiB (a second).
+    #[arg(long, global = true, value_name = "BYTES", allow_hyphen_values = true)]
+    pub(crate) rate: Option<Rate>,
     /// The number of nodes that leave at a time. The default is all of them, or 1 with --one-by-one.
     #[arg(long, global = true, value_name = "NODES", value_parser = batch)]
     pub(crate) batch: Option<NonZeroU32>,
@@ -106,10 +109,20 @@ pub(crate) enum StreamsArg {
 pub(crate) enum PaceArg {
     /// Never.
     Server,
-    /// When progress slows down.
+    /// For large ranges, and for small ones when progress slows down.
     Tail,
     /// From the start.
     Full,
+}
+
+impl From<PaceArg> for Pace {
+    fn from(pace: PaceArg) -> Self {
+        match pace {
+            PaceArg::Server => Self::Server,
+            PaceArg::Tail => Self::Tail,
+            PaceArg::Full => Self::Full,
+        }
+    }
 }
 
 /// See [`Finish`].
@@ -236,7 +249,7 @@ impl RequestOptions {
             .install
             .clone()
             .map(|model| model.map_or(Install::LikeAnyMember, |host| Install::Like(host.into())));
-        change.operation().with(ExtraOptions::default().streams(streams).install(install))
+        change.operation().with(ExtraOptions::default().streams(streams).install(install).rate(self.rate))
     }
 
     pub(crate) fn options(&self) -> Options {
@@ -262,11 +275,7 @@ impl RequestOptions {
                 CertificatesArg::Issue => Certificates::Issue,
                 CertificatesArg::Archive => Certificates::Archive,
             },
-            pace: match self.pace {
-                PaceArg::Server => Pace::Server,
-                PaceArg::Tail => Pace::Tail,
-                PaceArg::Full => Pace::Full,
-            },
+            pace: self.pace.into(),
             batch: self.batch,
         }
     }
@@ -306,6 +315,9 @@ pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
         _ => "--install".to_owned(),
     }));
     words.extend(written(options));
+    words.extend(
+        goal.extra_options().rate.map(|rate| format!("--rate {}", rate.to_string().replace(' ', ""))),
+    );
     words.extend((goal.extra_options().streams == Streams::Ignore).then(|| "--streams ignore".to_owned()));
     words.join(" ")
 }

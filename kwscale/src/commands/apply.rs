@@ -11,7 +11,8 @@ use kwdb_scale_local::{FileJournal, FileJournals, FileLock};
 
 use super::detach::{detach, leave_terminal};
 use super::history;
-use super::plan::{after_drift, confirmed, read_plan, shown_again};
+use super::pause;
+use super::plan::{after_drift, confirmed, gives_way, read_plan, shown_again};
 use super::unfinished::{self, Survey};
 use super::watch;
 use crate::advice::command;
@@ -40,6 +41,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         cluster.start(plan.clone()).await?;
         return nothing_to_do(ui, &plan);
     }
+    pause::announce(ui, &plan, args.run)?;
     let order = match &args.consent {
         Some(consent) => plan.clone().approve(consent),
         None => plan.clone().into(),
@@ -55,7 +57,10 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         });
     }
     let survey = Survey::read(global, &cluster, journals).await?;
-    survey.warn(ui);
+    match gives_way(&cluster, &plan).await {
+        Some(line) => ui.say(line),
+        None => survey.warn(ui),
+    }
     if !args.yes && !confirmed(ui, &cluster, &plan, &args.plan).await? {
         return Err(Failure::other("not confirmed: nothing was done"));
     }
@@ -68,11 +73,13 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         if let Some(consent) = &args.consent {
             words.extend([OsString::from("--consent"), OsString::from(consent)]);
         }
+        words.extend(args.run.until.map(|until| format!("--until={until}").into()));
         return detach(ui, global, &cluster, words, args.journal.as_deref(), Some(&json)).await;
     }
     let gone = gone_machines(&cluster, &plan);
     let operation = cluster.start(order).await?;
-    let before = survey.newest().ok().flatten();
+    args.run.until.map(|until| operation.suspend_at(until)).transpose()?;
+    let before = survey.newest().ok().flatten().filter(|_| plan.gone().is_empty());
     let exit =
         drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run.events).await?;
     if let (Exit::Refused, Some(before)) = (exit, before) {
@@ -229,6 +236,12 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         survey.path(&past).display()
     ));
     let is_undone = ledger.cancel == Some(Cancel::Undo);
+    if is_undone && args.run.until.is_some() {
+        return Err(Failure::usage(
+            "--until: the operation is being undone, and an undo cannot be paused; leave it out",
+        ));
+    }
+    pause::announce(ui, plan, args.run)?;
     if (args.undo || is_undone)
         && let Some(why) = survey.bars_undo(&past)
     {
@@ -265,6 +278,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
             words.push("--undo".into());
         }
         words.extend(args.streams.iter().map(|how| format!("--streams={how}").into()));
+        words.extend(args.run.until.map(|until| format!("--until={until}").into()));
         return detach(ui, global, &cluster, words, args.journal.as_deref(), None).await;
     }
     let operation = match (args.undo, &args.streams) {
@@ -272,6 +286,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         (false, Some(_)) => cluster.resume_ignoring_streams(&past).await?,
         (false, None) => cluster.resume(&past).await?,
     };
+    args.run.until.map(|until| operation.suspend_at(until)).transpose()?;
     let exit =
         drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run.events).await?;
     if !args.undo && !is_undone {
@@ -357,7 +372,11 @@ pub(crate) async fn undo(
 }
 
 /// Shows an operation to its end, and gives up on Ctrl-C.
-async fn run(ui: &Ui, operation: &Operation, events: Option<EventsArg>) -> Result<(End, Outlook), Failure> {
+pub(crate) async fn run(
+    ui: &Ui,
+    operation: &Operation,
+    events: Option<EventsArg>,
+) -> Result<(End, Outlook), Failure> {
     if let Some(means) = operation.means().filter(|_| ui.verbose) {
         ui.say(with_what(&operation.ledger().plan, means));
     }
@@ -398,8 +417,8 @@ fn watch_signals(ui: Ui, operation: Operation) -> Result<(), Failure> {
     tokio::spawn(async move {
         signals.next().await;
         ui.say(
-            "stopping after the current action, and once no range is dropping replicas; nodes stay marked (press Ctrl-C again to exit at \
-             once)",
+            "stopping after the current action, and once no range is dropping replicas; nodes stay marked, and data keeps moving \
+             unless you use the pause command (press Ctrl-C again to exit at once)",
         );
         tokio::spawn(async move { operation.stop().await });
         signals.next().await;

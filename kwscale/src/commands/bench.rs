@@ -3,26 +3,30 @@
 //! Four nodes are started and filled, and left alone until nothing moves. Then they are killed, and what their stores
 //! hold is copied. Each way begins from that copy, one after the other, with the same two questions asked each second.
 
+mod load;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
-use kwdb_scale::Cluster;
+use kwdb_scale::{Change, Cluster, Forecast};
 use kwdb_scale_core::execute::Progress;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::range_health;
 use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::request::Options;
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{Address, NodeClass, StoreId};
+use kwdb_scale_core::words::size;
 use kwdb_scale_sim::lab::{Lab, LabInfo, LabOptions};
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::time::{sleep, timeout};
 
 use super::lab::{blocking, make};
-use crate::cli::{PaceArg, ScaleInArgs};
+use crate::cli::{PaceArg, ScaleInArgs, change_line};
 use crate::failure::{Exit, Failure};
 use crate::lab;
 use crate::signals::StopSignals;
@@ -56,6 +60,11 @@ struct Way {
     fewest_replicas: Option<usize>,
     /// Replicas on the leaving node at the beginning.
     replicas: Option<u64>,
+    /// The 99th percentile of a client's latency until the node was empty. Not measured on a secure cluster.
+    client_p99_ms: Option<f64>,
+    /// What the plan forecast.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forecast: Option<Forecast>,
 }
 
 #[derive(Debug, Serialize)]
@@ -66,6 +75,10 @@ struct Report {
     kwscale: Way,
     /// Of the whole times.
     ratio: f64,
+    /// The uncompressed bytes on the leaving node.
+    bytes: Option<u64>,
+    /// The documented commands and kwscale in each run.
+    runs: Vec<(Way, Way)>,
 }
 
 pub(crate) async fn scale_in(ui: &Ui, args: &ScaleInArgs) -> Result<Exit, Failure> {
@@ -74,7 +87,7 @@ pub(crate) async fn scale_in(ui: &Ui, args: &ScaleInArgs) -> Result<Exit, Failur
     }
     let options = LabOptions {
         nodes: NODES,
-        ranges: args.ranges,
+        ranges: if args.range_size.is_some() { 0 } else { args.ranges },
         secure: args.secure,
         kwbase: Some(args.kwbase.clone()),
         deadline: LONGEST,
@@ -149,6 +162,17 @@ impl Report {
             "",
             ratio(Some(ours.told_s), Some(theirs.told_s)),
             ratio(Some(ours.whole_s), Some(theirs.whole_s)),
+        ) + &self.details()
+    }
+
+    fn details(&self) -> String {
+        let p99 = |way: &Way| way.client_p99_ms.map_or("-".to_owned(), |ms| format!("{ms:.0} ms"));
+        let bytes = self.bytes.map_or("an unknown amount".to_owned(), size);
+        let forecast = self.kwscale.forecast.as_ref().map(ToString::to_string).unwrap_or_default();
+        format!(
+            "\n99th percentile of a client's latency: {} with the documented commands, {} with kwscale\nthe node held {bytes}; the plan said:\n{forecast}",
+            p99(&self.documented),
+            p99(&self.kwscale)
         )
     }
 }
@@ -177,23 +201,44 @@ async fn measure(ui: &Ui, args: &ScaleInArgs, info: &LabInfo) -> Result<Report, 
     std::fs::write(control_file(info), text.replacen("[cluster]\n", "[cluster]\ncontrol = \"rpc\"\n", 1))
         .map_err(|e| Failure::other(format!("{} cannot be written: {e}", control_file(info).display())))?;
     let cluster = Cluster::open(&file).await?;
+    let (dir, count, range_size) = (info.dir.clone(), args.ranges, args.range_size);
+    blocking(move || load::fill(&Lab::open(&dir)?, count, range_size)).await?;
     ui.say("waiting until nothing moves …");
     let ranges = settle(&cluster).await?;
+    let sizes = cluster.details(&cluster.observe().await?).await.sizes;
+    let bytes = sizes.and_then(|sizes| sizes.known()?.iter().max_by_key(|row| row.store_id)?.logical_bytes);
     stop(info).await?;
     let stores: Vec<PathBuf> = info.hosts.iter().flat_map(|h| h.stores.iter().cloned()).collect();
     copy(&stores, &copy_of(info), false).await?;
-    start(info, &cluster).await?;
-    fit(info).await?;
-    ui.say("the documented commands: node decommission, node status, quit …");
-    let documented = documented(info, &cluster).await?;
-    ui.say(format_args!("… {:.1} s; the same data again, by kwscale …", documented.whole_s));
-    stop(info).await?;
-    copy(&stores, &copy_of(info), true).await?;
-    start(info, &cluster).await?;
-    fit(info).await?;
-    let kwscale = ours(args, info, &cluster).await?;
+    let restore = async || {
+        stop(info).await?;
+        copy(&stores, &copy_of(info), true).await?;
+        start(info, &cluster).await?;
+        if let Some(range_size) = range_size {
+            let dir = info.dir.clone();
+            blocking(move || load::spread_leases(&Lab::open(&dir)?, count, range_size)).await?;
+        }
+        fit(info).await
+    };
+    let mut runs = Vec::new();
+    for _ in 0..args.runs {
+        restore().await?;
+        ui.say("the documented commands: node decommission, node status, quit …");
+        let documented = documented(info, &cluster).await?;
+        ui.say(format_args!("… {:.1} s; the same data again, by kwscale …", documented.whole_s));
+        restore().await?;
+        let kwscale = ours(args, info, &cluster).await?;
+        ui.say(format_args!("… {:.1} s", kwscale.whole_s));
+        runs.push((documented, kwscale));
+    }
+    let median = |mut ways: Vec<Way>| {
+        ways.sort_by(|a, b| a.empty_s.unwrap_or(a.whole_s).total_cmp(&b.empty_s.unwrap_or(b.whole_s)));
+        ways.swap_remove(ways.len() / 2)
+    };
+    let (documented, kwscale) = runs.iter().cloned().unzip();
+    let (documented, kwscale) = (median(documented), median(kwscale));
     let ratio = kwscale.whole_s / documented.whole_s.max(f64::MIN_POSITIVE);
-    Ok(Report { schema: "kwscale.bench/v1", ranges, documented, kwscale, ratio })
+    Ok(Report { schema: "kwscale.bench/v1", ranges, documented, kwscale, ratio, bytes, runs })
 }
 
 /// Waits until replica counts stay as they are; gives the number of ranges.
@@ -324,8 +369,14 @@ impl Watch {
         }
     }
 
-    fn way(self, told: &Told) -> Way {
+    fn way(self, told: &Told, mut latencies: Vec<(Instant, Duration)>) -> Way {
+        latencies.retain(|(at, _)| self.empty.is_none_or(|empty| *at < self.begun + empty));
+        latencies.sort_by_key(|(_, took)| *took);
         Way {
+            client_p99_ms: latencies
+                .get(latencies.len() * 99 / 100)
+                .map(|(_, took)| took.as_secs_f64() * 1000.0),
+            forecast: None,
             empty_s: self.empty.map(|d| d.as_secs_f64()),
             noticed_s: told.noticed.map(|at| at.duration_since(self.begun).as_secs_f64()),
             told_s: told.at.duration_since(self.begun).as_secs_f64(),
@@ -355,11 +406,13 @@ async fn watched(
         return Err(Failure::other("the cluster does not report the store of the leaving node"));
     };
     let mut watch = Watch { begun: Instant::now(), empty: None, fewest: None, replicas: None };
+    let mut latencies = Vec::new();
     let told = tokio::select! {
+        failure = load::client(info, &first.sql_address, &mut latencies) => return Err(failure),
         told = work => told?,
         () = watch.on(cluster, &first.sql_address, store) => return Err(Failure::other("the watch ended")),
     };
-    Ok(watch.way(&told))
+    Ok(watch.way(&told, latencies))
 }
 
 /// The steps of the KWDB page: decommission, look, quit.
@@ -450,9 +503,18 @@ async fn fit(info: &LabInfo) -> Result<(), Failure> {
 /// `kwscale plan` and `kwscale apply`.
 async fn ours(args: &ScaleInArgs, info: &LabInfo, cluster: &Cluster) -> Result<Way, Failure> {
     let (id, plan) = (NODES.to_string(), plan_file(info).display().to_string());
+    let change =
+        Change::remove([id.as_str()]).options(Options { pace: args.pace.into(), ..Options::default() });
+    let request = cluster.request(args.rate.into_iter().fold(change, Change::rate))?;
+    let observation = cluster.observe_for(&request).await?;
+    let forecast = cluster.forecast(&observation, &*cluster.plan_for(&observation, &request).await?).await;
     let work = async {
-        kwscale(info, &["plan", "--pace", &pace(args.pace), "scale-in", &id, "-o", &plan]).await?;
+        let line = change_line(&request.operation, request.options);
+        kwscale(info, &Vec::from_iter(["plan", "-o", &plan].into_iter().chain(line.split(' ')))).await?;
         kwscale(info, &["apply", "--yes", "--events", "json", &plan]).await
     };
-    watched(info, cluster, work).await
+    let way = watched(info, cluster, work).await?;
+    // The next forecast must not rest on this run.
+    let _ = cluster.journal_directory().map(std::fs::remove_dir_all);
+    Ok(Way { forecast: Some(forecast), ..way })
 }

@@ -40,6 +40,9 @@ pub(crate) struct Entry {
     result: &'static str,
     exit: Option<u8>,
     message: Option<String>,
+    /// Left out unless the operation is paused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    balancing_off_since: Option<Timestamp>,
     steps_done: usize,
     steps: usize,
     journal: String,
@@ -157,6 +160,9 @@ impl<'a> Record<'a> {
                 Some(End::Stopped(stopped)) => Some(stopped.message.clone()),
                 _ => None,
             },
+            balancing_off_since: ledger
+                .suspended
+                .filter(|_| past.why().is_some() && !ledger.restorable().is_empty()),
             steps_done: ledger.cursor.min(ledger.plan.steps.len()),
             steps: ledger.plan.steps.len(),
             journal: self.survey.path(past).display().to_string(),
@@ -180,6 +186,12 @@ impl<'a> Record<'a> {
             text.push_str(&format!("\n  {}", stopped.message));
             causes(stopped, past.ledger())
                 .for_each(|line| text.push_str(&format!("\n    {}", line.replace('\n', "\n    "))));
+        }
+        if let Some(since) = entry.balancing_off_since {
+            text.push_str(&format!(
+                "\n  balancing is off since {}, until the operation is resumed or undone",
+                clock(since)
+            ));
         }
         text + &past.why().map(|_| self.survey.lines(past, self.journal(past).as_deref())).unwrap_or_default()
     }

@@ -8,6 +8,7 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan as CorePlan, PlanError};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::schema::ReadError;
+use kwdb_scale_core::topology::HostName;
 use kwdb_scale_local::read_text;
 use serde::Serialize;
 
@@ -107,7 +108,15 @@ async fn make(
         // The command that carries it out follows.
         let forecast = match plan.is_empty() {
             true => Vec::new(),
-            false => lines(&cluster.forecast(&observation, &plan).await),
+            false => {
+                let forecast = cluster.forecast(&observation, &plan).await;
+                [
+                    lines(&forecast),
+                    screen::disks(&forecast.disks),
+                    Vec::from_iter(gives_way(&cluster, &plan).await),
+                ]
+                .concat()
+            }
         };
         let taken = if options.output.is_some() { 4 } else { 1 };
         let shown =
@@ -127,6 +136,16 @@ async fn make(
         ui.say(format_args!("  {}", command(global, apply)));
     }
     Ok(Exit::Done)
+}
+
+/// Names the unfinished operation that the removal of dead nodes ends.
+pub(crate) async fn gives_way(cluster: &Cluster, plan: &Plan) -> Option<String> {
+    plan.gone().first()?;
+    let past = cluster.gives_way_to_repair(&cluster.observe().await.ok()?).await?;
+    Some(format!(
+        "the unfinished {} is ended first: its settings are restored, and its live nodes recommissioned",
+        past.goal()
+    ))
 }
 
 /// Returns why `apply` would not begin a plan: a stopped operation has settings to put back.
@@ -241,6 +260,22 @@ async fn look(
     };
     let observation = cluster.observe_within(&request, patience, waiting).await?;
     let assessment = cluster.assess_for(&observation, &request).await;
+    let after_install = std::env::args_os().skip_while(|word| word != "--install").nth(1);
+    let is_model = |host: &&HostName| {
+        after_install.as_ref().is_some_and(|word| word == host.as_str())
+            && !assessment.change.add.contains(host)
+    };
+    if let Some(host) = request
+        .operation
+        .joining()
+        .iter()
+        .find(is_model)
+        .filter(|_| !assessment.change.add.is_empty() && !assessment.refused())
+    {
+        return Err(Failure::usage(format!(
+            "--install {host} names {host} as a host to add, but it is a member; to copy it, write --install={host}"
+        )));
+    }
     Ok((cluster, request, observation, assessment))
 }
 

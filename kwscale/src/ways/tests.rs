@@ -25,7 +25,7 @@ enum Then {
 }
 
 /// The actions for each reason, in the order of `Then`: a **p**erson, **r**esume, **u**ndo, or replace a dead node that is **g**one.
-const TABLE: [(Option<StopReason>, [&str; 5]); 11] = [
+const TABLE: [(Option<StopReason>, [&str; 5]); 12] = [
     (None, ["ru", "u", "r", "r", "rug"]),
     (Some(StopReason::Refused), ["", "", "p", "", ""]),
     (Some(StopReason::Cancelled), ["ru", "u", "r", "r", "rug"]),
@@ -37,6 +37,7 @@ const TABLE: [(Option<StopReason>, [&str; 5]); 11] = [
     (Some(StopReason::Journal), ["ru", "u", "r", "r", "prug"]),
     (Some(StopReason::Yielded), ["", "", "p", "", ""]),
     (Some(StopReason::Streams), ["ru", "u", "r", "r", "prug"]),
+    (Some(StopReason::Suspended), ["ru", "u", "r", "r", "prug"]),
 ];
 
 /// Returns a world in which n5 is marked, and the journal of the operation up to that point.

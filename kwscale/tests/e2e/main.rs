@@ -38,6 +38,7 @@ mod one_by_one;
 mod operations;
 mod operations_page;
 mod pasted;
+mod pause;
 mod printed;
 mod refuse;
 mod rpc;
@@ -136,6 +137,7 @@ const SLOW: &[Entry] = &[
     both("nothing_is_default", configured::nothing_is_default),
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
+    both("pause", pause::nothing_moves_during_a_pause),
     both("systemd_logout", fleet::cases::a_node_without_a_unit_outlives_the_login),
     both("pasted_on_a_secure_cluster", pasted::secure),
     both("pasted_on_an_insecure_cluster", pasted::insecure),

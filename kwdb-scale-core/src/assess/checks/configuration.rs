@@ -117,3 +117,19 @@ pub(super) fn other_tiers(cx: &Context<'_>) -> Vec<Problem> {
     };
     joining(cx).filter_map(problem).collect()
 }
+
+/// A node that listens on another port than it advertises joins, and is then unreachable.
+pub(super) fn other_port(cx: &Context<'_>) -> Vec<Problem> {
+    let problem = |(name, host): (&HostName, &ConfiguredHost)| {
+        let advertised = cx.request.inventory.hosts.get(name)?.address.port()?;
+        let listens = host.listen_address.as_ref()?.port().filter(|port| *port != advertised)?;
+        let message = format!(
+            "host {name} listens on port {listens} but advertises port {advertised}; unless that port is forwarded, its node joins and cannot be reached"
+        );
+        Some(
+            Problem::new(message)
+                .cure(format!("use the same port in listen_addr and advertise_addr of host {name}")),
+        )
+    };
+    joining(cx).filter_map(problem).collect()
+}

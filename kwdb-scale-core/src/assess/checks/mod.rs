@@ -19,6 +19,7 @@ mod network;
 mod notes;
 mod owner;
 mod ranges;
+mod rate;
 mod script;
 mod series_disks;
 mod service;
@@ -30,6 +31,7 @@ mod zones;
 
 pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
+pub(crate) use rate::time_budget;
 pub(crate) use service::enables_unit;
 pub(crate) use settings::{switches_rebalance_off, switches_repair_on};
 pub(crate) use stores::{OldDataOf, is_foreign};
@@ -395,6 +397,8 @@ static CATALOGUE: &[Check] = table! {
         "the cluster settings could be read", "unknown is never a pass";
     "settings-writable", [REFUSE REFUSE REFUSE NO], settings::writable,
         "the cluster is not read-only if the plan changes a setting", "checkPlanNodeType (sql/conn_executor_exec.go)";
+    "rate-lowered", [NO REFUSE REFUSE NO], rate::lowered,
+        "the rate of copies is not lowered for a repair", "a repair never waits";
     "ts-rebalance-off", [WARN NO WARN NO], settings::ts_rebalance,
         "time-series ranges may move to the new node", "kv.allocator.ts_consider_rebalance.enabled";
     "ts-dead-rebalance-off", [INFO INFO INFO NO], settings::ts_dead_rebalance,
@@ -403,6 +407,8 @@ static CATALOGUE: &[Check] = table! {
         "how many replicas will move, together or in batches",
         "measured on a real V3.2.1 (docs/performance.md)";
     // The configuration.
+    "host-other-port", [WARN NO WARN NO], configuration::other_port,
+        "a new node listens on the port that it advertises", "seen on a real V3.2.1: the node joins all the same";
     "host-alias", [REFUSE REFUSE REFUSE REFUSE], addresses::alias,
         "no host's address is [another name](cluster-toml.md#addresses) of a member's; only a warning if neither is part of the change", "hosts and nodes are matched by the advertised address";
     "host-ts-store", [REFUSE NO REFUSE NO], configuration::series_stores,

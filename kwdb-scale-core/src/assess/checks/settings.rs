@@ -4,7 +4,7 @@ use super::{Problem, known_or, some};
 use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::observation::Observation;
-use crate::policy::{READ_ONLY, TS_DEAD_REBALANCE, TS_REBALANCE};
+use crate::policy::{READ_ONLY, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::{Redistribution, Request};
 
 pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
@@ -65,6 +65,7 @@ pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
     let name = match cx.obs.setting(READ_ONLY) == Fact::Known(Some("true")) {
         true if switches_rebalance_off(cx.obs, cx.request) == Ok(true) => TS_REBALANCE,
         true if switches_repair_on(cx.obs, cx.request) == Ok(true) => TS_DEAD_REBALANCE,
+        true if cx.request.operation.extra_options().rate.is_some() => RECOVERY_RATE,
         _ => return Vec::new(),
     };
     vec![

@@ -8,8 +8,10 @@ use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::health::{needed, tolerates};
 use crate::host_facts::Placement;
+use crate::observation::Means;
 use crate::observation::Node;
 use crate::rows::{RangeKind, RangeRow};
+use crate::shrinking::time_to_shrink;
 use crate::topology::{HostName, Locality, NodeClass};
 use crate::version::Version;
 use crate::zone::{ConstraintGroup, Cure, Zone, ZoneObject, ZoneSet};
@@ -88,7 +90,21 @@ pub(super) fn shrinks(cx: &Context<'_>) -> Vec<Problem> {
         cx.counted_after(),
         lines.len()
     );
-    vec![Problem::new(message).evidence(lines)]
+    vec![Problem::new(message + &guarded_phase(cx).unwrap_or_default()).evidence(lines)]
+}
+
+/// Says how long ranges take to drop their replicas, during which an operation must not be left alone.
+fn guarded_phase(cx: &Context<'_>) -> Option<String> {
+    let (ranges, zones) = (cx.obs.ranges.known().filter(|_| !cx.is_gone())?, cx.zones.known()?);
+    let shrinks = |range: &&RangeRow| {
+        zones
+            .candidates(range)
+            .known()
+            .is_some_and(|zone| range.replicas.len() > needed(zone.max, cx.counted_after()) as usize)
+    };
+    let is_hurried = !matches!(cx.obs.means, Some(Means::CommandLine { .. }));
+    let takes = time_to_shrink(ranges.iter().filter(shrinks).map(|range| range.kind), is_hurried);
+    Some(format!("; dropping them takes {takes}"))
 }
 
 pub(super) fn grows(cx: &Context<'_>) -> Vec<Problem> {

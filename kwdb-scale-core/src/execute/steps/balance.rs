@@ -149,16 +149,16 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdic
             ctx.at
         }
     };
-    if !even && ctx.at.duration_since(since) >= policy.settled_after {
+    let is_near = is_near(counts.iter().map(|c| c.ranges), threshold);
+    let patience = if is_near { policy.settled_after.min(STATUS_INTERVAL * 2) } else { policy.settled_after };
+    if !even && ctx.at.duration_since(since) >= patience {
         if let Some((range, store)) = work.watch.copies().under_way().filter(|_| knows_copies) {
             // The counts change when it has arrived.
             work.best = Some((uneven, ctx.at));
             return Verdict::Wait(format!("{range} to be copied to {store}, for an even spread: {figures}"));
         }
-        return Verdict::Done(format!(
-            "still uneven, but unchanged for {:#}: {figures}",
-            policy.settled_after
-        ));
+        let state = if is_near { "nearly balanced, and" } else { "still uneven, but" };
+        return Verdict::Done(format!("{state} unchanged for {patience:#}: {figures}"));
     }
     if ctx.at.duration_since(ctx.entered()) >= policy.balance_deadline {
         return Verdict::Done(format!(
@@ -230,6 +230,11 @@ fn within(
     values.into_iter().all(|v| (low..=high).contains(&(v as f64)))
 }
 
+/// Returns `true` within twice the allocator's limits. KWDB often stops a little short of those.
+fn is_near(ranges: impl Iterator<Item = u64> + Clone, threshold: f64) -> bool {
+    within(ranges, 2.0 * threshold, 2.0 * RANGES_LEFT, f64::floor)
+}
+
 /// How far all are from the mean together.
 #[allow(clippy::cast_precision_loss)]
 fn unevenness(values: impl Iterator<Item = u64> + Clone) -> f64 {
@@ -255,6 +260,13 @@ mod tests {
         let leases = |values: [u64; 4]| super::within(values.into_iter(), 0.05, 5.0, f64::ceil);
         // Mean 15.25: fewer than 11, or more than 21.
         assert!(leases([21, 15, 14, 11]) && !leases([17, 17, 17, 10]));
+    }
+
+    /// A real V3.2.1 stayed at the first counts for five minutes.
+    #[test]
+    fn a_spread_at_which_kwdb_stops_is_near() {
+        let is_near = |values: [u64; 4]| super::is_near(values.into_iter(), 0.05);
+        assert!(is_near([71, 71, 71, 63]) && !is_near([75, 75, 75, 51]));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::super::event::{Look, Progress};
+use super::super::nudge::{self, LISTED};
 use super::super::state::{State, scan_pause};
 use super::super::work::Removal;
 use super::names::{name, names, verb};
@@ -16,7 +17,8 @@ use super::verdict::{self, Ctx, Verdict};
 use super::view::{self, Bit, bit, seen};
 use crate::journal::StopReason;
 use crate::plan::Plan;
-use crate::rows::Query;
+use crate::policy::RECOVERY_RATE;
+use crate::rows::{MoveRow, Query};
 use crate::time::later;
 use crate::topology::{NodeId, StoreId};
 
@@ -108,6 +110,7 @@ impl Counts {
 
     /// Reports progress, and starts the proof again unless every count is zero.
     pub(super) fn judge(&self, ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Count {
+        report_bytes(ctx, work, nodes, self.left().unwrap_or(work.moves.watch.left()));
         let Some(&(left, server_time)) = self.answers.first() else {
             if !self.was_asked {
                 return Count::Skipped;
@@ -175,6 +178,33 @@ fn report(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left: u64) {
         let (per_minute, eta) = drain.pace();
         ctx.notify.push(Progress::Replicas { left, of: drain.of().max(held), per_minute, eta });
     }
+}
+
+/// Records the size of the `replicas` that are left, if this poll has read it, and reports it if it has changed.
+fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replicas: u64) {
+    let stores = pinned(&ctx.state.ledger.plan, nodes);
+    let Some(left) = bytes_on(ctx, &stores, replicas) else { return };
+    let watch = &mut work.moves.watch;
+    if let Some(of) = watch.sized(ctx.at, left, ctx.obs.rate(RECOVERY_RATE)) {
+        ctx.notify.push(Progress::Bytes { left, of, eta: watch.pace().1 });
+    }
+}
+
+fn bytes_on(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<u64> {
+    let rows = nudge::listed(ctx.looked)?;
+    let sizes = ctx.details().sizes?.known()?.clone();
+    if rows.len() < LISTED as usize {
+        let size = |row: &MoveRow| {
+            Some(row.bytes? * row.range.replicas.iter().filter(|s| stores.contains(s)).count() as u64)
+        };
+        return rows.iter().map(size).sum();
+    }
+    // A store's own figures lag, and those of a dead one never change.
+    let bytes: Option<u64> =
+        sizes.iter().filter(|row| stores.contains(&row.store_id)).map(|row| row.logical_bytes).sum();
+    let reported: Option<u64> =
+        stores.iter().map(|store| ctx.obs.node_of_store(*store)?.stores.get(store)?.status.range_count).sum();
+    Some((bytes? as f64 * (replicas as f64 / reported?.max(1) as f64).min(1.0)) as u64)
 }
 
 /// Looks again as soon as replicas may be counted, at `due` or later.

@@ -26,7 +26,7 @@ use crate::journal::{Act, ActResult, StopReason};
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::ports::ProcessState;
 use crate::request::Pace;
-use crate::rows::{Query, RangeKind, RangeRow};
+use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
 use crate::time::later;
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 use crate::zone::ZoneSet;
@@ -211,7 +211,12 @@ pub(super) fn look_repair(state: &State, work: &Removal, at: Timestamp, nodes: &
     };
     first.push(settings());
     let mut look = emptiness::look(state, work, at, nodes, first);
-    work.moves.ask_for_short(at, &state.gateways(at), &mut look);
+    work.moves.ask_for_short(
+        at,
+        &state.gateways(at),
+        pinned(&state.ledger.plan, nodes).into_iter().collect(),
+        &mut look,
+    );
     look
 }
 
@@ -228,7 +233,7 @@ pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeI
     let server_time = match counts.judge(ctx, work, nodes) {
         Count::Skipped => {
             let waiting = stall::waiting(ctx, &work.moves, nodes, work.moves.watch.left());
-            return go_on(ctx, &work.moves, hindered.map_or(waiting, Verdict::Wait));
+            return hindered.map_or(waiting, Verdict::Wait);
         }
         Count::Failed(verdict) => return verdict,
         Count::Left(left) => return moving(ctx, &mut work.moves, left, nodes, &ranges, hindered),
@@ -239,7 +244,7 @@ pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeI
     if !ranges.surplus.is_empty() && !idle {
         work.samples.reset();
         let what = format!("{} ranges to drop replicas that they no longer need", ranges.surplus.len());
-        return go_on(ctx, &work.moves, Verdict::Wait(hindered.unwrap_or(what)));
+        return Verdict::Wait(hindered.unwrap_or(what));
     }
     let samples = match counts.confirm(ctx, work, nodes, server_time) {
         Ok(samples) => samples,
@@ -300,30 +305,34 @@ fn send(
     asked: bool,
     hindered: bool,
 ) {
-    let (pace, pause) = (ctx.state.ledger.plan.request.options.pace, ctx.state.policy().poll);
     let rows = ctx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
     if hindered {
         moves.short.clear();
     } else if asked {
         moves.short = ranges.to_send(rows);
+        moves.only_drops = moves.short.first().is_some_and(|range| ranges.surplus.contains(range));
     }
     // A range that has lost a replica for good is not left to the scanner, unless the caller wants that.
-    let pace = if pace == Pace::Server { Pace::Server } else { Pace::Full };
+    let pace = if hindered || ctx.state.ledger.plan.request.options.pace == Pace::Server {
+        Pace::Server
+    } else {
+        Pace::Full
+    };
     let left = left.unwrap_or(moves.watch.left());
-    let moving = Moving { pace, left, watch: &moves.watch, leaving: &[], pause };
-    let tell = moves.nudges.judge(ctx.at, &moving, ctx.looked, ctx.obs);
-    if let Some(text) = tell {
-        ctx.note(text);
-    }
-}
-
-/// Looks again at once while there are ranges to send and time for it, else after a pause.
-fn go_on(ctx: &Ctx<'_>, moves: &Moves, waiting: Verdict) -> Verdict {
-    let until = later(ctx.entered(), ctx.state.policy().empty_deadline);
-    if !moves.short.is_empty() && moves.nudges.has_work(ctx.at) && ctx.at < until {
-        return Verdict::Again;
-    }
-    waiting
+    let wanted = |row: &MoveRow| moves.short.contains(&row.range.range_id);
+    ctx.send(|sender| {
+        moves.nudges.judge(
+            sender,
+            &Moving {
+                pace,
+                left,
+                watch: &moves.watch,
+                leaving: &[],
+                only_drops: moves.only_drops,
+                wanted: &wanted,
+            },
+        )
+    });
 }
 
 /// What the repair waits for, where another member is not as it should be or ranges have lost their majority. The mark stays all
@@ -400,7 +409,7 @@ fn moving(
     };
     let has_begun = moves.watch.copies().keep_failing();
     if idle < limit || begins && !has_begun && hindered.is_none() {
-        return go_on(ctx, moves, waiting);
+        return waiting;
     }
     let verdict = stall::stalled(ctx, moves, left, nodes, &ranges.on_dead, "been replaced");
     let Verdict::Stop(mut stopped) = verdict else { return verdict };

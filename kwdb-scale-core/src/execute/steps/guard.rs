@@ -4,8 +4,8 @@
 //! it holds for live (`RemoveTarget`, allocator.go), so that the one that is down would stay and live ones would go.
 //! Therefore:
 //!
-//! 1. As soon as all remaining members show the mark, these ranges are sent to their replicate queues. They are few, and no data
-//!    is copied: it takes seconds.
+//! 1. As soon as all remaining members show the mark, these ranges are sent to their replicate queues. No data is
+//!    copied. Time-series ranges are left to KWDB's scanner, which takes up to 20 minutes.
 //! 2. Until none is left they are counted at every look. Then each remaining member must renew its liveness record once more,
 //!    which proves that it was up all the time.
 //! 3. If one is down or draining meanwhile, the mark of the live leaving nodes is taken back, the ranges are sent to their
@@ -18,26 +18,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::Look;
-use super::super::nudge::NUDGE_DEADLINE;
 use super::super::state::{State, scan_pause};
 use super::super::urgent::Wanted;
 use super::super::work::{Emptying, Guard, Work};
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, health_queries, unfit};
+use super::view::{Bit, ask, bit, health_queries, remaining, unfit};
 use super::{leave, rivals};
 use crate::fact::Fact;
 use crate::health::range_health;
 use crate::journal::{Act, ActResult, StopReason};
 use crate::observation::Node;
 use crate::plan::Step;
-use crate::rows::Query;
-use crate::shrinking::{Shrinking, shrinking_from};
+use crate::rows::{Query, RangeRow};
+use crate::shrinking::{Shrinking, shrinking_from, time_to_shrink};
 use crate::time::later;
-use crate::topology::{NodeClass, NodeId, RangeId};
-
-/// For a range to give up replicas, which copies nothing. A node that hangs must not hold up the next look for long.
-const SHRINK_DEADLINE: SignedDuration = SignedDuration::from_secs(4);
+use crate::topology::{NodeId, RangeId};
 
 /// Ranges that servers can be asked to look at have given up their replicas by then.
 const YOUNG: SignedDuration = SignedDuration::from_mins(1);
@@ -45,6 +41,7 @@ const YOUNG: SignedDuration = SignedDuration::from_mins(1);
 /// `true` while the operation must not be left alone: a mark is set, and ranges may still give up replicas.
 pub(in super::super) fn is_needed(state: &State) -> bool {
     match (state.step_at_hand(), &state.work) {
+        (_, Work::Suspend | Work::Continue { .. }) => false,
         (Some(Step::Mark { .. }), _) => {
             let marked = matches!(
                 &state.ledger.last,
@@ -74,10 +71,7 @@ pub(super) fn look(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeI
     let Some(first) = gateways.first() else { return look };
     if !withdrawn && guard.next_count.is_none_or(|next| next <= at) {
         for query in [Query::Stores, Query::Ranges, Query::Zones] {
-            let ask = (first.sql_address.clone(), query);
-            if !look.asks.contains(&ask) {
-                look.asks.push(ask);
-            }
+            look.add(&first.sql_address, query);
         }
     }
     // Every member that stays must show the mark: each counts by what it has heard itself.
@@ -86,7 +80,7 @@ pub(super) fn look(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeI
             look.asks.push((gateway.sql_address.clone(), Query::Liveness));
         }
     }
-    guard.urgent.ask(first, if withdrawn { NUDGE_DEADLINE } else { SHRINK_DEADLINE }, &mut look);
+    guard.urgent.ask(first, &mut look);
     look
 }
 
@@ -170,10 +164,14 @@ fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdi
     if !left.ranges.is_empty() {
         guard.unproven = None;
         if ctx.state.run.leaves_soon {
-            ctx.note(
-                "stopping in a few seconds, when no range is dropping replicas; until then a member's failure could cost live replicas \
-                 (ask again to stop at once)",
-            );
+            let kinds = left.ranges.iter().map(|range| range.kind);
+            let takes = time_to_shrink(kinds, ctx.state.run.requests.are_possible(ctx.looked));
+            if !std::mem::replace(&mut guard.is_explained, true) {
+                ctx.note(format!(
+                    "stopping when no range is dropping replicas, which takes {takes}; until then a member's failure could cost live \
+                     replicas (ask again to stop at once)"
+                ));
+            }
         }
         if let Some((_, why)) = troubles.first() {
             guard.urgent.pause();
@@ -205,14 +203,6 @@ fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdi
     }
 }
 
-/// Nodes that hold replicas and are not marked.
-fn remaining<'a>(ctx: &'a Ctx<'_>) -> impl Iterator<Item = &'a Node> {
-    let ledger = &ctx.state.ledger;
-    let was_down =
-        |id: &NodeId| ledger.plan.fingerprint.nodes.get(id).is_some_and(|n| n.class == NodeClass::Dead);
-    ctx.obs.nodes.values().filter(move |n| n.decommissioning == Fact::Known(false) && !was_down(&n.id))
-}
-
 fn trouble(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
     let name = name(&ctx.state.ledger, node.id);
     if node.is_healthy() == Fact::Known(false) {
@@ -238,13 +228,7 @@ fn send(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], left: &Shrinking
         .iter()
         .map(|r| Wanted { range: r.range, kind: r.kind, voters: r.voters.clone() })
         .collect();
-    send_to_queues(ctx, guard, &wanted);
-}
-
-fn send_to_queues(ctx: &mut Ctx<'_>, guard: &mut Guard, wanted: &[Wanted]) {
-    if let Some(text) = guard.urgent.judge(ctx.at, wanted, ctx.looked, ctx.obs) {
-        ctx.note(text);
-    }
+    ctx.send(|sender| guard.urgent.judge(sender, &wanted));
 }
 
 /// Takes the mark of the live leaving nodes back. That of a dead one stays: without it nothing would repair its ranges.
@@ -273,19 +257,21 @@ fn take_back(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], why: &str) 
 }
 
 /// Ranges that have given up replicas and want them back. One that has all its voters is no better off in a queue, whoever of
-/// them is down.
-fn grown_back(ctx: &Ctx<'_>, members: usize) -> Vec<Wanted> {
+/// them is down. Also returns the number of replicas that they lack.
+fn grown_back(ctx: &Ctx<'_>, members: usize) -> (Vec<Wanted>, usize) {
     let health = range_health(ctx.obs, members, &BTreeSet::new());
     let need: BTreeMap<RangeId, u32> =
         health.known().into_iter().flat_map(|h| &h.under_replicated).map(|u| (u.range, u.need)).collect();
     let ranges = ctx.obs.ranges.known().into_iter().flatten();
-    ranges
-        .filter(|r| {
-            let voters = u32::try_from(r.replicas.len()).unwrap_or(u32::MAX);
-            need.get(&r.range_id).is_some_and(|need| voters < *need)
-        })
-        .map(|r| Wanted { range: r.range_id, kind: r.kind, voters: r.replicas.clone() })
-        .collect()
+    let lacking = |r: &RangeRow| {
+        need.get(&r.range_id).map_or(0, |need| (*need as usize).saturating_sub(r.replicas.len()))
+    };
+    let wanted = ranges.clone().filter(|r| lacking(r) > 0).map(|r| Wanted {
+        range: r.range_id,
+        kind: r.kind,
+        voters: r.replicas.clone(),
+    });
+    (wanted.collect(), ranges.map(lacking).sum())
 }
 
 /// The mark was taken back: waits for the members, and sets it anew.
@@ -318,8 +304,12 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
     let is_set = |n: &NodeId| bit(ctx.looked, *n, needed) == Bit::Set;
     let marked: BTreeSet<NodeId> = nodes.iter().copied().filter(is_set).collect();
     let counted = ctx.obs.counted_members();
-    let wanted = grown_back(ctx, counted);
-    send_to_queues(ctx, &mut work.guard, &wanted);
+    let (wanted, lacking) = grown_back(ctx, counted);
+    ctx.send(|sender| work.guard.urgent.judge(sender, &wanted));
+    // Ranges that grow back are progress, however long that takes.
+    if ctx.obs.ranges.known().is_some() && work.guard.least_lacking.is_none_or(|least| lacking < least) {
+        (work.guard.least_lacking, ctx.state.pacing.gate_since) = (Some(lacking), None);
+    }
     // Where it was never taken back, or is set anew already, the act says so once more.
     let why = if marked.len() < nodes.len() { unfit(ctx, &marked, counted) } else { Vec::new() };
     let Some(first) = why.first().cloned() else {

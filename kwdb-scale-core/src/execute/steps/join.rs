@@ -23,7 +23,8 @@ use crate::host_facts::{HostFacts, START_MODE, first_names};
 use crate::journal::{Act, ActResult, Record, StopReason};
 use crate::observation::full_survey;
 use crate::ports::{Readiness, StoreContent};
-use crate::rows::{NodeRow, Query};
+use crate::request::Pace;
+use crate::rows::{MoveRow, NodeRow, Query};
 use crate::topology::{Address, HostName, NodeClass, NodeId, RangeId, StartMode};
 
 const CLEAR_NEW: &str = "clear the new store if this start created its files and no process uses them";
@@ -51,7 +52,7 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
         look.hosts.push(host.clone());
     }
     started::look(&work.started, state.step_at_hand(), &mut look);
-    work.moves.ask_for_short(at, &state.gateways(at), &mut look);
+    work.moves.ask_for_short(at, &state.gateways(at), Vec::new(), &mut look);
     look
 }
 
@@ -62,21 +63,23 @@ fn hasten(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
         moves.short = short;
         return;
     }
-    let (pace, pause) = (ctx.state.ledger.plan.request.options.pace, ctx.state.policy().poll);
+    let pace = ctx.state.ledger.plan.request.options.pace;
     let left = u64::try_from(short.len()).unwrap_or(u64::MAX);
     let ids: BTreeSet<RangeId> = short.iter().copied().collect();
     let ranges = ctx.obs.ranges.known().into_iter().flatten().filter(|range| ids.contains(&range.range_id));
     moves.watch.counted(ctx.at, left);
     moves.watch.copying(ctx.at, ranges);
-    if !ctx.looked.can_nudge {
+    if !ctx.looked.can_nudge || pace == Pace::Server {
         return;
     }
     moves.short = short;
-    let moving = Moving { pace, left, watch: &moves.watch, leaving: &[], pause };
-    let tell = moves.nudges.judge(ctx.at, &moving, ctx.looked, ctx.obs);
-    if let Some(text) = tell {
-        ctx.note(text);
-    }
+    let wanted = |row: &MoveRow| ids.contains(&row.range.range_id);
+    ctx.send(|sender| {
+        moves.nudges.judge(
+            sender,
+            &Moving { pace, left, watch: &moves.watch, leaving: &[], only_drops: false, wanted: &wanted },
+        )
+    });
 }
 
 pub(super) fn candidate<'a>(

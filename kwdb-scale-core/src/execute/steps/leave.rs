@@ -7,14 +7,15 @@ use jiff::Timestamp;
 use super::super::event::Look;
 use super::super::nudge::{LISTED, Moving};
 use super::super::state::State;
-use super::super::work::{Emptying, Gate, Moves};
+use super::super::work::{Emptying, Gate};
 use super::emptiness::{self, Count, Counts, pinned, recommissioned};
 use super::names::{name, names, verb};
 use super::stall;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, health_queries, not_there, seen, unfit};
+use super::view::{Bit, ask, bit, health_queries, not_there, remaining, seen, unfit};
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, StopReason};
+use crate::request::Pace;
 use crate::rows::{Query, RangeRow};
 use crate::topology::{NodeClass, NodeId, StoreId};
 
@@ -91,9 +92,9 @@ pub(super) fn look_empty(state: &State, work: &Emptying, at: Timestamp, nodes: &
         first.push(Query::RangesOn { stores: stores.clone(), limit: LISTED });
     }
     let mut look = emptiness::look(state, &work.removal, at, nodes, first);
-    // While ranges give up replicas, only those are sent to their queues.
-    if let Some(via) = state.gateways(at).first().filter(|_| !work.guard.is_urgent()) {
-        work.removal.moves.nudges.ask(at, via, Query::LeasesOn { stores, limit: LISTED }, &mut look);
+    // While ranges drop replicas, only those are requested. With a member down, a list could hang on a range that has no quorum.
+    if let Some(via) = state.gateways(at).first().filter(|_| !work.guard.is_urgent() && !work.is_hindered) {
+        work.removal.moves.nudges.ask(at, via, stores, &[], &mut look);
     }
     look
 }
@@ -104,22 +105,23 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
     }
     note_events(ctx, nodes);
     let plan = ctx.plan();
-    let counts = Counts::read(ctx, &mut work.removal, &pinned(&plan, nodes));
+    let stores = pinned(&plan, nodes);
+    let counts = Counts::read(ctx, &mut work.removal, &stores);
+    work.is_hindered = remaining(ctx).any(|node| node.is_healthy() == Fact::Known(false));
     let moves = &mut work.removal.moves;
     let drain = Moving {
-        pace: plan.request.options.pace,
+        // KWDB prefers moves off a leaving node to the repair of a dead one, so they must not be hurried then.
+        pace: if work.is_hindered { Pace::Server } else { plan.request.options.pace },
         left: counts.left().unwrap_or(moves.watch.left()),
         watch: &moves.watch,
         leaving: nodes,
-        pause: plan.policy.poll,
+        only_drops: false,
+        wanted: &|row| row.range.replicas.iter().any(|store| stores.contains(store)),
     };
-    let is_urgent = work.guard.is_urgent();
-    let tell = (!is_urgent).then(|| moves.nudges.judge(ctx.at, &drain, ctx.looked, ctx.obs));
-    if let Some(text) = tell.flatten() {
-        ctx.note(text);
+    if !work.guard.is_urgent() {
+        ctx.send(|sender| moves.nudges.judge(sender, &drain));
     }
     let server_time = match counts.judge(ctx, &mut work.removal, nodes) {
-        Count::Skipped if goes_on(ctx, &work.removal.moves) => return Verdict::Again,
         Count::Skipped => {
             return stall::waiting(ctx, &work.removal.moves, nodes, work.removal.moves.watch.left());
         }
@@ -138,26 +140,20 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
     Verdict::Done(format!("{list} {hold} no data ({members} members confirmed it {samples} times)"))
 }
 
-/// Whether there are ranges to ask for at once, and time for it: the deadline is looked at only between waits.
-fn goes_on(ctx: &Ctx<'_>, moves: &Moves) -> bool {
-    let until = ctx.entered().checked_add(ctx.state.policy().empty_deadline);
-    moves.nudges.has_work(ctx.at) && until.is_ok_and(|until| ctx.at < until)
-}
-
 /// Replicas are left: fine while they move; a stall is explained and stops the operation.
 fn moving(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes: &[NodeId]) -> Verdict {
     let moves = &mut work.removal.moves;
     let listed = seen(ctx.looked).iter().find_map(|v| v.leftovers().map(<[RangeRow]>::to_vec));
     if let Some(ranges) = &listed {
-        moves.watch.copying(ctx.at, ranges);
+        match ranges.len() < LISTED as usize {
+            true => moves.watch.copying(ctx.at, ranges),
+            false => moves.watch.copying_some(ctx.at, ranges),
+        }
     }
     let wants_list = stall::wants_list(ctx, moves);
     let was_wanted = std::mem::replace(&mut work.lists_ranges, wants_list);
     let is_stalled = moves.watch.idle(ctx.at) >= ctx.state.policy().stall_after;
     if !is_stalled || listed.is_none() && !was_wanted {
-        if goes_on(ctx, moves) {
-            return Verdict::Again;
-        }
         return stall::waiting(ctx, moves, nodes, left);
     }
     let ranges = listed.unwrap_or_else(|| {

@@ -23,7 +23,16 @@ pub(in super::super) fn deadline(state: &State) -> SignedDuration {
         Some(Step::ClearData { .. }) => policy.join_deadline.saturating_add(policy.start_deadline),
         Some(Step::AwaitBalance) => policy.balance_deadline,
         Some(Step::AwaitEmpty { .. } | Step::MarkGone { .. } | Step::AwaitRepair { .. }) => {
-            policy.empty_deadline
+            let watch = match &state.work {
+                Work::Empty(work) => &work.removal.moves.watch,
+                Work::Repair(work) => &work.moves.watch,
+                _ => return policy.empty_deadline,
+            };
+            // The deadline starts again with every progress.
+            let moving = state.pacing.entered.zip(watch.moved_at().max(state.pacing.acted_at));
+            policy.empty_deadline.saturating_add(
+                moving.map_or(SignedDuration::ZERO, |(entered, moved)| moved.duration_since(entered)),
+            )
         }
         Some(Step::Stop { .. }) => {
             policy.stop_deadline.saturating_add(policy.removed_deadline).saturating_add(policy.stall_after)

@@ -21,6 +21,7 @@ mod stall;
 mod started;
 mod stop;
 mod streams;
+pub(super) mod suspend;
 pub(super) mod undo;
 pub(super) mod verdict;
 mod verify;
@@ -38,6 +39,8 @@ pub(super) fn look(state: &State, at: Timestamp) -> Look {
     match (state.step_at_hand(), &state.work) {
         (_, Work::Preflight { .. }) => preflight::look(state, at),
         (_, Work::Undo(work)) => undo::look(state, work, at),
+        (_, Work::Suspend) => suspend::look(state, at),
+        (_, Work::Continue { is_checked, .. }) => suspend::look_to_continue(state, *is_checked, at),
         (Some(Step::SetSetting { name, .. } | Step::RestoreSetting { name }), _) => {
             setting::look(state, at, name)
         }
@@ -63,6 +66,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
     match (plan.steps.get(ctx.state.ledger.cursor), work) {
         (_, Work::Preflight { polls }) => preflight::judge(ctx, polls),
         (_, Work::Undo(work)) => undo::judge(ctx, work),
+        (_, Work::Suspend) => suspend::judge(ctx),
+        (_, Work::Continue { polls, is_checked }) => suspend::judge_to_continue(ctx, polls, is_checked),
         (Some(Step::SetSetting { name, value }), _) => setting::judge_set(ctx, name, value),
         (Some(Step::RestoreSetting { name }), _) => setting::judge_restore(ctx, name),
         (Some(Step::ClearData { host, nodes, stores, directories }), _) => {

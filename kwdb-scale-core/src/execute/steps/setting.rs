@@ -14,7 +14,7 @@ pub(super) fn look(state: &State, at: Timestamp, name: &str) -> Look {
 }
 
 /// The value in force; the outer `None` means that nobody answered.
-fn current(ctx: &Ctx<'_>, name: &str) -> Option<Option<String>> {
+pub(super) fn current(ctx: &Ctx<'_>, name: &str) -> Option<Option<String>> {
     seen(ctx.looked).iter().find_map(|s| s.setting(name)).map(|row| row.map(|r| r.value.clone()))
 }
 
@@ -25,7 +25,7 @@ pub(super) fn judge_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
     match now {
         None => Verdict::stop(StopReason::ActFailed, format!("the server does not know the setting {name}")),
         Some(now) if now == value => Verdict::Done(format!("{name} is {value}")),
-        Some(_) if matches!(ctx.state.ledger.last, Some((Act::SetSetting { .. }, ActResult::Done(_)))) => {
+        Some(_) if matches!(&ctx.state.ledger.last, Some((Act::SetSetting { name: set, .. }, ActResult::Done(_))) if set == name) => {
             Verdict::Wait(format!("{name} to be {value}"))
         }
         Some(now) => {
@@ -51,9 +51,15 @@ pub(super) fn judge_restore(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
     if now != saved.ours {
         return Verdict::Done(format!("{name} stays {now}: someone else changed it"));
     }
-    if matches!(ctx.state.ledger.last, Some((Act::RestoreSetting { .. }, ActResult::Done(_)))) {
+    if matches!(&ctx.state.ledger.last, Some((Act::RestoreSetting { name: set, .. }, ActResult::Done(_))) if set == name)
+    {
         return Verdict::Wait(format!("{name} to be {old}"));
     }
     let act = Act::RestoreSetting { name: name.to_owned(), value: old };
     verdict::attempt(ctx, act, &format!("restoring {name}"))
+}
+
+/// Returns `None` if nothing is left to do.
+pub(super) fn unless_done(verdict: Verdict) -> Option<Verdict> {
+    Some(verdict).filter(|verdict| !matches!(verdict, Verdict::Done(_)))
 }

@@ -13,6 +13,7 @@ use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen, successor};
 use super::{certify, install, setting, stop};
+use crate::fact::Fact;
 use crate::journal::{Act, ActResult, Certification, Record, StopReason};
 use crate::plan::Step;
 use crate::rows::Query;
@@ -39,11 +40,21 @@ pub(super) fn look(state: &State, work: &Undoing, at: Timestamp) -> Look {
 
 pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     let needed = ctx.state.views_needed();
+    if ctx.state.ledger.gives_way
+        && let Some(verdict) = restore_settings(ctx)
+    {
+        return verdict;
+    }
     let Some(removed) = removed(ctx, work) else { return Verdict::Again };
     let mut back = &ctx.state.ledger.recommissionable() - &removed;
     match stayed(ctx) {
         Ok(nodes) => back.extend(nodes),
         Err(waiting) => return waiting,
+    }
+    if ctx.state.ledger.gives_way {
+        back.retain(|node| {
+            ctx.obs.nodes.get(node).is_some_and(|node| node.is_available == Fact::Known(true))
+        });
     }
     // A mark whose end was not told may have left more behind than the bit, which taking it back removes.
     let in_doubt = ctx.state.ledger.begun.iter().any(Act::marks);
@@ -62,11 +73,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     {
         return verdict;
     }
-    for name in ctx.state.ledger.wanted_back().into_keys() {
-        match setting::judge_restore(ctx, &name) {
-            Verdict::Done(_) => {}
-            other => return other,
-        }
+    if let Some(verdict) = restore_settings(ctx) {
+        return verdict;
     }
     // The mark that was taken back is of a later state of the record than the drain, so a drain of ours is seen.
     let is_draining = |n: &NodeId| {
@@ -113,6 +121,16 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         true => "no node was recommissioned".to_owned(),
         false => format!("recommissioned {}", names(&ctx.state.ledger, &back)),
     })
+}
+
+/// Restores the rates before the timeout that they need.
+fn restore_settings(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    ctx.state
+        .ledger
+        .wanted_back()
+        .keys()
+        .rev()
+        .find_map(|name| setting::unless_done(setting::judge_restore(ctx, name)))
 }
 
 /// Returns the nodes that got empty and went down after our mark. Without its mark such a node would count as a dead member.

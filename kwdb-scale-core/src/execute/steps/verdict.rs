@@ -5,6 +5,7 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::{Looked, Progress, WaitReason};
+use super::super::requests::Sender;
 use super::super::state::State;
 use super::names::{name, names, short, verb};
 use crate::details::Details;
@@ -92,6 +93,26 @@ impl Ctx<'_> {
     /// Reports a fact that only a verbose display shows.
     pub(in super::super) fn detail(&mut self, text: Option<String>) {
         self.notify.extend(text.map(|text| Progress::Detail { text }));
+    }
+
+    /// Lets `decide` send requests to process ranges.
+    pub(in super::super) fn send(&mut self, decide: impl FnOnce(&mut Sender<'_>)) {
+        let Some(via) = self.state.gateways(self.at).first().copied().cloned() else { return };
+        let (at, poll, requests) = (self.at, self.state.policy().poll, &mut self.state.run.requests);
+        let mut sender = Sender {
+            at,
+            looked: self.looked,
+            obs: self.obs,
+            requests,
+            via,
+            poll,
+            notes: Vec::new(),
+            wake: None,
+        };
+        decide(&mut sender);
+        let Sender { notes, wake, .. } = sender;
+        notes.into_iter().for_each(|note| self.note(note));
+        wake.into_iter().for_each(|at| self.wake(at));
     }
 
     /// Has a wait end at `at` already, when something is due.

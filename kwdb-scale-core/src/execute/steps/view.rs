@@ -354,3 +354,11 @@ pub(super) fn not_there(ctx: &Ctx<'_>, node: NodeId) -> Option<String> {
 fn ranges(n: usize) -> String {
     if n == 1 { "1 range".to_owned() } else { format!("{n} ranges") }
 }
+
+/// Nodes that hold replicas and are not marked.
+pub(super) fn remaining<'a>(ctx: &'a Ctx<'_>) -> impl Iterator<Item = &'a Node> {
+    let ledger = &ctx.state.ledger;
+    let was_down =
+        |id: &NodeId| ledger.plan.fingerprint.nodes.get(id).is_some_and(|n| n.class == NodeClass::Dead);
+    ctx.obs.nodes.values().filter(move |n| n.decommissioning == Fact::Known(false) && !was_down(&n.id))
+}

@@ -98,6 +98,7 @@ pub(super) fn setup(facts: &Facts<'_>) -> Setup {
         locked_memory: limit("LimitMEMLOCK"),
         sets_map_count: !map_count.is_empty(),
         installation: None,
+        reserved: Default::default(),
         lacks_sysctl: map_count.iter().any(|command| command.contains("sudo -w ")),
         join_files: facts.all("join-file").iter().map(|file| text(file)).collect(),
     }

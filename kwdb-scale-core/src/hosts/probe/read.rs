@@ -170,7 +170,17 @@ fn read_items(
             _ => can_authenticate,
         },
         machine,
-        setup: super::launch::setup(&out),
+        setup: Setup {
+            reserved: out
+                .all("space")
+                .iter()
+                .filter_map(|line| space(line))
+                .map(|(space, used)| {
+                    (space.mount, space.size.saturating_sub(space.free).saturating_sub(used))
+                })
+                .collect(),
+            ..super::launch::setup(&out)
+        },
         command: if matches!(question.owner, Owner::Container { .. }) { of_container } else { of_unit },
         users: match out.one("use-looked") {
             Some(_) => users::read(out.all("use").iter().copied()),
@@ -411,8 +421,10 @@ fn container(
 }
 
 fn file_systems(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<FileSystem> {
-    let mut spaces =
-        facts.all("space").iter().map(|line| Fact::from_option(space(line), "df did not answer"));
+    let mut spaces = facts
+        .all("space")
+        .iter()
+        .map(|line| Fact::from_option(space(line).map(|(space, _)| space), "df did not answer"));
     let all = question.directories.iter().map(|(directory, purpose)| FileSystem {
         directory: directory.clone(),
         purpose: *purpose,
@@ -429,7 +441,8 @@ fn file_systems(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Fi
 }
 
 /// A line of `df -Pk`: source, 1024-byte blocks, used, available, share, mount. The first and the last may hold blanks.
-fn space(line: &str) -> Option<Space> {
+/// Also returns the used bytes.
+fn space(line: &str) -> Option<(Space, u64)> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let at = words.windows(4).position(|w| match w {
         [size, used, free, share] => {
@@ -438,12 +451,13 @@ fn space(line: &str) -> Option<Space> {
         _ => false,
     })?;
     let kilobytes = |at: usize| words.get(at)?.parse::<u64>().ok()?.checked_mul(1024);
-    Some(Space {
+    let space = Space {
         source: text(&words.get(..at)?.join(" ")),
         mount: text(&words.get(at + 4..)?.join(" ")),
         size: kilobytes(at)?,
         free: kilobytes(at + 2)?,
-    })
+    };
+    Some((space, kilobytes(at + 1)?))
 }
 
 fn writable(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Writable> {

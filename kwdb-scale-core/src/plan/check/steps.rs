@@ -8,6 +8,7 @@ use super::{
 };
 use crate::assess::OperationKind;
 use crate::plan::Step;
+use crate::policy::{RATE_SETTINGS, TIME_BUDGET};
 use crate::request::{Finish, OldData, Redistribution};
 use crate::topology::{HostName, NodeId, StartMode};
 
@@ -139,6 +140,12 @@ pub(super) const RULES: &[Rule] = &[
         "design: what was changed is restored only where the request says so",
         restore_as_asked,
         "the setting is restored exactly if asked, and only the verification follows",
+    ),
+    rule(
+        "rate-as-asked",
+        REQUEST,
+        rate_as_asked,
+        "the rate of copies is set before the work and restored after it, exactly if asked",
     ),
     rule("verify-last", FORMAT, verify_last, "the last step, and no other, is the verification"),
     rule(
@@ -525,13 +532,60 @@ fn drain_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+fn has_own_rule(case: &Case<'_>, setting: &str) -> bool {
+    case.is_gone() && setting == super::gone::REPAIR || RATE_SETTINGS.contains(&setting)
+}
+
+fn rate_as_asked(case: &Case<'_>, report: &mut Report) {
+    let rate = case
+        .plan
+        .request
+        .operation
+        .extra_options()
+        .rate
+        .filter(|_| !case.plan.steps.is_empty())
+        .map(String::from);
+    let is_work = |(_, step): &(usize, &Step)| {
+        !matches!(step, Step::SetSetting { .. } | Step::RestoreSetting { .. } | Step::Verify { .. })
+    };
+    let work: Vec<usize> = case.steps().filter(is_work).map(|(index, _)| index).collect();
+    for setting in RATE_SETTINGS {
+        let (mut set, mut restored) = (0, 0);
+        for (index, step) in case.steps() {
+            match step {
+                Step::SetSetting { name, value } if name == setting => {
+                    set += 1;
+                    if rate.as_ref().is_none_or(|rate| name != TIME_BUDGET && value != rate)
+                        || work.first() < Some(&index)
+                    {
+                        report.at(
+                            index,
+                            format!("{name} is set to '{value}' unasked, or after the work has begun"),
+                        );
+                    }
+                }
+                Step::RestoreSetting { name } if name == setting => {
+                    restored += 1;
+                    if work.last() > Some(&index) {
+                        report.at(index, format!("{name} is restored before the work has ended"));
+                    }
+                }
+                _ => {}
+            }
+        }
+        if set > 1 || set != restored || set == 0 && rate.is_some() && setting != TIME_BUDGET {
+            report.whole(format!("{setting} is set {set} times and restored {restored} times"));
+        }
+    }
+}
+
 fn setting_as_asked(case: &Case<'_>, report: &mut Report) {
     let asked =
         case.plan.request.options.redistribution != Redistribution::Leave && !case.plan.steps.is_empty();
     let mut set = false;
     for (index, step) in case.steps() {
         let Step::SetSetting { name, value } = step else { continue };
-        if case.is_gone() && name == super::gone::REPAIR {
+        if has_own_rule(case, name) {
             continue;
         }
         if !asked {
@@ -556,13 +610,13 @@ fn restore_as_asked(case: &Case<'_>, report: &mut Report) {
     let set: Vec<&String> = case
         .steps()
         .filter_map(|(_, s)| if let Step::SetSetting { name, .. } = s { Some(name) } else { None })
-        .filter(|name| !(case.is_gone() && *name == super::gone::REPAIR))
+        .filter(|name| !has_own_rule(case, name))
         .collect();
     let asked = case.plan.request.options.redistribution == Redistribution::OffDuring;
     let mut restored = Vec::new();
     for (index, step) in case.steps() {
         let Step::RestoreSetting { name } = step else { continue };
-        if case.is_gone() && name == super::gone::REPAIR {
+        if has_own_rule(case, name) {
             continue;
         }
         if !asked {

@@ -15,8 +15,8 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::request::{Goal, Inventory, InventoryHost, Options, Pace, Request};
 use kwdb_scale_core::rows::{
-    Answer, ClusterRow, LeaseRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, ReplicaCountRow, Rows,
-    SettingRow, StoreRow, ZoneRow,
+    Answer, ClusterRow, LeaseRow, LivenessRow, MoveRow, NodeRow, Query, RangeKind, RangeRow, ReplicaCountRow,
+    Rows, SettingRow, StoreRow, ZoneRow,
 };
 use kwdb_scale_core::topology::{Address, ClusterId, HostName, NodeId, RangeId, StartMode, StoreId};
 
@@ -274,14 +274,17 @@ impl World {
                     .filter(|r| r.replicas.iter().any(|s| stores.contains(s)))
                     .collect(),
             ),
-            Query::LeasesOn { stores, .. } => Rows::Leases(
+            Query::Moves { stores, ranges, .. } => Rows::Moves(
                 self.ranges
                     .iter()
-                    .zip(1..)
-                    .filter(|(r, _)| r.iter().any(|n| stores.contains(&StoreId(n + 100))))
-                    .map(|(r, id)| LeaseRow { range_id: RangeId(id), lease_store: Some(StoreId(r[0] + 100)) })
+                    .enumerate()
+                    .map(range)
+                    .filter(|r| ranges.contains(&r.range_id) || r.replicas.iter().any(|s| stores.contains(s)))
+                    .map(|range| MoveRow { lease_store: Some(range.replicas[0]), bytes: Some(4096), range })
                     .collect(),
             ),
+            Query::Abandoned => Rows::Abandoned(Vec::new()),
+            Query::Sizes => Rows::Sizes(Vec::new()),
             Query::LeasesOf(ranges) => Rows::Leases(
                 self.ranges
                     .iter()

@@ -262,6 +262,7 @@ const STEPS: &[Break] = &[
     breaks("restored without being set", replace, |w| { w.plan.steps.remove(0); w.plan.request.options.redistribution = Redistribution::Leave; }, &["restore-as-asked"]),
     breaks("restored twice", replace, |w| w.plan.steps.insert(5, Step::RestoreSetting { name: SETTING.into() }), &["restore-as-asked"]),
     breaks("restored before the stop", replace, |w| w.plan.steps.swap(4, 5), &["restore-as-asked"]),
+    breaks("a rate is set unasked", scale_in, |w| w.plan.steps.insert(0, Step::SetSetting { name: "kv.snapshot_recovery.max_rate".into(), value: "1.0 GiB".into() }), &["rate-as-asked"]),
     breaks("no verification", scale_in, |w| { w.plan.steps.pop(); }, &["verify-last"]),
     breaks("verified before the end", leave_drained, |w| w.plan.steps.swap(1, 2), &["verify-last"]),
     breaks("verified twice", leave_drained, |w| { let v = w.plan.steps[2].clone(); w.plan.steps.insert(1, v); }, &["verify-last"]),

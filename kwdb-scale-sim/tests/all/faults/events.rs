@@ -148,6 +148,7 @@ async fn the_address_is_given_to_another_node() {
         }
         stage.nothing_wrong(&which);
         assert!(matches!(end, End::Done(_)), "{which}: {end:?}");
+        stage.world.advance(Duration::from_secs(60));
         let status = stage.world.cluster().membership_status(NodeId(6));
         assert_eq!(status, Some(MembershipStatus::Live), "{which}");
     }

@@ -1,0 +1,59 @@
+//! The rate that a request asks for, and its effect on KWDB's timeouts.
+
+use jiff::SignedDuration;
+
+use super::Problem;
+use crate::assess::Context;
+use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET};
+use crate::words::size;
+
+/// KWDB's default for `range_max_bytes`.
+const FULL_RANGE: u64 = 512 << 20;
+/// A copy may take this many times as long as its rate allows (`permittedRangeScanSlowdown`, queue.go).
+const SLOWDOWN: u64 = 10;
+
+pub(super) fn lowered(cx: &Context<'_>) -> Vec<Problem> {
+    let now = cx.obs.rate(RECOVERY_RATE).max(cx.obs.rate(REBALANCE_RATE));
+    let lower = cx
+        .request
+        .operation
+        .extra_options()
+        .rate
+        .filter(|rate| cx.is_gone() && rate.bytes_per_second() < now);
+    let problem = |rate| {
+        Problem::new(format!(
+            "a rate of {rate}/s is below the current {}/s, and would slow down the repair",
+            size(now)
+        ))
+        .cure(format!("leave the rate out, or choose at least {}", size(now)))
+    };
+    Vec::from_iter(lower.map(problem))
+}
+
+/// Returns the value of [`TIME_BUDGET`] with which the requested rate shortens no timeout, or `None` if the current one suffices.
+///
+/// KWDB derives a copy's timeout from the rate. Time-series copies ignore the rate, so they could time out for ever.
+pub(crate) fn time_budget(cx: &Context<'_>) -> Option<String> {
+    let before = cx.obs.rate(REBALANCE_RATE);
+    cx.request.operation.extra_options().rate.filter(|rate| rate.bytes_per_second() > before)?;
+    let budget: SignedDuration = cx.obs.setting(TIME_BUDGET).known().copied()??.parse().ok()?;
+    let sizes = cx.details.and_then(|details| details.sizes.as_ref()?.known());
+    // No range is larger than its store.
+    let stores = || {
+        cx.obs
+            .nodes
+            .values()
+            .flat_map(|node| node.stores.values())
+            .filter_map(|store| store.status.used)
+            .max()
+    };
+    let largest =
+        sizes.and_then(|sizes| sizes.iter().filter_map(|row| row.largest_replica).max()).or_else(stores);
+    // Ranges grow during the operation.
+    let largest = largest.map_or(FULL_RANGE, |bytes| bytes.max(FULL_RANGE)).saturating_mul(2);
+    let minutes = (largest / before).saturating_mul(SLOWDOWN).div_ceil(60);
+    (minutes.saturating_mul(60) > budget.as_secs().unsigned_abs()).then(|| match minutes {
+        ..60 => format!("{minutes}m0s"),
+        _ => format!("{}h{}m0s", minutes / 60, minutes % 60),
+    })
+}

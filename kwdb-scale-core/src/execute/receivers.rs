@@ -1,0 +1,118 @@
+//! Chooses the large ranges to request, so that every store that can receive one is kept busy.
+//!
+//! Two properties of KWDB shape the choice:
+//!
+//! * A store receives one snapshot at a time, and the others wait for it (`reserveSnapshot`, store_snapshot.go).
+//! * When a store's own replicate queue reaches a range that a request is copying, it takes the learner for an abandoned one, removes it,
+//!   and starts again (`AllocatorRemoveLearner`, replicate_queue.go). A request is therefore sent only if that is unlikely to happen.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+
+use crate::fact::Fact;
+use crate::observation::{Observation, Store};
+use crate::rows::MoveRow;
+use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
+
+/// A range is large if its copy takes this many seconds.
+const LARGE: f64 = 1.0;
+/// Copies are assumed to be no faster than this many bytes a second, whatever the setting allows.
+const FASTEST: u64 = 128 << 20;
+/// The highest accepted probability that KWDB's own queue interrupts a copy.
+const RISK: f64 = 1.0 / 3.0;
+/// A store's scanner visits one replica a second, and all of them within this many seconds.
+const SCAN_ROUND: f64 = 600.0;
+
+/// The speed of copies.
+#[derive(Clone, Copy)]
+pub(super) struct Speed(pub u64);
+
+impl Speed {
+    /// Returns the seconds that a copy takes. A range of unknown size counts as large.
+    fn seconds(self, row: &MoveRow) -> f64 {
+        row.bytes.map_or(LARGE, |bytes| bytes as f64 / self.0.clamp(1, FASTEST) as f64)
+    }
+
+    pub(super) fn is_large(self, row: &MoveRow) -> bool {
+        self.seconds(row) >= LARGE
+    }
+}
+
+/// A large range to request.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Choice {
+    pub range: RangeId,
+    /// The node that holds its lease.
+    pub node: NodeId,
+    /// The store that is expected to receive it. KWDB's allocator decides.
+    pub receiver: StoreId,
+    /// The store that holds its lease.
+    holder: StoreId,
+    /// The expected duration of the copy.
+    pub copy: SignedDuration,
+    /// Set after a collision with the holder's queue. The cancelled request has removed that queue's learner, so no list shows that its
+    /// copy keeps the queue and the receiver busy until this time.
+    pub collided_until: Option<Timestamp>,
+}
+
+/// Chooses among `wanted`. `rows` lists all copies under way, and `ours` has the earlier choices that have not ended.
+pub(super) fn choose(
+    mut wanted: Vec<&MoveRow>,
+    rows: &[MoveRow],
+    ours: &BTreeMap<RangeId, Choice>,
+    obs: &Observation,
+    speed: Speed,
+) -> Vec<Choice> {
+    let large = rows.iter().filter(|row| speed.is_large(row));
+    let mut receivers: BTreeMap<RangeId, StoreId> =
+        ours.values().map(|choice| (choice.range, choice.receiver)).collect();
+    receivers.extend(large.filter_map(|row| Some((row.range.range_id, *row.range.learners.first()?))));
+    let mut copies: BTreeMap<StoreId, u32> = BTreeMap::new();
+    receivers.into_values().for_each(|store| *copies.entry(store).or_default() += 1);
+    // Behind a copy of a store's own queue wait the ranges that its scanner has found meanwhile.
+    let is_theirs =
+        |row: &&MoveRow| !row.range.learners.is_empty() && !ours.contains_key(&row.range.range_id);
+    let collided = ours.values().filter(|choice| choice.collided_until.is_some()).map(|choice| choice.holder);
+    let busy: BTreeSet<StoreId> =
+        rows.iter().filter(is_theirs).filter_map(|row| row.lease_store).chain(collided).collect();
+    wanted.sort_by_key(|row| std::cmp::Reverse(row.bytes));
+    let choose = |row: &MoveRow| {
+        let holder = row.lease_store?;
+        let node = obs.node_of_store(holder)?;
+        let load =
+            |store: &Store| (copies.get(&store.id).copied().unwrap_or(0), store.status.range_count, store.id);
+        let loads: Vec<_> = takers(obs, row).map(load).collect();
+        let ((least, _, receiver), (most, ..)) = (*loads.iter().min()?, *loads.iter().max()?);
+        let seconds = speed.seconds(row) * f64::from(1 + most);
+        let round =
+            node.stores.get(&holder)?.status.range_count.map_or(SCAN_ROUND, |n| SCAN_ROUND.min(n as f64));
+        let held = wanted.iter().filter(|other| other.lease_store == Some(holder)).count();
+        let risk = (seconds / round).max(if busy.contains(&holder) { 1.0 / held as f64 } else { 0.0 });
+        // A leaving node only hands its lease over. The new holder then queues the range by itself.
+        let hands_over = node.decommissioning == Fact::Known(true);
+        // The allocator may choose a busy store, where too many copies would time out while they wait.
+        if least > 0 || most > 1 || risk > RISK && !hands_over {
+            return None;
+        }
+        copies.insert(receiver, 1);
+        let copy = SignedDuration::try_from_secs_f64(speed.seconds(row)).ok()?;
+        Some(Choice {
+            range: row.range.range_id,
+            node: node.id,
+            receiver,
+            holder,
+            copy,
+            collided_until: None,
+        })
+    };
+    wanted.iter().copied().filter_map(choose).collect()
+}
+
+/// Returns the stores of the live members that have no replica of the range.
+fn takers<'a>(obs: &'a Observation, row: &'a MoveRow) -> impl Iterator<Item = &'a Store> {
+    let members = obs.of_class(NodeClass::Member);
+    members
+        .filter(|node| !row.range.replicas.iter().any(|store| node.stores.contains_key(store)))
+        .flat_map(|node| node.stores.values())
+}

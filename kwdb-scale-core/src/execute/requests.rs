@@ -1,0 +1,231 @@
+//! Requests to process a range, from the decision to send one until its answer.
+//!
+//! A request lasts as long as the copy that it starts, and KWDB abandons the copy if the request is cancelled. So requests have long
+//! deadlines and run beside the polls. [`Requests`] is the machine's record of them, and [`Running`] holds the driver's futures.
+//!
+//! A request is cancelled only when its copy is already lost. That happens if the store's own queue reaches the range, takes the learner
+//! for an abandoned one, and starts its own copy. Each of the two would then remove the other's learner, and try again five times
+//! (`replicateQueue.process`, `tryRollBackLearnerReplica`).
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use jiff::{SignedDuration, Timestamp};
+
+use super::event::{ACT_MARGIN, Look, Looked, Nudge, Nudged};
+use crate::fact::Fact;
+use crate::observation::Observation;
+use crate::ports::{Enqueued, Gateway, PortErrorKind, Ports};
+use crate::rows::{Query, Rows};
+use crate::time::later;
+use crate::topology::{Address, NodeId, RangeId};
+
+/// The deadline of a request, not counting the copies that it is expected to wait for. KWDB's own queue allows the same.
+pub(super) const DEADLINE: SignedDuration = SignedDuration::from_mins(5);
+/// The pauses before another request for the same range, by the result of the last one.
+const AFTER_ANSWER: SignedDuration = SignedDuration::from_millis(500);
+const AFTER_ERROR: SignedDuration = SignedDuration::from_secs(2);
+/// KWDB refuses a store for this long after a failed copy.
+const AFTER_REFUSAL: SignedDuration = SignedDuration::from_secs(5);
+/// Another request might lose its copy too, so the range is left to KWDB for two rounds of its scanner.
+const AFTER_TIMEOUT: SignedDuration = SignedDuration::from_mins(20);
+
+/// An older request is checked for a collision with the store's own queue.
+const CHECKED_AFTER: SignedDuration = SignedDuration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Open {
+    node: NodeId,
+    since: Timestamp,
+    /// The time at which a missing answer counts as lost.
+    until: Timestamp,
+}
+
+/// The requests of one run.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Requests {
+    /// Sent with the next poll.
+    due: Vec<Nudge>,
+    /// Cancelled with the next poll.
+    lost: Vec<RangeId>,
+    open: BTreeMap<RangeId, Open>,
+    /// Ranges that get no request before this time.
+    resting: BTreeMap<RangeId, Timestamp>,
+    /// Servers do not accept requests.
+    is_off: bool,
+}
+
+impl Requests {
+    /// Records the answers of a poll. Returns a note if no further request can succeed.
+    pub(super) fn answered(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {
+        let mut note = None;
+        self.resting.retain(|_, until| at < *until);
+        for (range, result) in &looked.nudged {
+            let has_lasted =
+                self.open.remove(range).is_some_and(|open| at.duration_since(open.since) >= DEADLINE);
+            let pause = match result {
+                Ok(Enqueued::Failed(_)) => AFTER_REFUSAL,
+                Ok(_) => AFTER_ANSWER,
+                Err((PortErrorKind::Deadline, _)) if has_lasted => AFTER_TIMEOUT,
+                Err((kind, _)) if kind.is_transient() => AFTER_ERROR,
+                Err((_, why)) => {
+                    if !std::mem::replace(&mut self.is_off, true) {
+                        note = Some(format!("moves cannot be sped up: {why}"));
+                    }
+                    continue;
+                }
+            };
+            self.rest(*range, later(at, pause));
+        }
+        for answer in looked.replies.iter().filter_map(|reply| reply.result.as_ref().ok()) {
+            let Rows::Abandoned(rows) = &answer.rows else { continue };
+            for row in rows {
+                let is_since = |open: &Open| {
+                    row.at.is_some_and(|removed| {
+                        answer.server_time.duration_since(removed) <= at.duration_since(open.since)
+                    })
+                };
+                if self.open.get(&row.range_id).is_some_and(is_since) {
+                    self.open.remove(&row.range_id);
+                    self.lost.push(row.range_id);
+                    self.rest(row.range_id, later(at, AFTER_ERROR));
+                }
+            }
+        }
+        note
+    }
+
+    /// Adds the requests and cancellations that are due to a poll, and the query for collisions.
+    pub(super) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: Option<&Address>) {
+        if let Some(via) =
+            via.filter(|_| self.open().any(|(_, since)| at.duration_since(since) >= CHECKED_AFTER))
+        {
+            look.add(via, Query::Abandoned);
+        }
+        (look.nudges, look.cancelled) = (std::mem::take(&mut self.due), std::mem::take(&mut self.lost));
+        look.nudges_at_once = look.nudges.len();
+    }
+
+    /// Forgets requests that will get no answer, so that another node can be asked.
+    pub(super) fn expire(&mut self, at: Timestamp, obs: &Observation) {
+        let is_down =
+            |node: NodeId| obs.nodes.get(&node).is_some_and(|n| n.is_available == Fact::Known(false));
+        self.open.retain(|_, open| at < open.until && !is_down(open.node));
+    }
+
+    pub(super) fn are_possible(&self, looked: &Looked) -> bool {
+        looked.can_nudge && !self.is_off
+    }
+
+    pub(super) fn rest(&mut self, range: RangeId, until: Timestamp) {
+        self.resting.entry(range).and_modify(|rest| *rest = until.max(*rest)).or_insert(until);
+    }
+
+    pub(super) fn is_open(&self, range: RangeId) -> bool {
+        self.open.contains_key(&range)
+    }
+
+    /// Returns `true` if a request for `range` may be sent now.
+    pub(super) fn is_free(&self, range: RangeId) -> bool {
+        !self.is_open(range) && !self.resting.contains_key(&range)
+    }
+
+    /// Returns the unanswered requests, each with the time at which it was sent.
+    pub(super) fn open(&self) -> impl Iterator<Item = (RangeId, Timestamp)> + '_ {
+        self.open.iter().map(|(range, open)| (*range, open.since))
+    }
+
+    pub(super) fn has_due(&self) -> bool {
+        !self.due.is_empty() || !self.lost.is_empty()
+    }
+
+    /// Withdraws the requests that were not sent yet.
+    pub(super) fn withdraw(&mut self) {
+        for nudge in std::mem::take(&mut self.due) {
+            self.open.remove(&nudge.range);
+        }
+    }
+}
+
+/// The result of a poll, and the means to send requests.
+pub(super) struct Sender<'a> {
+    pub at: Timestamp,
+    pub looked: &'a Looked,
+    pub obs: &'a Observation,
+    pub requests: &'a mut Requests,
+    pub via: Gateway,
+    /// The policy's interval between polls.
+    pub poll: SignedDuration,
+    /// Messages for the caller.
+    pub notes: Vec<&'static str>,
+    /// The latest time for the next poll.
+    pub wake: Option<Timestamp>,
+}
+
+impl Sender<'_> {
+    /// Asks `node` to process `range` now.
+    pub(super) fn request(&mut self, range: RangeId, node: NodeId, deadline: SignedDuration) {
+        let until = later(self.at, deadline.saturating_add(ACT_MARGIN));
+        self.requests.open.insert(range, Open { node, since: self.at, until });
+        self.requests.due.push(Nudge { via: self.via.clone(), node, range, deadline });
+    }
+}
+
+type Futures = BTreeMap<RangeId, BoxFuture<'static, Nudged>>;
+
+/// The requests that the driver has sent. Dropping this cancels them.
+#[derive(Default)]
+pub(super) struct Running {
+    /// The mutex is never locked. It keeps an operation `Sync`.
+    futures: Mutex<Futures>,
+    answers: Vec<(RangeId, Nudged)>,
+}
+
+impl Running {
+    /// Starts and cancels the requests of a poll.
+    pub(super) fn start(&mut self, ports: &Ports, look: &Look) {
+        let Some(queue) = &ports.queue else { return };
+        let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
+        futures.retain(|range, _| !look.cancelled.contains(range));
+        for Nudge { via, node, range, deadline } in look.nudges.iter().cloned() {
+            let queue = queue.clone();
+            let request = async move {
+                queue
+                    .enqueue(&via, node, range, deadline.unsigned_abs())
+                    .await
+                    .map_err(|e| (e.kind(), e.chain()))
+            };
+            futures.insert(range, request.boxed());
+        }
+    }
+
+    /// Drives all requests. Ready while there are answers to take.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
+        futures.retain(|range, future| {
+            future.poll_unpin(cx).map(|answer| self.answers.push((*range, answer))).is_pending()
+        });
+        if self.has_answers() { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Drives all requests until `future` is done.
+    pub(super) async fn beside<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let mut future = std::pin::pin!(future);
+        std::future::poll_fn(|cx| {
+            let _ = self.poll(cx);
+            future.as_mut().poll(cx)
+        })
+        .await
+    }
+
+    pub(super) fn has_answers(&self) -> bool {
+        !self.answers.is_empty()
+    }
+
+    pub(super) fn take_answers(&mut self) -> Vec<(RangeId, Nudged)> {
+        std::mem::take(&mut self.answers)
+    }
+}

@@ -1,0 +1,149 @@
+//! Suspends an operation so that no more data moves, and continues it later.
+//!
+//! Recommissioning alone is not enough, because KWDB would then balance replicas back onto the node. So balancing is switched off first.
+//! Nodes that are proven empty stay marked, because nothing of theirs moves any more.
+
+use jiff::Timestamp;
+
+use super::super::event::Look;
+use super::super::state::{Stage, State};
+use super::names::{names, verb};
+use super::setting::{current, judge_restore, judge_set, unless_done};
+use super::verdict::{self, Ctx, Verdict};
+use super::view::{Bit, ask, bit, seen};
+use super::{guard, preflight};
+use crate::assess::assess_with;
+use crate::journal::{Act, ActResult, StopReason};
+use crate::plan::Step;
+use crate::policy::{RATE_SETTINGS, REBALANCE_THRESHOLD, TS_REBALANCE};
+use crate::rows::Query;
+use crate::topology::NodeId;
+
+/// The settings that switch balancing off. Repair, and moves for constraints or full disks, continue.
+const BALANCING_OFF: [(&str, &str); 3] =
+    [(REBALANCE_THRESHOLD, "1000"), ("kv.allocator.load_based_rebalancing", "off"), (TS_REBALANCE, "false")];
+/// The checks must refuse in this many polls, which span the time by which the nodes' gauges lag.
+const POLLS: u32 = 8;
+
+/// Returns `true` if the operation can be suspended instead of following `verdict`.
+pub(in super::super) fn is_possible(state: &State, verdict: &Verdict) -> bool {
+    let ledger = &state.ledger;
+    if matches!(verdict, Verdict::Done(_) | Verdict::Yield(_) | Verdict::Act(Act::Recommission { .. }))
+        || guard::is_needed(state)
+    {
+        return false;
+    }
+    match (state.stage, state.step_at_hand()) {
+        (Stage::Preflight | Stage::Undo | Stage::Suspend, _) => false,
+        (Stage::Continue, _) => true,
+        // The guard has to see what the mark does.
+        (_, Some(Step::Mark { nodes })) => !nodes.iter().any(|node| ledger.marked.contains(node)),
+        (_, Some(Step::Drain { .. })) => !ledger.attempted,
+        (_, Some(Step::Stop { .. })) => !ledger.attempted && !ledger.plan.request.options.drain,
+        // No data is left to move.
+        (_, Some(Step::RestoreSetting { .. } | Step::Verify { .. }) | None) => false,
+        _ => true,
+    }
+}
+
+fn settings() -> Query {
+    Query::Settings(
+        BALANCING_OFF.iter().map(|(name, _)| *name).chain(RATE_SETTINGS).map(str::to_owned).collect(),
+    )
+}
+
+pub(super) fn look(state: &State, at: Timestamp) -> Look {
+    ask(state, at, &[Query::Liveness, settings()], &[Query::Liveness])
+}
+
+pub(super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
+    for (name, value) in BALANCING_OFF {
+        // Older releases lack a setting.
+        if current(ctx, name) != Some(None)
+            && let Some(verdict) = unless_done(judge_set(ctx, name, value))
+        {
+            return verdict;
+        }
+    }
+    if let Some(verdict) = recommission(ctx) {
+        return verdict;
+    }
+    if let Some(verdict) = RATE_SETTINGS.iter().rev().find_map(|name| unless_done(judge_restore(ctx, name))) {
+        return verdict;
+    }
+    let message = "paused; balancing is off, but KWDB still repairs ranges, and moves them for constraints or full disks";
+    Verdict::stop(StopReason::Suspended, message)
+}
+
+/// Recommissions the live nodes that are being emptied.
+fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let Some(Step::AwaitEmpty { nodes }) = ctx.state.step_at_hand() else { return None };
+    let (views, needed, ledger) = (seen(ctx.looked), ctx.state.views_needed(), &ctx.state.ledger);
+    // Without its mark, nothing would repair the ranges of a node that is down.
+    let is_down = |node: &NodeId| {
+        views
+            .iter()
+            .filter_map(|view| view.row(*node))
+            .any(|(row, now)| row.expiration.is_some_and(|e| e <= now))
+    };
+    let ours = ledger.recommissionable();
+    let mut marked = nodes.clone();
+    marked
+        .retain(|node| ours.contains(node) && !is_down(node) && bit(ctx.looked, *node, needed) != Bit::Clear);
+    if marked.is_empty() {
+        return None;
+    }
+    let list = names(ledger, &marked);
+    if matches!(ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_)))) {
+        return Some(Verdict::Wait(format!(
+            "{needed} members to see that {list} {} no longer marked",
+            verb(&marked, "is", "are")
+        )));
+    }
+    if let Some(note) = ledger.plan.regrowth() {
+        ctx.note(note);
+    }
+    Some(verdict::attempt(ctx, Act::Recommission { nodes: marked }, &format!("recommissioning {list}")))
+}
+
+pub(super) fn look_to_continue(state: &State, is_checked: bool, at: Timestamp) -> Look {
+    match state.ledger.next_removal().filter(|_| !is_checked) {
+        Some(_) => preflight::look(state, at),
+        None => look(state, at),
+    }
+}
+
+/// Repeats the checks if nodes will be marked, and then sets balancing and the rate as they were before the suspension.
+pub(super) fn judge_to_continue(ctx: &mut Ctx<'_>, polls: &mut u32, is_checked: &mut bool) -> Verdict {
+    if let Some(request) = ctx.state.ledger.next_removal().filter(|_| !*is_checked) {
+        let assessment = assess_with(ctx.obs, &ctx.details(), &request, ctx.state.policy());
+        let Some(first) = assessment.refusals().next() else {
+            *is_checked = true;
+            return Verdict::Again;
+        };
+        *polls += 1;
+        if *polls < POLLS {
+            return Verdict::Wait(format!("the checks to pass: {}", first.message));
+        }
+        let evidence = assessment.refusals().map(ToString::to_string).collect();
+        return Verdict::stop_with(
+            StopReason::Suspended,
+            format!("still paused: {}", first.message),
+            evidence,
+            Vec::new(),
+        );
+    }
+    let (plan, done) = (ctx.plan(), ctx.state.ledger.cursor);
+    let rate = |step: &Step| match step {
+        Step::SetSetting { name, value } if RATE_SETTINGS.contains(&name.as_str()) => {
+            unless_done(judge_set(ctx, name, value))
+        }
+        _ => None,
+    };
+    if let Some(verdict) = plan.steps.iter().take(done).find_map(rate) {
+        return verdict;
+    }
+    let off = ctx.state.ledger.switched_off.clone();
+    let restoring = off.iter().find_map(|name| unless_done(judge_restore(ctx, name)));
+    restoring.unwrap_or_else(|| Verdict::Done("the pause has ended, and balancing is as before".to_owned()))
+}

@@ -1,0 +1,79 @@
+//! What the journal of a stopped or suspended operation means for the next change.
+
+use crate::fact::Fact;
+use crate::journal::Ledger;
+use crate::observation::Observation;
+use crate::plan::{Plan, Step};
+use crate::request::{ExtraOptions, Goal, NodeRef, Options, Request};
+use crate::topology::NodeClass;
+
+impl Plan {
+    /// Returns a warning if suspending this plan's operation can make ranges grow again.
+    pub fn regrowth(&self) -> Option<&'static str> {
+        let shrinks = self.findings.iter().any(|finding| finding.check == "factor-shrinks");
+        shrinks
+            .then_some("ranges that dropped replicas for the smaller cluster copy them back during the pause")
+    }
+}
+
+impl Ledger {
+    /// Returns the removal that the operation marks nodes for next, unless a node joins first or one is marked already.
+    pub fn next_removal(&self) -> Option<Request> {
+        let ahead = self
+            .plan
+            .steps
+            .iter()
+            .skip(self.cursor)
+            .skip_while(|step| matches!(step, Step::SetSetting { .. }));
+        ahead.clone().next().filter(|step| matches!(step, Step::Mark { .. } | Step::AwaitEmpty { .. }))?;
+        let until_join = ahead.take_while(|step| !matches!(step, Step::Join { .. }));
+        let nodes: Vec<_> = until_join
+            .flat_map(|step| if let Step::AwaitEmpty { nodes } = step { nodes.as_slice() } else { &[] })
+            .collect();
+        if nodes.iter().any(|node| self.marked.contains(node) && !self.withdrawn.contains(node)) {
+            return None;
+        }
+        let Options { finish, drain, pace, batch, .. } = self.plan.request.options;
+        let goal = Goal::ScaleIn { nodes: nodes.into_iter().copied().map(NodeRef::Id).collect() };
+        Some(Request {
+            operation: goal.with(ExtraOptions::default().streams(self.goal.extra_options().streams)),
+            inventory: self.plan.request.inventory.clone(),
+            options: Options { finish, drain, pace, batch, ..Options::default() },
+        })
+    }
+
+    /// Returns `true` if the operation has to [give way](super::Operation::give_way) before dead nodes are removed: it has changed
+    /// settings, or has marked a node that is up.
+    pub fn hinders_repair(&self, observation: &Observation) -> bool {
+        let is_up = |id| observation.nodes.get(id).is_some_and(|node| node.is_available == Fact::Known(true));
+        !self.restorable().is_empty() || self.recommissionable().iter().any(is_up)
+    }
+
+    /// Changes `observation` to what it will be once the operation has given way.
+    pub fn assume_gave_way(&self, observation: &mut Observation) {
+        if let Fact::Known(settings) = &mut observation.settings {
+            for (name, saved) in self.restorable() {
+                if let Some((now, old)) =
+                    settings.get_mut(&name).filter(|now| **now == saved.ours).zip(saved.old)
+                {
+                    *now = old;
+                }
+            }
+        }
+        let ours = self.recommissionable();
+        for node in observation
+            .nodes
+            .values_mut()
+            .filter(|node| ours.contains(&node.id) && node.is_available == Fact::Known(true))
+        {
+            (node.class, node.decommissioning) = (NodeClass::Member, Fact::Known(false));
+            for view in &mut observation.other_views {
+                if let Fact::Known(rows) = &mut view.liveness {
+                    rows.iter_mut()
+                        .filter(|row| row.node_id == node.id)
+                        .for_each(|row| row.decommissioning = Some(false));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! How full the disks are before and after a plan. Unlike KWDB's own measure, this counts all files on a disk.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::data::{Moves, apart, flow, name, stores, total, whole};
+use crate::assess::{Data, Disk, Disks, Load};
+use crate::fact::Fact;
+use crate::host_facts::{DirectoryUse, Space};
+use crate::observation::{HostMap, Node, Observation};
+use crate::plan::Plan;
+use crate::topology::{HostName, NodeId};
+use crate::zone::ZoneSet;
+
+/// The fullest disk of the members that stay.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Fullest {
+    /// The member.
+    pub node: NodeId,
+    /// Its host, where that is described.
+    pub host: Option<HostName>,
+    /// The directory of time-series data, where that is the fullest and has a disk of its own.
+    pub directory: Option<String>,
+    /// How full it will be, in percent.
+    pub percent: u32,
+}
+
+impl fmt::Display for Fullest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.host {
+            Some(host) => write!(f, "{host}'s")?,
+            None => write!(f, "that of node {}", self.node.0)?,
+        }
+        if let Some(directory) = &self.directory {
+            write!(f, " {directory}")?;
+        }
+        write!(f, ", {} % full", self.percent)
+    }
+}
+
+/// The part that a node has in a plan.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// It is a new node.
+    Joins,
+    /// It is removed.
+    Leaves,
+    /// It remains a member.
+    Stays,
+}
+
+/// The usage of a node's fullest disk.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct DiskUse {
+    /// The node, unless it has yet to join.
+    pub node: Option<NodeId>,
+    /// Its host, if that is configured.
+    pub host: Option<HostName>,
+    /// Its part in the plan.
+    pub role: Role,
+    /// The directory of time-series data, if the disk is a separate one for that.
+    pub directory: Option<String>,
+    /// How full it is now, in percent.
+    pub now: u32,
+    /// How full it is afterwards, in percent.
+    pub after: u32,
+}
+
+pub(super) fn fullest(disks: &Fact<Vec<DiskUse>>) -> Fact<Fullest> {
+    let disks = match disks {
+        Fact::Known(disks) => disks,
+        Fact::Unknown(why) => return Fact::Unknown(why.clone()),
+    };
+    let disk =
+        disks.iter().rev().filter(|disk| disk.role == Role::Stays).max_by_key(|disk| disk.after).cloned();
+    let fullest = disk.and_then(|disk| {
+        Some(Fullest { node: disk.node?, host: disk.host, directory: disk.directory, percent: disk.after })
+    });
+    Fact::from_option(fullest, "no remaining member has reported its disks")
+}
+
+pub(super) fn of(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fact<Vec<DiskUse>> {
+    match (moves, &obs.ranges, &obs.zones) {
+        (Fact::Unknown(why), ..) | (_, Fact::Unknown(why), _) | (.., Fact::Unknown(why)) => {
+            Fact::Unknown(why.clone())
+        }
+        (Fact::Known(moves), Fact::Known(ranges), Fact::Known(zones)) => {
+            let (flow, staying) = flow(obs, plan, ranges, &ZoneSet::build(zones));
+            let inflow = flow.inflow(plan.leaving.iter().map(|l| Load {
+                node: l.node,
+                bytes: 1 << 40,
+                data: &[Data::Relational, Data::Series],
+            }));
+            let share = |node: &Node| {
+                inflow
+                    .onto(Some(node.id))
+                    .map_or(0.0, |share| share.even as f64 / inflow.total().max(1) as f64)
+            };
+            uses(obs, plan, moves, &staying, share).map_or_else(Fact::Unknown, Fact::Known)
+        }
+    }
+}
+
+/// `share` returns the part of the leaving nodes' data that a node takes if no node joins.
+fn uses(
+    obs: &Observation,
+    plan: &Plan,
+    moves: &Moves,
+    staying: &[&Node],
+    share: impl Fn(&Node) -> f64,
+) -> Result<Vec<DiskUse>, String> {
+    let hosts = HostMap::new(obs, &plan.request.inventory);
+    let disks = Disks::new(&hosts);
+    if let Some(why) = disks.unknown_series(staying).into_iter().next() {
+        return Err(format!("a time-series disk was not read: {why}"));
+    }
+    let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
+    let sum = |nodes: &[&Node]| match total(nodes.iter().map(|node| stores(plan, node))) {
+        Fact::Known(bytes) => Ok(bytes as f64),
+        Fact::Unknown(why) => Err(why),
+    };
+    let series = |nodes: &[&Node]| nodes.iter().map(|node| apart(obs, plan, node) as f64).sum::<f64>();
+    let (new, members) = (plan.change.add.len(), (staying.len() + plan.change.add.len()).max(1) as f64);
+    // The bytes in the stores and on separate time-series disks.
+    let coming = [sum(&leaving)? * moves.kept, series(&leaving) * moves.kept];
+    let held = if new > 0 { [sum(staying)?, series(staying)] } else { [0.0; 2] };
+    // With new nodes, KWDB balances all the data.
+    let even = [
+        (held[0] + coming[0]) * (1.0 + moves.added) / members,
+        (held[1] + coming[1]) * (1.0 + moves.added) / members,
+    ];
+    let mut found = Vec::new();
+    for (node, role) in
+        staying.iter().map(|node| (node, Role::Stays)).chain(leaving.iter().map(|node| (node, Role::Leaves)))
+    {
+        let gain = |own: f64, coming: f64, even: f64| match role {
+            Role::Leaves => -own,
+            _ if new > 0 => even - own,
+            _ => coming * share(node),
+        };
+        let mut all = Vec::new();
+        let mut by_df =
+            hosts.host_of(node).map(|host| store_disks(obs, host)).unwrap_or_default().into_iter();
+        for ((_, disk), store) in disks.of_stores(node).into_iter().zip(node.stores.values()) {
+            let (count, own) = (node.stores.len() as f64, store.status.used.unwrap_or(0) as f64);
+            match by_df.next().flatten().or(disk) {
+                Some(disk) => all.push((None, percents(disk, gain(own, coming[0] / count, even[0] / count)))),
+                None if role == Role::Leaves => {}
+                None => return Err(format!("{} does not report its disk usage", name(plan, node))),
+            }
+        }
+        if let Ok(Some(own)) = disks.of_series(node)
+            && own.is_own
+        {
+            let sharing = disks.sharing(node, staying.iter().copied()) as f64;
+            let gain = gain(disks.series_bytes(node, &own) as f64, coming[1], even[1]);
+            all.push((
+                Some(own.directory.to_owned()),
+                percents(as_df(obs, own.host, own.space), sharing * gain),
+            ));
+        }
+        if let Some((directory, (now, after))) =
+            all.into_iter().max_by_key(|(_, (now, after))| (*after, *now))
+        {
+            found.push(DiskUse {
+                node: Some(node.id),
+                host: plan.host_of(node.id).cloned(),
+                role,
+                directory,
+                now,
+                after,
+            });
+        }
+    }
+    let joining = |host: &HostName| {
+        let spaces: Vec<Disk> = store_disks(obs, host).into_iter().flatten().collect();
+        let has_own = disks.of_new_host(host).is_ok_and(|disk| disk.is_own);
+        let each = (even[0] + if has_own { 0.0 } else { even[1] }) / spaces.len() as f64;
+        let (now, after) = spaces.iter().map(|disk| percents(*disk, each)).max_by_key(|(_, after)| *after)?;
+        Some(DiskUse { node: None, host: Some(host.clone()), role: Role::Joins, directory: None, now, after })
+    };
+    found.extend(plan.change.add.iter().filter_map(joining));
+    Ok(found)
+}
+
+/// Returns the file systems of a host's stores, if the host was inspected.
+fn store_disks(obs: &Observation, host: &HostName) -> Vec<Option<Disk>> {
+    let machine = obs.hosts.get(host).and_then(|facts| facts.known()?.machine.as_deref());
+    let stores = machine
+        .into_iter()
+        .flat_map(|machine| &machine.file_systems)
+        .filter(|f| f.purpose == DirectoryUse::Store);
+    stores.map(|store| Some(as_df(obs, host, store.space.known()?))).collect()
+}
+
+/// `df` leaves reserved blocks out of its percentage.
+fn as_df(obs: &Observation, host: &HostName, space: &Space) -> Disk {
+    let reserved = obs.hosts.get(host).and_then(|facts| facts.known()?.setup.reserved.get(&space.mount));
+    Disk { used: 0, room: space.free, size: space.size.saturating_sub(reserved.copied().unwrap_or(0)) }
+}
+
+/// Returns how full a disk is before and after it gains some bytes, rounded up as `df` does.
+fn percents(disk: Disk, gain: f64) -> (u32, u32) {
+    let taken = disk.size.saturating_sub(disk.room.saturating_sub(disk.used)) as f64;
+    let percent = |bytes: f64| {
+        u32::try_from(whole((100.0 * bytes / disk.size.max(1) as f64).ceil())).unwrap_or(u32::MAX)
+    };
+    (percent(taken), percent(taken + gain))
+}

@@ -1,0 +1,120 @@
+//! Suspends operations that run elsewhere or have stopped, and ends those that hinder a repair.
+//!
+//! Another process asks for a suspension by creating a file beside the operation lock. The operation confirms by removing it.
+
+use std::convert::Infallible;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kwdb_scale_core::execute::{Cancel, Canceller, Ledger};
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::history::{Past, Why};
+use crate::operation::Operation;
+use crate::run::TakeUp;
+
+const FILE_NAME: &str = "pause.request";
+const POLL: Duration = Duration::from_millis(200);
+/// The time that a running operation has to confirm a request.
+const CONFIRMATION: Duration = Duration::from_secs(10);
+/// A repair waits this long for an older operation to be undone.
+const GIVING_WAY: Duration = Duration::from_secs(180);
+
+fn refuse(why: impl Into<String>) -> Error {
+    Error::port("the operation cannot be paused", PortError::new(PortErrorKind::Denied, why))
+}
+
+pub(crate) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
+    match (ledger.plan.gone().is_empty(), ledger.cancel) {
+        (false, _) => Err(refuse("it removes dead nodes, and a repair must not wait; let it finish")),
+        (_, Some(Cancel::Undo)) => Err(refuse("it is being undone; let the undo finish")),
+        _ => Ok(()),
+    }
+}
+
+/// Removes a request that was meant for an earlier run. Returns `true` if there was one.
+pub(crate) fn forget(directory: &Path) -> bool {
+    fs::remove_file(directory.join(FILE_NAME)).is_ok()
+}
+
+/// Passes requests of other processes on to an operation.
+pub(crate) async fn listen(directory: Option<&Path>, canceller: &Canceller) -> Infallible {
+    let Some(directory) = directory else { return std::future::pending().await };
+    loop {
+        sleep(POLL).await;
+        let directory = directory.to_owned();
+        if spawn_blocking(move || forget(&directory)).await.unwrap_or(false) {
+            canceller.suspend_at(Timestamp::MIN);
+        }
+    }
+}
+
+impl Cluster {
+    /// [Suspends](Operation::suspend) an operation that was stopped or interrupted, as a task.
+    ///
+    /// # Errors
+    /// Returns [`Error::Port`] if it removes dead nodes or is being undone. See also [`resume`](Self::resume).
+    pub async fn suspend(&self, past: &Past) -> Result<Operation, Error> {
+        may_suspend(past.ledger())?;
+        self.take_up(past, TakeUp::Suspend).await
+    }
+
+    /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever process of this machine it runs.
+    /// Returns when it has received the request or has ended.
+    ///
+    /// # Errors
+    /// Returns [`Error::Port`] if it removes dead nodes, is being undone, or does not react.
+    pub async fn suspend_running(&self, past: &Past) -> Result<(), Error> {
+        may_suspend(past.ledger())?;
+        if let Some(operation) = self.0.last.running() {
+            return operation.suspend();
+        }
+        let directory =
+            self.journal_directory().ok_or_else(|| refuse("another handle runs it; suspend it there"))?;
+        let file = directory.join(FILE_NAME);
+        fs::write(&file, "").map_err(|e| refuse(format!("{} cannot be written: {e}", file.display())))?;
+        let confirmed = async {
+            while file.exists() && matches!(self.running(), Ok(Some(_))) {
+                sleep(POLL).await;
+            }
+        };
+        let result = timeout(CONFIRMATION, confirmed).await;
+        forget(directory);
+        result.map_err(|_| refuse("its process does not react, and may be an older release; stop it with Ctrl-C, then pause again"))
+    }
+
+    /// Returns the stopped or suspended operation that is undone before dead nodes are removed, if there is one.
+    pub async fn gives_way_to_repair(&self, observation: &Observation) -> Option<Past> {
+        let history = self.with_running(self.history_of(observation.cluster_id.known()?).await.ok()?).await;
+        let past = history.newest_unfinished().ok()??;
+        (past.why() != Some(Why::Running) && past.ledger().hinders_repair(observation)).then(|| past.clone())
+    }
+
+    /// Undoes the operation that hinders a repair, and returns a note about it. A failure does not stop the repair.
+    pub(crate) async fn make_way(&self) -> Result<Option<String>, Error> {
+        let Some(past) = self.gives_way_to_repair(&self.observe().await?).await else { return Ok(None) };
+        let undo = self.take_up(&past, TakeUp::GiveWay).await?;
+        let result = match timeout(GIVING_WAY, undo.wait()).await {
+            Ok(result) => result,
+            // The second request stops at once.
+            Err(_) => {
+                tokio::join!(undo.stop(), async {
+                    sleep(POLL).await;
+                    undo.stop().await
+                })
+                .0
+            }
+        };
+        Ok(Some(match result {
+            Ok(proof) => format!("the {} was ended first: {}", past.goal(), proof.lines().join("; ")),
+            Err(stopped) => format!("warning: the {} could not be undone completely: {stopped}", past.goal()),
+        }))
+    }
+}

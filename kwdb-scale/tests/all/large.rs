@@ -1,0 +1,229 @@
+//! Changes of clusters with large ranges: their speed, the rate, and the estimates.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use jiff::SignedDuration;
+use kwdb_scale::core::execute::{End, Operation, Ports, Progress};
+use kwdb_scale::core::plan::{Plan, Step};
+use kwdb_scale::core::policy::{REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET};
+use kwdb_scale::core::ports::{Enqueued, Gateway, PortError, ReplicateQueue, async_trait};
+use kwdb_scale::core::request::{Options, Pace};
+use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
+use kwdb_scale::core::topology::{NodeId, RangeId, StartMode};
+use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
+use kwdb_scale::{Change, Cluster, Error, Event};
+
+pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
+
+/// Returns a settled cluster with a table of `ranges` ranges of `mib` MiB each.
+pub(crate) fn world(seed: u64, nodes: u16, kind: RangeKind, ranges: u32, mib: u64) -> World {
+    let world = World::started_with(
+        Config { seed, store_capacity: 1 << 44, ..Config::default() },
+        StartMode::MultiReplica,
+        nodes,
+    );
+    world
+        .cluster()
+        .create_table(TableSpec {
+            kind,
+            bytes_per_range: mib << 20,
+            ..TableSpec::new("app", "large", ranges)
+        })
+        .unwrap();
+    let mut moved = u64::MAX;
+    while std::mem::replace(&mut moved, world.cluster().replicas_added()) != moved {
+        world.advance(Duration::from_secs(1800));
+    }
+    world
+}
+
+pub(crate) fn settings(world: &World) -> Vec<Option<String>> {
+    let balancing = ["range_rebalance_threshold", "load_based_rebalancing", "ts_consider_rebalance.enabled"]
+        .map(|name| format!("kv.allocator.{name}"));
+    let names =
+        [TIME_BUDGET, REBALANCE_RATE, RECOVERY_RATE].into_iter().chain(balancing.iter().map(String::as_str));
+    names.map(|name| world.cluster().setting(name).map(str::to_owned)).collect()
+}
+
+fn at(pace: Pace) -> Change {
+    Change::remove(["n4"]).options(Options { pace, ..Options::default() })
+}
+
+/// Returns the seconds until n4 is empty in a copy of `world`, and the bytes of the interrupted copies.
+async fn emptied(world: &World, change: Change) -> (f64, u64) {
+    let world = world.fork();
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
+    let began = world.now();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    let model = world.cluster();
+    (model.empty_since(NodeId(4)).unwrap().duration_since(began).as_secs_f64(), model.bytes_abandoned())
+}
+
+/// Returns the seconds for which the busiest receiver of n4's ranges of 128 MiB is busy.
+async fn limit(world: &World) -> f64 {
+    let observation = Cluster::simulated(world).observe().await.unwrap();
+    let is_on = |range: &RangeRow, node| {
+        range.replicas.iter().any(|store| observation.nodes[&NodeId(node)].stores.contains_key(store))
+    };
+    let ranges = observation
+        .ranges
+        .known()
+        .unwrap()
+        .iter()
+        .filter(|range| range.table.as_deref() == Some("large") && is_on(range, 4));
+    (1..=3).map(|node| ranges.clone().filter(|range| !is_on(range, node)).count()).max().unwrap() as f64 * 8.0
+}
+
+#[tokio::test]
+async fn requests_keep_the_busiest_receiver_busy() {
+    let (mut least, mut alone, mut default, mut raised) = (0.0, 0.0, 0.0, 0.0);
+    for seed in 1..=5 {
+        let world = world(seed, 4, RangeKind::Relational, 12, 128);
+        least += limit(&world).await;
+        alone += emptied(&world, at(Pace::Server)).await.0;
+        default += emptied(&world, at(Pace::Tail)).await.0;
+        raised += emptied(&world, at(Pace::Full).rate("1GiB".parse().unwrap())).await.0;
+    }
+    let seconds =
+        format!("on the virtual clock: limit {least}, alone {alone}, default {default}, raised {raised}");
+    assert!(default <= 1.3 * least && default <= 0.9 * alone && raised <= 0.2 * alone, "{seconds}");
+}
+
+/// KWDB's scanner would reach such a range during its copy, and start that again.
+#[tokio::test]
+async fn no_long_copy_is_interrupted() {
+    for (seed, pace) in [(1, Pace::Tail), (2, Pace::Tail), (3, Pace::Full)] {
+        let (_, abandoned) = emptied(&world(seed, 4, RangeKind::Relational, 4, 500), at(pace)).await;
+        assert!(abandoned < 500 << 20, "seed {seed}: {abandoned} bytes");
+    }
+}
+
+/// Records each request, and whether a node was down.
+#[derive(Debug)]
+struct Recorded(Arc<dyn ReplicateQueue>, World, Mutex<Vec<(RangeId, bool)>>);
+
+#[async_trait]
+impl ReplicateQueue for Recorded {
+    async fn enqueue(
+        &self,
+        via: &Gateway,
+        node: NodeId,
+        range: RangeId,
+        deadline: Duration,
+    ) -> Result<Enqueued, PortError> {
+        let Rows::Liveness(rows) = self.1.cluster().rows(&via.sql_address, &Query::Liveness).unwrap().rows
+        else {
+            panic!()
+        };
+        let is_down =
+            rows.iter().any(|row| row.expiration.unwrap() + SignedDuration::from_secs(5) < self.1.now());
+        self.2.lock().unwrap().push((range, is_down));
+        self.0.enqueue(via, node, range, deadline).await
+    }
+}
+
+#[tokio::test]
+async fn no_request_is_for_time_series_data_or_while_a_member_is_down() {
+    let world = world(1, 7, RangeKind::TimeSeries, 30, 64);
+    world
+        .cluster()
+        .create_table(TableSpec { bytes_per_range: 128 << 20, ..TableSpec::new("app", "rows", 200) })
+        .unwrap();
+    world.advance(Duration::from_secs(7200));
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan_within(at(Pace::Full), PATIENCE).await.unwrap();
+    let observation = cluster.observe().await.unwrap();
+    let queue = Arc::new(Recorded(world.ports().queue.unwrap(), world.clone(), Mutex::default()));
+    let ports = Ports { queue: Some(queue.clone()), ..world.ports() };
+    let mut operation = Operation::begin(Plan::clone(&plan), ports).await.unwrap();
+    operation.advance(Duration::from_secs(30)).await;
+    world.cluster().kill_node(&SimHost::numbered(6).address);
+    let until = world.now() + Duration::from_secs(120);
+    while world.now() < until {
+        operation.advance(Duration::from_secs(10)).await;
+    }
+    let requests = queue.2.lock().unwrap().clone();
+    assert!(requests.len() > 10 && world.cluster().replica_count(NodeId(4)) > 0, "{requests:?}");
+    let is_series = |range: RangeId| observation.range(range).unwrap().kind == RangeKind::TimeSeries;
+    assert!(!requests.iter().any(|(range, is_down)| *is_down || is_series(*range)), "{requests:?}");
+}
+
+#[tokio::test]
+async fn a_rate_shortens_no_timeout_and_is_restored() {
+    let world = world(1, 4, RangeKind::TimeSeries, 2, 8 << 10);
+    world.add_host(SimHost::numbered(5));
+    let (cluster, before) = (Cluster::simulated(&world), settings(&world));
+    let plan =
+        cluster.plan_within(Change::add(["n5"]).rate("1500MiB".parse().unwrap()), PATIENCE).await.unwrap();
+    // Ten times as long as twice the largest range takes at 16 MiB/s.
+    let set = [(TIME_BUDGET, "2h51m0s"), (REBALANCE_RATE, "1.5 GiB"), (RECOVERY_RATE, "1.5 GiB")];
+    assert!(
+        plan.steps.starts_with(
+            &set.map(|(name, value)| Step::SetSetting { name: name.into(), value: value.into() })
+        ),
+        "{plan}"
+    );
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    assert_eq!(settings(&world), before);
+}
+
+#[tokio::test]
+async fn a_repair_refuses_a_lower_rate() {
+    let world = world(1, 4, RangeKind::Relational, 4, 1);
+    world.cluster().kill_node(&SimHost::numbered(4).address);
+    world.advance(Duration::from_secs(60));
+    let cluster = Cluster::simulated(&world);
+    let repair =
+        |rate: &str| cluster.plan_within(Change::remove(["n4"]).gone().rate(rate.parse().unwrap()), PATIENCE);
+    let Err(Error::Refused(refusal)) = repair("8MiB").await else { panic!("not refused") };
+    assert_eq!(Vec::from_iter(refusal.reasons().map(|reason| reason.check.as_str())), ["rate-lowered"]);
+    cluster.start(repair("64MiB").await.unwrap()).await.unwrap().wait().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_long_plan_shows_what_a_higher_rate_saves() {
+    for (kind, saves) in [(RangeKind::Relational, true), (RangeKind::TimeSeries, false)] {
+        let cluster = Cluster::simulated(&world(1, 4, kind, 200, 512));
+        let plan = cluster.plan_within(at(Pace::Tail), PATIENCE).await.unwrap();
+        let forecast = cluster.forecast(&cluster.observe().await.unwrap(), &plan).await;
+        let faster = forecast.faster.as_ref().unwrap();
+        assert_eq!(faster.duration * 2 < *forecast.duration.known().unwrap(), saves, "{forecast}");
+        assert!(forecast.to_string().contains("time-series data is not affected"), "{forecast}");
+    }
+}
+
+#[tokio::test]
+async fn the_time_left_counts_bytes() {
+    let world = world(1, 4, RangeKind::Relational, 4, 500);
+    let cluster = Cluster::simulated(&world);
+    let operation =
+        cluster.start(cluster.plan_within(at(Pace::Full), PATIENCE).await.unwrap()).await.unwrap();
+    let (mut events, mut with_large) = (operation.events(), Vec::new());
+    while let Some(event) = events.next().await {
+        if let Event::Progress { progress: Progress::Bytes { left, eta: Some(eta), .. }, .. } = event {
+            with_large.extend((left >= 500 << 20).then_some(eta));
+        }
+    }
+    assert!(!with_large.is_empty() && with_large.iter().all(|eta| eta.as_secs() >= 10), "{with_large:?}");
+}
+
+/// Over 256 ranges are left, each copy takes longer than `stall_after`, and all of them longer than `empty_deadline`.
+#[tokio::test]
+async fn long_copies_are_no_stall_and_no_timeout() {
+    let world = world(1, 4, RangeKind::Relational, 400, 512);
+    let plan = Cluster::simulated(&world).plan_within(at(Pace::Server), PATIENCE).await.unwrap();
+    world.cluster().set_setting(RECOVERY_RATE, "1 MiB").unwrap();
+    let mut plan = Plan::clone(&plan);
+    plan.policy.stall_after = SignedDuration::from_mins(4);
+    plan.policy.empty_deadline = SignedDuration::from_mins(10);
+    plan.policy.poll = SignedDuration::from_secs(20);
+    let mut operation = Operation::begin(plan, world.ports()).await.unwrap();
+    let until = world.now() + Duration::from_secs(3600);
+    while world.now() < until {
+        operation.advance(Duration::from_secs(60)).await;
+        assert_eq!(operation.ledger().ended, None::<End>);
+    }
+    assert!(world.cluster().replica_count(NodeId(4)) > 256);
+}

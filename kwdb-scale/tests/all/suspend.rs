@@ -1,0 +1,206 @@
+//! Operations that are suspended, so that no data moves.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use kwdb_scale::core::execute::{End, JournalRecord, Operation, Ports, StopReason};
+use kwdb_scale::core::plan::Plan;
+use kwdb_scale::core::ports::{Journal, PortError, PortErrorKind, async_trait};
+use kwdb_scale::core::rows::RangeKind;
+use kwdb_scale::core::topology::{NodeClass, NodeId};
+use kwdb_scale::sim::{SimHost, TableSpec, World};
+use kwdb_scale::{Change, Cluster, Error, Past, Why};
+
+use crate::large::{PATIENCE, settings, world};
+
+const N6: NodeId = NodeId(6);
+
+/// Returns six members with both kinds of data, and the empty host n7.
+fn six() -> World {
+    let world = world(1, 6, RangeKind::TimeSeries, 10, 8);
+    world
+        .cluster()
+        .create_table(TableSpec { bytes_per_range: 256 << 20, ..TableSpec::new("app", "rows", 100) })
+        .unwrap();
+    world.advance(Duration::from_secs(3600));
+    world.add_host(SimHost::numbered(7));
+    world
+}
+
+fn scale_in() -> Change {
+    Change::remove(["n6"]).rate("32MiB".parse().unwrap())
+}
+
+async fn newest(cluster: &Cluster) -> Past {
+    cluster.history().await.unwrap().operations().next().unwrap().clone()
+}
+
+async fn suspended(world: &World, cluster: &Cluster, change: Change) -> Past {
+    let operation = cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap();
+    operation.suspend_at(world.now() + Duration::from_secs(25)).unwrap();
+    assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+    let past = newest(cluster).await;
+    assert_eq!(past.why(), Some(Why::Suspended));
+    past
+}
+
+/// Copies that had begun may finish.
+#[track_caller]
+fn nothing_moves(world: &World) {
+    world.advance(Duration::from_secs(120));
+    let before = world.cluster().replicas_added();
+    world.advance(Duration::from_secs(1800));
+    assert_eq!(world.cluster().replicas_added(), before);
+}
+
+#[tokio::test]
+async fn nothing_moves_until_it_is_resumed_or_undone() {
+    let scene = six();
+    for is_undone in [false, true] {
+        let world = scene.fork();
+        let (cluster, before) = (Cluster::simulated(&world), settings(&world));
+        let past = suspended(&world, &cluster, scale_in()).await;
+        assert_eq!(settings(&world)[..3], before[..3], "the rates are restored");
+        nothing_moves(&world);
+        assert!(world.cluster().replica_count(N6) > 0);
+        assert!(matches!(
+            cluster.start(cluster.plan(Change::add(["n7"])).await.unwrap()).await,
+            Err(Error::Unfinished { .. })
+        ));
+        let operation = if is_undone { cluster.undo(&past).await } else { cluster.resume(&past).await };
+        operation.unwrap().wait().await.unwrap();
+        assert_eq!(settings(&world), before);
+        assert_eq!(cluster.observe().await.unwrap().members().contains(&N6), is_undone);
+    }
+}
+
+#[tokio::test]
+async fn a_scale_out_is_suspended_while_it_balances() {
+    let world = six();
+    let (cluster, before) = (Cluster::simulated(&world), settings(&world));
+    let past = suspended(&world, &cluster, Change::add(["n7"])).await;
+    nothing_moves(&world);
+    cluster.resume(&past).await.unwrap().wait().await.unwrap();
+    assert_eq!(settings(&world), before);
+}
+
+#[tokio::test]
+async fn resuming_checks_again_before_it_marks() {
+    let world = six();
+    let cluster = Cluster::simulated(&world);
+    let past = suspended(&world, &cluster, scale_in()).await;
+    let paused = settings(&world);
+    world.cluster().set_stream("s", true);
+    let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
+    assert!(
+        stopped.reason() == Some(StopReason::Suspended) && stopped.to_string().contains("stream s"),
+        "{stopped}"
+    );
+    assert_eq!(
+        (settings(&world), cluster.observe().await.unwrap().nodes[&N6].class),
+        (paused, NodeClass::Member)
+    );
+}
+
+#[tokio::test]
+async fn a_repair_ends_a_suspended_or_stopped_operation() {
+    let scene = six();
+    for (is_suspended, dead) in [(true, 2), (false, 2), (true, 6), (false, 6)] {
+        let world = scene.fork();
+        let (cluster, before) = (Cluster::simulated(&world), settings(&world));
+        if is_suspended {
+            suspended(&world, &cluster, scale_in()).await;
+        } else {
+            let operation =
+                cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
+            while operation.snapshot().replicas.is_none() {
+                tokio::task::yield_now().await;
+            }
+            operation.stop().await.unwrap_err();
+        }
+        world.cluster().kill_node(&SimHost::numbered(dead).address);
+        world.advance(Duration::from_secs(30));
+        let plan = cluster
+            .plan_within(Change::replace([format!("n{dead}")], ["n7"]).gone(), PATIENCE)
+            .await
+            .unwrap();
+        let repair = cluster.start(plan).await.unwrap();
+        assert!(repair.suspend().is_err());
+        repair.wait().await.unwrap();
+        assert_eq!(settings(&world), before);
+        assert!(cluster.unfinished().await.unwrap().is_empty());
+        assert_eq!(cluster.observe().await.unwrap().members().len(), 6);
+    }
+}
+
+/// Fails from the given record on, and writes that one if `writes` is set.
+#[derive(Debug)]
+struct Crashing {
+    inner: Arc<dyn Journal>,
+    left: AtomicUsize,
+    writes: bool,
+}
+
+#[async_trait]
+impl Journal for Crashing {
+    async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
+        let is_last = self.left.fetch_sub(1, Ordering::Relaxed) == 1;
+        if !is_last || self.writes {
+            self.inner.append(record).await?;
+        }
+        if is_last { Err(PortError::new(PortErrorKind::Other, "the process was killed")) } else { Ok(()) }
+    }
+
+    async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
+        self.inner.records().await
+    }
+}
+
+async fn suspend(world: &World, ports: Ports) -> End {
+    let mut operation = Operation::resume(ports).await.unwrap();
+    operation.canceller().suspend_at(world.now());
+    operation.run().await
+}
+
+fn is(end: &End, reason: StopReason) -> bool {
+    matches!(end, End::Stopped(stopped) if stopped.reason == reason)
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_crash_at_any_record_of_a_suspension_or_its_end_loses_nothing() {
+    let scene = six();
+    let (plan, before) =
+        (Cluster::simulated(&scene).plan_within(scale_in(), PATIENCE).await.unwrap(), settings(&scene));
+    let mut crashes = [0, 0];
+    for (record, writes) in (2..=19).flat_map(|record| [(record, false), (record, true)]) {
+        let world = scene.fork();
+        let ports = world.ports();
+        let crashing = || Ports {
+            journal: Arc::new(Crashing { inner: ports.journal.clone(), left: record.into(), writes }),
+            ..ports.clone()
+        };
+        Operation::begin(Plan::clone(&plan), ports.clone())
+            .await
+            .unwrap()
+            .advance(Duration::from_secs(15))
+            .await;
+        crashes[0] += usize::from(is(&suspend(&world, crashing()).await, StopReason::Journal));
+        let end = suspend(&world, ports.clone()).await;
+        assert!(is(&end, StopReason::Suspended), "record {record}: {end}");
+        nothing_moves(&world);
+        let mut end = Operation::resume(crashing()).await.unwrap().run().await;
+        if is(&end, StopReason::Journal) {
+            crashes[1] += 1;
+            end = Operation::resume(ports.clone()).await.unwrap().run().await;
+        }
+        assert!(matches!(end, End::Done(_)), "record {record}: {end}");
+        assert_eq!(
+            (settings(&world), world.cluster().replica_count(N6)),
+            (before.clone(), 0),
+            "record {record}"
+        );
+    }
+    assert!(crashes[0] >= 28 && crashes[0] < 36 && crashes[1] == 36, "{crashes:?}");
+}

@@ -1,0 +1,112 @@
+//! The data of the benchmark, and the client whose latency it measures.
+
+use std::time::{Duration, Instant};
+
+use kwdb_scale_core::topology::Address;
+use kwdb_scale_sim::lab::{Lab, LabError, LabInfo};
+use tokio::time::sleep;
+
+use super::LONGEST;
+use crate::failure::Failure;
+
+/// The size of a row. Its text repeats, so that the stores stay small.
+const ROW: u64 = 8192;
+const ROWS_AT_ONCE: u64 = 128;
+/// The client's pause between two statements.
+const THINKING: Duration = Duration::from_millis(50);
+
+fn sql(lab: &Lab, statements: &[String]) -> Result<(), LabError> {
+    let host = format!(
+        "--host={}",
+        lab.info().hosts.first().map(|host| host.sql_address.as_str()).unwrap_or_default()
+    );
+    let words = statements.iter().flat_map(|statement| ["-e", statement]);
+    lab.kwbase(&Vec::from_iter(["sql", &host].into_iter().chain(words)), LONGEST).map(drop)
+}
+
+/// Repeats a statement with which KWDB's own balancing can interfere.
+fn relocate(lab: &Lab, statement: String) -> Result<(), LabError> {
+    let run = || sql(lab, std::slice::from_ref(&statement));
+    run().or_else(|_| run()).or_else(|_| run())
+}
+
+fn store(node: u64) -> String {
+    format!("(SELECT store_id FROM kwdb_internal.kv_store_status WHERE node_id = {node})")
+}
+
+/// Spreads the leases of the large ranges over the remaining nodes. After a restart, the first node to be asked would get them all.
+pub(super) fn spread_leases(lab: &Lab, ranges: u32, range_size: u64) -> Result<(), LabError> {
+    let statement = |range: u64| {
+        format!(
+            "ALTER TABLE big EXPERIMENTAL_RELOCATE LEASE SELECT {}, {}",
+            store(range % 3 + 1),
+            range * (range_size / ROW)
+        )
+    };
+    (0..u64::from(ranges)).try_for_each(|range| relocate(lab, statement(range)))
+}
+
+/// Creates the client's table and, with `range_size`, a table of `ranges` ranges of that size.
+pub(super) fn fill(lab: &Lab, ranges: u32, range_size: Option<u64>) -> Result<(), LabError> {
+    let sql = |statements: &[String]| sql(lab, statements);
+    sql(&["CREATE TABLE client (k INT PRIMARY KEY, v INT)".to_owned()])?;
+    let Some(rows) = range_size.map(|bytes| bytes / ROW) else { return Ok(()) };
+    let ranges = u64::from(ranges);
+    sql(&[
+        "CREATE TABLE big (k INT PRIMARY KEY, v STRING)".to_owned(),
+        format!("ALTER TABLE big SPLIT AT SELECT generate_series(0, {}) * {rows}", ranges - 1),
+    ])?;
+    for range in 0..ranges {
+        let nodes =
+            [range % 3 + 1, (range + 1) % 3 + 1, if range % 12 == 11 { (range + 2) % 3 + 1 } else { 4 }];
+        relocate(
+            lab,
+            format!(
+                "ALTER TABLE big EXPERIMENTAL_RELOCATE SELECT ARRAY[{}], {}",
+                nodes.map(store).join(", "),
+                range * rows
+            ),
+        )?;
+        let end = (range + 1) * rows;
+        let insert = |from: u64| {
+            let to = end.min(from + ROWS_AT_ONCE) - 1;
+            format!(
+                "INSERT INTO big SELECT k, repeat(sha512(random()::STRING), 64) FROM generate_series({from}, {to}) g(k)"
+            )
+        };
+        sql(&Vec::from_iter((range * rows..end).step_by(ROWS_AT_ONCE as usize).map(insert)))?;
+    }
+    Ok(())
+}
+
+/// Writes and reads a row in turn, and records when each statement began and how long it took. Returns only if that fails.
+pub(super) async fn client(
+    info: &LabInfo,
+    gateway: &Address,
+    latencies: &mut Vec<(Instant, Duration)>,
+) -> Failure {
+    if info.certs_dir.is_some() {
+        return std::future::pending().await;
+    }
+    let failed = |e: tokio_postgres::Error| Failure::other(format!("the client failed at {gateway}: {e:?}"));
+    let (client, connection) = match tokio_postgres::connect(
+        &format!("postgresql://root@{gateway}/defaultdb"),
+        tokio_postgres::NoTls,
+    )
+    .await
+    {
+        Ok(connected) => connected,
+        Err(e) => return failed(e),
+    };
+    tokio::spawn(connection);
+    loop {
+        for statement in ["UPSERT INTO client VALUES (1, 1)", "SELECT v FROM client WHERE k = 1"] {
+            let begun = Instant::now();
+            if let Err(e) = client.simple_query(statement).await {
+                return failed(e);
+            }
+            latencies.push((begun, begun.elapsed()));
+            sleep(THINKING).await;
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! `pause`: stops an operation so that no more data moves.
+
+use std::time::Duration;
+
+use kwdb_scale::Why;
+use kwdb_scale_core::execute::{End, StopReason};
+use kwdb_scale_core::plan::Plan;
+
+use super::apply;
+use super::history::Record;
+use crate::cli::{Global, PauseArgs, RunArgs};
+use crate::failure::{Exit, Failure};
+use crate::open::{journal_dir, open_with};
+use crate::ui::Ui;
+use crate::when::clock;
+
+const POLL: Duration = Duration::from_millis(200);
+
+pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<Exit, Failure> {
+    let journal = args.journal.as_deref();
+    let cluster = open_with(global, journal).await?;
+    let mut record = Record::read(global, journal, &cluster).await?;
+    record.survey.ask(&cluster).await;
+    let Some(past) = record.survey.newest()?.cloned() else {
+        return Err(Failure::usage(format!(
+            "there is no operation to pause in {}",
+            record.directory().display()
+        )));
+    };
+    let plan = &past.ledger().plan;
+    must_be_pausable(plan)?;
+    if let Some(warning) = plan
+        .regrowth()
+        .filter(|_| !record.survey.outlook(&past).marked.is_empty() || past.why() == Some(Why::Running))
+    {
+        ui.say(format_args!("warning: {warning}"));
+        if !args.yes && ui.can_ask && !ui.confirm("Pause anyway?")? {
+            return Err(Failure::other("not confirmed: nothing was done"));
+        }
+    }
+    if past.why() == Some(Why::Running) {
+        cluster.suspend_running(&past).await?;
+        ui.say(format_args!("pausing the {}", past.goal()));
+        let mut said = None;
+        // Each of its waits has a deadline.
+        while let Some(running) = cluster.running()? {
+            let words =
+                running.waiting_for.as_ref().map(|text| text.replace(|c: char| c.is_ascii_digit(), ""));
+            if let Some(text) = running.waiting_for.filter(|_| running.wait_reason.is_none() && said != words)
+            {
+                ui.say(format_args!("  waiting: {text}"));
+                said = words;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    } else {
+        journal_dir(&cluster, global, journal)?;
+        apply::run(ui, &cluster.suspend(&past).await?, None).await?;
+    }
+    let mut record = Record::read(global, journal, &cluster).await?;
+    record.survey.ask(&cluster).await;
+    let past = record.survey.history.get(past.id()).unwrap_or(&past);
+    match ui.json() {
+        true => ui.print_json(&record.entry(past))?,
+        false => ui.show(record.text(past)),
+    }
+    Ok(match &past.ledger().ended {
+        Some(End::Stopped(stopped)) if stopped.reason == StopReason::Suspended => Exit::Done,
+        Some(end) => crate::outcome::exit_of(end),
+        None => Exit::Stopped,
+    })
+}
+
+fn must_be_pausable(plan: &Plan) -> Result<(), Failure> {
+    match plan.gone().is_empty() {
+        true => Ok(()),
+        false => Err(Failure::new(
+            Exit::Refused,
+            "the removal of dead nodes (--gone) cannot be paused, because a repair must not wait; let it finish",
+        )),
+    }
+}
+
+/// Checks `--until`, and says what it will do.
+pub(crate) fn announce(ui: &Ui, plan: &Plan, args: RunArgs) -> Result<(), Failure> {
+    let Some(until) = args.until else { return Ok(()) };
+    must_be_pausable(plan)
+        .map_err(|failure| Failure { message: format!("--until: {}", failure.message), ..failure })?;
+    let regrowth = plan.regrowth().map(|warning| format!("; {warning}")).unwrap_or_default();
+    ui.say(format_args!("pauses at {} unless it is done by then{regrowth}", clock(until)));
+    Ok(())
+}

@@ -1,0 +1,85 @@
+//! Bars that show how full disks are now and after a plan.
+
+use std::cmp::Reverse;
+
+use kwdb_scale_core::forecast::{DiskUse, Role};
+
+use super::text::{cut, safe, width};
+
+const MOST_LINES: usize = 6;
+const BAR: usize = 30;
+const LONGEST_NAME: usize = 18;
+
+/// Returns one line for each node that joins or leaves, and for the fullest of the others.
+///
+/// In a bar, `#` is used now and afterwards, `+` is added, and `-` is freed.
+pub(crate) fn disks(disks: &[DiskUse]) -> Vec<String> {
+    let mut shown: Vec<&DiskUse> = disks.iter().collect();
+    shown.sort_by_key(|disk| (disk.role == Role::Stays, Reverse(disk.after)));
+    // The fullest remaining disk is always shown.
+    let changing = shown.iter().filter(|disk| disk.role != Role::Stays).count();
+    shown.drain(changing.min(MOST_LINES - 1)..changing);
+    shown.truncate(MOST_LINES.min(changing + 2));
+    let name = |disk: &DiskUse| {
+        let name = disk.host.as_ref().map(ToString::to_string).or(disk.node.map(|node| node.to_string()));
+        cut(&safe(&name.unwrap_or_default()), LONGEST_NAME).replace('…', "~")
+    };
+    let widest = shown.iter().map(|disk| width(&name(disk))).max().unwrap_or(0);
+    let line = |disk: &DiskUse| {
+        let cells = |percent: u32| (percent.min(100) as usize * BAR + 50) / 100;
+        let (now, after) = (cells(disk.now), cells(disk.after));
+        let change = if after > now { "+" } else { "-" }.repeat(now.abs_diff(after));
+        let bar = "#".repeat(now.min(after)) + &change;
+        let role = match disk.role {
+            Role::Joins => " joins",
+            Role::Leaves => " leaves",
+            Role::Stays => "",
+        };
+        let (name, series) = (name(disk), if disk.directory.is_some() { " (ts)" } else { "" });
+        let padding = " ".repeat(widest - width(&name));
+        format!(
+            "  {name}{padding} [{bar:.<BAR$}] {:>3}% -> {:>3}%{role}{series}",
+            disk.now,
+            disk.after.min(999)
+        )
+    };
+    shown.into_iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn disk(host: &str, role: &str, now: u32, after: u32) -> DiskUse {
+        serde_json::from_value(json!({ "host": host, "role": role, "now": now, "after": after })).unwrap()
+    }
+
+    #[test]
+    fn bars_show_what_is_added_and_freed() {
+        let all = [
+            disk("db1", "stays", 40, 50),
+            disk("db2", "stays", 73, 90),
+            disk("db3", "stays", 10, 20),
+            disk("db10", "leaves", 40, 10),
+        ];
+        assert_eq!(
+            disks(&all),
+            [
+                "  db10 [###---------..................]  40% ->  10% leaves",
+                "  db2  [######################+++++...]  73% ->  90%",
+                "  db1  [############+++...............]  40% ->  50%",
+            ]
+        );
+    }
+
+    #[test]
+    fn many_long_names_fit_six_lines_of_eighty_columns() {
+        let mut all = vec![disk(&"long-name.".repeat(9), "leaves", 100, 0); 9];
+        all.push(disk("db1", "stays", 90, 1400));
+        let lines = disks(&all);
+        assert!(lines.len() == 6 && lines[5].contains("db1"), "{lines:#?}");
+        assert!(lines.iter().all(|line| line.is_ascii() && line.len() <= 80), "{lines:#?}");
+    }
+}

@@ -1,0 +1,72 @@
+//! `pause` and `--until`.
+
+use std::collections::BTreeSet;
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::support::{Case, TestLab};
+
+const SPEED: u32 = 5;
+
+fn observe(lab: &TestLab<'_>) -> Value {
+    lab.kwscale(&["observe"]).exit(0).json()
+}
+
+/// Returns each range with each store that has or receives a replica of it.
+fn replicas(lab: &TestLab<'_>) -> BTreeSet<(u64, u64)> {
+    let observation = observe(lab);
+    let of = |range: &Value| {
+        let stores =
+            ["replicas", "learners"].into_iter().flat_map(|key| range[key].as_array().into_iter().flatten());
+        Vec::from_iter(stores.map(|store| (range["range_id"].as_u64().unwrap(), store.as_u64().unwrap())))
+    };
+    observation["ranges"]["known"].as_array().unwrap().iter().flat_map(of).collect()
+}
+
+pub(crate) fn nothing_moves_during_a_pause(case: &Case) {
+    let lab = case.lab(6, SPEED, &["--ranges", "60"]);
+    if case.real.is_some() {
+        lab.sql(&[
+            "CREATE TS DATABASE sensors",
+            "CREATE TABLE sensors.t (ts TIMESTAMP NOT NULL, v INT) TAGS (id INT NOT NULL) PRIMARY TAGS (id)",
+        ]);
+    }
+    lab.kwscale(&["pause"]).exit(2).says(&["no operation to pause"]);
+    let before = observe(&lab)["settings"].clone();
+    let plan = lab.plan(&["scale-in", "6", "--rate", "1GiB", "--pace", "server"]);
+    let mut running = lab.start(&["apply", &plan, "--yes"]);
+    case.until("replicas move", 60, || {
+        running.goes_on();
+        running.stderr().matches("replicas left").count() > usize::from(case.real.is_some())
+    });
+    lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
+    running.end(case).exit(4).says(&["paused", "still repairs"]);
+    assert!(!lab.status().marked(6));
+    lab.kwscale(&["status"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
+
+    sleep(Duration::from_secs(1));
+    let paused = replicas(&lab);
+    sleep(Duration::from_secs(if case.real.is_some() { 300 } else { 15 }));
+    let ranges: BTreeSet<u64> = paused.iter().map(|(range, _)| *range).collect();
+    let copied = Vec::from_iter(
+        replicas(&lab).difference(&paused).copied().filter(|(range, _)| ranges.contains(range)),
+    );
+    assert_eq!(copied, []);
+
+    lab.kwscale(&["resume", "--yes", "--until", "2s"]).exit(4).says(&["pauses at", "paused"]);
+    let mut running = lab.start(&["resume", "--yes"]);
+    case.until("replicas move", 60, || {
+        running.goes_on();
+        running.stderr().contains("replicas left")
+    });
+    running.signal(Signal::INT);
+    running.end(case).exit(4);
+    assert!(lab.status().marked(6));
+    lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since"]);
+    assert!(!lab.status().marked(6));
+    lab.kwscale(&["resume", "--yes"]).exit(0);
+    assert_eq!((lab.status().members(), &observe(&lab)["settings"]), (vec![1, 2, 3, 4, 5], &before));
+}
