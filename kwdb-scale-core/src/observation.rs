@@ -16,7 +16,7 @@ pub use means::Means;
 
 use crate::fact::Fact;
 use crate::host_facts::{AuthorityFacts, HostFacts, PortState};
-use crate::policy::{READ_ONLY, SETTINGS, SYNC_PERIOD, TIME_BUDGET};
+use crate::policy::{LOAD_BASED, READ_ONLY, SETTINGS, SYNC_PERIOD, TIME_BUDGET};
 use crate::request::Inventory;
 use crate::rows::{
     Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, StoreRow, ZoneRow,
@@ -241,7 +241,11 @@ pub fn full_survey() -> Vec<Query> {
         Query::Zones,
         Query::Jobs,
         Query::Settings(
-            SETTINGS.into_iter().chain([SYNC_PERIOD, READ_ONLY, TIME_BUDGET]).map(str::to_owned).collect(),
+            SETTINGS
+                .into_iter()
+                .chain([SYNC_PERIOD, READ_ONLY, TIME_BUDGET, LOAD_BASED])
+                .map(str::to_owned)
+                .collect(),
         ),
     ]
 }

@@ -27,10 +27,12 @@ pub const RECOVERY_RATE: &str = "kv.snapshot_recovery.max_rate";
 pub const REBALANCE_RATE: &str = "kv.snapshot_rebalance.max_rate";
 /// Name of the setting for the shortest timeout of a queue's work on a range.
 pub const TIME_BUDGET: &str = "kv.queue.process.guaranteed_time_budget";
+/// Name of the setting that moves leases and replicas according to their load.
+pub const LOAD_BASED: &str = "kv.allocator.load_based_rebalancing";
 /// The settings that a [`Rate`](crate::request::Rate) changes, in the order in which they are set.
 pub(crate) const RATE_SETTINGS: [&str; 3] = [TIME_BUDGET, REBALANCE_RATE, RECOVERY_RATE];
 
-/// The settings that an observation reads in addition to [`SYNC_PERIOD`], [`READ_ONLY`] and [`TIME_BUDGET`].
+/// The settings that an observation reads in addition to [`SYNC_PERIOD`], [`READ_ONLY`], [`TIME_BUDGET`] and [`LOAD_BASED`].
 pub const SETTINGS: [&str; 6] =
     [TS_REBALANCE, TS_DEAD_REBALANCE, TIME_UNTIL_DEAD, REBALANCE_THRESHOLD, RECOVERY_RATE, REBALANCE_RATE];
 

@@ -261,7 +261,9 @@ impl Status {
                 "{names} {start}; too few members are left to remove a machine that is gone: replace it, with --gone\n"
             )
         } else if self.is_removing() {
-            format!("{names} {start}; no other node can be removed while one is leaving\n")
+            format!(
+                "{names} {start}; if a machine is gone for good, stop the operation that removes a node, then plan with --gone\n"
+            )
         } else {
             let check = command(global, format_args!("check scale-in {} --gone", ids.join(" ")));
             format!("{names} {start}; if {remove} with {check}\n")
@@ -276,6 +278,8 @@ impl Status {
             policy::READ_ONLY => value == "false",
             policy::TIME_UNTIL_DEAD => value == "30m0s",
             policy::SYNC_PERIOD => value == "0s",
+            policy::TIME_BUDGET => value == "5m0s",
+            policy::LOAD_BASED => ["leases and replicas", "2"].contains(&value),
             policy::REBALANCE_THRESHOLD => value == "0.05",
             policy::RECOVERY_RATE | policy::REBALANCE_RATE => {
                 value == format!("{} MiB", Capabilities::of(version).snapshot_mib_per_s)

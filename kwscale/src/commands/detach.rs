@@ -63,7 +63,9 @@ pub(crate) async fn detach(
     let until = Instant::now() + PATIENCE;
     loop {
         // Asked first, so that an end that comes now is found by the next round.
-        let stands = cluster.running()?.filter(|running| running.pid == child.id() && has_begun(running));
+        let stands = cluster
+            .running()?
+            .filter(|running| running.pid == child.id() && has_begun(running, input.is_some()));
         match (child.try_wait().map_err(|e| failed("kwscale cannot be waited for", &e))?, stands) {
             (Some(status), _) => return ended(ui, status, &log, &result),
             (None, Some(running)) => return begun(ui, global, journal, &running, &log),
@@ -105,8 +107,9 @@ fn outliving_login(program: PathBuf) -> Result<Command, Failure> {
 }
 
 /// The cluster was compared with the plan, and still fits. An undo begins without that.
-fn has_begun(running: &Snapshot) -> bool {
-    running.doing.is_some() || running.undoing
+fn has_begun(running: &Snapshot, is_new: bool) -> bool {
+    // Before a repair, the same process undoes an older operation.
+    if running.undoing { !is_new } else { running.doing.is_some() }
 }
 
 fn stop(child: &Child) {

@@ -12,16 +12,16 @@ use super::setting::{current, judge_restore, judge_set, unless_done};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen};
 use super::{guard, preflight};
-use crate::assess::assess_with;
+use crate::assess::{Finding, assess_with};
 use crate::journal::{Act, ActResult, StopReason};
 use crate::plan::Step;
-use crate::policy::{RATE_SETTINGS, REBALANCE_THRESHOLD, TS_REBALANCE};
+use crate::policy::{LOAD_BASED, RATE_SETTINGS, REBALANCE_THRESHOLD, TS_REBALANCE};
 use crate::rows::Query;
 use crate::topology::NodeId;
 
 /// The settings that switch balancing off. Repair, and moves for constraints or full disks, continue.
 const BALANCING_OFF: [(&str, &str); 3] =
-    [(REBALANCE_THRESHOLD, "1000"), ("kv.allocator.load_based_rebalancing", "off"), (TS_REBALANCE, "false")];
+    [(REBALANCE_THRESHOLD, "1000"), (LOAD_BASED, "off"), (TS_REBALANCE, "false")];
 /// The checks must refuse in this many polls, which span the time by which the nodes' gauges lag.
 const POLLS: u32 = 8;
 
@@ -122,7 +122,9 @@ pub(super) fn judge_to_continue(ctx: &mut Ctx<'_>, polls: &mut u32, is_checked: 
             return Verdict::Again;
         };
         *polls += 1;
-        if *polls < POLLS {
+        // Ranges may still be growing back from the suspension.
+        let has_time = ctx.at.duration_since(ctx.entered()) < ctx.state.policy().join_deadline / 2;
+        if *polls < POLLS || has_time && assessment.refusals().all(Finding::may_pass) {
             return Verdict::Wait(format!("the checks to pass: {}", first.message));
         }
         let evidence = assessment.refusals().map(ToString::to_string).collect();
