@@ -65,7 +65,10 @@ async fn emptied(world: &World, change: Change) -> (f64, u64) {
 async fn limit(world: &World) -> f64 {
     let observation = Cluster::simulated(world).observe().await.unwrap();
     let is_on = |range: &RangeRow, node| {
-        range.replicas.iter().any(|store| observation.nodes[&NodeId(node)].stores.contains_key(store))
+        range
+            .replicas
+            .iter()
+            .any(|store| observation.nodes.get(&NodeId(node)).unwrap().stores.contains_key(store))
     };
     let ranges = observation
         .ranges
