@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -22,6 +22,7 @@ use crate::error::is_serialization_failure;
 ///
 /// Cheap to clone; clones share their connections: one a node, kept and used again, made anew when it is lost,
 /// and given up when an answer does not come in time. Questions through one node follow one another.
+/// A connection is closed after two to four minutes without use.
 ///
 /// When a seed does not answer at once, the other seeds are connected to meanwhile, so that several silent ones cost the time of one. The
 /// [first question](Query::Cluster) gives a silent seed up after 2 s where another one answers.
@@ -46,15 +47,32 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// So long a failure counts that came before it was asked for.
 const REMEMBERED: Duration = Duration::from_secs(10);
 
+/// A connection is closed if it was not used for this long.
+const IDLE: Duration = Duration::from_secs(120);
+
 /// What there is of the way to a node.
 #[derive(Default)]
 struct Way {
     connection: Option<Connection>,
     /// Why the node could not be connected to while another one was waited for. Told once.
     failure: Option<(Instant, PortError)>,
+    /// It was not used since [`close_when_idle`] last ran.
+    is_idle: bool,
 }
 
 type Slot = tokio::sync::Mutex<Way>;
+
+async fn close_when_idle(slot: Weak<Slot>) {
+    loop {
+        tokio::time::sleep(IDLE).await;
+        let Some(slot) = slot.upgrade() else { return };
+        if let Ok(mut way) = slot.try_lock()
+            && std::mem::replace(&mut way.is_idle, true)
+        {
+            way.connection = None;
+        }
+    }
+}
 
 impl SqlSource {
     /// Begins with the SQL addresses of some nodes, in order of preference.
@@ -106,7 +124,12 @@ impl SqlSource {
 
     fn slot(&self, gateway: &Address) -> Arc<Slot> {
         let mut nodes = self.inner.nodes.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(nodes.entry(gateway.clone()).or_default())
+        let slot = nodes.entry(gateway.clone()).or_insert_with(|| {
+            let slot = Arc::default();
+            tokio::spawn(close_when_idle(Arc::downgrade(&slot)));
+            slot
+        });
+        Arc::clone(slot)
     }
 
     /// Sends a statement within the deadline.
@@ -183,6 +206,7 @@ impl SqlSource {
         let connector = &self.inner.connector;
         let slot = self.slot(gateway);
         let mut way = slot.lock().await;
+        way.is_idle = false;
         if let Some((at, error)) = way.failure.take()
             && at.elapsed() < REMEMBERED
         {

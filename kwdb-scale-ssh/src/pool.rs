@@ -1,7 +1,7 @@
-//! One connection a host, made when needed, shared, and made anew when it is gone.
+//! One connection a host, made when needed, shared, and made anew when it is gone, and closed when it is idle.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use kwdb_scale_core::ports::PortError;
@@ -23,6 +23,9 @@ const DIAL_PATIENCE: Duration = Duration::from_millis(500);
 const TURNED_AWAY_PAUSE: Duration = Duration::from_millis(100);
 /// Tries in all: 3.1 s of pauses.
 const TURNED_AWAY_TRIES: u32 = 6;
+
+/// A connection is closed if it was not used for this long.
+const IDLE: Duration = Duration::from_secs(120);
 
 /// The connections of a transport.
 #[derive(Debug)]
@@ -55,6 +58,21 @@ struct State {
     /// When the last attempt to connect failed, and why. Whoever asked while it went on gets the same answer: each of many
     /// would wait as long again for a host that does not answer, one after the other.
     failed: Option<(Instant, PortError)>,
+    /// It was not used since [`close_when_idle`] last ran.
+    is_idle: bool,
+}
+
+async fn close_when_idle(slot: Weak<Slot>) {
+    loop {
+        sleep(IDLE).await;
+        let Some(slot) = slot.upgrade() else { return };
+        if let Ok(mut state) = slot.state.try_lock()
+            && std::mem::replace(&mut state.is_idle, true)
+        {
+            // A running command, and a connection that jumps through this one, hold it too.
+            state.current.take_if(|connection| Arc::strong_count(connection) == 1);
+        }
+    }
 }
 
 impl Pool {
@@ -80,6 +98,7 @@ impl Pool {
             return Arc::clone(slot);
         }
         let slot = Arc::new(Slot::default());
+        tokio::spawn(close_when_idle(Arc::downgrade(&slot)));
         slots.push((key, Arc::clone(&slot)));
         slot
     }
@@ -89,6 +108,7 @@ impl Pool {
         let slot = self.slot(host);
         let asked = Instant::now();
         let mut state = slot.state.lock().await;
+        state.is_idle = false;
         if let Some(connection) = state.current.as_ref().filter(|c| c.is_usable()) {
             return Ok(Arc::clone(connection));
         }

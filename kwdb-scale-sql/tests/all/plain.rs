@@ -85,6 +85,20 @@ async fn answers_come_over_one_connection() {
 }
 
 #[tokio::test]
+async fn an_idle_connection_is_closed() {
+    let node = good().await;
+    let source = source(&node.address);
+    for (idle, connections) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
+        source.fetch(&node.address, &Query::Cluster).await.unwrap();
+        tokio::time::pause();
+        tokio::time::sleep(Duration::from_secs(idle)).await;
+        tokio::time::resume();
+        source.fetch(&node.address, &Query::Cluster).await.unwrap();
+        assert_eq!(node.connections(), connections);
+    }
+}
+
+#[tokio::test]
 async fn questions_through_one_node_share_its_connection() {
     let node = good().await;
     let source = source(&node.address);

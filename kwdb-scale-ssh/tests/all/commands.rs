@@ -26,6 +26,25 @@ fn read(path: &std::path::Path) -> Option<String> {
     std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
 }
 
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn an_idle_connection_is_closed() {
+    let Some(program) = installed() else { return };
+    let sshd = Sshd::start(&program, "");
+    // Keepalives would time out while the clock runs ahead of the server.
+    let mut limits = SshLimits::default();
+    limits.keepalive = Duration::from_secs(3600);
+    let ssh = SshTransport::with_limits([(n1(), sshd.host())], limits).unwrap();
+    for (idle, logins) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
+        sh(&ssh, "true").await;
+        tokio::time::pause();
+        tokio::time::sleep(Duration::from_secs(idle)).await;
+        tokio::time::resume();
+        sh(&ssh, "true").await;
+        assert_eq!(sshd.logins(), logins);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs sshd"]
 async fn many_commands_share_one_connection() {
