@@ -62,6 +62,7 @@
 //! | [`certificate`] | the fields of an X.509 certificate: issuer, names, expiry, fingerprint |
 //! | [`certs`] | issuing or copying certificates for a joining host, and installing them |
 //! | [`canonical`], [`schema`] | canonical JSON (equal values give equal bytes), and format compatibility |
+//! | [`hook`] | the moments of an operation at which its caller acts |
 //! | [`ports`] | the I/O traits that other crates implement |
 //!
 //! Modules import only from lower layers: `execute` → [`mod@plan`] → [`assess`] → [`observation`] → [`topology`]. The modules that run
@@ -85,6 +86,7 @@ pub mod fact;
 pub mod forecast;
 mod gone;
 pub mod health;
+pub mod hook;
 pub mod host_facts;
 mod hosts;
 pub mod installation;

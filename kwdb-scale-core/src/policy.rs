@@ -3,6 +3,8 @@
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
+use crate::version::{Capabilities, Version};
+
 /// Minimum number of remaining nodes. KWDB's manual requires "a minimum of 3 nodes", but the server does not enforce it.
 pub const MIN_MEMBERS: usize = 3;
 
@@ -35,6 +37,23 @@ pub(crate) const RATE_SETTINGS: [&str; 3] = [TIME_BUDGET, REBALANCE_RATE, RECOVE
 /// The settings that an observation reads in addition to [`SYNC_PERIOD`], [`READ_ONLY`], [`TIME_BUDGET`] and [`LOAD_BASED`].
 pub const SETTINGS: [&str; 6] =
     [TS_REBALANCE, TS_DEAD_REBALANCE, TIME_UNTIL_DEAD, REBALANCE_THRESHOLD, RECOVERY_RATE, REBALANCE_RATE];
+
+/// Returns `true` if one of the observed settings has its default value in this release of KWDB.
+pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
+    match name {
+        TS_REBALANCE | TS_DEAD_REBALANCE => value == "true",
+        READ_ONLY => value == "false",
+        TIME_UNTIL_DEAD => value == "30m0s",
+        SYNC_PERIOD => value == "0s",
+        TIME_BUDGET => value == "5m0s",
+        LOAD_BASED => ["leases and replicas", "2"].contains(&value),
+        REBALANCE_THRESHOLD => value == "0.05",
+        RECOVERY_RATE | REBALANCE_RATE => {
+            value == format!("{} MiB", Capabilities::of(version).snapshot_mib_per_s)
+        }
+        _ => false,
+    }
+}
 
 /// Default of [`Policy::stays_down`]: systemd starts a unit with `Restart=` again after 0.1 s unless told otherwise.
 const STAYS_DOWN: SignedDuration = SignedDuration::from_secs(5);

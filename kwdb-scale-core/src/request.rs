@@ -1,11 +1,12 @@
 //! Requests for a membership change: the goal, the inventory of hosts, and the options.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
+use crate::hook::Hook;
 pub use crate::rate::{Rate, RateError};
 use crate::topology::{Address, HostName, NodeId};
 
@@ -31,8 +32,8 @@ impl Request {
     /// Returns how many of `leaving` nodes leave at a time, at least one.
     pub fn at_a_time(&self, leaving: usize) -> usize {
         match self.options.batch {
-            // The mark of dead nodes is set in one call.
-            _ if self.operation.is_gone() => leaving.max(1),
+            // Dead nodes are marked in one call, and adopted nodes are marked already.
+            _ if self.operation.is_gone() || self.operation.takes_over() => leaving.max(1),
             None if self.operation.is_one_by_one() => 1,
             _ => self.options.at_a_time(leaving),
         }
@@ -111,13 +112,15 @@ pub enum Goal {
 }
 
 impl Goal {
-    /// Returns this goal with its options replaced by `options`. With default options, returns the plain goal. A scale-in drops
-    /// [`install`](ExtraOptions#structfield.install).
+    /// Returns this goal with its options replaced by `options`. With default options, returns the plain goal. Options that do not apply
+    /// to the goal are dropped.
     #[must_use]
     pub fn with(&self, mut options: ExtraOptions) -> Self {
         let goal = self.base().clone();
         let joins = !matches!(goal, Self::ScaleIn { .. } | Self::ScaleInGone { .. });
         options.install = options.install.filter(|_| joins);
+        options.take_over &= matches!(goal, Self::ScaleIn { .. });
+        options.unlisted_gone &= goal.members().is_some();
         if options == ExtraOptions::default() {
             goal
         } else {
@@ -144,6 +147,11 @@ impl Goal {
     /// Returns `true` if the caller confirms that the machines of the leaving nodes will not return.
     pub fn is_gone(&self) -> bool {
         matches!(self.base(), Self::ScaleInGone { .. } | Self::ReplaceGone { .. })
+    }
+
+    /// Returns `true` if the leaving nodes are marked already, and the operation adopts their mark.
+    pub fn takes_over(&self) -> bool {
+        matches!(self, Self::WithOptions { options, .. } if options.take_over)
     }
 
     /// Returns `true` if joins and removals alternate, instead of all nodes joining first.
@@ -219,6 +227,19 @@ impl From<&str> for NodeRef {
 impl From<String> for NodeRef {
     fn from(text: String) -> Self {
         Self::parse(&text)
+    }
+}
+
+/// Converts with [`NodeRef::parse`].
+impl From<&String> for NodeRef {
+    fn from(text: &String) -> Self {
+        Self::parse(text)
+    }
+}
+
+impl From<&HostName> for NodeRef {
+    fn from(host: &HostName) -> Self {
+        Self::Host(host.clone())
     }
 }
 
@@ -400,6 +421,16 @@ pub struct ExtraOptions {
     /// If set, KWDB's rate limits for copies have this value during the operation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<Rate>,
+    /// The hooks for which the plan has steps.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub hooks: BTreeSet<Hook>,
+    /// If `true`, a scale-in adopts the mark that its nodes already have. The caller confirms that no other run is working on them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub take_over: bool,
+    /// If `true`, the caller confirms that the machines of dead nodes that [`Goal::Reach`] does not list will not return. See
+    /// [`for_observation`](crate::assess::for_observation).
+    #[serde(skip_serializing_if = "is_default")]
+    pub unlisted_gone: bool,
 }
 
 /// Selects the member whose installation is copied to a bare host.

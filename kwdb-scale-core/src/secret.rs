@@ -1,5 +1,6 @@
 //! A text that must never be shown.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Deserialize;
@@ -31,6 +32,12 @@ impl fmt::Display for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("[redacted]")
     }
+}
+
+/// Formats environment variables without their values.
+#[doc(hidden)]
+pub fn redacted(env: &BTreeMap<String, String>) -> BTreeMap<&str, Secret> {
+    env.keys().map(|name| (name.as_str(), Secret::new(""))).collect()
 }
 
 #[cfg(test)]

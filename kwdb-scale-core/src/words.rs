@@ -57,6 +57,16 @@ pub fn parse_size(text: &str) -> Option<u64> {
     Some((number.parse::<f64>().ok()? * base.powi(power as i32)) as u64)
 }
 
+/// Returns the message of a caught panic.
+#[doc(hidden)]
+pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
+    panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no message")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

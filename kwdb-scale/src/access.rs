@@ -323,28 +323,23 @@ mod simulated {
     use kwdb_scale_core::execute::Ports;
     use kwdb_scale_core::policy::Policy;
     use kwdb_scale_core::ports::Journal;
-    use kwdb_scale_sim::memory::{MemLock, World};
+    use kwdb_scale_sim::memory::World;
 
     /// A cluster in memory.
     pub(crate) struct Simulated {
         pub(super) world: World,
         pub(super) policy: Policy,
-        lock: MemLock,
     }
 
     impl super::Access {
         pub(crate) fn simulated(world: &World) -> Self {
-            Self::Simulated(Box::new(Simulated {
-                world: world.clone(),
-                policy: Policy::default(),
-                lock: MemLock::default(),
-            }))
+            Self::Simulated(Box::new(Simulated { world: world.clone(), policy: Policy::default() }))
         }
     }
 
     impl Simulated {
         pub(super) fn ports(&self, journal: Arc<dyn Journal>) -> Ports {
-            Ports { journal, lock: Arc::new(self.lock.clone()), ..self.world.ports() }
+            Ports { journal, lock: Arc::new(self.world.lock()), ..self.world.ports() }
         }
     }
 }

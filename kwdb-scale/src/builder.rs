@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use kwdb_scale_core::assess::{Finding, catalogue};
 use kwdb_scale_core::execute::{JournalRecord, Ports, Record};
 use kwdb_scale_core::observation::Observation;
@@ -16,6 +17,7 @@ use kwdb_scale_sql::Secure;
 use crate::access::Access;
 use crate::cluster::{Cluster, Extras, Inner};
 use crate::error::Error;
+use crate::hooks::{Hooks, Runner};
 use crate::operation::Last;
 use crate::spec::{self, ClusterSpec, Resolved, Source, SpecError};
 use crate::transport::Hosts;
@@ -54,8 +56,8 @@ impl Cluster {
         ClusterBuilder::new(spec)
     }
 
-    /// Creates a simulated in-memory cluster for testing your service. Its time is virtual, so a whole scale-in takes milliseconds. Another
-    /// call with the same world finds the same journals, as a restarted service would.
+    /// Creates a simulated in-memory cluster for testing your service. Its time is virtual, so a whole scale-in takes milliseconds. All
+    /// clusters of a world share its journals and its lock, as the replicas of a service would.
     ///
     /// ```
     /// use kwdb_scale::sim::World;
@@ -76,6 +78,14 @@ impl Cluster {
             extras: Extras::default(),
             last: Last::default(),
         }))
+    }
+
+    /// Ends the running operation as a crash of your service would: at once, and without a record. For tests.
+    #[cfg(feature = "sim")]
+    pub async fn simulate_crash(&self) {
+        if let Some(operation) = self.0.last.running() {
+            operation.abort().await;
+        }
     }
 }
 
@@ -180,7 +190,30 @@ impl ClusterBuilder {
         mut self,
         check: impl Fn(&Observation, &Request) -> Vec<Finding> + Send + Sync + 'static,
     ) -> Self {
-        self.extras.checks.push(Arc::new(check));
+        self.extras.checks.push(Arc::new(move |observation, request| {
+            std::future::ready(check(observation, request)).boxed()
+        }));
+        self
+    }
+
+    /// Like [`check`](Self::check), for a check that has to ask another service. The change is refused if the check takes longer than
+    /// `observe_deadline`.
+    ///
+    /// The future cannot borrow the arguments, so copy what it needs first.
+    pub fn check_async<F>(
+        mut self,
+        check: impl Fn(&Observation, &Request) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Vec<Finding>> + Send + 'static,
+    {
+        self.extras.checks.push(Arc::new(move |observation, request| check(observation, request).boxed()));
+        self
+    }
+
+    /// Sets the hooks that run when nodes join and leave. The configuration must then have no `[hooks]`.
+    pub fn hooks(mut self, hooks: Arc<dyn Hooks>) -> Self {
+        self.extras.hooks = Some(Runner::new(hooks));
         self
     }
 
@@ -195,7 +228,7 @@ impl ClusterBuilder {
     ///
     /// # Errors
     /// Returns [`Error::Spec`] if the configuration is invalid.
-    pub async fn build(self) -> Result<Cluster, Error> {
+    pub async fn build(mut self) -> Result<Cluster, Error> {
         self.extras.refuse.iter().try_for_each(|name| is_check(name))?;
         #[cfg(feature = "sim")]
         if let Some(world) = &self.world {
@@ -208,6 +241,13 @@ impl ClusterBuilder {
             })));
         }
         let resolved = self.resolve()?;
+        if let Some(commands) = resolved.hooks.clone()
+            && self.extras.hooks.replace(Runner::new(Arc::new(commands))).is_some()
+        {
+            return Err(Error::Spec(resolved.error(
+                "[hooks]: the program has hooks of its own (ClusterBuilder::hooks); remove one of the two",
+            )));
+        }
         let journals =
             self.journals.unwrap_or_else(|| Arc::new(FileJournals::in_dir(resolved.journal.clone())));
         let last = last_members(&*journals).await;

@@ -2,7 +2,7 @@
 
 use kwdb_scale_core::request::{ExtraOptions, Goal, Install, NodeRef, Options, Rate, Streams};
 use kwdb_scale_core::topology::HostName;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// A requested membership change. Nodes are identified by host name or by id.
 ///
@@ -15,10 +15,11 @@ use serde::Serialize;
 /// assert_ne!(swap, bury);
 /// # let _ = grow;
 /// ```
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[must_use]
 pub struct Change {
     pub(crate) goal: Goal,
+    #[serde(default)]
     pub(crate) options: Options,
 }
 
@@ -45,14 +46,16 @@ impl Change {
         Goal::Replace { nodes: all(nodes), hosts: all(hosts) }.into()
     }
 
-    /// Adds and removes nodes until the members are exactly the nodes on these hosts. The plan is empty if they already are.
+    /// Adds and removes nodes until the members are exactly the nodes on these hosts. The plan is empty if they already are, and
+    /// is refused if one of them is down.
     pub fn members<H: Into<HostName>>(hosts: impl IntoIterator<Item = H>) -> Self {
         Goal::Reach { members: all(hosts) }.into()
     }
 
     /// Confirms that the machines of the removed nodes will never return, which allows dead nodes to be removed.
     ///
-    /// Has no effect on a change that names no node to remove.
+    /// With [`members`](Self::members), this applies to the dead nodes that are not listed. If there are any, the plan adds the missing hosts
+    /// and removes only those nodes; plan again afterwards to remove live ones. Has no effect on [`add`](Self::add).
     pub fn gone(mut self) -> Self {
         let goal = match self.goal.base().clone() {
             Goal::ScaleIn { nodes } => Goal::ScaleInGone { nodes },
@@ -61,8 +64,20 @@ impl Change {
             }
             other => other,
         };
-        self.goal = goal.with(self.goal.extra_options());
+        let mut options = self.goal.extra_options();
+        options.unlisted_gone = true;
+        self.goal = goal.with(options);
         self
+    }
+
+    /// Adopts the mark of nodes that are already being decommissioned, and finishes their removal. Applies only to [`remove`](Self::remove).
+    ///
+    /// With this the caller confirms that no other run is still working on these nodes: the lock cannot see other machines. An undo leaves
+    /// the adopted mark in place.
+    pub fn take_over(self) -> Self {
+        let mut options = self.goal.extra_options();
+        options.take_over = true;
+        self.extra_options(options)
     }
 
     /// Alternates between adding a node and removing one, so that one spare machine is enough to replace all nodes.

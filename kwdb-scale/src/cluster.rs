@@ -1,16 +1,19 @@
 //! The handle of a cluster: observing and planning.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale_core::assess::{Assessment, Finding, Severity, assess_with, resolve};
+use futures_util::future::BoxFuture;
+use kwdb_scale_core::assess::{Assessment, Finding, Severity, assess_with, for_observation, resolve};
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::{ObserveOptions, Ports, observe, observe_details};
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan as CorePlan, check as check_plan, gateways, plan_assessed};
@@ -24,6 +27,7 @@ use crate::access::{Access, no_journal};
 use crate::change::Change;
 use crate::cure::Cure;
 use crate::error::{Error, Refusal};
+use crate::hooks::Runner;
 use crate::operation::Last;
 use crate::plan::Plan;
 use crate::text;
@@ -32,7 +36,7 @@ use crate::text;
 pub(crate) const OPTIONAL: Duration = Duration::from_secs(5);
 
 type WrapPorts = Arc<dyn Fn(Ports) -> Ports + Send + Sync>;
-type Check = Arc<dyn Fn(&Observation, &Request) -> Vec<Finding> + Send + Sync>;
+type Check = Arc<dyn Fn(&Observation, &Request) -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
 
 /// What the caller has added.
 #[derive(Clone, Default)]
@@ -41,6 +45,7 @@ pub(crate) struct Extras {
     pub(crate) checks: Vec<Check>,
     /// Checks whose warnings refuse.
     pub(crate) refuse: Vec<String>,
+    pub(crate) hooks: Option<Runner>,
 }
 
 /// A handle of a KWDB cluster, used to observe it, plan changes, and start or resume operations.
@@ -208,7 +213,7 @@ impl Cluster {
     /// Returns [`Error::Refused`] with all reasons and their cures.
     pub async fn plan(&self, change: impl Into<Change>) -> Result<Plan, Error> {
         let request = self.request(change)?;
-        let observation = self.look(Some(&request)).await?;
+        let observation = self.observe_for(&request).await?;
         self.plan_for(&observation, &request).await
     }
 
@@ -233,11 +238,18 @@ impl Cluster {
     /// Returns [`Error::Spec`] if certificates are requested but the configuration does not allow making them.
     pub fn request(&self, change: impl Into<Change>) -> Result<Request, Error> {
         let Change { goal, options } = change.into();
-        let request = Request { operation: goal, inventory: self.inventory(), options };
+        let mut extra = goal.extra_options();
+        extra.hooks = self.hooks();
+        let request = Request { operation: goal.with(extra), inventory: self.inventory(), options };
         if !request.options.certificates.is_present() {
             self.0.access.may_certify(request.operation.joining())?;
         }
         Ok(request)
+    }
+
+    /// Returns the hooks that are configured.
+    pub(crate) fn hooks(&self) -> BTreeSet<Hook> {
+        self.0.extras.hooks.as_ref().map(Runner::configured).unwrap_or_default()
     }
 
     /// Observes the cluster for a request, including the hosts that will join and the means of decommissioning.
@@ -247,7 +259,11 @@ impl Cluster {
     /// # Errors
     /// See [`observe`](Self::observe).
     pub async fn observe_for(&self, request: &Request) -> Result<Observation, Error> {
-        self.look(Some(request)).await
+        if !request.operation.extra_options().unlisted_gone {
+            return self.look(Some(request)).await;
+        }
+        // A repair needs other facts.
+        self.look(Some(&for_observation(request, &self.observe().await?))).await
     }
 
     /// Reads the facts that an observation has no fields for. A query that fails gives an unknown fact.
@@ -282,6 +298,7 @@ impl Cluster {
         request: &Request,
         assessment: &Assessment,
     ) -> Result<Plan, Error> {
+        let request = &*for_observation(request, observation);
         match plan_assessed(observation, assessment.clone(), request, self.policy()) {
             Ok(plan) => sound(&plan, Some(observation)).map(|()| Plan(plan)),
             Err(refusal) => {
@@ -293,6 +310,7 @@ impl Cluster {
 
     /// Runs all checks for a request, including your [custom checks](crate::ClusterBuilder::check).
     pub async fn assess_for(&self, observation: &Observation, request: &Request) -> Assessment {
+        let request = &*for_observation(request, observation);
         let mut details = self.details(observation).await;
         let mut assessment = assess_with(observation, &details, request, self.policy());
         if !assessment.refused() {
@@ -301,15 +319,28 @@ impl Cluster {
                 assessment = assess_with(observation, &details, request, self.policy());
             }
         }
-        assessment.findings.extend(self.findings(observation, request));
+        assessment.findings.extend(self.findings(observation, request).await);
         self.refuse_warnings(&mut assessment.findings);
         assessment.findings.sort_by_key(|finding| Reverse(finding.severity));
         assessment
     }
 
-    /// What the checks of the caller find.
-    pub(crate) fn findings(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
-        self.0.extras.checks.iter().flat_map(|check| check(observation, request)).collect()
+    /// Runs the caller's checks.
+    pub(crate) async fn findings(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
+        let (mut findings, deadline) = (Vec::new(), self.0.access.observe_deadline());
+        let late = || {
+            vec![Finding::new(
+                "custom-check",
+                Severity::Refuse,
+                format!("a check of this program did not finish within {deadline:?}"),
+            )]
+        };
+        for check in &self.0.extras.checks {
+            findings.extend(
+                tokio::time::timeout(deadline, check(observation, request)).await.unwrap_or_else(|_| late()),
+            );
+        }
+        findings
     }
 
     pub(crate) fn refuse_warnings(&self, findings: &mut [Finding]) {

@@ -192,16 +192,8 @@ impl fmt::Debug for Error {
     }
 }
 
-impl std::error::Error for Error {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        // Their whole chain is in the text already, so only what a caller may want to look at is given.
-        match self {
-            Self::Spec(error) => Some(error),
-            Self::Unreadable(error) | Self::Busy(error) | Self::Port { error, .. } => Some(error),
-            _ => None,
-        }
-    }
-}
+/// Has no `source`: `Display` already includes the causes, and the variants hold them.
+impl std::error::Error for Error {}
 
 impl From<SpecError> for Error {
     fn from(error: SpecError) -> Self {

@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{End, Progress, WaitReason};
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::words::{about, size};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -47,7 +47,13 @@ pub struct Snapshot {
     /// The uncompressed bytes left to move, and their number at the start of this run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<(u64, u64)>,
-    /// The estimated time until they have moved, if known.
+    /// The number of ranges on new nodes, and their number once the spread is even.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<(u64, u64)>,
+    /// The time at which a step last ended or data last moved, or else the start of this run. `None` if an older release runs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_progress: Option<Timestamp>,
+    /// The estimated time until the replicas have moved, if known.
     pub eta: Option<SignedDuration>,
     /// A description of the current wait.
     pub waiting_for: Option<String>,
@@ -75,6 +81,8 @@ impl Snapshot {
             doing: None,
             replicas: None,
             bytes: None,
+            spread: None,
+            last_progress: Some(since),
             eta: None,
             waiting_for: None,
             wait_reason: None,
@@ -88,9 +96,19 @@ impl Snapshot {
     }
 
     pub(crate) fn take(&mut self, at: Timestamp, progress: &Progress) {
+        let has_advanced = match progress {
+            Progress::StepDone { .. } => true,
+            Progress::Replicas { left, .. } => self.replicas.is_some_and(|(before, _)| *left < before),
+            Progress::Spread { ranges, .. } => self.spread.is_some_and(|(before, _)| *ranges > before),
+            _ => false,
+        };
+        if has_advanced {
+            self.last_progress = Some(at);
+        }
         match progress {
+            Progress::Spread { ranges, of } => self.spread = Some((*ranges, *of)),
             Progress::StepStarted { step, of, what } => {
-                (self.step, self.of, self.bytes) = (*step, *of, None);
+                (self.step, self.of, self.bytes, self.spread) = (*step, *of, None, None);
                 (self.doing, self.replicas, self.eta, self.waiting_for) =
                     (Some(what.clone()), None, None, None);
             }
@@ -194,6 +212,13 @@ impl Event {
     }
 }
 
+/// Writes [`to_json`](Event::to_json).
+impl Serialize for Event {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_json().serialize(serializer)
+    }
+}
+
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -252,6 +277,8 @@ mod tests {
             doing: Some("wait until n5 holds no data".to_owned()),
             replicas: None,
             bytes: None,
+            spread: None,
+            last_progress: None,
             eta: None,
             waiting_for: None,
             wait_reason: None,

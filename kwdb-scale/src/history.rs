@@ -10,7 +10,7 @@ use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::text;
 
@@ -18,10 +18,11 @@ use crate::text;
 const LONGEST_NAME: usize = 64;
 
 /// The reason why an operation has not ended.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Why {
-    /// Its process exited or was killed. Resume it.
+    /// Its process [shut down](crate::Operation::shutdown), exited or was killed. Resume it.
     Interrupted,
     /// A person asked it to stop, and decides when it continues.
     Paused,
@@ -45,6 +46,7 @@ impl Why {
             None if ledger.cancel == Some(Cancel::Leave) => Some(Self::Paused),
             None => Some(Self::Interrupted),
             Some(End::Stopped(stopped)) if stopped.reason == StopReason::Cancelled => Some(Self::Paused),
+            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Shutdown => Some(Self::Interrupted),
             Some(End::Stopped(stopped)) if !stopped.reason.is_final() => Some(Self::Stopped(stopped.reason)),
             Some(_) => None,
         }
@@ -276,6 +278,18 @@ fn times(ledger: &Ledger, records: &[JournalRecord]) -> (SignedDuration, Vec<Pas
     (ran, steps)
 }
 
+/// Writes a summary: `id`, `plan`, `goal`, `by`, `began`, `resumed`, `ended`, `seconds`, `steps_done`, `steps`, `why` and `end`.
+impl Serialize for Past {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Ledger { plan, cursor, ended, .. } = &self.ledger;
+        let summary = serde_json::json!({
+            "id": self.id, "plan": plan.id, "goal": self.goal(), "by": self.by(), "began": self.began, "resumed": self.resumed,
+            "ended": self.ended(), "seconds": self.ran.as_secs(), "steps_done": cursor, "steps": plan.steps.len(), "why": self.why(), "end": ended,
+        });
+        summary.serialize(serializer)
+    }
+}
+
 /// Its id and one line: the whole is in [`ledger`](Past::ledger).
 impl fmt::Debug for Past {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -396,6 +410,13 @@ impl History {
             }
         }
         Ok(None)
+    }
+
+    /// Returns the operation to look at first, apart from a running one: the newest if it is unfinished, and otherwise the one that ended
+    /// last.
+    pub fn last(&self) -> Option<&Past> {
+        let unfinished = self.newest_unfinished().ok().flatten().filter(|past| !past.is_running);
+        unfinished.or_else(|| self.operations().filter(|past| !past.is_running).max_by_key(|past| past.last))
     }
 
     /// Returns all unfinished operations, newest first. An operation counts as finished if a newer one has carried out the same plan.

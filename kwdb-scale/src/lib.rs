@@ -36,27 +36,47 @@
 //! The [options](Change::options) of a [`Change`] control the handling of a removed node's data on a host that rejoins, the source of
 //! certificates, and the pace at which replicas move. A plan that clears data starts only after a person [approves](Plan::approve) it.
 //!
+//! # In a long-running service
+//!
+//! * [`Hooks`] run when a node has joined, before it is stopped, and after it is removed. Use them to update a load balancer.
+//! * [`Change::members`] plans whatever is needed to reach a list of hosts, so a reconcile loop can call it repeatedly.
+//! * [`Cluster::status`] returns the nodes, the health of the ranges and the operations. It is `Serialize`. Alert when
+//!   [`Status::last_progress`] is long ago.
+//! * Call [`Cluster::shutdown`] before the process exits, and resume what is [`Why::Interrupted`] at the next start.
+//!
+//! The example `reconcile` in the repository puts these together.
+//!
 //! # Customization
 //!
 //! | to supply | use |
 //! |---|---|
 //! | credentials in memory | [`ClusterBuilder::credentials`] |
-//! | an agent on the hosts, or Kubernetes | [`ClusterBuilder::transport`] |
+//! | another way than SSH to run shell scripts on hosts | [`ClusterBuilder::transport`] |
+//! | an agent or Kubernetes that starts and stops nodes | a [`NodeLifecycle`](core::ports::NodeLifecycle) in [`ClusterBuilder::ports`] |
 //! | a database for journals | [`ClusterBuilder::journals`] |
 //! | a lock shared by several machines, or an audit log around any port | [`ClusterBuilder::ports`] |
-//! | a custom rule | [`ClusterBuilder::check`], [`ClusterBuilder::refuse`] |
+//! | a custom rule | [`ClusterBuilder::check`], [`ClusterBuilder::check_async`], [`ClusterBuilder::refuse`] |
 //!
-//! The ports are the traits in [`core::ports`].
+//! The ports are the traits in [`core::ports`]. A wrapper around a `NodeLifecycle` should implement
+//! [`wrapped`](core::ports::NodeLifecycle::wrapped), which forwards all provided methods.
+//!
+//! # Tracing
+//!
+//! An operation runs in a [`tracing`] span named `operation`, which is a child of the span that started it. Each of its steps has a span
+//! named `step`. The start and the end are logged at INFO; progress, queries and the names of commands at DEBUG.
 //!
 //! # Testing your service
 //!
 //! With the `sim` feature, `Cluster::simulated` creates an in-memory cluster on a virtual clock. A whole scale-in takes milliseconds and
-//! needs no server.
+//! needs no server. `World::kill` and `World::restart` act on nodes, and `Cluster::simulate_crash` on your service.
 //!
 //! ```toml
 //! [dev-dependencies]
 //! kwdb-scale = { version = "0.1", features = ["sim"] }
 //! ```
+//!
+//! The `mock` feature of `kwdb-scale-core` has `mockall` mocks of the ports. To test a port of your own, run the suites in
+//! `kwdb_scale_sim::contract` against it.
 //!
 //! # Features
 //!
@@ -77,6 +97,7 @@ mod error;
 mod event;
 mod forecast;
 mod history;
+mod hooks;
 mod legacy;
 mod live;
 mod operation;
@@ -85,13 +106,16 @@ mod patience;
 mod plan;
 mod run;
 mod spec;
+mod status;
 mod suspend;
 mod text;
 mod transport;
 mod trial;
 
 pub use kwdb_scale_core as core;
-/// Simulated clusters in memory, on a virtual clock.
+/// Simulated clusters in memory, on a virtual clock. Start with [`World`](sim::World).
+///
+/// The crate `kwdb-scale-sim` also has the model behind it, labs of real processes, and contract tests for ports.
 #[cfg(feature = "sim")]
 pub mod sim {
     pub use kwdb_scale_sim::memory::*;
@@ -107,14 +131,23 @@ pub use draft::Draft;
 pub use error::{Error, Refusal};
 pub use event::{Event, Events, Snapshot};
 pub use history::{Damaged, History, Overlap, Past, PastStep, Resumption, Why};
+pub use hooks::{HookResult, Hooks};
+pub use kwdb_scale_core::assess::{Finding, Severity};
+pub use kwdb_scale_core::execute::{End, Progress, StopReason};
 pub use kwdb_scale_core::forecast::Forecast;
-pub use kwdb_scale_core::request::{Install, Rate, Streams};
+pub use kwdb_scale_core::hook::{Hook, HookNode};
+pub use kwdb_scale_core::ports::async_trait;
+pub use kwdb_scale_core::request::{
+    Certificates, Finish, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution, Streams,
+};
+pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 pub use kwdb_scale_core::words::in_words;
 pub use operation::{Operation, Proof, Stopped};
 pub use outlook::{Obstacle, Outlook};
 pub use plan::{Plan, Start};
 pub use run::{Leftover, Unfinished};
 pub use spec::{
-    AccessSpec, CertificatesSpec, ClusterSpec, Control, HostSpec, Method, OwnerKind, SpecError, SqlSpec,
-    SshSpec, Sudo, Transport,
+    AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
+    SqlSpec, SshSpec, Sudo, Transport,
 };
+pub use status::{NodeStatus, RangeStatus, Status, Unwatched};

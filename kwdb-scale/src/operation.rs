@@ -16,6 +16,7 @@ use kwdb_scale_core::ports::{Clock, Means};
 use serde_json::{Value, json};
 use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::task::JoinHandle;
+use tracing::Instrument as _;
 
 use crate::cluster::{Cluster, OPTIONAL};
 use crate::cure::Cure;
@@ -61,6 +62,8 @@ impl fmt::Display for Proof {
 }
 
 /// An operation that did not reach its end state.
+///
+/// `Display` prints the reason and what a person must do on one line. The details are in [`evidence`](Self::evidence).
 #[derive(Clone)]
 pub struct Stopped {
     id: String,
@@ -89,6 +92,19 @@ impl Stopped {
         }
     }
 
+    /// Returns the facts behind the stop and what the operation has changed, one per line. After an undo, returns what was restored.
+    pub fn evidence(&self) -> &[String] {
+        match &self.end {
+            End::Stopped(stopped) => &stopped.evidence,
+            End::Done(lines) | End::Undone(lines) => lines,
+        }
+    }
+
+    /// Returns the error that kept an undo from beginning.
+    pub fn error(&self) -> Option<&Error> {
+        self.cause.as_deref()
+    }
+
     /// Returns the possible actions. If a person has to act before the operation can continue, that comes first.
     pub fn cures(&self) -> Vec<Cure> {
         self.cause.as_ref().map_or_else(|| self.outlook.cures.clone(), |cause| cause.cures())
@@ -110,6 +126,7 @@ impl fmt::Display for Stopped {
         match (&self.cause, &self.end) {
             (Some(cause), _) => write!(f, "the undo did not begin: {cause}"),
             (None, End::Done(_)) => f.write_str("the operation was done before it could be undone"),
+            (None, End::Stopped(stopped)) => CoreStopped { evidence: Vec::new(), ..stopped.clone() }.fmt(f),
             (None, end) => fmt::Display::fmt(end, f),
         }
     }
@@ -122,11 +139,7 @@ impl fmt::Debug for Stopped {
     }
 }
 
-impl std::error::Error for Stopped {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.cause.as_deref().map(|cause| cause as _)
-    }
-}
+impl std::error::Error for Stopped {}
 
 struct Live {
     snapshot: Snapshot,
@@ -153,13 +166,15 @@ struct Shared {
     means: Option<Means>,
     ended: watch::Receiver<Option<End>>,
     outlook: OnceCell<Arc<Outlook>>,
+    task: Mutex<Option<JoinHandle<()>>>,
     /// It was taken up to be undone.
     is_undo: bool,
 }
 
 /// A handle of an operation that runs as a task. Clones refer to the same operation, and dropping them does not stop it.
 ///
-/// If the process exits, the operation is interrupted, and [`Cluster::unfinished`](crate::Cluster::unfinished) lists it at the next start.
+/// Call [`shutdown`](Self::shutdown) before your process exits. [`Cluster::unfinished`](crate::Cluster::unfinished) lists the operation at
+/// the next start, and does so after a crash too.
 #[derive(Clone)]
 pub struct Operation(Arc<Shared>);
 
@@ -240,7 +255,8 @@ impl Operation {
             undoing: is_undo,
             ..Snapshot::new(id, &ledger.plan, began, clock.now())
         };
-        tracing::info!(operation = %snapshot.id, goal = %snapshot.goal, by = snapshot.by, %began, "an operation runs");
+        let span = tracing::info_span!("operation", id = %snapshot.id, cluster = cluster.label());
+        tracing::info!(parent: &span, operation = %snapshot.id, goal = %snapshot.goal, by = snapshot.by, %began, "an operation runs");
         let mut recorder = None;
         let recording = cluster.journal_directory().map(|directory| {
             let (sender, events) = mpsc::unbounded_channel();
@@ -262,10 +278,24 @@ impl Operation {
             means,
             ended,
             outlook: OnceCell::new(),
+            task: Mutex::default(),
             is_undo,
         });
-        tokio::spawn(drive(operation, clock, shared.clone(), end, notes, recording));
+        let task =
+            tokio::spawn(drive(operation, clock, shared.clone(), end, notes, recording).instrument(span));
+        *shared.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
         Self(shared)
+    }
+
+    /// Aborts the task, and waits until it has released the lock.
+    #[cfg(feature = "sim")]
+    pub(crate) async fn abort(&self) {
+        let task = self.0.task.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(task) = task {
+            task.abort();
+            let _ = task.await;
+        }
+        self.0.live().listeners.clear();
     }
 
     /// One that has nothing to do, and is done.
@@ -290,6 +320,7 @@ impl Operation {
             means: None,
             ended,
             outlook: OnceCell::new(),
+            task: Mutex::default(),
             is_undo: false,
         }))
     }
@@ -348,13 +379,26 @@ impl Operation {
     /// The stop waits for the current action, and for ranges that are dropping replicas. A second call stops at once.
     ///
     /// Use this when a person asks for a pause. [`Cluster::unfinished`](crate::Cluster::unfinished) then reports
-    /// [`Why::Paused`](crate::Why::Paused), so that a restarted service knows not to resume it. A service that merely shuts down need not
-    /// call this; its operation becomes [`Why::Interrupted`](crate::Why::Interrupted).
+    /// [`Why::Paused`](crate::Why::Paused), so that a restarted service knows not to resume it. A service that exits calls
+    /// [`shutdown`](Self::shutdown) instead.
     ///
     /// # Errors
     /// Returns [`Stopped`] unless the operation completed first.
     pub async fn stop(&self) -> Result<Proof, Stopped> {
         self.0.canceller.cancel(Cancel::Leave);
+        self.wait().await
+    }
+
+    /// Stops the operation at the same safe point as [`stop`](Self::stop), so that your process can exit. The operation becomes
+    /// [`Why::Interrupted`](crate::Why::Interrupted), which a service resumes at its next start.
+    ///
+    /// Exiting without this loses no record, but it leaves ranges unguarded while they drop replicas. A running hook is cancelled, and is
+    /// repeated when the operation is resumed.
+    ///
+    /// # Errors
+    /// Returns [`Stopped`] with [`StopReason::Shutdown`] unless the operation ended first.
+    pub async fn shutdown(&self) -> Result<Proof, Stopped> {
+        self.0.canceller.shutdown();
         self.wait().await
     }
 
@@ -435,7 +479,11 @@ impl Operation {
             let history = tokio::time::timeout(OPTIONAL, cluster.history_of(&ledger.plan.cluster_id)).await;
             let history = history.ok().and_then(Result::ok).unwrap_or_default();
             // A pause before any mark depends on nothing in the cluster.
-            let depends = why.is_some_and(|why| why != Why::Paused || !ledger.marked.is_empty());
+            let depends = why.is_some_and(|why| {
+                !matches!(why, Why::Paused | Why::Interrupted) || !ledger.marked.is_empty()
+            });
+            // The port would probably panic again.
+            let depends = depends && why != Some(Why::Stopped(StopReason::Panicked));
             let observation = if depends { cluster.observe_briefly().await } else { None };
             Arc::new(history.outlook_of(&id, &ledger, why, observation.as_ref()))
         });

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
@@ -26,6 +27,9 @@ use crate::live::Reader;
 use crate::operation::{Operation, Run};
 use crate::plan::Start;
 
+/// The deadline for the hooks of an operation that is undone before a repair.
+const HOOKS_BEFORE_A_REPAIR: Duration = Duration::from_secs(5);
+
 impl Cluster {
     /// Starts a plan as a task. An empty plan completes immediately.
     ///
@@ -36,6 +40,7 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Busy`] while another operation runs, [`Error::Consent`], [`Error::Unfinished`] or [`Error::OtherCluster`]. Returns
     /// [`Error::Refused`] if a check of the configuration or a [custom check](crate::ClusterBuilder::check) refuses; both run again here.
+    /// A plan is also refused if it was made with other [hooks](crate::Hooks) than are configured now.
     pub async fn start(&self, order: impl Into<Start>) -> Result<Operation, Error> {
         let order = order.into();
         if order.plan.is_empty() {
@@ -54,10 +59,11 @@ impl Cluster {
         let journal = self.journal(&id).await?;
         let ports = self.acting(&plan.gateways, journal).await?;
         let (clock, means) = (ports.clock.clone(), ports.control.means());
-        let operation = match CoreOperation::begin_with_consent(plan, ports, consent.as_deref()).await {
-            Ok(operation) => operation,
-            Err(e) => return Err(self.of_execution(e)),
-        };
+        let operation = CoreOperation::begin_with_consent(plan, ports, consent.as_deref()).await;
+        let mut operation = operation.map_err(|e| self.of_execution(e))?;
+        if let Some(hooks) = self.0.extras.hooks.clone() {
+            operation.set_hooks(Arc::new(hooks));
+        }
         let run = Run { id, operation, clock, means, began, by, notes, undo: false };
         Ok(self.run(run))
     }
@@ -84,6 +90,7 @@ impl Cluster {
         if let Some(wanted) = plan.consent().filter(|wanted| consent.as_ref() != Some(wanted)) {
             return Err(Error::Consent { plan: plan.id.clone(), wanted });
         }
+        self.must_have_hooks(&plan.request)?;
         let certified = plan.steps.iter().filter_map(|step| match step {
             Step::Certify { host, .. } => Some(host),
             _ => None,
@@ -102,6 +109,22 @@ impl Cluster {
         Ok(left.iter().map(ToString::to_string).collect())
     }
 
+    /// Refuses a plan that was made with other hooks.
+    fn must_have_hooks(&self, request: &Request) -> Result<(), Error> {
+        let (planned, configured) = (request.operation.extra_options().hooks, self.hooks());
+        if planned == configured {
+            return Ok(());
+        }
+        let [planned, configured] = [planned, configured].map(|hooks| match hooks.is_empty() {
+            true => "none".to_owned(),
+            false => hooks.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+        });
+        let message = format!("the plan's hooks ({planned}) differ from the configured ones ({configured})");
+        let cure = "make the plan again, or configure its hooks";
+        let finding = Finding::new("hooks", Severity::Refuse, message).cure(cure);
+        Err(Error::Refused(Refusal::new(vec![finding], |_| vec![Cure::Person(cure.to_owned())])))
+    }
+
     /// Repeats the checks that the preflight cannot run: the caller's own and, with `configuration`, those of the configuration.
     async fn check_again(
         &self,
@@ -112,7 +135,7 @@ impl Cluster {
         let (observation, mut findings) =
             if !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty() {
                 let observation = self.look(Some(request)).await?;
-                let findings = [planned.to_vec(), self.findings(&observation, request)].concat();
+                let findings = [planned.to_vec(), self.findings(&observation, request).await].concat();
                 (observation, findings)
             } else if configuration
                 && self.0.access.real().is_some()
@@ -344,6 +367,22 @@ impl Cluster {
         self.take_up(past, TakeUp::Resume).await
     }
 
+    /// Like [`resume`](Self::resume), and records the initiator, such as a user of your service.
+    ///
+    /// # Errors
+    /// See [`resume`](Self::resume).
+    pub async fn resume_by(&self, past: &Past, by: impl Into<String>) -> Result<Operation, Error> {
+        self.take_up_by(past, TakeUp::Resume, by.into()).await
+    }
+
+    /// Calls [`Operation::shutdown`] on the operation that this handle or one of its clones runs. Returns at once if there is none.
+    pub async fn shutdown(&self) {
+        if let Some(operation) = self.0.last.running() {
+            // The journal has the result.
+            let _ = operation.shutdown().await;
+        }
+    }
+
     /// Like [`resume`](Self::resume), but enabled streams no longer stop the operation. Their targets will miss rows.
     ///
     /// # Errors
@@ -353,6 +392,10 @@ impl Cluster {
     }
 
     pub(crate) async fn take_up(&self, past: &Past, how: TakeUp) -> Result<Operation, Error> {
+        self.take_up_by(past, how, operator()).await
+    }
+
+    async fn take_up_by(&self, past: &Past, how: TakeUp, by: String) -> Result<Operation, Error> {
         let ledger = past.ledger();
         self.must_be(&ledger.plan.cluster_id).await?;
         if let (Some(Why::Suspended), TakeUp::Resume | TakeUp::IgnoreStreams, Some(request)) =
@@ -363,10 +406,16 @@ impl Cluster {
         let journal = self.journal(past.id()).await?;
         let ports = self.acting(&ledger.gateways, journal).await?;
         let (clock, means) = (ports.clock.clone(), ports.control.means());
-        let by = operator();
         let seen = Some(past.last_seen()).filter(|seen| *seen > past.last_record());
         let operation = CoreOperation::resume_by(ports, history::name(&by), seen).await;
         let mut operation = operation.map_err(|e| self.of_execution(e))?;
+        if let Some(hooks) = self.0.extras.hooks.clone() {
+            operation.set_hooks(Arc::new(if how == TakeUp::GiveWay {
+                hooks.within(HOOKS_BEFORE_A_REPAIR)
+            } else {
+                hooks
+            }));
+        }
         match how {
             TakeUp::IgnoreStreams => operation.ignore_streams(),
             TakeUp::Suspend => operation.canceller().suspend_at(Timestamp::MIN),
@@ -595,6 +644,14 @@ impl Unfinished {
     /// See [`Cluster::resume`].
     pub async fn resume(self) -> Result<Operation, Error> {
         self.cluster.resume(&self.past).await
+    }
+
+    /// Like [`resume`](Self::resume), and records the initiator.
+    ///
+    /// # Errors
+    /// See [`Cluster::resume`].
+    pub async fn resume_by(self, by: impl Into<String>) -> Result<Operation, Error> {
+        self.cluster.resume_by(&self.past, by).await
     }
 
     /// Undoes it as a task. [`Operation::wait`] reports what was restored.

@@ -2,15 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use jiff::SignedDuration;
-use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
-use kwdb_scale_core::observation::{HostMap, Node, Observation};
-use kwdb_scale_core::policy::{self, MIN_MEMBERS};
-use kwdb_scale_core::request::Inventory;
-use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, RangeId, StoreId};
-use kwdb_scale_core::version::{Capabilities, Version};
-use serde::Serialize;
+use kwdb_scale::{NodeStatus, Status};
+use kwdb_scale_core::policy::{MIN_MEMBERS, is_default};
+use kwdb_scale_core::topology::{NodeClass, NodeId};
+use kwdb_scale_core::version::Version;
 
 use crate::advice::command;
 use crate::cli::Global;
@@ -34,105 +29,10 @@ const COLUMNS: [&str; 11] = [
 /// Columns that stand below the table where the terminal is too narrow for all, the first ones first.
 const MOVABLE: [&str; 4] = ["build", "locality", "draining", "available"];
 
-/// What `status --format json` prints. What is unknown is null, and `unknown` says why.
-#[derive(Debug, Serialize)]
-pub(crate) struct Status {
-    schema: &'static str,
-    label: String,
-    cluster_id: Option<String>,
-    gateway: String,
-    server_time: Option<String>,
-    start_mode: Option<String>,
-    version: Option<String>,
-    members: usize,
-    /// Nodes that are decommissioned and empty, and run.
-    removed_running: Vec<NodeId>,
-    nodes: Vec<NodeStatus>,
-    /// Described hosts at whose address no node of the cluster is.
-    hosts_without_node: Vec<HostName>,
-    ranges: Option<Ranges>,
-    page_query: Option<PageHealth>,
-    settings: Option<BTreeMap<String, String>>,
-    jobs_running: Option<usize>,
-    unknown: Vec<String>,
-}
+/// Renders a status for people.
+pub(crate) struct Report<'a>(pub(crate) &'a Status);
 
-#[derive(Debug, Serialize)]
-struct NodeStatus {
-    id: NodeId,
-    host: Option<String>,
-    address: Option<String>,
-    class: NodeClass,
-    live: Option<bool>,
-    available: Option<bool>,
-    decommissioning: Option<bool>,
-    draining: Option<bool>,
-    replicas: Option<u64>,
-    leases: Option<u64>,
-    build: Option<String>,
-    locality: Option<String>,
-    stores: Vec<StoreId>,
-}
-
-#[derive(Debug, Serialize)]
-struct Ranges {
-    total: usize,
-    unavailable: usize,
-    under_replicated: usize,
-    unclear: usize,
-    with_learners: usize,
-    unmapped: usize,
-    good: bool,
-    examples: Vec<RangeId>,
-}
-
-struct Unknowns(Vec<String>);
-
-impl Unknowns {
-    fn take<T>(&mut self, what: &str, fact: Fact<T>) -> Option<T> {
-        match fact {
-            Fact::Known(value) => Some(value),
-            Fact::Unknown(why) => {
-                let line = format!("{what}: {why}");
-                if !self.0.contains(&line) {
-                    self.0.push(line);
-                }
-                None
-            }
-        }
-    }
-}
-
-impl Status {
-    /// Takes what an observation knows; `max_age` is how old a status row may be to count for the page's query.
-    pub(crate) fn of(label: &str, inventory: &Inventory, obs: &Observation, max_age: SignedDuration) -> Self {
-        let mut unknown = Unknowns(Vec::new());
-        unknown.take("membership", obs.membership.clone());
-        let hosts = HostMap::new(obs, inventory);
-        let nodes = obs.nodes.values().map(|n| node_status(n, &hosts, &mut unknown)).collect();
-        let health = range_health(obs, obs.counted_members(), &Default::default());
-        Self {
-            schema: "kwscale.status/v1",
-            label: label.to_owned(),
-            cluster_id: unknown.take("cluster id", obs.cluster_id.clone()).map(|id| id.to_string()),
-            gateway: obs.gateway.to_string(),
-            server_time: unknown.take("server time", obs.server_time.clone()).map(|t| t.to_string()),
-            start_mode: unknown.take("start mode", obs.start_mode()).map(|m| m.to_string()),
-            version: unknown.take("version", obs.version()).map(|v| v.to_string()),
-            members: obs.members().len(),
-            removed_running: obs.nodes.values().filter(|n| n.is_drained()).map(|n| n.id).collect(),
-            nodes,
-            hosts_without_node: hosts.free_hosts().cloned().collect(),
-            ranges: unknown.take("range health", health).map(|h| ranges(&h)),
-            page_query: unknown.take("the health query of KWDB's manual", page_health(obs, max_age)),
-            settings: unknown.take("settings", obs.settings.clone()),
-            jobs_running: unknown
-                .take("jobs", obs.jobs.clone())
-                .map(|jobs| jobs.iter().filter(|j| j.hinders()).count()),
-            unknown: unknown.0,
-        }
-    }
-
+impl Report<'_> {
     /// A table of nodes, and what there is to say of ranges and settings.
     pub(crate) fn text(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
         self.text_at(global, is_busy, verbose, page().map(|page| page.columns))
@@ -151,17 +51,17 @@ impl Status {
             None => text,
         };
         let or = |value: &Option<String>| value.clone().unwrap_or_else(|| "?".to_owned());
-        let label = match self.label.as_str() {
+        let label = match self.0.label.as_str() {
             NO_LABEL => String::new(),
             label => format!("{label}: "),
         };
         let head = format!(
             "{label}cluster {}, {}, {}, {} live members, via {}\n\n",
-            or(&self.cluster_id),
-            or(&self.version),
-            or(&self.start_mode),
-            self.members,
-            self.gateway
+            or(&self.0.cluster_id),
+            or(&self.0.version),
+            or(&self.0.start_mode),
+            self.0.members,
+            self.0.gateway
         );
         let (table, below) = self.table(columns, verbose);
         format!("{}{table}{}\n{}", fit(head), fit(below), fit(self.rest(global, is_busy, verbose)))
@@ -176,7 +76,7 @@ impl Status {
         let row = |n: &NodeStatus| {
             vec![
                 n.id.0.to_string(),
-                n.host.clone().unwrap_or_else(|| "-".to_owned()),
+                n.host.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
                 or(&n.address),
                 n.class.to_string(),
                 flag(n.live),
@@ -189,7 +89,7 @@ impl Status {
             ]
         };
         let is_removed = |n: &&NodeStatus| n.class == NodeClass::Removed;
-        let nodes: Vec<&NodeStatus> = self.nodes.iter().filter(|n| verbose || !is_removed(n)).collect();
+        let nodes: Vec<&NodeStatus> = self.0.nodes.iter().filter(|n| verbose || !is_removed(n)).collect();
         let mut rows: Vec<Vec<String>> = nodes.iter().map(|n| row(n)).collect();
         let mut header = COLUMNS.to_vec();
         // Who has which value. What is left of removed nodes is no news.
@@ -226,7 +126,7 @@ impl Status {
         if !alike.is_empty() {
             below.insert_str(0, &format!("on all nodes: {}\n", alike.join(", ")));
         }
-        match self.nodes.len() - nodes.len() {
+        match self.0.nodes.len() - nodes.len() {
             0 => {}
             1 => below.push_str("1 removed node (--verbose)\n"),
             many => below.push_str(&format!("{many} removed nodes (--verbose)\n")),
@@ -236,7 +136,8 @@ impl Status {
 
     /// Names the members that are down, and what helps. `None` if all run.
     fn down(&self, global: &Global) -> Option<String> {
-        let down = self.nodes.iter().filter(|node| node.class == NodeClass::Dead && node.live == Some(false));
+        let down =
+            self.0.nodes.iter().filter(|node| node.class == NodeClass::Dead && node.live == Some(false));
         let name = |node: &NodeStatus| {
             node.host.as_ref().map_or_else(|| node.id.to_string(), |host| format!("{host} ({})", node.id))
         };
@@ -254,9 +155,9 @@ impl Status {
         };
         let names = names.join(", ");
         // Dead nodes are removed all together, and only while every range has a quorum.
-        Some(if self.ranges.as_ref().is_some_and(|ranges| ranges.unavailable > 0) {
+        Some(if self.0.ranges.as_ref().is_some_and(|ranges| ranges.unavailable > 0) {
             format!("{names} {start}; no node can be removed while ranges are unavailable\n")
-        } else if self.nodes.iter().filter(|node| node.class == NodeClass::Member).count() < MIN_MEMBERS {
+        } else if self.0.nodes.iter().filter(|node| node.class == NodeClass::Member).count() < MIN_MEMBERS {
             format!(
                 "{names} {start}; too few members are left to remove a machine that is gone: replace it, with --gone\n"
             )
@@ -270,29 +171,12 @@ impl Status {
         })
     }
 
-    /// Returns `true` if a setting has KWDB's default value.
-    fn is_default(&self, name: &str, value: &str) -> bool {
-        let version = self.version.as_deref().and_then(|version| Version::parse(version).ok());
-        match name {
-            policy::TS_REBALANCE | policy::TS_DEAD_REBALANCE => value == "true",
-            policy::READ_ONLY => value == "false",
-            policy::TIME_UNTIL_DEAD => value == "30m0s",
-            policy::SYNC_PERIOD => value == "0s",
-            policy::TIME_BUDGET => value == "5m0s",
-            policy::LOAD_BASED => ["leases and replicas", "2"].contains(&value),
-            policy::REBALANCE_THRESHOLD => value == "0.05",
-            policy::RECOVERY_RATE | policy::REBALANCE_RATE => {
-                value == format!("{} MiB", Capabilities::of(version).snapshot_mib_per_s)
-            }
-            _ => false,
-        }
-    }
-
     /// `true` if a marked node still holds replicas.
     fn is_removing(&self) -> bool {
-        self.nodes
+        self.0
+            .nodes
             .iter()
-            .any(|node| node.class == NodeClass::Leaving && !self.removed_running.contains(&node.id))
+            .any(|node| node.class == NodeClass::Leaving && !self.0.removed_running.contains(&node.id))
     }
 
     fn rest(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
@@ -300,7 +184,7 @@ impl Status {
         // An operation that runs sees to these itself.
         if !is_busy {
             let down = self.down(global);
-            for node in &self.removed_running {
+            for node in &self.0.removed_running {
                 text.push_str(&format!(
                     "{node} is decommissioned and empty, but still running: stop its process permanently"
                 ));
@@ -313,12 +197,12 @@ impl Status {
             }
             text.extend(down);
         }
-        if !self.hosts_without_node.is_empty() {
-            let hosts: Vec<String> = self.hosts_without_node.iter().map(ToString::to_string).collect();
+        if !self.0.hosts_without_node.is_empty() {
+            let hosts: Vec<String> = self.0.hosts_without_node.iter().map(ToString::to_string).collect();
             let (is, runs) = if hosts.len() == 1 { ("is", "runs") } else { ("are", "run") };
             text.push_str(&format!("{} {is} configured but {runs} no node\n", hosts.join(", ")));
         }
-        match &self.ranges {
+        match &self.0.ranges {
             Some(r) => text.push_str(&format!(
                 "ranges: {} in all, {} unavailable, {} under-replicated, {} being moved{}\n",
                 r.total,
@@ -333,74 +217,26 @@ impl Status {
             )),
             None => text.push_str("ranges: unknown\n"),
         }
-        match &self.settings {
+        let version = self.0.version.as_deref().and_then(|version| Version::parse(version).ok());
+        match &self.0.settings {
             Some(settings) => {
                 for (name, value) in
-                    settings.iter().filter(|(name, value)| verbose || !self.is_default(name, value))
+                    settings.iter().filter(|(name, value)| verbose || !is_default(name, value, version))
                 {
                     text.push_str(&format!("setting {name} = {value}\n"));
                 }
             }
             None => text.push_str("settings: unknown\n"),
         }
-        match self.jobs_running {
+        match self.0.jobs_running {
             Some(0) => {}
             Some(n) => text.push_str(&format!("running jobs that block scaling: {n}\n")),
             None => text.push_str("jobs: unknown\n"),
         }
-        for line in &self.unknown {
+        for line in &self.0.unknown {
             text.push_str(&format!("unknown: {line}\n"));
         }
         text
-    }
-}
-
-fn node_status(node: &Node, hosts: &HostMap<'_>, unknown: &mut Unknowns) -> NodeStatus {
-    // What nobody knows any more of a removed node is no news.
-    let removed = node.class == NodeClass::Removed;
-    let mut silent = Unknowns(Vec::new());
-    let unknown = if removed { &mut silent } else { unknown };
-    let name = |what: &str| format!("node {}: {what}", node.id.0);
-    let leases: Fact<u64> = if node.stores.is_empty() {
-        Fact::unknown("no status row")
-    } else {
-        node.stores
-            .values()
-            .map(|s| s.status.lease_count)
-            .sum::<Option<u64>>()
-            .map_or_else(|| Fact::unknown("a lease count is NULL"), Fact::Known)
-    };
-    let address = unknown.take(&name("address"), node.address.clone());
-    NodeStatus {
-        id: node.id,
-        // A removed node's address may be another's by now.
-        host: hosts.host_of(node).filter(|_| !removed).map(ToString::to_string),
-        address: address.map(|a| a.to_string()),
-        class: node.class,
-        live: unknown.take(&name("live"), node.is_live.clone()),
-        available: unknown.take(&name("available"), node.is_available.clone()),
-        decommissioning: unknown.take(&name("decommissioning"), node.decommissioning.clone()),
-        draining: unknown.take(&name("draining"), node.draining.clone()),
-        replicas: unknown.take(&name("replicas"), node.replicas.clone()),
-        // The status row of a removed node is stale.
-        leases: unknown.take(&name("leases"), leases).filter(|_| !removed),
-        build: unknown.take(&name("build"), node.build.clone()),
-        locality: unknown.take(&name("locality"), node.locality.clone()).map(|l| l.to_string()),
-        stores: node.stores.keys().copied().collect(),
-    }
-}
-
-fn ranges(health: &RangeHealth) -> Ranges {
-    let bad = health.unavailable.iter().copied().chain(health.under_replicated.iter().map(|u| u.range));
-    Ranges {
-        total: health.total,
-        unavailable: health.unavailable.len(),
-        under_replicated: health.under_replicated.len(),
-        unclear: health.unclear.len(),
-        with_learners: health.with_learners,
-        unmapped: health.unmapped.len(),
-        good: health.is_good(),
-        examples: bad.take(10).collect(),
     }
 }
 
@@ -411,6 +247,10 @@ pub(crate) fn ids(nodes: &[NodeId]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kwdb_scale_core::fact::Fact;
+    use kwdb_scale_core::observation::Observation;
+    use kwdb_scale_core::policy::Policy;
+
     use super::*;
     use crate::screen::tests::{a_plan, global, sample};
 
@@ -422,7 +262,7 @@ mod tests {
             let node = observation.nodes.get_mut(&NodeId(id)).unwrap();
             (node.class, node.is_live) = (NodeClass::Dead, Fact::Known(false));
         }
-        let mut status = Status::of("orders", &inventory, &observation, SignedDuration::from_secs(60));
+        let mut status = Status::new("orders", &inventory, &observation, &Policy::default());
         // Its stop would be refused.
         status.removed_running.push(NodeId(6));
         for (unavailable, first, offers) in
@@ -430,7 +270,7 @@ mod tests {
         {
             status.nodes[0].class = first;
             status.ranges.as_mut().unwrap().unavailable = unavailable;
-            let text = status.text_at(&global(), false, false, None);
+            let text = Report(&status).text_at(&global(), false, false, None);
             assert!(text.contains("n3 (node 3), n4 (node 4) are down"), "{text}");
             assert_eq!(
                 ["kwscale", "scale-in 3 4 --gone"].map(|words| text.matches(words).count()),

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use crate::details::{Configuration, Details};
 use crate::fact::Fact;
+use crate::gone::is_down;
 use crate::health::{RangeHealth, range_health};
 use crate::observation::{HostMap, Node, Observation};
 use crate::policy::Policy;
 use crate::request::Request;
-use crate::topology::{Locality, NodeClass, StartMode, StoreId};
+use crate::topology::{Locality, NodeClass, NodeId, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
 use super::flow::{Flow, Members};
@@ -96,6 +97,27 @@ impl<'a> Context<'a> {
     /// Returns `true` if the caller states that the machine of this leaving node will not come back.
     pub(crate) fn states_gone(&self, node: &Node) -> bool {
         self.is_gone() && self.change.remove.contains(&node.id)
+    }
+
+    /// Returns `true` if the change takes over the mark of this node.
+    pub(crate) fn adopts(&self, node: &Node) -> bool {
+        self.request.operation.takes_over()
+            && node.class == NodeClass::Leaving
+            && self.change.remove.contains(&node.id)
+    }
+
+    /// Returns the nodes whose mark is taken over and that are up.
+    pub(crate) fn adopted_and_up(&self) -> Vec<NodeId> {
+        self.leaving
+            .iter()
+            .filter(|node| self.adopts(node) && !is_down(self.obs, node))
+            .map(|node| node.id)
+            .collect()
+    }
+
+    /// Returns the number of members that the allocator counted before any leaving node was marked.
+    pub(crate) fn counted_before(&self) -> usize {
+        self.obs.counted_members() + self.leaving.iter().filter(|node| self.adopts(node)).count()
     }
 
     /// Live Members after the change.

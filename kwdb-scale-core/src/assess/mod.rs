@@ -30,7 +30,7 @@ pub(crate) use disks::{Disk, Disks, SeriesDisk};
 pub use finding::{Finding, Retry, Severity};
 pub(crate) use flow::{Data, Flow, Load, Members};
 pub use remedy::Remedy;
-pub use resolve::resolve;
+pub use resolve::{for_observation, resolve};
 pub(crate) use rounds::{Round, leaving_first, rounds};
 
 use crate::details::Details;
@@ -195,6 +195,7 @@ fn run_checks(
     request: &Request,
     policy: &Policy,
 ) -> Assessment {
+    let request = &*for_observation(request, obs);
     let (change, mut all) = resolve::with_remedies(obs, request);
     let context = Context::new(obs, details, request, policy, &change);
     for check in catalogue() {

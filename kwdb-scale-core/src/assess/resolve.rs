@@ -1,5 +1,6 @@
 //! From a request to a change of membership: names become nodes, and what is so already is left out.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::{Change, Choice, Finding, Remedy, Retry, Severity};
@@ -20,8 +21,32 @@ pub(super) const ALREADY: &str = "already-so";
 /// `targets-known`, `hosts-known` (refusals) and `already-so` (information); a change that comes with a refusal
 /// must not be acted on.
 pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
-    let (change, findings) = with_remedies(obs, request);
+    let (change, findings) = with_remedies(obs, &for_observation(request, obs));
     (change, findings.into_iter().map(|(finding, _)| finding).collect())
+}
+
+/// Returns the request that is planned for an observation.
+///
+/// That is the request itself, unless it has [`unlisted_gone`](crate::request::ExtraOptions#structfield.unlisted_gone) and an unlisted node
+/// is dead. It then becomes a repair, which adds the missing hosts and removes the dead nodes. Unlisted live nodes are left for the next plan.
+pub fn for_observation<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, Request> {
+    let options = request.operation.extra_options();
+    let Some(members) = request.operation.members().filter(|_| options.unlisted_gone) else {
+        return Cow::Borrowed(request);
+    };
+    let map = HostMap::new(obs, &request.inventory);
+    let is_unlisted = |node: &Node| {
+        node.address.known().is_some() && map.host_of(node).is_none_or(|host| !members.contains(host))
+    };
+    let dead = obs.nodes.values().filter(|node| node.is_silent() && is_unlisted(node));
+    let nodes = Vec::from_iter(dead.map(|node| NodeRef::Id(node.id)));
+    let hosts = Vec::from_iter(members.iter().filter(|host| map.nodes_on(host).is_empty()).cloned());
+    let goal = match (nodes.is_empty(), hosts.is_empty()) {
+        (true, _) => return Cow::Borrowed(request),
+        (false, true) => Goal::ScaleInGone { nodes },
+        (false, false) => Goal::ReplaceGone { nodes, hosts },
+    };
+    Cow::Owned(Request { operation: goal.with(options), ..request.clone() })
 }
 
 pub(super) fn with_remedies(obs: &Observation, request: &Request) -> (Change, Vec<(Finding, Vec<Remedy>)>) {

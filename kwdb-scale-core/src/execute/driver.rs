@@ -2,29 +2,33 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_channel::mpsc;
-use futures_util::Stream;
 use futures_util::future::{Either, poll_fn, select};
-use futures_util::task::AtomicWaker;
+use futures_util::{FutureExt as _, Stream};
 use jiff::{SignedDuration, Timestamp};
+use tracing::{Instrument as _, Span};
 
+use super::canceller::Canceller;
 use super::event::{ACT_MARGIN, Effect, Event, Order, Progress};
+use super::hooks::RunningHook;
 use super::journal::JournalRecord;
-use super::machine::step_on;
+use super::machine::{hook_ended, step_on, stop};
 use super::perform::{perform_act, perform_look};
 use super::requests::Running;
 use super::state::{Stage, State};
 use super::steps::guard;
 use crate::journal::{Act, ActResult, Cancel, End, Ledger, OutOfOrder, Record, StopReason, Stopped};
 use crate::plan::{Plan, Step, Violation, check};
-use crate::ports::{LockGuard, PortError, PortErrorKind, Ports};
+use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
 use crate::time::later;
 use crate::topology::HostName;
+use crate::words::panic_message;
 
 /// Rules that [`Operation::begin`] does not ask for: programs adjust the policy of a plan, and its id with it.
 const LEFT_TO_THE_CALLER: [&str; 2] = ["content-id", "policy-sane"];
@@ -37,8 +41,8 @@ const FIRST_ANSWER: SignedDuration = SignedDuration::from_millis(250);
 #[non_exhaustive]
 pub enum ExecuteError {
     /// Another operation holds the lock, or the lock itself fails.
-    #[error("cannot take the operation lock: {0}")]
-    Lock(#[source] PortError),
+    #[error("cannot take the operation lock: {}", .0.chain())]
+    Lock(PortError),
     /// The journal cannot be written or read.
     #[error("the journal failed")]
     Journal(#[source] PortError),
@@ -103,72 +107,6 @@ impl Stream for EventStream {
     }
 }
 
-#[derive(Default)]
-struct CancelCell {
-    asked: Mutex<Option<Cancel>>,
-    suspend_at: Mutex<Option<Timestamp>>,
-    waker: AtomicWaker,
-}
-
-/// Gives up an operation from anywhere. An act under way is finished first.
-///
-/// So are ranges that give up replicas because a node is marked: while they do, a member that goes down would cost live
-/// replicas, which the operation prevents. That takes seconds, or minutes where servers cannot be asked to look at ranges
-/// ([`Ports::queue`]). A second [`Cancel::Leave`] stops at once.
-#[derive(Clone, Default)]
-pub struct Canceller(Arc<CancelCell>);
-
-impl fmt::Debug for Canceller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Canceller")
-    }
-}
-
-impl Canceller {
-    /// Asks the operation to stop, or to undo. An undo asked for later outweighs a leave.
-    pub fn cancel(&self, how: Cancel) {
-        let mut asked = self.0.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        if *asked != Some(Cancel::Undo) {
-            *asked = Some(how);
-        }
-        drop(asked);
-        self.0.waker.wake();
-    }
-
-    /// Asks the operation to stop at `when` with [`StopReason::Suspended`], after which no more data moves. The earliest time counts.
-    ///
-    /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores the rate. Before that it waits
-    /// for ranges that drop replicas, and for a drain or a stop that has begun. The removal of dead nodes ignores this request.
-    pub fn suspend_at(&self, when: Timestamp) {
-        let mut asked = self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner);
-        *asked = Some(asked.map_or(when, |before| before.min(when)));
-        drop(asked);
-        self.0.waker.wake();
-    }
-
-    fn take_suspension(&self) -> Option<Timestamp> {
-        self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner).take()
-    }
-
-    fn take(&self) -> Option<Cancel> {
-        self.0.asked.lock().unwrap_or_else(PoisonError::into_inner).take()
-    }
-
-    /// Ready when it is asked for; nothing is taken.
-    async fn asked(&self) {
-        poll_fn(|cx| {
-            self.0.waker.register(cx.waker());
-            if self.is_asked() { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
-    }
-
-    fn is_asked(&self) -> bool {
-        self.0.asked.lock().unwrap_or_else(PoisonError::into_inner).is_some()
-            || self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner).is_some()
-    }
-}
-
 /// A running operation.
 ///
 /// Dropping it, or the future of one of its methods, leaves a journal from which it can be resumed. See
@@ -181,6 +119,12 @@ pub struct Operation {
     event: Option<Event>,
     effects: VecDeque<Effect>,
     requests: Running,
+    runner: Option<Arc<dyn HookRunner>>,
+    hook: RunningHook,
+    /// A record is being written.
+    is_appending: bool,
+    /// The span of the current step, with its stage and index.
+    span: Option<(Stage, usize, Span)>,
     canceller: Canceller,
     listeners: Vec<mpsc::UnboundedSender<Progress>>,
     lock: Box<dyn LockGuard>,
@@ -289,10 +233,19 @@ impl Operation {
             event: Some(Event::Start),
             effects: VecDeque::new(),
             requests: Running::default(),
+            runner: None,
+            hook: RunningHook::default(),
+            is_appending: false,
+            span: None,
             canceller: Canceller::default(),
             listeners: Vec::new(),
             lock,
         }
+    }
+
+    /// Sets what runs the hooks of the plan. Without it, every hook fails.
+    pub fn set_hooks(&mut self, runner: Arc<dyn HookRunner>) {
+        self.runner = Some(runner);
     }
 
     /// Lets the operation continue while streams are enabled, like [`Streams::Ignore`](crate::request::Streams::Ignore) in its request.
@@ -345,19 +298,86 @@ impl Operation {
         }
     }
 
-    /// Does work for about `budget`, so that one loop can hold many operations. An act under way is finished even
-    /// when it takes longer (it ends by its own deadline).
+    /// Does work for about `budget`, so that one loop can hold many operations. An action or a hook that the
+    /// operation waits for is finished even if that takes longer; each has its own deadline.
+    ///
+    /// If a port panics, the operation stops with [`StopReason::Panicked`].
     pub async fn advance(&mut self, budget: Duration) -> Advance {
+        let hook = self.hook.clone();
+        let result = {
+            let mut work = pin!(self.work(budget));
+            let both = poll_fn(|cx| {
+                let _ = hook.poll(cx);
+                work.as_mut().poll(cx)
+            });
+            AssertUnwindSafe(both).catch_unwind().await
+        };
+        let advance = match result {
+            Ok(advance) => advance,
+            Err(panic) => Advance::Ended(self.panicked(panic_message(&*panic).to_owned()).await),
+        };
+        if matches!(advance, Advance::Ended(_)) {
+            self.listeners.clear();
+            self.hook.cancel();
+            (self.requests, self.span) = (Running::default(), None);
+        }
+        advance
+    }
+
+    /// Stops the operation after a panic, and records that unless the journal itself has panicked.
+    async fn panicked(&mut self, message: String) -> End {
+        let is_in_step =
+            !self.is_appending && !self.effects.iter().any(|effect| matches!(effect, Effect::Record(_)));
+        self.effects.clear();
+        let stopped = Stopped::new(StopReason::Panicked, format!("a port panicked: {message}"));
+        let mut effects = Vec::new();
+        self.state.ledger.ended = None;
+        stop(&mut self.state, stopped.clone(), &mut effects);
+        for effect in effects.into_iter().filter(|effect| is_in_step || matches!(effect, Effect::Notify(_))) {
+            let _ = AssertUnwindSafe(self.perform(effect)).catch_unwind().await;
+        }
+        self.state.ledger.ended.get_or_insert(End::Stopped(stopped)).clone()
+    }
+
+    /// Returns the span of the current step.
+    fn span(&mut self) -> Span {
+        let (stage, index) = (self.state.stage, self.state.ledger.cursor);
+        self.span.take_if(|span| (span.0, span.1) != (stage, index));
+        let name = match stage {
+            Stage::Step => self.state.step_at_hand().map_or("end", Step::name),
+            Stage::Preflight => "preflight",
+            Stage::Undo => "undo",
+            Stage::Suspend => "pause",
+            Stage::Continue => "continue",
+        };
+        self.span
+            .get_or_insert_with(|| (stage, index, tracing::info_span!("step", number = index + 1, name)))
+            .2
+            .clone()
+    }
+
+    /// Starts the next hook if none is running. Returns `true` if one has ended.
+    async fn tend_hook(&mut self) -> bool {
+        if let Some((hook, node)) = self.state.run.hooks.first().copied().filter(|_| self.hook.is_idle()) {
+            self.hook.start(self.runner.clone(), &self.state.ledger, hook, node);
+            let _ = poll_fn(|cx| Poll::Ready(self.hook.poll(cx))).await;
+        }
+        let Some(result) = self.hook.take() else { return false };
+        self.effects.extend(hook_ended(&mut self.state, result));
+        self.sleeping = None;
+        true
+    }
+
+    async fn work(&mut self, budget: Duration) -> Advance {
         let budget = SignedDuration::try_from(budget).unwrap_or(SignedDuration::MAX);
         let begun = self.ports.clock.now();
         loop {
             if let Some(effect) = self.effects.pop_front() {
-                self.perform(effect).await;
+                let span = self.span();
+                self.perform(effect).instrument(span).await;
                 continue;
             }
             if let Some(end) = &self.state.ledger.ended {
-                self.listeners.clear();
-                self.requests = Running::default();
                 return Advance::Ended(end.clone());
             }
             let now = self.ports.clock.now();
@@ -367,7 +387,10 @@ impl Operation {
                 let due = &mut self.state.run.suspend_at;
                 (*due, self.sleeping) = (Some(due.map_or(when, |due| due.min(when))), None);
             }
-            if let Some(how) = self.canceller.take() {
+            let asked = self.canceller.take();
+            let shuts_down = asked.is_none() && self.canceller.take_shutdown() && !self.state.run.leaves_soon;
+            if let Some(how) = asked.or(shuts_down.then_some(Cancel::Leave)) {
+                self.state.run.shuts_down = shuts_down;
                 // The look or the sleep under way is dropped; an act never is, it was awaited in `perform`, and
                 // what came of it is recorded first.
                 self.sleeping = None;
@@ -378,6 +401,9 @@ impl Operation {
                 self.feed(now, Event::Cancel(how));
                 continue;
             }
+            if self.tend_hook().await {
+                continue;
+            }
             if let Some(event) = self.event.take() {
                 self.feed(now, event);
                 continue;
@@ -386,6 +412,10 @@ impl Operation {
                 return Advance::Progress;
             }
             match self.sleeping.clone() {
+                // The clock is left alone: a virtual one would race ahead of a hook that takes real time.
+                Some(_) if self.state.run.awaits_hook => {
+                    select(pin!(self.canceller.asked()), poll_fn(|cx| self.hook.poll(cx))).await;
+                }
                 Some((until, _)) if until <= now || self.requests.has_answers() => {
                     self.sleeping = None;
                     self.event = Some(Event::Woke);
@@ -460,7 +490,10 @@ impl Operation {
 
     async fn append(&mut self, record: Record) -> Result<(), PortError> {
         let record = JournalRecord { seq: self.next_seq, at: self.ports.clock.now(), record };
-        self.ports.journal.append(&record).await?;
+        self.is_appending = true;
+        let appended = self.ports.journal.append(&record).await;
+        self.is_appending = false;
+        appended?;
         self.next_seq += 1;
         Ok(())
     }

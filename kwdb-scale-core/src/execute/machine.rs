@@ -11,16 +11,18 @@ use jiff::{SignedDuration, Timestamp};
 use super::event::{Effect, Event, Looked, Order, Progress};
 use super::standing;
 use super::state::{Stage, State, scan_pause};
+use super::steps::names::name;
 use super::steps::verdict::{self, Ctx, Verdict};
-use super::steps::{self, limits};
+use super::steps::{self, hook, limits};
 use super::work::{Removal, Work};
+use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::Step;
 use crate::ports::Gateway;
 use crate::rows::Query;
 use crate::time::later;
-use crate::topology::Address;
+use crate::topology::{Address, NodeId};
 
 /// One step of the machine.
 ///
@@ -92,6 +94,13 @@ fn cancel(state: &mut State, at: Timestamp, how: Cancel, effects: &mut Vec<Effec
         state.run.leaves_soon = true;
         return look(state, at, effects);
     }
+    if how == Cancel::Leave && state.run.shuts_down {
+        return stop(
+            state,
+            Stopped::new(StopReason::Shutdown, "its process is shutting down; nothing was undone"),
+            effects,
+        );
+    }
     state.record(Record::CancelAsked { how }, effects);
     match how {
         Cancel::Leave => {
@@ -104,8 +113,40 @@ fn cancel(state: &mut State, at: Timestamp, how: Cancel, effects: &mut Vec<Effec
     }
 }
 
+/// Records the end of the hook that was running.
+pub(super) fn hook_ended(state: &mut State, result: Result<(), String>) -> Vec<Effect> {
+    let mut effects = Vec::new();
+    if state.ledger.ended.is_some() || state.run.hooks.is_empty() {
+        return effects;
+    }
+    let (hook, node) = state.run.hooks.remove(0);
+    state.record(Record::HookEnded { hook, node, error: result.err() }, &mut effects);
+    if state.stage == Stage::Step && state.ledger.plan.request.operation.is_gone() {
+        let failure = state.ledger.hook(hook, node).and_then(|run| hook::failure(&state.ledger, run));
+        effects.extend(failure.map(|text| Effect::Notify(Progress::Note { text })));
+    }
+    effects
+}
+
+fn start_hook(state: &mut State, at: Timestamp, hook: Hook, node: NodeId, effects: &mut Vec<Effect>) {
+    state.record(Record::HookStarted { hook, node }, effects);
+    state.pacing.hooks.insert((hook, node));
+    state.run.hooks.push((hook, node));
+    look(state, at, effects);
+}
+
+/// Sleeps until the running hook has ended. The hook has its own deadline.
+fn await_hook(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
+    let Some((hook, node)) = state.run.hooks.first().copied() else { return look(state, at, effects) };
+    let (waiting_for, until) =
+        (format!("the {hook} hook for {}", name(&state.ledger, node)), later(at, state.policy().poll));
+    state.run.awaits_hook = true;
+    effects.push(Effect::Notify(Progress::Waiting { waiting_for: waiting_for.clone(), until }));
+    effects.push(Effect::Sleep { until, waiting_for });
+}
+
 /// Ends the run. The evidence of a stop that can be resumed includes what the operation has changed.
-fn stop(state: &mut State, mut stopped: Stopped, effects: &mut Vec<Effect>) {
+pub(super) fn stop(state: &mut State, mut stopped: Stopped, effects: &mut Vec<Effect>) {
     if !stopped.reason.is_final() {
         stopped
             .evidence
@@ -123,8 +164,13 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
     if state.ledger.ended.is_some() {
         return;
     }
+    state.run.awaits_hook = false;
     if state.stage == Stage::Step && state.step_at_hand().is_none() {
+        if !state.run.hooks.is_empty() {
+            return await_hook(state, at, effects);
+        }
         let mut notes = state.ledger.notes.clone();
+        notes.extend(hook::failures(&state.ledger));
         notes.extend(state.ledger.plan.never_again());
         notes.extend(state.ledger.stream_gaps.iter().map(ToString::to_string));
         return end(state, End::Done(notes), effects);
@@ -184,10 +230,9 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
             state.enter(Stage::Suspend, at);
             return look(state, at, effects);
         }
-        let text =
-            "pausing as soon as no range is dropping replicas, and no node is being drained or stopped";
+        let text = "pausing as soon as no range is dropping replicas, no hook runs, and no node is being drained or stopped";
         if state.stage == Stage::Step
-            && matches!(verdict, Verdict::Wait(_) | Verdict::Moving(_))
+            && matches!(verdict, Verdict::Wait(_) | Verdict::Moving(_) | Verdict::AwaitHook)
             && state.pacing.said.insert(text.to_owned())
         {
             effects.push(Effect::Notify(Progress::Note { text: text.to_owned() }));
@@ -208,6 +253,11 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
         }
         Verdict::Unfit(why) => unfit(state, at, why, effects),
         Verdict::Act(act) => order(state, at, act, effects),
+        Verdict::StartHook(hook, node) => start_hook(state, at, hook, node, effects),
+        Verdict::AwaitHook => await_hook(state, at, effects),
+        Verdict::Done(_) if state.stage == Stage::Undo && !state.run.hooks.is_empty() => {
+            await_hook(state, at, effects)
+        }
         Verdict::Yield(to) => {
             state.record(Record::Yielded { to }, effects);
             state.enter(Stage::Undo, at);

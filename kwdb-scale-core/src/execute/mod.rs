@@ -5,9 +5,11 @@
 //! journal at any point.
 
 mod awaited;
+mod canceller;
 mod copies;
 mod driver;
 mod event;
+mod hooks;
 mod machine;
 mod nudge;
 mod observe;
@@ -32,7 +34,8 @@ pub use crate::journal::{
 };
 pub use crate::ports::Ports;
 pub use awaited::Awaited;
-pub use driver::{Advance, Canceller, EventStream, ExecuteError, Operation};
+pub use canceller::Canceller;
+pub use driver::{Advance, EventStream, ExecuteError, Operation};
 pub use event::{
     Begun, EVENT_SCHEMA, Effect, Event, Look, Looked, Nudge, Nudged, Order, Progress, Statuses, WaitReason,
 };

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use super::awaited::Awaited;
 use crate::fact::Fact;
 use crate::observation::{HostMap, Node, Observation, Reach, Service};
-use crate::ports::{NodeLifecycle, PortErrorKind};
+use crate::ports::NodeLifecycle;
 use crate::request::{Inventory, InventoryHost};
 use crate::topology::{Address, HostName, NodeClass};
 use crate::version::Capabilities;
@@ -17,8 +17,7 @@ use crate::version::Capabilities;
 const DEADLINE: Duration = Duration::from_secs(3);
 
 /// Tries every way between `joining` and the members, all at once: from each new host to the addresses of each member,
-/// and from the host of each member, where the inventory has it, to those of each new host. Empty where the
-/// implementation cannot tell.
+/// and from the host of each member, where the inventory has it, to those of each new host.
 pub(super) async fn reach(
     lifecycle: &dyn NodeLifecycle,
     observation: &Observation,
@@ -50,7 +49,6 @@ async fn attempt(lifecycle: &dyn NodeLifecycle, host: &HostName, to: &[(Service,
     let addresses: Vec<Address> = to.iter().map(|(_, address)| address.clone()).collect();
     let states = match lifecycle.reach(host, &addresses, DEADLINE).await {
         Ok(states) => states,
-        Err(e) if e.kind() == PortErrorKind::Unsupported => return Vec::new(),
         Err(e) => vec![Fact::Unknown(e.chain()); to.len()],
     };
     let mut states = states.into_iter();

@@ -3,6 +3,7 @@
 use super::state::State;
 use super::steps::names::name;
 use super::work::Work;
+use crate::hook::Hook;
 use crate::journal::{Ledger, StopReason};
 use crate::plan::Step;
 
@@ -52,6 +53,11 @@ impl Ledger {
                 _ => format!("{name} stays marked as decommissioning, and KWDB keeps moving its replicas"),
             }
         }));
+        for run in
+            self.hooks.iter().filter(|run| run.hook == Hook::Leaving && !self.stopped.contains(&run.node))
+        {
+            lines.push(format!("the leaving hook was started for {}", name(self, run.node)));
+        }
         for (name, saved) in self.saved.iter().filter(|(name, _)| !self.restored.contains(*name)) {
             lines.push(format!(
                 "{name} was changed from {} to {}",

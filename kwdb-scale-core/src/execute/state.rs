@@ -7,7 +7,8 @@ use jiff::{SignedDuration, Timestamp};
 use super::event::{Effect, WaitReason};
 use super::requests::Requests;
 use super::work::{Undoing, Work};
-use crate::journal::{Act, Cancel, End, Ledger, Record, StopReason, Stopped};
+use crate::hook::Hook;
+use crate::journal::{Act, Cancel, End, HookRun, Ledger, Record, StopReason, Stopped};
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::ports::{Gateway, StopNode};
@@ -69,6 +70,12 @@ pub(super) struct Run {
     pub unfit_since: Option<Timestamp>,
     /// The caller wants to stop as soon as no range drops replicas.
     pub leaves_soon: bool,
+    /// That stop is a shutdown, not a person's request.
+    pub shuts_down: bool,
+    /// The hooks that were started in this run and have not ended. They run one after another.
+    pub hooks: Vec<(Hook, NodeId)>,
+    /// The operation has nothing to do until the first of these has ended.
+    pub awaits_hook: bool,
     /// The operation is suspended as soon as possible from this time on.
     pub suspend_at: Option<Timestamp>,
     /// The longest time that the scans of one poll took.
@@ -94,6 +101,8 @@ pub(super) struct Pacing {
     /// The time and the gateway of the last action.
     pub acted_at: Option<Timestamp>,
     pub acted_via: Option<Address>,
+    /// The hooks that were started in this step or undo, in this run.
+    pub hooks: BTreeSet<(Hook, NodeId)>,
     /// Notes that were already reported.
     pub said: BTreeSet<String>,
     /// The reason for the last wait, if it has a type.
@@ -119,7 +128,15 @@ impl State {
             (_, false) => Stage::Preflight,
         };
         let work = stage.work(&ledger);
-        Self { ledger, stage, run: Run::default(), pacing: Pacing::default(), work }
+        // The steps of a repair are done before their hooks have ended.
+        let is_owed = |run: &&HookRun| {
+            stage == Stage::Step && ledger.plan.request.operation.is_gone() && run.result.is_none()
+        };
+        let run = Run {
+            hooks: ledger.hooks.iter().filter(is_owed).map(|run| (run.hook, run.node)).collect(),
+            ..Run::default()
+        };
+        Self { ledger, stage, run, pacing: Pacing::default(), work }
     }
 
     pub(super) fn policy(&self) -> &Policy {

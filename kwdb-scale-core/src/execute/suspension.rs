@@ -19,12 +19,9 @@ impl Plan {
 impl Ledger {
     /// Returns the removal that the operation marks nodes for next, unless a node joins first or one is marked already.
     pub fn next_removal(&self) -> Option<Request> {
-        let ahead = self
-            .plan
-            .steps
-            .iter()
-            .skip(self.cursor)
-            .skip_while(|step| matches!(step, Step::SetSetting { .. }));
+        let ahead = self.plan.steps.iter().skip(self.cursor).skip_while(|step| {
+            matches!(step, Step::SetSetting { .. } | Step::Enable { .. } | Step::Hook { .. })
+        });
         ahead.clone().next().filter(|step| matches!(step, Step::Mark { .. } | Step::AwaitEmpty { .. }))?;
         let until_join = ahead.take_while(|step| !matches!(step, Step::Join { .. }));
         let nodes: Vec<_> = until_join
@@ -46,7 +43,7 @@ impl Ledger {
     /// settings, or has marked a node that is up.
     pub fn hinders_repair(&self, observation: &Observation) -> bool {
         let is_up = |id| observation.nodes.get(id).is_some_and(|node| node.is_available == Fact::Known(true));
-        !self.restorable().is_empty() || self.recommissionable().iter().any(is_up)
+        !self.restorable().is_empty() || self.withdrawable().iter().any(is_up)
     }
 
     /// Changes `observation` to what it will be once the operation has given way.
@@ -60,7 +57,7 @@ impl Ledger {
                 }
             }
         }
-        let ours = self.recommissionable();
+        let ours = self.withdrawable();
         for node in observation
             .nodes
             .values_mut()

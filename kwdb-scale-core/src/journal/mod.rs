@@ -3,15 +3,16 @@
 //! Intent is recorded before an act and its outcome after it, so that a reader always knows what may have been
 //! done. The first record holds the whole plan: a journal is all that `resume` needs.
 
+mod ledger;
 mod record;
 mod stream_gap;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use record::{
-    Act, ActResult, Cancel, Certification, End, Ledger, OutOfOrder, Record, SavedSetting, StopReason, Stopped,
-};
+pub(crate) use ledger::HookRun;
+pub use ledger::{Ledger, OutOfOrder, SavedSetting};
+pub use record::{Act, ActResult, Cancel, Certification, End, Record, StopReason, Stopped};
 pub use stream_gap::StreamGap;
 
 use crate::canonical;

@@ -8,6 +8,7 @@ mod certify;
 mod document;
 mod facts;
 mod gone;
+mod hooks;
 mod one_by_one;
 mod steps;
 
@@ -111,6 +112,7 @@ pub fn rules() -> impl Iterator<Item = &'static Rule> {
         .chain(steps::RULES)
         .chain(certify::RULES)
         .chain(gone::RULES)
+        .chain(hooks::RULES)
         .chain(one_by_one::RULES)
         .chain(facts::RULES)
 }
@@ -250,6 +252,11 @@ impl<'a> Case<'a> {
             self.plan.request.operation.base(),
             Goal::ReplaceOneByOne { .. } | Goal::ReachOneByOne { .. }
         )
+    }
+
+    /// The number of nodes whose mark is taken over. They count as members before the plan.
+    fn adopted(&self) -> usize {
+        if self.plan.request.operation.extra_options().take_over { self.plan.leaving.len() } else { 0 }
     }
 
     fn leaving_ids(&self) -> BTreeSet<NodeId> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Plan, Step};
+use crate::hook::Hook;
 use crate::topology::{Gateway, HostName, NodeId};
 
 impl Plan {
@@ -47,7 +48,12 @@ impl Plan {
         let is_mark = |step: &Step| matches!(step, Step::Mark { .. });
         let leaves = matches!(
             self.steps.get(index),
-            Some(Step::AwaitEmpty { .. } | Step::Drain { .. } | Step::Stop { .. })
+            Some(
+                Step::AwaitEmpty { .. }
+                    | Step::Drain { .. }
+                    | Step::Stop { .. }
+                    | Step::Hook { hook: Hook::Leaving | Hook::Removed, .. }
+            )
         );
         match leaves {
             true => index,

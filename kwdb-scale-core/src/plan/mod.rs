@@ -25,9 +25,10 @@ pub use planner::{Refusal, gateways, plan, plan_assessed, plan_with};
 
 use crate::assess::{Change, Finding, OperationKind};
 use crate::canonical;
+use crate::hook::Hook;
 use crate::installation::Installation;
 use crate::policy::Policy;
-use crate::request::{Certificates, Finish, Request};
+use crate::request::{Certificates, Finish, NodeRef, Request};
 use crate::schema::{self, ReadError};
 use crate::topology::{Address, ClusterId, Gateway, HostName, NodeId, StartMode, StoreId};
 
@@ -58,7 +59,7 @@ pub struct Plan {
     /// Every node id that the cluster had given when the plan was made, Removed ones included: a node that joins
     /// has an id that is not one of these.
     pub known_ids: BTreeSet<NodeId>,
-    /// Members that the allocator counts before the first step.
+    /// Members that the allocator counts before the first step, and nodes whose mark is taken over.
     pub members_before: usize,
     /// Members that remain or come in; known exactly only where no node joins (ids are the server's choice).
     pub members_after: usize,
@@ -190,6 +191,13 @@ pub enum Step {
         /// What is created there.
         installation: Installation,
     },
+    /// Run one of the caller's hooks. The removal of dead nodes does not wait for it.
+    Hook {
+        /// The hook.
+        hook: Hook,
+        /// The id of a leaving node, or the host of a new one.
+        node: NodeRef,
+    },
 }
 
 /// A directory with a removed node's data.
@@ -234,6 +242,7 @@ impl Step {
             Self::Join { .. } => "join",
             Self::Install { .. } => "install",
             Self::Enable { .. } => "enable",
+            Self::Hook { .. } => "hook",
             Self::AwaitBalance => "await-balance",
             Self::Mark { .. } => "mark",
             Self::AwaitEmpty { .. } => "await-empty",
@@ -338,6 +347,11 @@ impl Plan {
             Step::Install { host: there, installation } if there == host => Some(installation),
             _ => None,
         })
+    }
+
+    /// Returns `true` if the plan takes over the mark of this node.
+    pub fn adopts(&self, node: NodeId) -> bool {
+        self.request.operation.takes_over() && self.leaving(node).is_some()
     }
 
     /// The leaving node with this id.

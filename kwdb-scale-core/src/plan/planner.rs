@@ -5,17 +5,18 @@ use std::fmt;
 
 use crate::assess::{
     Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, assess, assess_with,
-    enables_unit, is_foreign, is_installed_by, leaving_first, rounds, switches_rebalance_off,
-    switches_repair_on,
+    enables_unit, for_observation, is_foreign, is_installed_by, leaving_first, rounds,
+    switches_rebalance_off, switches_repair_on,
 };
 use crate::details::Details;
 use crate::fact::Fact;
 use crate::gone::started_at;
+use crate::hook::Hook;
 use crate::host_facts::{HostFacts, StoreContent, StoreFacts};
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::{Fingerprint, Leaving, OldDirectory, OldEntry, Plan, SCHEMA, Step};
 use crate::policy::{Policy, RATE_SETTINGS, TS_DEAD_REBALANCE, TS_REBALANCE};
-use crate::request::{Finish, OldData, Redistribution, Request};
+use crate::request::{Finish, NodeRef, OldData, Redistribution, Request};
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId, StartMode};
 
 /// Most addresses in a `--join` list; KWDB's manual advises three to five.
@@ -94,7 +95,7 @@ pub fn plan_assessed(
     if findings.iter().any(|f| f.severity == Severity::Refuse) {
         return Err(Refusal { findings });
     }
-    match build(observation, request, policy, change, &findings, time_budget) {
+    match build(observation, &for_observation(request, observation), policy, change, &findings, time_budget) {
         Ok(mut plan) => {
             plan.findings = findings;
             match plan.content_id() {
@@ -149,12 +150,13 @@ fn build(
         leaving.push(leaving_node(node, &hosts, request, &change)?);
     }
     leaving.sort_by_key(|l| l.node);
-    let members_before = observation.counted_members();
-    // Who was left drained does not count already.
+    // A node that was left drained does not count any more.
     let counted =
         |id: &&NodeId| observation.nodes.get(*id).is_some_and(|n| n.decommissioning == Fact::Known(false));
-    let leave = change.remove.iter().filter(counted).count();
-    let members_after = (members_before + change.add.len()).saturating_sub(leave);
+    let members_after = (observation.counted_members() + change.add.len())
+        .saturating_sub(change.remove.iter().filter(counted).count());
+    let members_before =
+        observation.counted_members() + if request.operation.takes_over() { leaving.len() } else { 0 };
     let steps = match change.kind {
         OperationKind::Nothing => Vec::new(),
         _ => steps(observation, request, &change, &start_mode, &gateways, &leaving, time_budget)?,
@@ -298,16 +300,23 @@ impl<'a> Members<'a> {
     }
 }
 
+/// Returns the steps that run a hook for each node, if the request has that hook.
+fn hooks<N: Clone + Into<NodeRef>>(request: &Request, hook: Hook, nodes: &[N]) -> Vec<Step> {
+    let is_set = request.operation.extra_options().hooks.contains(&hook);
+    nodes.iter().filter(|_| is_set).map(|node| Step::Hook { hook, node: node.clone().into() }).collect()
+}
+
 /// Everything from the mark of nodes to their end.
 fn leave_steps(nodes: &[NodeId], request: &Request) -> Vec<Step> {
     let mut steps = vec![Step::Mark { nodes: nodes.to_vec() }, Step::AwaitEmpty { nodes: nodes.to_vec() }];
-    for node in nodes {
-        if request.options.drain {
-            steps.push(Step::Drain { node: *node });
-        }
-        if request.options.finish == Finish::Stop {
-            steps.push(Step::Stop { node: *node });
-        }
+    steps.extend(hooks(request, Hook::Leaving, nodes));
+    let stops = request.options.finish == Finish::Stop;
+    for node in nodes.iter().copied() {
+        steps.extend(request.options.drain.then_some(Step::Drain { node }));
+        steps.extend(stops.then_some(Step::Stop { node }));
+    }
+    if stops {
+        steps.extend(hooks(request, Hook::Removed, nodes));
     }
     steps
 }
@@ -346,6 +355,8 @@ fn steps(
     let mut members = Members::new(gateways, change);
     for Round { join, leave } in rounds(request, change) {
         members.leave(&leave);
+        // The hooks of a dead node would disable a new node that has its address, so that one's hook runs after them.
+        let mut successors = Vec::new();
         for host in join {
             let entry = request.inventory.hosts.get(&host).ok_or_else(|| format!("host {host}"))?;
             steps.extend(clear_data(observation, request, &host)?);
@@ -356,7 +367,11 @@ fn steps(
             }
             let (address, mode) = (entry.address.clone(), mode.clone());
             steps.push(Step::Join { host: host.clone(), address, mode, join: members.join_list() });
-            steps.extend(enables_unit(&hosts, &host).then_some(Step::Enable { host }));
+            steps.extend(enables_unit(&hosts, &host).then(|| Step::Enable { host: host.clone() }));
+            match leaving.iter().any(|node| node.address == entry.address) {
+                true => successors.push(host),
+                false => steps.extend(hooks(request, Hook::Joined, &[host])),
+            }
             if request.operation.is_one_by_one() {
                 members.stay.push(entry.address.clone());
             }
@@ -365,7 +380,10 @@ fn steps(
             [] => {}
             _ if is_gone => {
                 steps.push(Step::MarkGone { nodes: leave.clone() });
-                steps.push(Step::AwaitRepair { nodes: leave });
+                steps.extend(hooks(request, Hook::Leaving, &leave));
+                steps.push(Step::AwaitRepair { nodes: leave.clone() });
+                steps.extend(hooks(request, Hook::Removed, &leave));
+                steps.extend(hooks(request, Hook::Joined, &successors));
             }
             batch => steps.extend(leave_steps(batch, request)),
         }

@@ -6,7 +6,7 @@ use std::fmt;
 use super::{OldDirectory, Plan, Step};
 use crate::assess::{Finding, OperationKind};
 use crate::certificate::brief;
-use crate::request::{Certificates, Finish, Pace};
+use crate::request::{Certificates, Finish, NodeRef, Pace};
 use crate::topology::{Address, HostName, NodeId, ids};
 
 /// What it is for, its steps and what the checks found. What is said before every change of its kind is only counted; `{:#}` has it in
@@ -217,7 +217,14 @@ impl fmt::Display for Line<'_> {
                 write!(f, "install KWDB on {host}, as a copy of {}", installation.model)
             }
             Step::Enable { host } => write!(f, "enable the unit on {host}, so that its node starts at boot"),
+            Step::Hook { hook, node: NodeRef::Host(host) } => write!(f, "run the {hook} hook for {host}"),
+            Step::Hook { hook, node: NodeRef::Id(node) } => {
+                write!(f, "run the {hook} hook for {}", self.short(&[*node]))
+            }
             Step::AwaitBalance => write!(f, "wait until the data is spread evenly, or stops moving"),
+            Step::Mark { nodes } if self.plan.request.operation.takes_over() => {
+                write!(f, "take over the decommission of {}", self.names(nodes))
+            }
             Step::Mark { nodes } => write!(f, "mark {} as decommissioning", self.names(nodes)),
             Step::AwaitEmpty { nodes } => {
                 let pace = match self.plan.request.options.pace {

@@ -9,7 +9,7 @@ use crate::topology::{Address, HostName};
 use async_trait::async_trait;
 
 /// A command to run, given as an argument vector and never as a shell string.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Eq, PartialEq)]
 pub struct Command {
     /// Program and arguments.
     pub argv: Vec<String>,
@@ -22,6 +22,17 @@ pub struct Command {
     pub deadline: Duration,
     /// Maximum bytes to keep of each of stdout and stderr. The rest is read and discarded, and the output is flagged as truncated.
     pub output_cap: usize,
+}
+
+/// Omits the values of environment variables, which may be secret.
+impl fmt::Debug for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Command")
+            .field("argv", &self.argv)
+            .field("deadline", &self.deadline)
+            .field("env", &crate::secret::redacted(&self.env))
+            .finish_non_exhaustive()
+    }
 }
 
 impl Command {

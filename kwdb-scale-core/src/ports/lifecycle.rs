@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -128,6 +129,14 @@ impl fmt::Display for Readiness {
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait NodeLifecycle: Debug + Send + Sync {
+    /// Returns the implementation that this one wraps. The default returns `None`.
+    ///
+    /// If it returns one, every provided method forwards to it instead of doing what its documentation says. A wrapper that implements this
+    /// and the required methods therefore loses no check, even when a later release adds methods.
+    fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
+        None
+    }
+
     /// Inspects a host. Read-only. A fact that cannot be read is reported as unknown in the result. Fails only if the host cannot be
     /// inspected at all.
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError>;
@@ -135,6 +144,9 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     /// Returns the hosts where a systemd unit or a container owns the node's process. Such a node is stopped by a command on its own host.
     /// Performs no I/O. The default returns an empty set.
     fn owned(&self) -> BTreeSet<HostName> {
+        if let Some(inner) = self.wrapped() {
+            return inner.owned();
+        }
         BTreeSet::new()
     }
 
@@ -145,10 +157,15 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     async fn reach(
         &self,
         host: &HostName,
-        _to: &[Address],
-        _deadline: Duration,
+        to: &[Address],
+        deadline: Duration,
     ) -> Result<Vec<Fact<PortState>>, PortError> {
-        let message = format!("what host {host} reaches cannot be told by this implementation");
+        if let Some(inner) = self.wrapped() {
+            return inner.reach(host, to, deadline).await;
+        }
+        let message = format!(
+            "the program's NodeLifecycle implements neither reach nor wrapped, so it cannot connect from host {host}"
+        );
         Err(PortError::new(super::PortErrorKind::Unsupported, message))
     }
 
@@ -160,7 +177,10 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     /// copied safely, or if a file is in the way.
     ///
     /// The default fails with `Unsupported`.
-    async fn plan_install(&self, host: &HostName, _model: &HostName) -> Result<Installation, PortError> {
+    async fn plan_install(&self, host: &HostName, model: &HostName) -> Result<Installation, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.plan_install(host, model).await;
+        }
         Err(cannot_install(host))
     }
 
@@ -169,20 +189,29 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     ///
     /// The default fails with `Unsupported`.
     async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.install(job).await;
+        }
         Err(cannot_install(&job.host))
     }
 
     /// Makes the node of `host` start at boot. Called after it has joined, if a unit owns it. May be repeated.
     ///
     /// The default fails with `Unsupported`.
-    async fn enable(&self, host: &HostName, _deadline: Duration) -> Result<(), PortError> {
+    async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.enable(host, deadline).await;
+        }
         let message = format!("the program's NodeLifecycle cannot enable the unit on host {host}");
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 
     /// Returns the last lines of the log of the node on `host`, for a person who wonders why it has not joined. Read-only. The default
     /// returns no lines.
-    async fn log_end(&self, _host: &HostName) -> Result<Vec<String>, PortError> {
+    async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.log_end(host).await;
+        }
         Ok(Vec::new())
     }
 
@@ -192,6 +221,9 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     ///
     /// The default fails with `Unsupported`.
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.clear_data(job).await;
+        }
         let message = format!(
             "old data on host {} cannot be cleared by this implementation; clear it by hand",
             job.host
@@ -206,9 +238,12 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     async fn write_start_mode(
         &self,
         host: &HostName,
-        _mode: &StartMode,
-        _deadline: Duration,
+        mode: &StartMode,
+        deadline: Duration,
     ) -> Result<(), PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.write_start_mode(host, mode, deadline).await;
+        }
         let message = format!(
             "cannot write the start mode file on host {host}: the program's NodeLifecycle does not support that"
         );
@@ -224,14 +259,20 @@ pub trait NodeLifecycle: Debug + Send + Sync {
 
     /// Runs the read-only part of [`stop`](Self::stop) for a node that is still a member, with the same addresses and credentials. Fails if
     /// the stop would fail. The default returns `Ok`.
-    async fn check_stop(&self, _node: &StopNode) -> Result<(), PortError> {
+    async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.check_stop(node).await;
+        }
         Ok(())
     }
 
     /// Returns a short description of earlier work if it is still running, regardless of which process waits for it. Read-only.
     ///
     /// Fails if this cannot be determined. The default always fails with `Unsupported`.
-    async fn work_under_way(&self, _begun: &BegunWork) -> Result<Option<String>, PortError> {
+    async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.work_under_way(begun).await;
+        }
         let message = "whether something that was begun still goes on cannot be told by this implementation";
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
@@ -239,13 +280,19 @@ pub trait NodeLifecycle: Debug + Send + Sync {
     /// Asks the node at the RPC address `node` whether it accepts clients. Read-only.
     ///
     /// Fails if the node's readiness cannot be determined. The default returns `Ok(None)`, which means that the implementation cannot ask.
-    async fn readiness(&self, _node: &Address, _deadline: Duration) -> Result<Option<Readiness>, PortError> {
+    async fn readiness(&self, node: &Address, deadline: Duration) -> Result<Option<Readiness>, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.readiness(node, deadline).await;
+        }
         Ok(None)
     }
 
     /// Returns `true` if [`process`](Self::process) checks for the process on this host itself. A refused connection then proves nothing,
     /// because another machine may have the address or a packet filter may reject it. Performs no I/O. The default returns `false`.
-    fn looks_on(&self, _host: &HostName) -> bool {
+    fn looks_on(&self, host: &HostName) -> bool {
+        if let Some(inner) = self.wrapped() {
+            return inner.looks_on(host);
+        }
         false
     }
 

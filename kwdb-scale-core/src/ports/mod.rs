@@ -8,6 +8,7 @@ mod certificates;
 mod clock;
 mod control;
 mod facts;
+mod hooks;
 mod host;
 mod journal;
 mod lifecycle;
@@ -27,6 +28,7 @@ pub use control::{
     BegunMark, DecommissionControl, DecommissionStatus, Enqueued, ReplicateQueue, SettingsControl,
 };
 pub use facts::FactSource;
+pub use hooks::HookRunner;
 pub use host::{Command, CommandEnd, CommandOutput, Detached, HostTransport, Spawned};
 pub use journal::{Journal, Journals, LockGuard, OperationLock};
 pub use lifecycle::{BegunWork, ClearData, NodeLifecycle, Readiness, StartNode, StartOutcome, StopNode};

@@ -118,10 +118,12 @@ fn what_is_so_already_is_nothing_to_do() {
     }
     // A fulfilled request is not refused for what would hinder a change.
     cluster.kill(2);
-    let assessment = cluster.assess(reach(&[1, 2, 3, 4]));
+    let assessment = cluster.assess(scale_out(&[4]));
     assert_eq!(assessment.change.kind, OperationKind::Nothing);
     assert!(!assessment.refused());
     assert_eq!(checks(&assessment, Severity::Warn), ["members-alive"]);
+    // A list of members is not fulfilled while one of them is down.
+    assert_eq!(checks(&cluster.assess(reach(&[1, 2, 3, 4])), Severity::Refuse), ["members-alive"]);
 }
 
 #[test]

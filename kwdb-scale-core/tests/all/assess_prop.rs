@@ -224,7 +224,8 @@ fn need(factor: u32, members: u32) -> u32 {
 }
 
 /// Checks whose findings the generated clusters cannot bring about, or that the request alone decides.
-const OTHERS: [&str; 43] = [
+const OTHERS: [&str; 44] = [
+    "take-over",
     "rate-lowered",
     "targets-known",
     "hosts-known",
@@ -294,9 +295,12 @@ fn judge(spec: &Spec) -> Result<Option<bool>, TestCaseError> {
             continue;
         }
         let found = refused.contains(check.name);
+        let only_warns = check.name == "members-alive"
+            && kind == OperationKind::Nothing
+            && spec.operation.members().is_none();
         prop_assert_eq!(
             found,
-            truth.fails(check.name),
+            truth.fails(check.name) && !only_warns,
             "{} of {}: {:#?}",
             check.name,
             kind,

@@ -18,6 +18,7 @@ use kwdb_scale_core::execute::{
     WaitReason, journal,
 };
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser, KeyMatch, ScriptFacts};
 use kwdb_scale_core::installation::InstallAction;
 use kwdb_scale_core::observation::{Observation, Reach, Service};
@@ -139,7 +140,10 @@ fn plans() -> Vec<Plan> {
         plans.push(plan);
     }
     let odd = &mut plans[2];
-    odd.request.operation = odd.request.operation.with(ExtraOptions::default().streams(Streams::Ignore));
+    let mut options = ExtraOptions::default().streams(Streams::Ignore);
+    (options.hooks, options.take_over) = ([Hook::Joined, Hook::Leaving, Hook::Removed].into(), true);
+    odd.request.operation = odd.request.operation.with(options);
+    odd.steps.push(Step::Hook { hook: Hook::Leaving, node: NodeId(4).into() });
     odd.steps.extend([Step::Enable { host: host(5) }, fixture::install(5)]);
     odd.gateways[0].host = None;
     odd.leaving[0].host = None;
@@ -424,6 +428,9 @@ fn records() -> Vec<Record> {
         Record::Suspending { since: now() },
         Record::Continued,
         Record::GaveWay,
+        Record::HookStarted { hook: Hook::Joined, node: NodeId(5) },
+        Record::HookEnded { hook: Hook::Leaving, node: NodeId(4), error: None },
+        Record::HookEnded { hook: Hook::Removed, node: NodeId(4), error: Some("e".into()) },
         Record::ResumedBy { by: "ops@bastion".into(), seen: Some(Timestamp::UNIX_EPOCH) },
     ]);
     records.extend(acts().into_iter().map(|act| Record::Intent { step: 0, act }));

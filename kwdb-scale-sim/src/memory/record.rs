@@ -67,6 +67,15 @@ impl OperationLock for MemLock {
         *holder = Some(label.chars().map(|c| if c.is_control() { ' ' } else { c }).collect());
         Ok(Box::new(Guard(self.clone())))
     }
+
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        Ok(self
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_ref()
+            .map(|holder| format!("the lock is held by: {holder}")))
+    }
 }
 
 impl LockGuard for Guard {

@@ -136,7 +136,10 @@ impl SimHost {
     }
 }
 
-/// See the [module](super).
+/// A simulated cluster with its machines, its virtual clock, and the journals and lock of its operations. Clones refer to the same world.
+///
+/// Time passes only while an operation waits, and in [`advance`](Self::advance). [`started`](Self::started) creates the hosts `n1`, `n2`
+/// and so on; [`add_host`](Self::add_host) adds a spare one.
 #[derive(Clone)]
 pub struct World {
     inner: Arc<Inner>,
@@ -149,6 +152,7 @@ struct Inner {
     files: Mutex<BTreeMap<(HostName, String), Vec<u8>>>,
     certificates: Mutex<BTreeMap<HostName, Installed>>,
     journals: MemJournals,
+    lock: MemLock,
     /// The number of unanswered requests to replicate queues.
     requests: AtomicUsize,
 }
@@ -179,6 +183,7 @@ impl World {
                 files: Mutex::new(BTreeMap::new()),
                 certificates: Mutex::new(BTreeMap::new()),
                 journals: MemJournals::default(),
+                lock: MemLock::default(),
                 requests: AtomicUsize::new(0),
             }),
         }
@@ -244,7 +249,7 @@ impl World {
         self.advance(Duration::from_secs(15));
     }
 
-    /// The cluster itself, locked: hold it for one call and no longer, or the next use of the world waits for ever.
+    /// Locks the model of the cluster. Drop the guard before any `await` or other use of the world, which would deadlock.
     pub fn cluster(&self) -> MutexGuard<'_, Cluster> {
         lock(&self.inner.cluster)
     }
@@ -301,6 +306,26 @@ impl World {
     /// The journals of operations on this world.
     pub fn journals(&self) -> MemJournals {
         self.inner.journals.clone()
+    }
+
+    /// Returns the operation lock that all users of this world share.
+    pub fn lock(&self) -> MemLock {
+        self.inner.lock.clone()
+    }
+
+    /// Kills the node of a host, as a power failure would. Returns `false` if no node was running there.
+    ///
+    /// The other members notice within 15 s of virtual time.
+    pub fn kill(&self, host: &str) -> bool {
+        self.host(&host.into()).is_ok_and(|host| self.cluster().kill_node(&host.address))
+    }
+
+    /// Starts the node of a host again on its existing stores. Returns `false` if the host never had a node, or if it cannot start.
+    pub fn restart(&self, host: &str) -> bool {
+        let join = self.hosts().into_iter().map(|host| host.address).collect();
+        let mode = self.node_on(host).and_then(|_| self.cluster().start_mode().cloned());
+        let start = self.host(&host.into()).ok().zip(mode).map(|(host, mode)| host.node_start(mode, join));
+        start.is_some_and(|start| self.cluster().start_node(start).is_ok())
     }
 
     /// At that time, this happens.

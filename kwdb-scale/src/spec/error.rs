@@ -11,6 +11,7 @@ pub(crate) enum Place {
     Sql,
     Ssh,
     Certificates,
+    Hooks,
     Defaults,
     /// By key.
     Policy(String),
@@ -63,6 +64,11 @@ impl SpecError {
     pub fn is_unreadable(&self) -> bool {
         self.cause.is_some()
     }
+
+    /// Returns the reason why the file could not be read.
+    pub fn io_error(&self) -> Option<&io::Error> {
+        self.cause.as_ref()
+    }
 }
 
 impl fmt::Display for SpecError {
@@ -85,8 +91,4 @@ impl fmt::Debug for SpecError {
     }
 }
 
-impl std::error::Error for SpecError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.cause.as_ref().map(|cause| cause as _)
-    }
-}
+impl std::error::Error for SpecError {}

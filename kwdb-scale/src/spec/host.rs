@@ -65,7 +65,7 @@ pub enum OwnerKind {
 }
 
 /// The configuration of a host: access to it, and its `kwbase` settings. Every field except `name` has a default.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct HostSpec {
@@ -177,6 +177,22 @@ pub struct HostSpec {
     /// The container's name, for [`OwnerKind::Container`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container: Option<String>,
+}
+
+/// Omits the values of environment variables, which may be secret.
+impl std::fmt::Debug for HostSpec {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HostSpec")
+            .field("name", &self.name)
+            .field("transport", &self.transport)
+            .field("ssh", &self.ssh)
+            .field("stores", &self.stores)
+            .field("listen_addr", &self.listen_addr)
+            .field("advertise_addr", &self.advertise_addr)
+            .field("owner", &self.owner)
+            .field("env", &kwdb_scale_core::secret::redacted(&self.env))
+            .finish_non_exhaustive()
+    }
 }
 
 /// The host's own where it has one, else that of the defaults.

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod error;
+mod hooks;
 mod host;
 mod password;
 mod plain;
@@ -23,6 +24,7 @@ use toml::Spanned;
 pub use certificates::CertificatesSpec;
 pub use error::SpecError;
 pub(crate) use error::{Place, Wrong};
+pub use hooks::HooksSpec;
 pub use host::{HostSpec, Method, OwnerKind, Sudo, Transport};
 pub(crate) use plain::meant;
 pub(crate) use resolved::{Reach, Resolved};
@@ -63,6 +65,9 @@ pub struct ClusterSpec {
     /// The certificate authority (CA) that issues certificates for joining hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<CertificatesSpec>,
+    /// Commands that run when nodes join and leave.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hooks: HooksSpec,
     /// Default values for all hosts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub defaults: HostSpec,
@@ -140,6 +145,7 @@ struct Places {
     sql: Option<Spanned<IgnoredAny>>,
     ssh: Option<Spanned<IgnoredAny>>,
     certificates: Option<Spanned<IgnoredAny>>,
+    hooks: Option<Spanned<IgnoredAny>>,
     defaults: Option<Spanned<IgnoredAny>>,
     #[serde(default)]
     policy: BTreeMap<Spanned<String>, toml::Value>,
@@ -164,6 +170,7 @@ impl Source {
             Place::Sql => table(&places.sql),
             Place::Ssh => table(&places.ssh),
             Place::Certificates => table(&places.certificates),
+            Place::Hooks => table(&places.hooks),
             Place::Defaults => table(&places.defaults),
             Place::Policy(key) => places.policy.keys().find(|k| k.get_ref() == key).map(|k| k.span().start),
             Place::Host(index) => places.host.get(*index).map(|h| h.span().start),

@@ -11,7 +11,7 @@ use super::plain::unknown_key;
 use super::{Place, Wrong};
 
 /// Longer waits are mistakes, and no sum of a few of them overflows.
-const LONGEST: SignedDuration = SignedDuration::from_hours(366 * 24);
+pub(super) const LONGEST: SignedDuration = SignedDuration::from_hours(366 * 24);
 
 /// Reads the table of a description that is no file.
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Policy, D::Error> {

@@ -11,6 +11,7 @@ use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::{Address, HostName};
 
 use super::certificates::Certificates;
+use super::hooks::Commands;
 use super::password::password;
 use super::sql::Sql;
 use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, Wrong, policy};
@@ -55,6 +56,7 @@ pub(crate) struct Resolved {
     #[cfg_attr(not(feature = "ssh"), expect(dead_code))]
     pub(crate) sudo_password: Option<Secret>,
     pub(crate) certificates: Option<Certificates>,
+    pub(crate) hooks: Option<Commands>,
 }
 
 /// The hosts of a description.
@@ -133,6 +135,7 @@ impl Resolved {
             ssh_config,
             sudo_password,
             certificates,
+            hooks: spec.hooks.resolve(base).map_err(Wrong::at(Place::Hooks))?,
         })
     }
 

@@ -206,8 +206,7 @@ async fn a_handle_undoes_what_it_has_stopped() {
 
     let held = cluster.ports().lock.acquire("a colleague").await.unwrap();
     let barred = operation.undo().await.unwrap_err();
-    let cause = std::error::Error::source(&barred).and_then(|cause| cause.downcast_ref());
-    assert!(matches!(cause, Some(Error::Busy(_))), "{barred}");
+    assert!(matches!(barred.error(), Some(Error::Busy(_))), "{barred}");
     assert!(matches!(barred.cures()[..], [Cure::Wait(_)]) && !operation.snapshot().undoing);
     drop(held);
 
@@ -224,8 +223,7 @@ fn errors_are_readable_in_main_and_keep_their_cause() {
     let error = Plan::from_json("{}").unwrap_err();
     assert_eq!(format!("{error:?}"), error.to_string());
     let error = kwdb_scale::ClusterSpec::read("no/such/cluster.toml").unwrap_err();
-    let cause = std::error::Error::source(&error).and_then(|cause| cause.downcast_ref::<std::io::Error>());
-    assert_eq!(cause.map(std::io::Error::kind), Some(std::io::ErrorKind::NotFound));
+    assert_eq!(error.io_error().map(std::io::Error::kind), Some(std::io::ErrorKind::NotFound));
 }
 
 #[tokio::test]

@@ -38,6 +38,14 @@ pub(crate) fn world(seed: u64, nodes: u16, kind: RangeKind, ranges: u32, mib: u6
     world
 }
 
+/// Lets a running operation continue until its progress meets a condition.
+pub(crate) async fn until(operation: &kwdb_scale::Operation, holds: impl Fn(&kwdb_scale::Snapshot) -> bool) {
+    while !holds(&operation.snapshot()) {
+        assert_eq!(operation.snapshot().end, None);
+        tokio::task::yield_now().await;
+    }
+}
+
 pub(crate) fn settings(world: &World) -> Vec<Option<String>> {
     let balancing = ["range_rebalance_threshold", "load_based_rebalancing", "ts_consider_rebalance.enabled"]
         .map(|name| format!("kv.allocator.{name}"));

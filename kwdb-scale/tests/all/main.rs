@@ -5,8 +5,11 @@
 mod cluster;
 mod flags;
 mod forecast;
+mod hooks;
 mod joins;
 mod large;
+mod service;
 mod streams;
 mod suspend;
+mod take_over;
 mod wipe;

@@ -12,7 +12,7 @@ use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, Error, Past, Why};
 
-use crate::large::{PATIENCE, settings, world};
+use crate::large::{PATIENCE, settings, until, world};
 
 const N6: NodeId = NodeId(6);
 
@@ -32,7 +32,7 @@ fn scale_in() -> Change {
     Change::remove(["n6"]).rate("32MiB".parse().unwrap())
 }
 
-async fn newest(cluster: &Cluster) -> Past {
+pub(crate) async fn newest(cluster: &Cluster) -> Past {
     cluster.history().await.unwrap().operations().next().unwrap().clone()
 }
 
@@ -114,9 +114,7 @@ async fn a_repair_ends_a_suspended_or_stopped_operation() {
         } else {
             let operation =
                 cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
-            while operation.snapshot().replicas.is_none() {
-                tokio::task::yield_now().await;
-            }
+            until(&operation, |now| now.replicas.is_some()).await;
             operation.stop().await.unwrap_err();
         }
         world.cluster().kill_node(&SimHost::numbered(dead).address);
@@ -136,10 +134,10 @@ async fn a_repair_ends_a_suspended_or_stopped_operation() {
 
 /// Fails from the given record on, and writes that one if `writes` is set.
 #[derive(Debug)]
-struct Crashing {
-    inner: Arc<dyn Journal>,
-    left: AtomicUsize,
-    writes: bool,
+pub(crate) struct Crashing {
+    pub(crate) inner: Arc<dyn Journal>,
+    pub(crate) left: AtomicUsize,
+    pub(crate) writes: bool,
 }
 
 #[async_trait]

@@ -159,6 +159,9 @@ pub(crate) enum ChangeCommand {
         /// The nodes are dead, and their machines will never return. Name all dead nodes at once.
         #[arg(long)]
         gone: bool,
+        /// The nodes are already being decommissioned: adopt their mark and finish. States that no other run is still working on them.
+        #[arg(long, conflicts_with = "gone")]
+        take_over: bool,
     },
     /// Add nodes, then decommission and stop others.
     Replace {
@@ -192,8 +195,8 @@ impl ChangeCommand {
         let refs = |names: &[String]| names.iter().map(|n| NodeRef::parse(n)).collect();
         match self {
             Self::ScaleOut { hosts: names } => Goal::ScaleOut { hosts: hosts(names) },
-            Self::ScaleIn { nodes, gone: false } => Goal::ScaleIn { nodes: refs(nodes) },
-            Self::ScaleIn { nodes, gone: true } => Goal::ScaleInGone { nodes: refs(nodes) },
+            Self::ScaleIn { nodes, gone: false, .. } => Goal::ScaleIn { nodes: refs(nodes) },
+            Self::ScaleIn { nodes, gone: true, .. } => Goal::ScaleInGone { nodes: refs(nodes) },
             Self::Replace { nodes, with, gone, one_by_one } => {
                 let (nodes, hosts) = (refs(nodes), hosts(with));
                 match (gone, one_by_one) {
@@ -219,10 +222,13 @@ impl RequestOptions {
             ChangeCommand::Replace { gone: true, .. } => {
                 ("replace with --gone", "no node is stopped and all are marked together")
             }
+            ChangeCommand::ScaleIn { take_over: true, .. } => {
+                ("scale-in with --take-over", "no host joins and all nodes are marked already")
+            }
             ChangeCommand::ScaleIn { .. } => ("scale-in", "no host joins"),
             ChangeCommand::Replace { .. } | ChangeCommand::Reach { .. } => return Ok(()),
         };
-        let (all, fit) = (written(self.options()), written(fitting(self.options(), &change.operation())));
+        let (all, fit) = (written(self.options()), written(fitting(self.options(), &self.goal(change))));
         let idle = all.iter().filter(|option| !fit.contains(option));
         let mut given: Vec<&str> = idle.filter_map(|option| option.split([' ', '=']).next()).collect();
         given.extend(
@@ -249,7 +255,9 @@ impl RequestOptions {
             .install
             .clone()
             .map(|model| model.map_or(Install::LikeAnyMember, |host| Install::Like(host.into())));
-        change.operation().with(ExtraOptions::default().streams(streams).install(install).rate(self.rate))
+        let mut options = ExtraOptions::default().streams(streams).install(install).rate(self.rate);
+        options.take_over = matches!(change, ChangeCommand::ScaleIn { take_over: true, .. });
+        change.operation().with(options)
     }
 
     pub(crate) fn options(&self) -> Options {
@@ -287,6 +295,9 @@ pub(crate) fn fitting(mut options: Options, goal: &Goal) -> Options {
     if goal.is_gone() || matches!(goal.base(), Goal::ScaleOut { .. }) {
         options = Options { finish, drain, batch, ..options };
     }
+    if goal.takes_over() {
+        options.batch = batch;
+    }
     if matches!(goal.base(), Goal::ScaleIn { .. } | Goal::ScaleInGone { .. }) {
         options = Options { certificates, old_data, await_balance, ..options };
     }
@@ -309,6 +320,7 @@ pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
         (None, new) => format!("replace {nodes} --with {}", hosts(new)),
     }];
     words.extend(goal.is_gone().then(|| "--gone".to_owned()));
+    words.extend(goal.takes_over().then(|| "--take-over".to_owned()));
     words.extend(goal.is_one_by_one().then(|| "--one-by-one".to_owned()));
     words.extend(goal.extra_options().install.map(|install| match install {
         Install::Like(model) => format!("--install={}", quote(model.as_str())),

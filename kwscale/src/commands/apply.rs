@@ -258,6 +258,9 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     if !args.yes {
         let question = if is_undone {
             "It is being undone. Continue recommissioning its nodes and restoring its settings?"
+        } else if args.undo && plan.request.operation.takes_over() && survey.outlook(&past).marked.is_empty()
+        {
+            "Restore its settings? The mark that it took over stays as it is."
         } else if args.undo && ledger.marked.is_empty() {
             "Restore its settings? Nodes that have joined stay."
         } else if args.undo {

@@ -88,11 +88,7 @@ impl<'a> Record<'a> {
 
     /// What a person has to know first: the newest operation that has not ended, else the one that ended last.
     pub(crate) fn last(&self) -> Option<&Past> {
-        let history = &self.survey.history;
-        let unfinished = history.newest_unfinished().ok().flatten().filter(|past| !self.runs(past));
-        let ended =
-            || history.operations().filter(|past| !self.runs(past)).max_by_key(|past| past.last_record());
-        unfinished.or_else(ended)
+        self.survey.history.last()
     }
 
     /// Tells of the [last](Self::last) operation, or that there is none.

@@ -29,10 +29,11 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
     };
     let plan = &past.ledger().plan;
     must_be_pausable(plan)?;
-    if let Some(warning) = plan
-        .regrowth()
-        .filter(|_| !record.survey.outlook(&past).marked.is_empty() || past.why() == Some(Why::Running))
-    {
+    if let Some(warning) = plan.regrowth().filter(|_| {
+        !record.survey.outlook(&past).marked.is_empty()
+            || plan.request.operation.takes_over()
+            || past.why() == Some(Why::Running)
+    }) {
         ui.say(format_args!("warning: {warning}"));
         if !args.yes && ui.can_ask && !ui.confirm("Pause anyway?")? {
             return Err(Failure::other("not confirmed: nothing was done"));

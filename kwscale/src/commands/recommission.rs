@@ -48,6 +48,13 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
         }
         ours.retain(is_there);
         if !ours.is_empty() && ours.is_subset(&named) {
+            // An undo leaves an adopted mark. Without the mark, it also runs the hook for a node that stays.
+            let adopted = Vec::from_iter(
+                ids.iter().copied().filter(|id| ledger.plan.adopts(*id) && !ledger.stopped.contains(id)),
+            );
+            if !adopted.is_empty() {
+                cluster.recommission(&adopted).await?;
+            }
             undone = apply::undo(ui, global, &cluster, &past, args.journal.as_deref()).await?;
             ids.retain(|id| !ours.contains(id));
         } else if !ours.is_disjoint(&named) {

@@ -7,40 +7,20 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use kwdb_scale_core::assess::Finding;
 use kwdb_scale_core::kwbase::parse::StatusRow;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use serde::Serialize;
 
-use kwdb_scale::{Cluster, Snapshot};
+use kwdb_scale::Cluster;
+use serde_json::json;
 
-use super::history::{Entry, Record, running};
-use super::unwatched::Unwatched;
-use crate::advice::{command, recommission};
+use super::history::{Record, running};
+use super::unwatched;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::{open, open_with};
-use crate::report::{Status, ids};
+use crate::report::{Report, ids};
 use crate::ui::Ui;
-
-/// What `--format json` prints.
-#[derive(Serialize)]
-struct Shown<'a> {
-    #[serde(flatten)]
-    status: &'a Status,
-    /// The operation that runs. Null if none does.
-    running: Option<&'a Snapshot>,
-    /// The newest operation that has not ended and does not run, else the one that ended last.
-    last: Option<Entry>,
-    /// Where the cluster's file does not fit the cluster.
-    findings: &'a [Finding],
-    /// Left out unless ranges give up replicas and no operation runs.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unwatched: Option<&'a Unwatched>,
-    /// By host; left out unless it was asked for.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    deploy: Option<&'a BTreeMap<HostName, Said>>,
-}
 
 pub(crate) async fn status(
     ui: &Ui,
@@ -71,20 +51,16 @@ pub(crate) async fn status(
         }
     };
     record.survey.see(&observation);
-    let (label, stale) = (cluster.label(), cluster.policy().max_status_age);
-    let status = Status::of(label, &cluster.inventory(), &observation, stale);
-    let unwatched = Unwatched::find(&cluster, &observation).await;
+    let status = cluster.status_of(&observation).await;
     let said = if deploy { Some(scripts(&cluster).await) } else { None };
-    let findings = cluster.described(&observation, None).await;
     if ui.json() {
-        ui.print_json(&Shown {
-            status: &status,
-            running: record.running.as_ref(),
-            last: record.last().map(|past| record.entry(past)),
-            findings: &findings,
-            unwatched: unwatched.as_ref(),
-            deploy: said.as_ref(),
-        })?;
+        let mut shown = json!(status);
+        if let Some(fields) = shown.as_object_mut() {
+            // The program also knows the journal's path, and the commands that continue the operation.
+            fields.insert("last".to_owned(), json!(record.last().map(|past| record.entry(past))));
+            fields.extend(said.map(|said| ("deploy".to_owned(), json!(said))));
+        }
+        ui.print_json(&shown)?;
         return Ok(Exit::Done);
     }
     let holder = cluster.ports().lock.holder().await.ok().flatten();
@@ -94,23 +70,24 @@ pub(crate) async fn status(
         (None, Some(holder)) => ui.show(format_args!("{holder}\n\n")),
         (None, None) => print_last(ui, &record),
     }
-    ui.print(status.text(global, holder.is_some(), ui.verbose));
-    for finding in &findings {
+    ui.print(Report(&status).text(global, holder.is_some(), ui.verbose));
+    for finding in &status.findings {
         ui.say(finding);
     }
     let leaving =
         observation.of_class(NodeClass::Leaving).filter(|node| !node.is_drained()).map(|node| node.id);
     let is_known = |id: &NodeId| record.last().is_some_and(|past| past.ledger().marked.contains(id));
     let unexplained: Vec<NodeId> = leaving.filter(|id| !is_known(id)).collect();
-    if let ([first, ..], None, None) = (unexplained.as_slice(), &holder, &unwatched) {
+    let advice =
+        |nodes| unwatched::advice(global, journal, nodes, unwatched::way(&record.survey, &status, nodes));
+    if let ([first, ..], None, None) = (unexplained.as_slice(), &holder, &status.unwatched) {
         ui.say(format_args!(
-            "{first} is being decommissioned, but not by an operation recorded here; find out who started that, or recommission it with \
-             {}",
-            command(global, recommission(&unexplained))
+            "{first} is being decommissioned, but not by an operation recorded here{}",
+            advice(&unexplained)
         ));
     }
-    match &unwatched {
-        Some(unwatched) => ui.say(unwatched.text(global, journal)),
+    match &status.unwatched {
+        Some(found) => ui.say(unwatched::warning(&found.nodes, found.ranges) + &advice(&found.nodes)),
         // A journal of an operation that runs reads like one that was cut off.
         None if holder.is_none() => record.survey.warn_but(ui, record.last()),
         None => {}

@@ -1,67 +1,54 @@
-//! A removal that nobody watches: a node is marked, ranges give up replicas, and no operation runs. If a member goes down then,
-//! KWDB removes live replicas.
+//! Advice for a decommission that no operation guards.
 
 use std::path::Path;
 
-use kwdb_scale::{Cluster, Cure, Past};
-use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::shrinking::shrinking;
-use kwdb_scale_core::topology::{NodeClass, NodeId};
-use serde::Serialize;
+use kwdb_scale::{Cure, Past, Status};
+use kwdb_scale_core::policy::MIN_MEMBERS;
+use kwdb_scale_core::topology::NodeId;
 
-use crate::advice::{command_in, recommission};
+use super::unfinished::Survey;
+use crate::advice::{command, command_in, recommission};
 use crate::cli::Global;
 use crate::report::ids;
 
-/// What `status` says of it.
-#[derive(Debug, Serialize)]
-pub(crate) struct Unwatched {
-    /// The nodes that are marked.
-    nodes: Vec<NodeId>,
-    /// How many ranges still have more replicas than they will need.
-    ranges: usize,
-    /// `true` if an operation marked them that can be resumed.
-    #[serde(skip)]
-    is_ours: bool,
+/// The way to finish a decommission.
+#[derive(Clone, Copy)]
+pub(crate) enum Way {
+    Resume,
+    TakeOver,
+    /// A node is down, or too few members remain.
+    None,
 }
 
-impl Unwatched {
-    /// Looks whether somebody should watch, and nobody does. `None` too where an operation holds the lock.
-    pub(crate) async fn find(cluster: &Cluster, observation: &Observation) -> Option<Self> {
-        let Fact::Known(found) = shrinking(observation) else { return None };
-        if found.ranges.is_empty() {
-            return None;
-        }
-        // An operation holds the lock to its end; another fault is no proof that one runs.
-        if matches!(cluster.ports().lock.holder().await, Ok(Some(_))) {
-            return None;
-        }
-        let nodes: Vec<NodeId> = observation.of_class(NodeClass::Leaving).map(|n| n.id).collect();
-        let history = cluster.history().await.unwrap_or_default();
-        let newest = history.newest_unfinished().ok().flatten();
-        let resumes = |past: &&Past| {
-            history.outlook(past, Some(observation)).cures.contains(&Cure::Resume(past.id().to_owned()))
-        };
-        let newest = newest.filter(resumes);
-        let is_ours = newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id)));
-        Some(Self { nodes, ranges: found.ranges.len(), is_ours })
+pub(crate) fn way(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> Way {
+    let resumes = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
+    let newest = survey.newest().ok().flatten().filter(resumes);
+    if newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id))) {
+        Way::Resume
+    } else if status.members >= MIN_MEMBERS && status.nodes.iter().all(|node| node.down_since.is_none()) {
+        Way::TakeOver
+    } else {
+        Way::None
     }
+}
 
-    pub(crate) fn text(&self, global: &Global, journal: Option<&Path>) -> String {
-        format!(
-            "warning: no operation is guarding the decommission of node {}: {} ranges still have more replicas than they will need. If a \
-             member goes down now, KWDB removes live replicas\n  continue {}\n  or recommission with {}",
-            ids(&self.nodes),
-            self.ranges,
-            match self.is_ours {
-                true => format!("with {}", command_in(global, journal, "resume")),
-                // A new plan is refused until the nodes are empty.
-                false => "where it was started, because these journals do not record it".to_owned(),
-            },
-            command_in(global, journal, recommission(&self.nodes))
-        )
-    }
+pub(crate) fn warning(nodes: &[NodeId], ranges: usize) -> String {
+    format!(
+        "warning: no operation is guarding the decommission of node {}: {ranges} ranges still have more replicas than they will need. If a \
+         member goes down now, KWDB removes live replicas",
+        ids(nodes)
+    )
+}
+
+/// Returns the possible commands on new, indented lines.
+pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], way: Way) -> String {
+    let check = command(global, format_args!("check scale-in {} --take-over", ids(nodes).replace(',', "")));
+    let finish = match way {
+        Way::Resume => format!("continue with {}", command_in(global, journal, "resume")),
+        Way::TakeOver => format!("if no other machine is working on it, see how to finish it with {check}"),
+        Way::None => "continue where it was started".to_owned(),
+    };
+    format!("\n  {finish}\n  or recommission with {}", command_in(global, journal, recommission(nodes)))
 }
 
 #[cfg(test)]
@@ -71,7 +58,7 @@ mod tests {
 
     #[test]
     fn only_our_own_removal_can_be_resumed() {
-        let text = |is_ours| Unwatched { nodes: vec![NodeId(5)], ranges: 38, is_ours }.text(&global(), None);
-        keep("unwatched", |_| [true, false].map(text).join("\n\n"));
+        let text = |way| warning(&[NodeId(5)], 38) + &advice(&global(), None, &[NodeId(5)], way);
+        keep("unwatched", |_| [Way::Resume, Way::TakeOver].map(text).join("\n\n"));
     }
 }

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use jiff::SignedDuration;
 use kwdb_scale_core::assess::{Change, Finding, Severity};
 use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::execute::journal::decode;
@@ -14,7 +13,7 @@ use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::*;
 use crate::cli::Global;
-use crate::report::Status;
+use crate::report::Report;
 use crate::ui::Format;
 
 /// The terminal on which everything that matters is seen at once, and a wide one.
@@ -203,17 +202,21 @@ fn answers() {
 fn a_status() {
     let observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
     let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
-    let status = Status::of("orders", &inventory, &observation, SignedDuration::from_secs(60));
-    keep("status", |size| status.text_at(&global(), false, false, Some(size.columns)));
-    assert!(status.text_at(&global(), false, false, None).contains("locality"));
+    let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
+    keep("status", |size| Report(&status).text_at(&global(), false, false, Some(size.columns)));
+    assert!(Report(&status).text_at(&global(), false, false, None).contains("locality"));
     let mut observation = observation;
     let node = observation.nodes.get_mut(&NodeId(3)).unwrap();
     (node.class, node.is_live) = (NodeClass::Dead, Fact::Known(false));
-    let status = Status::of("orders", &inventory, &observation, SignedDuration::from_secs(60));
-    keep("status_with_a_dead_node", |size| status.text_at(&global(), false, false, Some(size.columns)));
+    let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
+    keep("status_with_a_dead_node", |size| {
+        Report(&status).text_at(&global(), false, false, Some(size.columns))
+    });
     for id in [4, 5] {
         observation.nodes.get_mut(&NodeId(id)).unwrap().class = NodeClass::Removed;
     }
-    let status = Status::of("orders", &inventory, &observation, SignedDuration::from_secs(60));
-    keep("status_with_removed_nodes", |size| status.text_at(&global(), false, false, Some(size.columns)));
+    let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
+    keep("status_with_removed_nodes", |size| {
+        Report(&status).text_at(&global(), false, false, Some(size.columns))
+    });
 }

@@ -25,7 +25,7 @@ enum Then {
 }
 
 /// The actions for each reason, in the order of `Then`: a **p**erson, **r**esume, **u**ndo, or replace a dead node that is **g**one.
-const TABLE: [(Option<StopReason>, [&str; 5]); 12] = [
+const TABLE: [(Option<StopReason>, [&str; 5]); 15] = [
     (None, ["ru", "u", "r", "r", "rug"]),
     (Some(StopReason::Refused), ["", "", "p", "", ""]),
     (Some(StopReason::Cancelled), ["ru", "u", "r", "r", "rug"]),
@@ -38,6 +38,9 @@ const TABLE: [(Option<StopReason>, [&str; 5]); 12] = [
     (Some(StopReason::Yielded), ["", "", "p", "", ""]),
     (Some(StopReason::Streams), ["ru", "u", "r", "r", "prug"]),
     (Some(StopReason::Suspended), ["ru", "u", "r", "r", "prug"]),
+    (Some(StopReason::Hook), ["ru", "u", "r", "r", "prug"]),
+    (Some(StopReason::Shutdown), ["ru", "u", "r", "r", "rug"]),
+    (Some(StopReason::Panicked), ["pru", "u", "pr", "pr", "prug"]),
 ];
 
 /// Returns a world in which n5 is marked, and the journal of the operation up to that point.

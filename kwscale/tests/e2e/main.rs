@@ -28,6 +28,7 @@ mod flags;
 mod fleet;
 mod gone;
 mod guide;
+mod hooks;
 mod init;
 mod lab;
 mod middle;
@@ -48,6 +49,7 @@ mod ssh;
 mod sshd;
 mod streams;
 mod support;
+mod take_over;
 mod usage;
 mod wipe;
 
@@ -138,6 +140,10 @@ const SLOW: &[Entry] = &[
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
     both("pause", pause::nothing_moves_during_a_pause),
+    both("take_over", take_over::a_mark_set_by_hand_is_finished_under_the_guard),
+    both("take_over_refused", take_over::a_member_that_is_down_comes_first),
+    both("haproxy", hooks::haproxy_clients_see_no_error),
+    both("hooks", hooks::commands_fail_and_are_interrupted),
     both("systemd_logout", fleet::cases::a_node_without_a_unit_outlives_the_login),
     both("pasted_on_a_secure_cluster", pasted::secure),
     both("pasted_on_an_insecure_cluster", pasted::insecure),

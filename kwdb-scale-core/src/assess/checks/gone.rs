@@ -13,7 +13,8 @@ use crate::topology::{NodeClass, NodeId, ids};
 
 /// Dead nodes, and those that leave because their machines are gone: they are removed together.
 fn dead(cx: &Context<'_>) -> Vec<NodeId> {
-    let is_marked = |n: &Node| cx.is_gone() && n.class == NodeClass::Leaving && is_down(cx.obs, n);
+    let is_marked =
+        |n: &Node| (cx.is_gone() || cx.adopts(n)) && n.class == NodeClass::Leaving && is_down(cx.obs, n);
     cx.obs.nodes.values().filter(|n| n.class == NodeClass::Dead || is_marked(n)).map(|n| n.id).collect()
 }
 
@@ -32,6 +33,9 @@ pub(super) fn remedies(cx: &Context<'_>) -> Vec<Remedy> {
 pub(super) fn too_few(cx: &Context<'_>) -> Option<Remedy> {
     match cx.is_gone() {
         true => Some(Remedy::ReplaceDead(dead(cx))),
+        false if cx.request.operation.takes_over() => {
+            Some(cx.adopted_and_up()).filter(|live| !live.is_empty()).map(Remedy::Recommission)
+        }
         // No live node may leave while a member is down.
         false => cx.obs.of_class(NodeClass::Dead).next().is_none().then_some(Remedy::Replace),
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::subjects::name;
 use super::{Problem, gone, known_or};
-use crate::assess::{Context, Remedy, Retry};
+use crate::assess::{Context, OperationKind, Remedy, Retry};
 use crate::fact::Fact;
 use crate::gone::is_down;
 use crate::observation::Node;
@@ -37,7 +37,7 @@ pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) fn described(cx: &Context<'_>) -> Vec<Problem> {
     present(cx)
-        .filter(|n| n.class != NodeClass::Dead && !cx.states_gone(n))
+        .filter(|n| n.class != NodeClass::Dead && !cx.states_gone(n) && !(cx.adopts(n) && n.is_silent()))
         .filter_map(|n| {
             let facts = [
                 ("address", n.address.why_unknown()),
@@ -81,7 +81,9 @@ pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
             _ => {}
         }
     }
-    found
+    // A list of members is not reached while one of them is down.
+    let is_fulfilled = cx.change.kind == OperationKind::Nothing && cx.request.operation.members().is_none();
+    found.into_iter().map(|problem| problem.warn_if(is_fulfilled)).collect()
 }
 
 fn liveness(node: &Node) -> Vec<String> {
@@ -157,11 +159,11 @@ pub(super) fn leaving(cx: &Context<'_>) -> Vec<Problem> {
     cx.obs
         .of_class(NodeClass::Leaving)
         // A dead one that is marked already is removed all the same.
-        .filter(|n| !(n.is_drained() || cx.states_gone(n) && is_down(cx.obs, n)))
+        .filter(|n| !(n.is_drained() || cx.adopts(n) || cx.states_gone(n) && is_down(cx.obs, n)))
         .map(|n| {
             Problem::new(format!("{} is already being decommissioned", name(n)))
                 .evidence([format!("replicas left: {}", n.replicas)])
-                .cure("wait, resume the operation that marked it, or recommission it")
+                .cure("wait, resume the operation that marked it, or recommission it; if no run is working on it, scale it in with --take-over")
                 .remedies([Remedy::Recommission(marked(cx, false))])
                 .retry(Retry::WhenFactChanges(format!("class of {}", n.id)))
         })

@@ -27,6 +27,7 @@ mod settings;
 mod stores;
 mod streams;
 mod subjects;
+mod take_over;
 mod zones;
 
 pub(crate) use flags::{FlagConflict, flag_conflicts};
@@ -179,6 +180,10 @@ const PAGE: &str = "KWDB page \"Cluster Scaling\"";
 /// of a request that is fulfilled already.
 static CATALOGUE: &[Check] = table! {
     // The request.
+    "take-over", [NO REFUSE NO NO], take_over::possible,
+        "with `--take-over`: the nodes are marked and up, and so is every member", "while a member is down, KWDB drops live replicas (allocator.go)";
+    "take-over-settings", [NO WARN NO NO], take_over::settings,
+        "with `--take-over`: the settings have their defaults", "the journal that would restore them may be lost";
     TARGETS, [REFUSE REFUSE REFUSE REFUSE], by_resolve,
         "the leaving nodes exist, each named once", PAGE;
     HOSTS, [REFUSE REFUSE REFUSE REFUSE], by_resolve,
@@ -201,8 +206,8 @@ static CATALOGUE: &[Check] = table! {
         "the membership of every node is known", "unknown is never a pass";
     "members-described", [REFUSE REFUSE REFUSE NO], members::described,
         "address, locality, start mode and release of every live node are known", "gossip may lack a descriptor (kwdb_internal.go)";
-    "members-alive", [WARN REFUSE REFUSE WARN], members::alive,
-        "every member is alive (`is_available` and `is_live`)", PAGE;
+    "members-alive", [WARN REFUSE REFUSE REFUSE], members::alive,
+        "every member is alive (`is_available` and `is_live`); with nothing to do, only `reach` is refused", PAGE;
     "target-alive", [NO REFUSE REFUSE NO], members::target_alive,
         "no leaving node is down, unless `--gone` says that its machine is lost", "a dead node that comes back has copies that nothing else brings back";
     "gone-down", [NO REFUSE REFUSE NO], gone::down,
@@ -328,6 +333,8 @@ static CATALOGUE: &[Check] = table! {
         "a new host's clock is within `max_clock_skew` of the members'", "nodes end themselves at 80 % of --max-offset (500 ms)";
     "host-reach", [REFUSE NO REFUSE NO], network::reach,
         "new hosts and members reach each other on the RPC and SQL ports", "--advertise-addr; nodes dial each other";
+    "host-reach-untested", [WARN NO WARN NO], network::untested,
+        "the connections from a new host could be tested", "unknown is never a pass";
     "host-reach-brpc", [WARN NO WARN NO], network::brpc,
         "new hosts and members reach each other on the brpc port", "--brpc-addr; its addresses are the inventory's";
     "host-writable", [REFUSE NO REFUSE NO], machine::writable,
@@ -379,6 +386,8 @@ static CATALOGUE: &[Check] = table! {
     "process-owner", [REFUSE REFUSE REFUSE NO], owner::owners,
         "the unit or container of a node is configured and exists; that of a new node starts it as configured and joins a member; \
          nothing starts a leaving node again", "systemd, or the engine, starts and stops it by that name";
+    "process-owner-unreported", [NO WARN WARN NO], owner::unreported,
+        "the caller's own ports report the unit or container of a leaving node", "unknown is never a pass";
     "means", [INFO INFO INFO NO], means::said,
         "how nodes are decommissioned and stopped, and why so", "the caller's configuration";
     // Disks.

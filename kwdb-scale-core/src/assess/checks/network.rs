@@ -58,6 +58,18 @@ pub(super) fn reach(cx: &Context<'_>) -> Vec<Problem> {
     problems(cx, |way| way.service != Service::Brpc)
 }
 
+pub(super) fn untested(cx: &Context<'_>) -> Vec<Problem> {
+    let problem = |host: &HostName| {
+        let reasons = cx.obs.reach.iter().filter(|way| way.from == *host).map(|way| way.state.why_unknown());
+        let why = *reasons.collect::<Option<Vec<_>>>()?.first()?;
+        Some(
+            Problem::new(format!("the connections from host {host} to the members were not tested: {why}"))
+                .cure("check them yourself"),
+        )
+    };
+    super::subjects::joining(cx).into_iter().filter_map(|(host, _)| problem(host)).collect()
+}
+
 pub(super) fn brpc(cx: &Context<'_>) -> Vec<Problem> {
     problems(cx, |way| way.service == Service::Brpc)
 }

@@ -245,3 +245,17 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
     }
     found
 }
+
+pub(super) fn unreported(cx: &Context<'_>) -> Vec<Problem> {
+    let hosts = cx.leaving.iter().filter(|_| !cx.is_gone()).filter_map(|node| cx.hosts.host_of(node));
+    let has_owner = |host: &&HostName| {
+        let machine =
+            cx.obs.hosts.get(*host).and_then(Fact::known).and_then(|facts| facts.machine.as_deref());
+        machine.is_some_and(|machine| machine.owner.is_service()) && !cx.obs.owned.contains(*host)
+    };
+    let problem = |host| {
+        Problem::new(format!("a unit or a container runs the node of host {host}, but it will not be checked that this was stopped"))
+            .cure("implement NodeLifecycle::owned and looks_on, or NodeLifecycle::wrapped in a wrapper")
+    };
+    hosts.filter(has_owner).map(problem).collect()
+}

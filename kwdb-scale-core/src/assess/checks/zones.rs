@@ -62,7 +62,7 @@ fn changes(cx: &Context<'_>, differs: fn(u32, u32) -> bool) -> Vec<String> {
     if cx.single_replica() {
         return Vec::new();
     }
-    let (before, after) = (cx.obs.counted_members(), cx.counted_after());
+    let (before, after) = (cx.counted_before(), cx.counted_after());
     zones
         .iter()
         .filter_map(|zone| {
@@ -130,7 +130,8 @@ pub(super) fn batch(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     };
     let factors: BTreeSet<u32> = zones.iter().filter_map(|zone| zone.num_replicas.known().copied()).collect();
-    let marked: Vec<_> = cx.leaving.iter().filter(|node| node.class == NodeClass::Member).collect();
+    let marked: Vec<_> =
+        cx.leaving.iter().filter(|node| node.class == NodeClass::Member || cx.adopts(node)).collect();
     // Returns the number of replicas of a range that a batch of this size can strand.
     let stranded = |size: usize| {
         let mut members = cx.counted_after() + marked.len();

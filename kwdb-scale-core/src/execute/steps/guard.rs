@@ -233,7 +233,7 @@ fn send(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], left: &Shrinking
 
 /// Takes the mark of the live leaving nodes back. That of a dead one stays: without it nothing would repair its ranges.
 fn take_back(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], why: &str) -> Option<Verdict> {
-    let can_come_back = ctx.state.ledger.recommissionable();
+    let can_come_back = ctx.state.ledger.withdrawable();
     let live: Vec<NodeId> =
         nodes.iter().copied().filter(|n| can_come_back.contains(n) && is_up(ctx, *n)).collect();
     if live.is_empty() {

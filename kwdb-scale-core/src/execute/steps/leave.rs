@@ -39,6 +39,13 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
             verb(nodes, "is", "are")
         ));
     }
+    if let Some((node, _)) = nodes
+        .iter()
+        .zip(&bits)
+        .find(|(node, bit)| **bit == Bit::Clear && ctx.state.ledger.adopted.contains(node))
+    {
+        return recommissioned(ctx, *node);
+    }
     if bits.contains(&Bit::Unclear) {
         return Verdict::Wait(format!("{needed} members to agree on which nodes are marked"));
     }

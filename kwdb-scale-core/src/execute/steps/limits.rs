@@ -38,7 +38,9 @@ pub(in super::super) fn deadline(state: &State) -> SignedDuration {
             policy.stop_deadline.saturating_add(policy.removed_deadline).saturating_add(policy.stall_after)
         }
         Some(Step::Drain { .. }) => policy.stop_deadline.saturating_add(policy.act_deadline),
-        Some(Step::Certify { .. } | Step::Mark { .. } | Step::Verify { .. }) => policy.join_deadline,
+        Some(Step::Certify { .. } | Step::Mark { .. } | Step::Hook { .. } | Step::Verify { .. }) => {
+            policy.join_deadline
+        }
         // Each of its actions has a deadline, and it waits only between the tries of one.
         Some(Step::Install { .. }) => policy.empty_deadline,
         Some(Step::Enable { .. }) => policy.act_deadline.saturating_mul(8),

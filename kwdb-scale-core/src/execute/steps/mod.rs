@@ -9,6 +9,7 @@ mod emptiness;
 mod enable;
 mod gone;
 pub(super) mod guard;
+pub(super) mod hook;
 mod install;
 mod join;
 mod leave;
@@ -56,6 +57,7 @@ pub(super) fn look(state: &State, at: Timestamp) -> Look {
         (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => gone::look_repair(state, work, at, nodes),
         (Some(Step::Drain { node }), _) => leave::look_drain(state, at, *node),
         (Some(Step::Stop { .. }), Work::Gated(gate)) => stop::look(state, gate, at),
+        (Some(Step::Hook { hook, node }), _) => hook::look(state, at, *hook, node),
         (Some(Step::Verify { left, .. }), _) => verify::look(state, at, left),
         _ => Look::default(),
     }
@@ -80,6 +82,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
             join::judge(ctx, work, host, address, mode, join)
         }
         (Some(Step::Install { host, installation }), _) => install::judge(ctx, host, installation),
+        (Some(Step::Hook { hook, node }), _) => hook::judge(ctx, *hook, node),
         (Some(Step::Enable { host }), _) => enable::judge(ctx, host),
         (Some(Step::AwaitBalance), Work::Balance(work)) => balance::judge(ctx, work),
         (Some(Step::Mark { nodes }), Work::Gated(gate)) => leave::judge_mark(ctx, gate, nodes),

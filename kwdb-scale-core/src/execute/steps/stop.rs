@@ -71,24 +71,29 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict
     verdict
 }
 
-fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
-    let needed = ctx.state.views_needed();
-    let name = name(&ctx.state.ledger, node);
+/// Returns what to do unless two members confirm that an emptied node is still marked and empty.
+pub(super) fn unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict> {
+    let (needed, name) = (ctx.state.views_needed(), name(&ctx.state.ledger, node));
     match bit(ctx.looked, node, needed) {
         Bit::Set => {}
-        Bit::Clear => return recommissioned(ctx, node),
+        Bit::Clear => return Some(recommissioned(ctx, node)),
         Bit::Unclear => {
-            return Verdict::Wait(format!("{needed} members to confirm that {name} is still marked"));
+            return Some(Verdict::Wait(format!("{needed} members to confirm that {name} is still marked")));
         }
     }
     let stores = pinned(&ctx.plan(), &[node]);
-    let views = seen(ctx.looked);
-    let counts: Vec<u64> = views.iter().filter_map(|v| v.count(&stores)).map(|(n, _)| n).collect();
+    let counts: Vec<u64> = seen(ctx.looked).iter().filter_map(|v| v.count(&stores)).map(|(n, _)| n).collect();
     if counts.len() < needed {
-        return Verdict::Wait(format!("{needed} members to count the replicas on {name}"));
+        return Some(Verdict::Wait(format!("{needed} members to count the replicas on {name}")));
     }
-    if let Some(left) = counts.iter().copied().find(|n| *n > 0) {
-        return refilled(ctx, node, left, "stopped");
+    counts.into_iter().find(|n| *n > 0).map(|left| refilled(ctx, node, left, "stopped"))
+}
+
+fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
+    let needed = ctx.state.views_needed();
+    let name = name(&ctx.state.ledger, node);
+    if let Some(verdict) = unless_empty(ctx, node) {
+        return verdict;
     }
     let expired = expired(ctx, node);
     let process = ctx.looked.processes.get(&node).copied().unwrap_or(ProcessState::Unknown);

@@ -11,7 +11,7 @@ use super::names::{names, verb};
 use super::setting::{current, judge_restore, judge_set, unless_done};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen};
-use super::{guard, preflight};
+use super::{guard, hook, preflight};
 use crate::assess::{Finding, assess_with};
 use crate::journal::{Act, ActResult, StopReason};
 use crate::plan::Step;
@@ -30,6 +30,8 @@ pub(in super::super) fn is_possible(state: &State, verdict: &Verdict) -> bool {
     let ledger = &state.ledger;
     if matches!(verdict, Verdict::Done(_) | Verdict::Yield(_) | Verdict::Act(Act::Recommission { .. }))
         || guard::is_needed(state)
+        || !state.run.hooks.is_empty()
+        || hook::is_seeing_off(ledger)
     {
         return false;
     }
@@ -38,6 +40,7 @@ pub(in super::super) fn is_possible(state: &State, verdict: &Verdict) -> bool {
         (Stage::Continue, _) => true,
         // The guard has to see what the mark does.
         (_, Some(Step::Mark { nodes })) => !nodes.iter().any(|node| ledger.marked.contains(node)),
+        (_, Some(Step::SetSetting { .. })) => ledger.adopted.is_empty(),
         (_, Some(Step::Drain { .. })) => !ledger.attempted,
         (_, Some(Step::Stop { .. })) => !ledger.attempted && !ledger.plan.request.options.drain,
         // No data is left to move.
@@ -86,7 +89,7 @@ fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
             .filter_map(|view| view.row(*node))
             .any(|(row, now)| row.expiration.is_some_and(|e| e <= now))
     };
-    let ours = ledger.recommissionable();
+    let ours = ledger.withdrawable();
     let mut marked = nodes.clone();
     marked
         .retain(|node| ours.contains(node) && !is_down(node) && bit(ctx.looked, *node, needed) != Bit::Clear);

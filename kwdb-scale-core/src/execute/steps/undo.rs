@@ -12,7 +12,7 @@ use super::join::candidate;
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen, successor};
-use super::{certify, install, setting, stop};
+use super::{certify, hook, install, setting, stop};
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, Certification, Record, StopReason};
 use crate::plan::Step;
@@ -52,6 +52,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         Err(waiting) => return waiting,
     }
     if ctx.state.ledger.gives_way {
+        back.extend(ctx.state.ledger.withdrawable());
         back.retain(|node| {
             ctx.obs.nodes.get(node).is_some_and(|node| node.is_available == Fact::Known(true))
         });
@@ -94,6 +95,9 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
             vec![format!("restart {list} with its existing store, then resume the operation")],
         );
     }
+    if let Some(verdict) = hook::judge_undo(ctx) {
+        return verdict;
+    }
     let gone: Vec<NodeId> = ctx
         .state
         .ledger
@@ -116,7 +120,23 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
             failed_stops(ctx, work)
         ));
     }
+    let adopted = Vec::from_iter(
+        ctx.state.ledger.adopted.iter().copied().filter(|n| bit(ctx.looked, *n, needed) != Bit::Clear),
+    );
+    let list = names(&ctx.state.ledger, &adopted);
     Verdict::Done(match back.is_empty() {
+        _ if !adopted.is_empty() => format!(
+            "the mark that was taken over stays on {list}, and no operation guards the decommission now: take it over again, or recommission {list}"
+        ),
+        _ if ctx.state.ledger.plan.request.operation.takes_over()
+            && ctx.state.ledger.admitted
+            && removed.is_empty() =>
+        {
+            format!(
+                "the mark that was taken over has been removed, and is not set again: recommissioned {}",
+                names(&ctx.state.ledger, &ctx.state.ledger.marked)
+            )
+        }
         true if removed.is_empty() => "no node was marked".to_owned(),
         true => "no node was recommissioned".to_owned(),
         false => format!("recommissioned {}", names(&ctx.state.ledger, &back)),
@@ -288,6 +308,7 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
         ));
     }
     lines.extend(install::summary(&state.ledger));
+    lines.extend(hook::failures(&state.ledger));
     let back = state.ledger.wanted_back();
     for (name, saved) in &back {
         let old = saved.old.as_deref().unwrap_or("what it was");

@@ -9,6 +9,7 @@ use super::super::requests::Sender;
 use super::super::state::State;
 use super::names::{name, names, short, verb};
 use crate::details::Details;
+use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step};
@@ -33,6 +34,10 @@ pub(in super::super) enum Verdict {
     Unfit(Vec<String>),
     /// Change something.
     Act(Act),
+    /// Start a hook, and look again.
+    StartHook(Hook, NodeId),
+    /// Wait until the running hook has ended.
+    AwaitHook,
     /// Another operation marked these nodes and goes on: undo this one.
     Yield(Vec<NodeId>),
     /// The end condition is proven by this.

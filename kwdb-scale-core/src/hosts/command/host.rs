@@ -12,7 +12,7 @@ use crate::topology::{Address, HostName, Locality, advertised, is_any, join_addr
 use crate::version::{Capabilities, Version};
 
 /// How one host runs kwbase. Only `name` and `security` have no default.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
 pub struct KwbaseHost {
     /// The name by which the [`HostTransport`](crate::ports::HostTransport) knows the host.
     pub name: HostName,
@@ -87,6 +87,22 @@ pub struct KwbaseHost {
     /// `exec_prefix` enters; nodes are then started and stopped through it alone.
     #[serde(default, skip_serializing_if = "Owner::is_quit")]
     pub owner: Owner,
+}
+
+/// Omits the values of environment variables, which may be secret.
+impl std::fmt::Debug for KwbaseHost {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("KwbaseHost")
+            .field("name", &self.name)
+            .field("program", &self.program)
+            .field("security", &self.security)
+            .field("stores", &self.stores)
+            .field("listen_addr", &self.listen_addr)
+            .field("advertise_addr", &self.advertise_addr)
+            .field("owner", &self.owner)
+            .field("env", &crate::secret::redacted(&self.env))
+            .finish_non_exhaustive()
+    }
 }
 
 /// How clients and nodes prove who they are.

@@ -16,11 +16,22 @@ use crate::topology::{Address, HostName, NodeId, StartMode};
 use crate::version::{Capabilities, Version};
 
 /// A command line of kwbase on one host. `Display` is its shell text.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Eq, PartialEq)]
 pub struct CommandLine {
     name: &'static str,
     argv: Vec<String>,
     env: BTreeMap<String, String>,
+}
+
+/// Omits the values of environment variables, which may be secret.
+impl fmt::Debug for CommandLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CommandLine")
+            .field("name", &self.name)
+            .field("argv", &self.argv)
+            .field("env", &crate::secret::redacted(&self.env))
+            .finish_non_exhaustive()
+    }
 }
 
 impl CommandLine {

@@ -188,7 +188,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         line: &CommandLine,
         deadline: Duration,
     ) -> Result<CommandOutput, PortError> {
-        tracing::debug!(host = %host.name, command = %line, "run");
+        tracing::debug!(host = %host.name, command = line.name(), "run");
         let output = self.transport.run(&host.name, &line.command(deadline)).await?;
         let said = output::diagnostics(&output.stderr);
         for warning in &said.warnings {

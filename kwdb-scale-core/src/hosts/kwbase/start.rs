@@ -56,7 +56,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let mut command = line.command(node.deadline);
         command.argv.splice(..0, logout.unwrap_or_default().prefix().iter().map(|word| (*word).to_owned()));
         let detached = Detached { command, output_file, wait };
-        tracing::debug!(host = %host.name, command = %line, "start");
+        tracing::debug!(host = %host.name, command = line.name(), "start");
         match self.transport.spawn(&host.name, &detached).await? {
             Spawned::Running(pid) => Ok(StartOutcome::StillStarting(pid)),
             Spawned::Ended(end) if end.success() => Ok(StartOutcome::Started),

@@ -422,7 +422,7 @@ fn members_before(case: &Case<'_>, report: &mut Report) {
     let nodes = &case.fingerprint().nodes;
     let count = |class: NodeClass| nodes.values().filter(|n| n.class == class).count();
     // Whether the bit is set on a node of unknown class is not to be told from its class.
-    let least = count(NodeClass::Member) + count(NodeClass::Dead);
+    let least = count(NodeClass::Member) + count(NodeClass::Dead) + case.adopted();
     let most = least + count(NodeClass::Unknown);
     if !(least..=most).contains(&case.plan.members_before) {
         report.whole(format!(
@@ -437,7 +437,7 @@ fn members_after(case: &Case<'_>, report: &mut Report) {
     // A node that was left drained is not counted before either.
     let drained =
         |node: &NodeId| case.fingerprint().nodes.get(node).is_some_and(|n| n.class == NodeClass::Leaving);
-    let leaving = case.plan.leaving.iter().filter(|l| !drained(&l.node)).count();
+    let leaving = case.plan.leaving.iter().filter(|l| !drained(&l.node)).count() + case.adopted();
     let joins = case.joins().count();
     if (before + joins).checked_sub(leaving) != Some(after) {
         report.whole(format!("{before} members before, {joins} join and {leaving} leave, yet {after} after"));

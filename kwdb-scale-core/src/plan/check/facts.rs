@@ -42,7 +42,7 @@ pub(super) const RULES: &[Rule] = &[
         "observed-leaving",
         IDENTITY,
         leaving,
-        "leaving nodes are live members or were left drained: same address, stores, incarnation",
+        "leaving nodes are live members, were left drained or are taken over: same address, stores, incarnation",
     ),
     rule(
         "observed-gateways",
@@ -179,7 +179,7 @@ fn before(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     let count = |bit: Option<bool>| {
         observation.nodes.values().filter(|n| n.decommissioning.known().copied() == bit).count()
     };
-    let (least, open) = (count(Some(false)), count(None));
+    let (least, open) = (count(Some(false)) + case.adopted(), count(None));
     if !(least..=least + open).contains(&case.plan.members_before) {
         report.whole(format!(
             "{} members before, observed are {least} without the decommissioning bit",
@@ -195,13 +195,14 @@ fn leaving(case: &Case<'_>, observation: &Observation, report: &mut Report) {
             report.whole(format!("leaving node {id} is not there"));
             continue;
         };
-        // Or it was left drained earlier and is only to be stopped.
-        let only_to_stop = was_left_drained(node) && node.is_healthy() == Fact::Known(true);
+        // It may be marked already if it was left drained, or if its mark is taken over.
+        let may_be_marked = was_left_drained(node) || case.adopted() > 0 && node.class == NodeClass::Leaving;
+        let is_marked_and_up = may_be_marked && node.is_healthy() == Fact::Known(true);
         if case.is_gone() {
             if !has_expired(node, observation) {
                 report.whole(format!("leaving node {id} ({}) is not proven to be dead", node.class));
             }
-        } else if !is_live_member(node) && !only_to_stop {
+        } else if !is_live_member(node) && !is_marked_and_up {
             report.whole(format!("leaving node {id} ({}) is not proven to be a live member", node.class));
         }
         if node.address.known() != Some(&leaving.address) {
@@ -431,7 +432,7 @@ fn ranges(case: &Case<'_>, observation: &Observation, report: &mut Report) {
         .flatten()
         // That of a dropped table is not told any more.
         .filter_map(|zone| if zone.is_dropped() { Some(1) } else { factor(zone) })
-        .map(|factor| needed_replicas(factor, case.plan.members_before))
+        .map(|factor| needed_replicas(factor, case.plan.members_before.saturating_sub(case.adopted())))
         .min()
         .unwrap_or(1);
     for range in ranges {

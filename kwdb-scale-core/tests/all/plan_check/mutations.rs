@@ -161,6 +161,7 @@ const DOCUMENT: &[Break] = &[
 #[rustfmt::skip]
 const STEPS: &[Break] = &[
     breaks("an installation unasked", certified, |w| w.plan.steps.insert(0, super::fixture::install(5)), &["install-as-asked"]),
+    breaks("a hook unasked", certified, |w| w.plan.steps.insert(2, Step::Hook { hook: kwdb_scale_core::hook::Hook::Joined, node: host(5).into() }), &["hooks-as-asked"]),
     breaks("enabled before the join", certified, |w| w.plan.steps.insert(0, Step::Enable { host: host(5) }), &["enable-after-join"]),
     breaks("certificates unasked", certified, |w| w.plan.request.options.certificates = Certificates::Present, &["certify-as-asked"]),
     breaks("certificates by another method", certified, |w| w.plan.request.options.certificates = Certificates::Archive, &["certify-as-asked"]),

@@ -1,0 +1,70 @@
+//! Checks for a scale-in that adopts the mark of its nodes.
+
+use super::subjects::name;
+use super::{Problem, gone};
+use crate::assess::{Context, Remedy, Retry};
+use crate::fact::Fact;
+use crate::gone::is_down;
+use crate::policy::is_default;
+use crate::topology::{NodeClass, ids};
+
+pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
+    if !cx.request.operation.takes_over() {
+        return Vec::new();
+    }
+    let (mut found, live) = (Vec::new(), cx.adopted_and_up());
+    let members =
+        cx.obs.nodes.values().filter(|node| matches!(node.class, NodeClass::Member | NodeClass::Dead));
+    let down =
+        Vec::from_iter(members.filter(|node| node.is_healthy() == Fact::Known(false)).map(|node| node.id));
+    if !down.is_empty() && !live.is_empty() {
+        let are = if down.len() == 1 { "is" } else { "are" };
+        found.push(
+            Problem::new(format!(
+                "recommission {} first: {} {are} down, and the mark can make KWDB drop live replicas",
+                ids(&live),
+                ids(&down)
+            ))
+            .cure("recommission now, and plan an ordinary scale-in when all members are up")
+            .remedies([Remedy::Recommission(live)])
+            .retry(Retry::WhenFactChanges(format!("liveness of {}", ids(&down)))),
+        );
+    }
+    for node in &cx.leaving {
+        if node.class == NodeClass::Member {
+            found.push(
+                Problem::new(format!("{} is not marked, so there is nothing to take over", name(node)))
+                    .cure("remove it with an ordinary scale-in"),
+            );
+        } else if cx.adopts(node) && is_down(cx.obs, node) {
+            found.push(
+                Problem::new(format!("{} is marked and down, and only a live node can be taken over", name(node)))
+                    .cure("restart it with its existing store; if its machine will not come back, remove it with --gone")
+                    .remedies(gone::remedies(cx))
+                    .retry(Retry::WhenFactChanges(format!("liveness of {}", node.id))),
+            );
+        }
+    }
+    found
+}
+
+pub(super) fn settings(cx: &Context<'_>) -> Vec<Problem> {
+    let (Fact::Known(settings), true) = (&cx.obs.settings, cx.request.operation.takes_over()) else {
+        return Vec::new();
+    };
+    let version = cx.obs.version().known().copied();
+    let changed = settings.iter().filter(|(name, value)| !is_default(name, value, version));
+    let changed = Vec::from_iter(changed.map(|(name, value)| format!("{name} = {value}")));
+    if changed.is_empty() {
+        return Vec::new();
+    }
+    vec![
+        Problem::new(format!(
+            "an earlier operation may have changed these settings, which differ from their defaults: {}",
+            changed.join(", ")
+        ))
+        .cure(
+            "this operation does not restore them; run RESET CLUSTER SETTING for each that you did not set",
+        ),
+    ]
+}

@@ -1,0 +1,91 @@
+//! Requests to stop, undo or suspend a running operation.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
+
+use futures_util::future::poll_fn;
+use futures_util::task::AtomicWaker;
+use jiff::Timestamp;
+
+use crate::journal::Cancel;
+
+#[derive(Default)]
+struct CancelCell {
+    asked: Mutex<Option<Cancel>>,
+    suspend_at: Mutex<Option<Timestamp>>,
+    shutdown: AtomicBool,
+    waker: AtomicWaker,
+}
+
+/// Gives up an operation from anywhere. An act under way is finished first.
+///
+/// So are ranges that give up replicas because a node is marked: while they do, a member that goes down would cost live
+/// replicas, which the operation prevents. That takes seconds, or minutes where servers cannot be asked to look at ranges
+/// ([`Ports::queue`](super::Ports::queue)). A second [`Cancel::Leave`] stops at once.
+#[derive(Clone, Default)]
+pub struct Canceller(Arc<CancelCell>);
+
+impl fmt::Debug for Canceller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Canceller")
+    }
+}
+
+impl Canceller {
+    /// Asks the operation to stop, or to undo. An undo asked for later outweighs a leave.
+    pub fn cancel(&self, how: Cancel) {
+        let mut asked = self.0.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        if *asked != Some(Cancel::Undo) {
+            *asked = Some(how);
+        }
+        drop(asked);
+        self.0.waker.wake();
+    }
+
+    /// Asks the operation to stop at `when` with [`StopReason::Suspended`](super::StopReason::Suspended), after which no more data moves. The earliest time counts.
+    ///
+    /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores the rate. Before that it waits
+    /// for ranges that drop replicas, and for a drain or a stop that has begun. The removal of dead nodes ignores this request.
+    pub fn suspend_at(&self, when: Timestamp) {
+        let mut asked = self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner);
+        *asked = Some(asked.map_or(when, |before| before.min(when)));
+        drop(asked);
+        self.0.waker.wake();
+    }
+
+    /// Asks the operation to stop at the same point as [`Cancel::Leave`], but with [`StopReason::Shutdown`](super::StopReason::Shutdown).
+    /// Repeating the request has no effect.
+    pub fn shutdown(&self) {
+        self.0.shutdown.store(true, Ordering::SeqCst);
+        self.0.waker.wake();
+    }
+
+    pub(super) fn take_shutdown(&self) -> bool {
+        self.0.shutdown.swap(false, Ordering::SeqCst)
+    }
+
+    pub(super) fn take_suspension(&self) -> Option<Timestamp> {
+        self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    pub(super) fn take(&self) -> Option<Cancel> {
+        self.0.asked.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// Ready when it is asked for; nothing is taken.
+    pub(super) async fn asked(&self) {
+        poll_fn(|cx| {
+            self.0.waker.register(cx.waker());
+            if self.is_asked() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    fn is_asked(&self) -> bool {
+        self.0.asked.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+            || self.0.shutdown.load(Ordering::SeqCst)
+            || self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+}

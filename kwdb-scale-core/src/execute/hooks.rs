@@ -1,0 +1,94 @@
+//! Runs a hook while the driver does other work.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+
+use crate::hook::{Hook, HookNode};
+use crate::journal::Ledger;
+use crate::ports::HookRunner;
+use crate::topology::NodeId;
+
+#[derive(Default)]
+enum Slot {
+    #[default]
+    Idle,
+    Running(BoxFuture<'static, Result<(), String>>),
+    Ended(Result<(), String>),
+}
+
+/// The hook that is running. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct RunningHook(Arc<Mutex<Slot>>);
+
+impl RunningHook {
+    fn slot(&self) -> MutexGuard<'_, Slot> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(*self.slot(), Slot::Idle)
+    }
+
+    pub(super) fn start(
+        &self,
+        runner: Option<Arc<dyn HookRunner>>,
+        ledger: &Ledger,
+        hook: Hook,
+        node: NodeId,
+    ) {
+        let node = describe(ledger, node);
+        let run = async move {
+            let (runner, node) = (
+                runner.ok_or("it is in the plan, but no longer configured")?,
+                node.ok_or("the plan does not have this node")?,
+            );
+            runner.run(hook, &node).await.map_err(|e| e.chain())
+        };
+        *self.slot() = Slot::Running(run.boxed());
+    }
+
+    /// Polls the hook. Ready if it has ended.
+    pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut slot = self.slot();
+        if let Slot::Running(run) = &mut *slot
+            && let Poll::Ready(result) = run.poll_unpin(cx)
+        {
+            *slot = Slot::Ended(result);
+        }
+        if matches!(*slot, Slot::Ended(_)) { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Returns the result of a hook that has ended, once.
+    pub(super) fn take(&self) -> Option<Result<(), String>> {
+        let mut slot = self.slot();
+        let Slot::Ended(result) = &*slot else { return None };
+        let result = result.clone();
+        *slot = Slot::Idle;
+        Some(result)
+    }
+
+    pub(super) fn cancel(&self) {
+        *self.slot() = Slot::Idle;
+    }
+}
+
+fn describe(ledger: &Ledger, id: NodeId) -> Option<HookNode> {
+    let plan = &ledger.plan;
+    let host = ledger
+        .joined
+        .iter()
+        .find(|(_, joined)| **joined == id)
+        .map(|(host, _)| host)
+        .or_else(|| plan.host_of(id));
+    let entry = host.and_then(|host| plan.request.inventory.hosts.get(host));
+    Some(HookNode {
+        id,
+        host: host.cloned(),
+        address: plan.leaving(id).map(|node| &node.address).or(entry.map(|entry| &entry.address))?.clone(),
+        sql_address: entry.map(|entry| entry.sql_address.as_ref().unwrap_or(&entry.address).clone()),
+        is_gone: plan.gone().contains(&id),
+    })
+}

@@ -1,0 +1,17 @@
+//! Running the caller's hooks.
+
+use std::fmt::Debug;
+
+use async_trait::async_trait;
+
+use super::PortError;
+use crate::hook::{Hook, HookNode};
+
+/// Runs the hooks of a plan. Pass it to [`Operation::set_hooks`](crate::execute::Operation::set_hooks).
+#[async_trait]
+pub trait HookRunner: Debug + Send + Sync {
+    /// Runs a hook, and fails if it has not succeeded within the implementation's own deadline.
+    ///
+    /// The future is dropped when the operation stops. The call is then repeated when the operation is resumed.
+    async fn run(&self, hook: Hook, node: &HookNode) -> Result<(), PortError>;
+}

@@ -1,0 +1,147 @@
+//! `[hooks]`: commands that run when nodes join and leave.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use jiff::SignedDuration;
+use kwdb_scale_core::hook::{Hook, HookNode};
+use kwdb_scale_core::ports::{Command, HostTransport as _};
+use kwdb_scale_local::LocalTransport;
+use serde::{Deserialize, Serialize};
+
+use super::policy::LONGEST;
+use crate::hooks::{DEADLINE, HookResult, Hooks};
+
+/// The number of characters of a failed command's output that its error includes.
+const SHOWN: usize = 600;
+
+/// Commands that run on this machine, without a shell, as the [`Hooks`] of a cluster: `[hooks]` in `cluster.toml`.
+///
+/// Each is a program with its arguments. It gets the node in the environment variables `KWSCALE_HOOK`, `KWSCALE_HOST`, `KWSCALE_NODE_ID`,
+/// `KWSCALE_ADDRESS`, `KWSCALE_SQL_ADDRESS` and `KWSCALE_GONE`.
+#[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct HooksSpec {
+    /// The command for [`Hooks::joined`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub joined: Option<Vec<String>>,
+    /// The command for [`Hooks::leaving`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leaving: Option<Vec<String>>,
+    /// The command for [`Hooks::removed`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub removed: Option<Vec<String>>,
+    /// The time after which a command is terminated. Defaults to 5 minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<SignedDuration>,
+}
+
+/// Omits the commands, whose arguments may be secret.
+impl fmt::Debug for HooksSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HooksSpec").field("deadline", &self.deadline).finish_non_exhaustive()
+    }
+}
+
+impl HooksSpec {
+    /// Validates the commands. A program with a relative directory is resolved against `base`. Returns `None` if there is no command.
+    pub(super) fn resolve(&self, base: &Path) -> Result<Option<Commands>, String> {
+        let mut commands = BTreeMap::new();
+        for (hook, words) in
+            [(Hook::Joined, &self.joined), (Hook::Leaving, &self.leaving), (Hook::Removed, &self.removed)]
+        {
+            let Some(mut words) = words.clone() else { continue };
+            if words.iter().any(|word| word.contains('\0')) {
+                return Err(format!(
+                    "[hooks]: {hook} contains a NUL character, which no argument can have; remove it"
+                ));
+            }
+            let Some(program) = words.first_mut().filter(|program| !program.is_empty()) else {
+                return Err(format!(
+                    "[hooks]: {hook} names no program; write {hook} = [\"program\", \"argument\"], or leave it out"
+                ));
+            };
+            if program.contains('/') {
+                *program = base.join(&*program).display().to_string();
+            }
+            commands.insert(hook, words);
+        }
+        let deadline = match self.deadline {
+            None => DEADLINE,
+            Some(deadline) if deadline.is_positive() && deadline <= LONGEST => deadline.unsigned_abs(),
+            Some(deadline) => {
+                return Err(format!(
+                    "[hooks]: deadline = \"{deadline:#}\" is out of range; expected a positive duration of at most one year"
+                ));
+            }
+        };
+        Ok((!commands.is_empty()).then_some(Commands { commands, deadline }))
+    }
+}
+
+/// The validated commands.
+#[derive(Clone)]
+pub(crate) struct Commands {
+    commands: BTreeMap<Hook, Vec<String>>,
+    deadline: Duration,
+}
+
+impl fmt::Debug for Commands {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.commands.keys()).finish()
+    }
+}
+
+impl Commands {
+    async fn run(&self, hook: Hook, node: &HookNode) -> HookResult {
+        let words = self.commands.get(&hook).ok_or("it is not configured")?;
+        // The runner drops this future at the real deadline, which terminates the command.
+        let mut command = Command::new(words).deadline(self.deadline.saturating_mul(2));
+        let variables = [
+            ("KWSCALE_HOOK", hook.to_string()),
+            ("KWSCALE_HOST", node.host.as_ref().map(ToString::to_string).unwrap_or_default()),
+            ("KWSCALE_NODE_ID", node.id.0.to_string()),
+            ("KWSCALE_ADDRESS", node.address.to_string()),
+            ("KWSCALE_SQL_ADDRESS", node.sql_address.as_ref().map(ToString::to_string).unwrap_or_default()),
+            ("KWSCALE_GONE", node.is_gone.to_string()),
+        ];
+        command.env.extend(variables.map(|(name, value)| (name.to_owned(), value)));
+        let output = LocalTransport::any_host().run(&"localhost".into(), &command).await?;
+        if output.end.success() {
+            return Ok(());
+        }
+        let said = [output.stderr.trim(), output.stdout.trim()]
+            .into_iter()
+            .find(|text| !text.is_empty())
+            .unwrap_or("no output");
+        let end: String = said.chars().skip(said.chars().count().saturating_sub(SHOWN)).collect();
+        Err(format!("{}: {}{end}", output.end, if end.len() < said.len() { "..." } else { "" }).into())
+    }
+}
+
+#[async_trait]
+impl Hooks for Commands {
+    async fn joined(&self, node: &HookNode) -> HookResult {
+        self.run(Hook::Joined, node).await
+    }
+
+    async fn leaving(&self, node: &HookNode) -> HookResult {
+        self.run(Hook::Leaving, node).await
+    }
+
+    async fn removed(&self, node: &HookNode) -> HookResult {
+        self.run(Hook::Removed, node).await
+    }
+
+    fn has(&self, hook: Hook) -> bool {
+        self.commands.contains_key(&hook)
+    }
+
+    fn deadline(&self) -> Duration {
+        self.deadline
+    }
+}

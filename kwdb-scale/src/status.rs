@@ -1,0 +1,289 @@
+//! The state of a cluster and of its operations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
+use kwdb_scale_core::observation::{HostMap, Node, Observation};
+use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::request::Inventory;
+use kwdb_scale_core::shrinking::shrinking;
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, RangeId, StoreId};
+use serde::Serialize;
+
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::event::Snapshot;
+use crate::history::{Past, Why};
+
+/// The state of a cluster and of its operations, as `kwscale status` prints it.
+///
+/// A fact that could not be read is `None`, and [`unknown`](Self::unknown) has the reason.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Status {
+    schema: &'static str,
+    /// The display name from the configuration.
+    pub label: String,
+    /// The id of the cluster.
+    pub cluster_id: Option<String>,
+    /// The SQL address of the node that answered.
+    pub gateway: String,
+    /// The time on that node.
+    pub server_time: Option<Timestamp>,
+    /// The command that starts the members, such as `start`.
+    pub start_mode: Option<String>,
+    /// The release of KWDB.
+    pub version: Option<String>,
+    /// The number of live members.
+    pub members: usize,
+    /// Nodes that are decommissioned and empty, but still running.
+    pub removed_running: Vec<NodeId>,
+    /// Every node that ever joined, including removed ones.
+    pub nodes: Vec<NodeStatus>,
+    /// Configured hosts that have no node.
+    pub hosts_without_node: Vec<HostName>,
+    /// The health of the ranges, according to their descriptors.
+    pub ranges: Option<RangeStatus>,
+    /// The result of the health query in KWDB's manual.
+    pub page_query: Option<PageHealth>,
+    /// The cluster settings that affect scaling.
+    pub settings: Option<BTreeMap<String, String>>,
+    /// The number of running jobs that block scaling.
+    pub jobs_running: Option<usize>,
+    /// The facts that could not be read, each with the reason.
+    pub unknown: Vec<String>,
+    /// The progress of the operation that runs on this machine.
+    pub running: Option<Snapshot>,
+    /// The newest operation if it is unfinished, and otherwise the one that ended last. It is [`Why::Running`] only if another machine that
+    /// shares the lock runs it.
+    pub last: Option<Past>,
+    /// The time at which the running operation last made progress, or at which an unfinished one was last active. `None` if there is
+    /// neither. Alert if it is long ago.
+    pub last_progress: Option<Timestamp>,
+    /// Differences between the configuration and the cluster.
+    pub findings: Vec<Finding>,
+    /// Set if ranges are dropping replicas while no operation guards them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unwatched: Option<Unwatched>,
+}
+
+/// The state of a node.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// Its id.
+    pub id: NodeId,
+    /// Its host. `None` if that is not configured, or if the node is removed.
+    pub host: Option<HostName>,
+    /// Its RPC address.
+    pub address: Option<String>,
+    /// Its membership.
+    pub class: NodeClass,
+    /// The time at which its liveness expired, by the cluster's clock. `None` if it is up or removed.
+    pub down_since: Option<Timestamp>,
+    /// `is_live` of `kwbase node status`.
+    pub live: Option<bool>,
+    /// `is_available` of `kwbase node status`.
+    pub available: Option<bool>,
+    /// `true` if it is marked as decommissioning.
+    pub decommissioning: Option<bool>,
+    /// `true` if it is draining.
+    pub draining: Option<bool>,
+    /// The number of its replicas.
+    pub replicas: Option<u64>,
+    /// The number of its leases.
+    pub leases: Option<u64>,
+    /// Its build tag.
+    pub build: Option<String>,
+    /// Its locality.
+    pub locality: Option<String>,
+    /// Its stores.
+    pub stores: Vec<StoreId>,
+}
+
+/// Counts of ranges by their health.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct RangeStatus {
+    /// All ranges.
+    pub total: usize,
+    /// Ranges without a live quorum.
+    pub unavailable: usize,
+    /// Ranges with fewer live replicas than they need.
+    pub under_replicated: usize,
+    /// Ranges whose zone is ambiguous.
+    pub unclear: usize,
+    /// Ranges that are being copied.
+    pub with_learners: usize,
+    /// Ranges with a replica on an unknown store.
+    pub unmapped: usize,
+    /// `true` if all ranges are healthy.
+    pub good: bool,
+    /// Up to ten ranges that are unavailable or under-replicated.
+    pub examples: Vec<RangeId>,
+}
+
+/// A decommission that no operation guards. If a member goes down now, KWDB drops live replicas.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Unwatched {
+    /// The marked nodes.
+    pub nodes: Vec<NodeId>,
+    /// The number of ranges that still have more replicas than they will need.
+    pub ranges: usize,
+}
+
+impl Cluster {
+    /// Reads the state of the cluster and of its operations.
+    ///
+    /// # Errors
+    /// See [`observe`](Self::observe). Journals that cannot be read are reported in [`Status::unknown`].
+    pub async fn status(&self) -> Result<Status, Error> {
+        Ok(self.status_of(&self.observe().await?).await)
+    }
+
+    /// Like [`status`](Self::status), for an observation that you already have.
+    pub async fn status_of(&self, observation: &Observation) -> Status {
+        let mut status = Status::new(self.label(), &self.inventory(), observation, self.policy());
+        let mut unknown = |error: Error| status.unknown.push(format!("operations: {error}"));
+        let running = self.running().map_err(&mut unknown).ok().flatten();
+        let mut history = self.journalled().await.map_err(unknown).unwrap_or_default();
+        if let Some(cluster) = observation.cluster_id.known() {
+            history = history.only(cluster);
+        }
+        let elsewhere =
+            history.operations().find(|past| running.is_none() && past.why() == Some(Why::Running));
+        status.last = elsewhere.or(history.last()).cloned();
+        status.last_progress = match &running {
+            Some(running) => running.last_progress,
+            None => status.last.as_ref().filter(|past| past.why().is_some()).map(Past::last_seen),
+        };
+        status.running = running;
+        status.findings = self.described(observation, None).await;
+        let ranges = shrinking(observation).known().map_or(0, |found| found.ranges.len());
+        // An error is no proof that an operation holds the lock.
+        if ranges > 0 && !matches!(self.ports().lock.holder().await, Ok(Some(_))) {
+            status.unwatched = Some(Unwatched {
+                nodes: observation.of_class(NodeClass::Leaving).map(|node| node.id).collect(),
+                ranges,
+            });
+        }
+        status
+    }
+}
+
+impl Status {
+    /// Creates a status from an observation alone, such as a saved one. It has no operations and no findings.
+    pub fn new(label: &str, inventory: &Inventory, obs: &Observation, policy: &Policy) -> Self {
+        let mut unknown = Unknowns(Vec::new());
+        unknown.take("membership", obs.membership.clone());
+        let (hosts, now) = (HostMap::new(obs, inventory), obs.server_time.known().copied());
+        let nodes = obs.nodes.values().map(|n| node_status(n, now, &hosts, &mut unknown)).collect();
+        let health = range_health(obs, obs.counted_members(), &BTreeSet::new());
+        Self {
+            schema: "kwscale.status/v1",
+            label: label.to_owned(),
+            cluster_id: unknown.take("cluster id", obs.cluster_id.clone()).map(|id| id.to_string()),
+            gateway: obs.gateway.to_string(),
+            server_time: unknown.take("server time", obs.server_time.clone()),
+            start_mode: unknown.take("start mode", obs.start_mode()).map(|m| m.to_string()),
+            version: unknown.take("version", obs.version()).map(|v| v.to_string()),
+            members: obs.members().len(),
+            removed_running: obs.nodes.values().filter(|n| n.is_drained()).map(|n| n.id).collect(),
+            nodes,
+            hosts_without_node: hosts.free_hosts().cloned().collect(),
+            ranges: unknown.take("range health", health).map(|h| ranges(&h)),
+            page_query: unknown
+                .take("the health query of KWDB's manual", page_health(obs, policy.max_status_age)),
+            settings: unknown.take("settings", obs.settings.clone()),
+            jobs_running: unknown
+                .take("jobs", obs.jobs.clone())
+                .map(|jobs| jobs.iter().filter(|j| j.hinders()).count()),
+            unknown: unknown.0,
+            running: None,
+            last: None,
+            last_progress: None,
+            findings: Vec::new(),
+            unwatched: None,
+        }
+    }
+}
+
+struct Unknowns(Vec<String>);
+
+impl Unknowns {
+    fn take<T>(&mut self, what: &str, fact: Fact<T>) -> Option<T> {
+        match fact {
+            Fact::Known(value) => Some(value),
+            Fact::Unknown(why) => {
+                let line = format!("{what}: {why}");
+                if !self.0.contains(&line) {
+                    self.0.push(line);
+                }
+                None
+            }
+        }
+    }
+}
+
+fn node_status(
+    node: &Node,
+    now: Option<Timestamp>,
+    hosts: &HostMap<'_>,
+    unknown: &mut Unknowns,
+) -> NodeStatus {
+    // What nobody knows any more of a removed node is no news.
+    let removed = node.class == NodeClass::Removed;
+    let mut silent = Unknowns(Vec::new());
+    let unknown = if removed { &mut silent } else { unknown };
+    let name = |what: &str| format!("node {}: {what}", node.id.0);
+    let leases: Fact<u64> = if node.stores.is_empty() {
+        Fact::unknown("no status row")
+    } else {
+        node.stores
+            .values()
+            .map(|s| s.status.lease_count)
+            .sum::<Option<u64>>()
+            .map_or_else(|| Fact::unknown("a lease count is NULL"), Fact::Known)
+    };
+    let address = unknown.take(&name("address"), node.address.clone());
+    NodeStatus {
+        id: node.id,
+        // A removed node's address may be another's by now.
+        host: hosts.host_of(node).filter(|_| !removed).cloned(),
+        address: address.map(|a| a.to_string()),
+        class: node.class,
+        down_since: node
+            .expiration
+            .known()
+            .copied()
+            .filter(|end| !removed && now.is_some_and(|now| *end <= now)),
+        live: unknown.take(&name("live"), node.is_live.clone()),
+        available: unknown.take(&name("available"), node.is_available.clone()),
+        decommissioning: unknown.take(&name("decommissioning"), node.decommissioning.clone()),
+        draining: unknown.take(&name("draining"), node.draining.clone()),
+        replicas: unknown.take(&name("replicas"), node.replicas.clone()),
+        // The status row of a removed node is stale.
+        leases: unknown.take(&name("leases"), leases).filter(|_| !removed),
+        build: unknown.take(&name("build"), node.build.clone()),
+        locality: unknown.take(&name("locality"), node.locality.clone()).map(|l| l.to_string()),
+        stores: node.stores.keys().copied().collect(),
+    }
+}
+
+fn ranges(health: &RangeHealth) -> RangeStatus {
+    let bad = health.unavailable.iter().copied().chain(health.under_replicated.iter().map(|u| u.range));
+    RangeStatus {
+        total: health.total,
+        unavailable: health.unavailable.len(),
+        under_replicated: health.under_replicated.len(),
+        unclear: health.unclear.len(),
+        with_learners: health.with_learners,
+        unmapped: health.unmapped.len(),
+        good: health.is_good(),
+        examples: bad.take(10).collect(),
+    }
+}

@@ -1,0 +1,299 @@
+//! The caller's hooks.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kwdb_scale::core::execute::{self, Ports};
+use kwdb_scale::core::plan::{Plan, Step, check};
+use kwdb_scale::core::ports::{HookRunner, PortError};
+use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::{
+    Change, Cluster, ClusterBuilder, End, Error, Hook, HookNode, HookResult, Hooks, NodeId, Operation,
+    Options, StopReason, async_trait,
+};
+use tokio::sync::Notify;
+
+use crate::large::{PATIENCE, until};
+use crate::suspend::{Crashing, newest};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    Fails,
+    Panics,
+    /// Waits for `release`.
+    Blocks,
+}
+
+/// Records each successful call with the state of its node.
+#[derive(Debug)]
+struct Recorder {
+    world: World,
+    calls: Mutex<Vec<String>>,
+    faults: Mutex<Vec<(Hook, Fault)>>,
+    deadline: Duration,
+    blocked: Notify,
+    release: Notify,
+}
+
+impl Recorder {
+    fn new(world: &World, faults: &[(Hook, Fault)]) -> Self {
+        let (calls, faults) = (Mutex::default(), Mutex::new(faults.to_vec()));
+        Self {
+            world: world.clone(),
+            calls,
+            faults,
+            deadline: PATIENCE,
+            blocked: Notify::new(),
+            release: Notify::new(),
+        }
+    }
+
+    async fn call(&self, hook: Hook, node: &HookNode) -> HookResult {
+        let fault = self.faults.lock().unwrap().iter().find(|fault| fault.0 == hook).map(|fault| fault.1);
+        match fault {
+            Some(Fault::Fails) => return Err("503 from the balancer".into()),
+            Some(Fault::Panics) => panic!("a bug"),
+            Some(Fault::Blocks) => {
+                self.blocked.notify_one();
+                self.release.notified().await;
+            }
+            None => {}
+        }
+        let model = self.world.cluster();
+        let state = match (model.listening(&node.address), model.replica_count(node.id)) {
+            (false, _) => " down",
+            (true, 0) if hook == Hook::Leaving => " empty",
+            (true, _) => "",
+        };
+        self.calls.lock().unwrap().push(format!("{hook} {}{state}", node.host.as_ref().unwrap()));
+        Ok(())
+    }
+
+    fn calls(&self) -> String {
+        self.calls.lock().unwrap().join(", ")
+    }
+}
+
+#[async_trait]
+impl Hooks for Recorder {
+    async fn joined(&self, node: &HookNode) -> HookResult {
+        self.call(Hook::Joined, node).await
+    }
+
+    async fn leaving(&self, node: &HookNode) -> HookResult {
+        self.call(Hook::Leaving, node).await
+    }
+
+    async fn removed(&self, node: &HookNode) -> HookResult {
+        self.call(Hook::Removed, node).await
+    }
+
+    fn deadline(&self) -> Duration {
+        self.deadline
+    }
+}
+
+#[async_trait]
+impl HookRunner for Recorder {
+    async fn run(&self, hook: Hook, node: &HookNode) -> Result<(), PortError> {
+        self.call(hook, node).await.unwrap();
+        Ok(())
+    }
+}
+
+/// Returns four members and two empty hosts.
+fn world() -> World {
+    let world = World::started(4);
+    (5..=6).for_each(|n| world.add_host(SimHost::numbered(n)));
+    world
+}
+
+async fn with(recorder: Recorder) -> (Cluster, Arc<Recorder>) {
+    let recorder = Arc::new(recorder);
+    (ClusterBuilder::simulated(&recorder.world).hooks(recorder.clone()).build().await.unwrap(), recorder)
+}
+
+async fn start(cluster: &Cluster, change: Change) -> Operation {
+    cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
+}
+
+fn runs(world: &World, n: u16) -> bool {
+    world.cluster().listening(&SimHost::numbered(n).address)
+}
+
+fn replace() -> Change {
+    Change::replace(["n4"], ["n5"])
+}
+
+const REPLACED: &str = "joined n5, leaving n4 empty, removed n4 down";
+
+#[tokio::test]
+async fn hooks_run_at_their_moments() {
+    let two = || Change::replace(["n3", "n4"], ["n5", "n6"]);
+    let drains = Options { drain: true, ..Options::default() };
+    for (change, calls) in [
+        (
+            two().options(drains),
+            "joined n5, joined n6, leaving n3 empty, leaving n4 empty, removed n3 down, removed n4 down",
+        ),
+        (
+            two().one_by_one(),
+            "joined n5, leaving n3 empty, removed n3 down, joined n6, leaving n4 empty, removed n4 down",
+        ),
+        (
+            Change::remove(["n4"]).options(Options { finish: kwdb_scale::Finish::LeaveDrained, ..drains }),
+            "leaving n4 empty",
+        ),
+    ] {
+        let (cluster, recorder) = with(Recorder::new(&world(), &[])).await;
+        start(&cluster, change).await.wait().await.unwrap();
+        assert_eq!(recorder.calls(), calls);
+    }
+}
+
+#[tokio::test]
+async fn a_hook_that_does_not_succeed_stops_the_operation_and_runs_again() {
+    for (hook, fault, error) in [
+        (Hook::Joined, Fault::Panics, "joined hook for n5 (node 5) failed: it panicked: a bug"),
+        (Hook::Leaving, Fault::Fails, "leaving hook for n4 (node 4) failed: 503 from the balancer"),
+        (Hook::Leaving, Fault::Blocks, "deadline of 20ms"),
+        (Hook::Removed, Fault::Fails, "503"),
+    ] {
+        let world = world();
+        let (cluster, recorder) =
+            with(Recorder { deadline: Duration::from_millis(20), ..Recorder::new(&world, &[(hook, fault)]) })
+                .await;
+        let stopped = start(&cluster, replace()).await.wait().await.unwrap_err();
+        assert!(
+            stopped.reason() == Some(StopReason::Hook) && stopped.to_string().contains(error),
+            "{stopped}"
+        );
+        let without = Cluster::simulated(&world)
+            .resume(&newest(&cluster).await)
+            .await
+            .unwrap()
+            .wait()
+            .await
+            .unwrap_err();
+        assert!(without.to_string().contains("no longer configured"), "{without}");
+        assert_eq!(runs(&world, 4), hook != Hook::Removed);
+        recorder.faults.lock().unwrap().clear();
+        cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
+        assert_eq!(recorder.calls(), REPLACED);
+    }
+}
+
+#[tokio::test]
+async fn a_plan_needs_the_configured_hooks_in_their_places() {
+    let world = world();
+    let (with, without) = (with(Recorder::new(&world, &[])).await.0, Cluster::simulated(&world));
+    for (planner, starter) in [(&with, &without), (&without, &with)] {
+        let plan = planner.plan_within(replace(), PATIENCE).await.unwrap();
+        assert!(matches!(starter.start(plan).await, Err(Error::Refused(_))));
+    }
+    let mut plan = Plan::clone(&with.plan(replace()).await.unwrap());
+    let stop = plan.steps.iter().position(|step| matches!(step, Step::Stop { .. })).unwrap();
+    plan.steps.swap(stop - 1, stop);
+    assert!(check(&plan, None).iter().any(|violation| violation.rule == "hooks-as-asked"));
+}
+
+#[tokio::test]
+async fn a_node_that_is_recommissioned_during_its_hook_is_not_stopped() {
+    let world = world();
+    let (cluster, recorder) = with(Recorder::new(&world, &[(Hook::Leaving, Fault::Blocks)])).await;
+    let operation = start(&cluster, Change::remove(["n4"])).await;
+    recorder.blocked.notified().await;
+    crate::take_over::mark(&world, 4, false).await;
+    recorder.release.notify_one();
+    assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Recommissioned));
+    operation.undo().await.unwrap();
+    assert!(runs(&world, 4) && recorder.calls().ends_with("joined n4"), "{}", recorder.calls());
+}
+
+#[tokio::test]
+async fn an_undo_recommissions_while_a_hook_runs_and_names_one_that_fails() {
+    let world = world();
+    let (cluster, recorder) =
+        with(Recorder::new(&world, &[(Hook::Leaving, Fault::Blocks), (Hook::Joined, Fault::Fails)])).await;
+    let operation = start(&cluster, Change::remove(["n4"])).await;
+    recorder.blocked.notified().await;
+    let (undone, ()) = tokio::join!(operation.undo(), async {
+        while cluster.status().await.unwrap().members < 4 {
+            tokio::task::yield_now().await;
+        }
+        recorder.release.notify_one();
+    });
+    let undone = undone.unwrap().to_string();
+    assert!(
+        undone.contains("the joined hook for n4 (node 4) failed")
+            && recorder.calls().starts_with("leaving n4"),
+        "{undone}"
+    );
+}
+
+#[tokio::test]
+async fn a_pause_lets_a_node_finish_whose_hook_has_begun() {
+    let (cluster, recorder) = with(Recorder::new(&world(), &[(Hook::Leaving, Fault::Blocks)])).await;
+    let operation = start(&cluster, Change::replace(["n3", "n4"], ["n5", "n6"]).one_by_one()).await;
+    recorder.blocked.notified().await;
+    operation.suspend().unwrap();
+    tokio::task::yield_now().await;
+    recorder.release.notify_one();
+    assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+    assert_eq!(recorder.calls(), "joined n5, leaving n3 empty, removed n3 down");
+}
+
+#[tokio::test]
+async fn a_repair_does_not_wait_for_hooks() {
+    let world = world();
+    let (cluster, recorder) =
+        with(Recorder::new(&world, &[(Hook::Joined, Fault::Blocks), (Hook::Leaving, Fault::Fails)])).await;
+    assert!(world.kill("n4"));
+    world.advance(Duration::from_secs(30));
+    let operation = start(&cluster, replace().gone()).await;
+    until(&operation, |now| now.waiting_for.as_ref().is_some_and(|what| what.contains("hook"))).await;
+    assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
+    cluster.simulate_crash().await;
+    recorder.release.notify_one();
+    let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap().to_string();
+    assert!(proof.contains("the leaving hook for n4 (node 4) failed"), "{proof}");
+    assert_eq!(recorder.calls(), "joined n5, removed n4 down");
+}
+
+#[tokio::test]
+async fn a_new_machine_at_a_dead_address_is_announced_last() {
+    let world = world();
+    let (cluster, recorder) = with(Recorder::new(&world, &[])).await;
+    assert!(world.kill("n4"));
+    world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
+    world.advance(Duration::from_secs(30));
+    start(&cluster, Change::replace([NodeId(4)], ["n4"]).gone()).await.wait().await.unwrap();
+    assert!(recorder.calls().ends_with(", removed n4, joined n4"), "{}", recorder.calls());
+}
+
+/// A crash in a hook leaves the same journal as one just before its end is recorded.
+#[tokio::test]
+async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
+    let scene = world();
+    let change = replace().options(Options { await_balance: false, drain: true, ..Options::default() });
+    let plan = with(Recorder::new(&scene, &[])).await.0.plan_within(change, PATIENCE).await.unwrap();
+    let mut repeated = 0;
+    for (record, writes) in (2..).flat_map(|record| [(record, false), (record, true)]) {
+        let world = scene.fork();
+        let (ports, recorder) = (world.ports(), Arc::new(Recorder::new(&world, &[])));
+        let journal = Arc::new(Crashing { inner: ports.journal.clone(), left: record.into(), writes });
+        let mut operation =
+            execute::Operation::begin(Plan::clone(&plan), Ports { journal, ..ports.clone() }).await.unwrap();
+        operation.set_hooks(recorder.clone());
+        operation.run().await;
+        drop(operation);
+        let Ok(mut operation) = execute::Operation::resume(ports).await else { break };
+        operation.set_hooks(recorder.clone());
+        assert!(matches!(operation.run().await, End::Done(_)), "record {record}");
+        let calls = &mut *recorder.calls.lock().unwrap();
+        repeated += calls.len() - 3;
+        calls.dedup();
+        assert_eq!(calls.join(", "), REPLACED, "record {record}");
+    }
+    assert_eq!(repeated, 3, "each hook runs again only if its end was not recorded");
+}

@@ -1,0 +1,208 @@
+//! The parts of the API that a control plane needs.
+
+use std::error::Error as _;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kwdb_scale::core::ports::{
+    HostFacts, NodeLifecycle, PortError, Ports, ProcessState, StartNode, StartOutcome, StopNode,
+};
+use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::{
+    Change, Cluster, ClusterBuilder, ClusterSpec, Cure, Error, Finding, HostName, HostSpec, NodeId, Severity,
+    StopReason, Why, async_trait,
+};
+use serde_json::json;
+use tracing::Instrument as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+use crate::large::{PATIENCE, until};
+use crate::suspend::newest;
+
+fn world() -> World {
+    let world = World::started(4);
+    world.add_host(SimHost::numbered(5));
+    world
+}
+
+/// Implements only the required methods, and `wrapped` if `forwards` is set. Panics in `stop`.
+#[derive(Debug)]
+struct Wrapper {
+    inner: Arc<dyn NodeLifecycle>,
+    forwards: bool,
+}
+
+#[async_trait]
+impl NodeLifecycle for Wrapper {
+    fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
+        self.forwards.then(|| self.inner.clone())
+    }
+
+    async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
+        self.inner.inspect(host).await
+    }
+
+    async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
+        self.inner.start(node).await
+    }
+
+    async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
+        self.inner.drain(node).await
+    }
+
+    async fn stop(&self, _node: &StopNode) -> Result<(), PortError> {
+        panic!("a bug")
+    }
+
+    async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
+        self.inner.process(node).await
+    }
+}
+
+async fn wrapped(world: &World, forwards: bool) -> Cluster {
+    let wrap = move |ports: Ports| Ports {
+        lifecycle: Arc::new(Wrapper { inner: ports.lifecycle, forwards }),
+        ..ports
+    };
+    ClusterBuilder::simulated(world).ports(wrap).build().await.unwrap()
+}
+
+#[tokio::test]
+async fn a_wrapper_forwards_everything_or_causes_a_warning() {
+    for forwards in [true, false] {
+        let plan = wrapped(&world(), forwards).await.plan(Change::add(["n5"])).await.unwrap();
+        let warns =
+            plan.findings.iter().any(|it| it.check == "host-reach-untested" && it.severity == Severity::Warn);
+        assert_eq!(warns, !forwards);
+    }
+}
+
+#[tokio::test]
+async fn a_panic_in_a_port_ends_the_operation_with_its_own_reason() {
+    let world = world();
+    let cluster = wrapped(&world, true).await;
+    let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
+    let stopped = operation.wait().await.unwrap_err();
+    assert_eq!(stopped.to_string(), "stopped: a port panicked: a bug");
+    assert!(!stopped.evidence().is_empty() && operation.snapshot().end.is_some());
+    let past = newest(&cluster).await;
+    assert_eq!(past.why(), Some(Why::Stopped(StopReason::Panicked)));
+    Cluster::simulated(&world).resume_by(&past, "ops").await.unwrap().wait().await.unwrap();
+    assert_eq!(json!(newest(&cluster).await).pointer("/resumed/0/by"), Some(&json!("ops")));
+}
+
+#[tokio::test]
+async fn a_list_of_members_names_a_dead_one_and_removes_an_unlisted_one() {
+    let world = world();
+    let cluster = Cluster::simulated(&world);
+    assert!(world.kill("n3"));
+    world.advance(Duration::from_secs(30));
+    for change in
+        [Change::members(["n1", "n2", "n3", "n4"]), Change::members(["n1", "n2", "n3", "n4"]).gone()]
+    {
+        let error = cluster.plan(change).await.unwrap_err();
+        assert!(
+            error.to_string().contains("node 3")
+                && matches!(error.cures().first(), Some(Cure::PlanIfGone(_))),
+            "{error}"
+        );
+    }
+    let members = Vec::from_iter(["n1", "n2", "n5"].map(String::from));
+    let change: Change = serde_json::from_value(json!(Change::members(&members).gone())).unwrap();
+    assert!(matches!(cluster.plan(Change::members(&members)).await, Err(Error::Refused(_))));
+    for (gone, removed) in [(vec![NodeId(3)], NodeId(3)), (Vec::new(), NodeId(4))] {
+        let plan = cluster.plan_within(change.clone(), PATIENCE).await.unwrap();
+        assert_eq!((plan.gone(), &plan.change.remove), (gone, &vec![removed]));
+        cluster.start(plan).await.unwrap().wait().await.unwrap();
+    }
+    assert!(cluster.plan(change).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn the_status_shows_since_when_nothing_has_moved() {
+    let world = world();
+    let (cluster, replica) = (Cluster::simulated(&world), Cluster::simulated(&world));
+    let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
+    until(&operation, |now| now.replicas.is_some()).await;
+    assert!(world.kill("n2"));
+    let died = world.now();
+    while world.now() < died + Duration::from_secs(600) {
+        tokio::task::yield_now().await;
+    }
+    let status = cluster.status().await.unwrap();
+    let soon_after = died..died + Duration::from_secs(120);
+    assert!(
+        status.running.is_some() && soon_after.contains(&status.last_progress.unwrap()),
+        "{:?}",
+        status.last_progress
+    );
+    let down = Vec::from_iter(
+        status
+            .nodes
+            .iter()
+            .filter_map(|node| Some((node.host.clone()?, soon_after.contains(&node.down_since?)))),
+    );
+    assert_eq!(down, [("n2".into(), true)]);
+    assert_eq!(json!(replica.status().await.unwrap()).pointer("/last/why"), Some(&json!("running")));
+    assert_eq!(operation.shutdown().await.unwrap_err().reason(), Some(StopReason::Shutdown));
+    assert_eq!(replica.unfinished().await.unwrap().first().unwrap().why(), Why::Interrupted);
+}
+
+#[tokio::test]
+async fn a_check_can_await() {
+    let builder = ClusterBuilder::simulated(&world()).check_async(|_, _| async {
+        tokio::task::yield_now().await;
+        vec![Finding::new("budget", Severity::Refuse, "not paid for")]
+    });
+    let error = builder.build().await.unwrap().plan(Change::add(["n5"])).await.unwrap_err();
+    assert!(error.to_string().contains("not paid for"), "{error}");
+}
+
+#[tokio::test]
+async fn errors_print_their_cause_once_and_debug_prints_no_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    let error = Cluster::open(dir.path().join("missing.toml")).await.unwrap_err();
+    assert!(error.to_string().contains("No such file") && error.source().is_none());
+    let mut host = HostSpec::local("a", "127.0.0.1:1");
+    host.env.insert("TOKEN".to_owned(), "hunter2".to_owned());
+    let mut spec = ClusterSpec::insecure("north", [host]);
+    spec.hooks.joined = Some(vec!["notify".to_owned(), "hunter2".to_owned()]);
+    let cluster = Cluster::builder(spec.clone()).directory(dir.path()).build().await.unwrap();
+    let text = format!("{spec:?} {:?} {:?}", cluster.ports(), cluster.hosts());
+    assert!(text.contains("TOKEN") && !text.contains("hunter2"), "{text}");
+}
+
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl std::io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn steps_are_logged_within_the_span_of_the_caller() {
+    let log = Log::default();
+    let writer = log.clone();
+    // With only one subscriber, tracing asks the current thread's whether a call site is enabled, and other tests have none.
+    let _other = tracing::Dispatch::new(tracing_subscriber::fmt().finish());
+    let _set = tracing_subscriber::fmt()
+        .with_max_level(tracing::Level::DEBUG)
+        .with_writer(move || writer.clone())
+        .finish()
+        .set_default();
+    let cluster = Cluster::simulated(&world());
+    let plan = cluster.plan(Change::remove(["n4"])).await.unwrap();
+    cluster.start(plan).instrument(tracing::info_span!("request")).await.unwrap().wait().await.unwrap();
+    let text = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
+    assert!(
+        text.lines().any(|line| line.contains("request:operation{id=")
+            && line.contains(":step{number=2 name=\"await-empty\"}")),
+        "{text}"
+    );
+}

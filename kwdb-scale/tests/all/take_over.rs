@@ -1,0 +1,131 @@
+//! Scale-ins that adopt a mark that someone else has set.
+
+use std::time::Duration;
+
+use kwdb_scale::core::execute::Act;
+use kwdb_scale::core::ports::{DecommissionControl as _, Gateway};
+use kwdb_scale::sim::{SimHost, TableSpec, World};
+use kwdb_scale::{
+    Change, Cluster, Cure, Error, Event, NodeClass, NodeId, Operation, Options, Pace, Progress, StopReason,
+};
+
+use crate::large::{PATIENCE, until};
+use crate::suspend::newest;
+
+/// Sets or clears a mark, as a person with `kwbase` would.
+pub(crate) async fn mark(world: &World, node: u32, is_set: bool) {
+    let address = SimHost::numbered(1).address;
+    let via = Gateway { node: NodeId(1), sql_address: address.clone(), address, host: None };
+    match is_set {
+        true => world.control().mark(&via, &[NodeId(node)], PATIENCE).await.unwrap(),
+        false => world.control().recommission(&via, &[NodeId(node)], PATIENCE).await.unwrap(),
+    };
+    world.advance(Duration::from_secs(2));
+}
+
+/// Returns five members, of which n5 is marked.
+async fn marked() -> (World, Cluster) {
+    let world = World::started(5);
+    world.cluster().create_table(TableSpec::new("app", "rows", 60)).unwrap();
+    world.advance(Duration::from_secs(600));
+    mark(&world, 5, true).await;
+    (world.clone(), Cluster::simulated(&world))
+}
+
+fn take_over() -> Change {
+    Change::remove(["n5"]).take_over()
+}
+
+async fn start(cluster: &Cluster) -> Operation {
+    let slow = take_over().options(Options { pace: Pace::Server, ..Options::default() });
+    cluster.start(cluster.plan(slow).await.unwrap()).await.unwrap()
+}
+
+async fn class(cluster: &Cluster) -> NodeClass {
+    cluster.status().await.unwrap().nodes.iter().find(|node| node.id == NodeId(5)).unwrap().class
+}
+
+#[tokio::test]
+async fn it_finishes_a_decommission_at_any_stage() {
+    for seconds in [0, 30, 600] {
+        let (world, cluster) = marked().await;
+        world.advance(Duration::from_secs(seconds));
+        world.cluster().set_setting("kv.snapshot_recovery.max_rate", "1.0 GiB").unwrap();
+        let plan = cluster.plan(take_over()).await.unwrap();
+        assert_eq!((plan.members_before, plan.members_after), (5, 4));
+        let says = |check: &str, words: &str| {
+            plan.findings.iter().any(|it| it.check == check && it.to_string().contains(words))
+        };
+        assert!(
+            says("factor-shrinks", "5 → 3") && says("take-over-settings", "max_rate = 1.0 GiB"),
+            "{plan}"
+        );
+        cluster.start(plan).await.unwrap().wait().await.unwrap();
+        assert_eq!((class(&cluster).await, world.cluster().under_replicated()), (NodeClass::Removed, 0));
+    }
+}
+
+#[tokio::test]
+async fn it_is_refused_unless_the_node_is_marked_and_all_are_up() {
+    let first_cure = async |cluster: &Cluster, change| match cluster.plan_within(change, Duration::ZERO).await
+    {
+        Err(Error::Refused(refusal)) if refusal.reasons().next().unwrap().check == "take-over" => {
+            refusal.cures.first().unwrap().clone()
+        }
+        other => panic!("{other:?}"),
+    };
+    let (world, cluster) = marked().await;
+    assert!(matches!(cluster.plan(Change::remove(["n5"])).await, Err(Error::Refused(_))));
+    assert!(matches!(first_cure(&cluster, Change::remove(["n4"]).take_over()).await, Cure::Person(_)));
+    for host in ["n2", "n5"] {
+        let world = world.fork();
+        assert!(world.kill(host));
+        world.advance(Duration::from_secs(20));
+        let cluster = Cluster::simulated(&world);
+        let error = cluster.plan(take_over()).await.unwrap_err();
+        match host {
+            "n2" => assert_eq!(first_cure(&cluster, take_over()).await, Cure::Recommission(vec![NodeId(5)])),
+            _ => assert!(
+                error.cures().contains(&Cure::PlanIfGone(Change::remove(["n5"]).gone())),
+                "{:?}",
+                error.cures()
+            ),
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_guard_recommissions_if_a_member_dies_while_ranges_shrink() {
+    let (world, cluster) = marked().await;
+    let plan = cluster.plan(take_over()).await.unwrap();
+    assert!(world.kill("n2"));
+    let operation = cluster.start(plan).await.unwrap();
+    let mut events = operation.events();
+    while !matches!(
+        events.next().await.unwrap(),
+        Event::Progress { progress: Progress::Acting { act: Act::Recommission { .. } }, .. }
+    ) {}
+    operation.stop().await.unwrap_err();
+    assert_eq!(class(&cluster).await, NodeClass::Member);
+    assert!(world.restart("n2"));
+    cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
+    assert_eq!((class(&cluster).await, world.cluster().under_replicated()), (NodeClass::Removed, 0));
+}
+
+#[tokio::test]
+async fn an_undo_leaves_the_mark_unless_a_pause_has_removed_it() {
+    for (is_paused, says, after) in
+        [(false, "stays on n5", NodeClass::Leaving), (true, "has been removed", NodeClass::Member)]
+    {
+        let (_, cluster) = marked().await;
+        let operation = start(&cluster).await;
+        until(&operation, |now| now.replicas.is_some()).await;
+        if is_paused {
+            operation.suspend().unwrap();
+            assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+        }
+        let undone = operation.undo().await.unwrap().to_string();
+        assert!(undone.contains(says), "{undone}");
+        assert_eq!(class(&cluster).await, after);
+    }
+}

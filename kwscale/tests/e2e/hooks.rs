@@ -1,0 +1,144 @@
+//! `[hooks]` in `cluster.toml`, and the HAProxy section of `docs/operations.md`.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::support::{Case, run};
+
+const PAGE: &str = include_str!("../../../docs/operations.md");
+
+/// Returns the indented block of the page that starts with this line.
+fn block(first: &str) -> String {
+    let lines = PAGE.lines().skip_while(|line| line.strip_prefix("    ") != Some(first));
+    let block: String = lines
+        .map_while(|line| line.strip_prefix("    ").or(line.is_empty().then_some("")))
+        .flat_map(|line| [line, "\n"])
+        .collect();
+    assert!(!block.is_empty(), "the page has no block that starts with {first}");
+    block
+}
+
+fn script(path: &Path, text: &str) {
+    fs::write(path, text).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+pub(crate) fn commands_fail_and_are_interrupted(case: &Case) {
+    let lab = case.lab(4, 40, &[]);
+    let plain = lab.edited("plain.toml", |text| text + "\n");
+    let (log, mode) = (lab.inside("hooks.log"), lab.inside("mode"));
+    script(
+        &lab.inside("hook"),
+        r#"#!/bin/sh
+cd "${0%/*}" && echo "$KWSCALE_HOOK $KWSCALE_HOST $KWSCALE_NODE_ID $KWSCALE_ADDRESS $KWSCALE_GONE $1" >>hooks.log
+grep -q fail mode && echo 'no route to the balancer' >&2 && exit 7
+while grep -q block mode; do sleep 0.1; done
+"#,
+    );
+    let hook = r#"["./hook", "$(hunter2); *"]"#;
+    lab.with(&lab.edited("empty.toml", |text| text + "[hooks]\nleaving = []\n"), &["status"])
+        .exit(2)
+        .says(&["line", "names no program"]);
+    lab.rewrite(|text| format!("{text}\n[hooks]\nleaving = {hook}\nremoved = {hook}\ndeadline = \"3s\"\n"));
+    let plan = lab.plan(&["scale-in", "n4"]);
+    lab.kwscale(&["show", &plan]).exit(0).says(&["run the leaving hook for n4"]);
+    lab.with(&plain, &["apply", &plan, "--yes"]).exit(3).says(&["hooks"]);
+
+    fs::write(&mode, "fail").unwrap();
+    let out = lab
+        .kwscale(&["apply", &plan, "--yes", "--format", "json"])
+        .exit(4)
+        .says(&["exit code 7: no route to the balancer"]);
+    for file in [&plan, out.json()["journal"].as_str().unwrap()] {
+        assert!(!fs::read_to_string(file).unwrap().contains("hunter2"));
+    }
+    lab.with(&plain, &["resume", "--yes"]).exit(4).says(&["no longer configured"]);
+    fs::write(&mode, "block").unwrap();
+    lab.kwscale(&["resume", "--yes"]).exit(4).says(&["deadline of 3s"]);
+    let running = lab.start(&["resume", "--yes"]);
+    case.until("the hook runs", 10, || fs::read_to_string(&log).unwrap().lines().count() == 3);
+    running.signal(Signal::KILL);
+    running.end(case);
+    assert_eq!(lab.status().node(4).unwrap()["live"], true);
+    fs::write(&mode, "").unwrap();
+    lab.kwscale(&["resume", "--yes"]).exit(0);
+    let line = |hook| format!("{hook} n4 4 {} false $(hunter2); *\n", lab.listen_addr("n4"));
+    assert_eq!(fs::read_to_string(log).unwrap(), line("leaving").repeat(4) + &line("removed"));
+}
+
+async fn query(port: u16) -> Result<(), tokio_postgres::Error> {
+    let (client, connection) = tokio_postgres::connect(
+        &format!("host=127.0.0.1 port={port} user=root dbname=system"),
+        tokio_postgres::NoTls,
+    )
+    .await?;
+    let (answer, _) =
+        tokio::join!(async move { client.simple_query("SET statement_timeout = 10000").await }, connection);
+    answer.map(drop)
+}
+
+pub(crate) fn haproxy_clients_see_no_error(case: &Case) {
+    let is_installed = |program| Command::new(program).arg("-v").output().is_ok();
+    if !crate::sshd::can_run(
+        is_installed("haproxy") && is_installed("socat"),
+        "haproxy or socat is not installed",
+    ) {
+        return;
+    }
+    let lab = case.lab(3, 10, &[]);
+    lab.lab("add", &[]);
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let (socket, hook, config) = (lab.path("admin.sock"), lab.path("kwdb-haproxy"), lab.path("haproxy.cfg"));
+    let here = |first| {
+        block(first).replace("/run/haproxy/admin.sock", &socket).replace("/usr/local/bin/kwdb-haproxy", &hook)
+    };
+    let server =
+        |text: String, n| text.replace(&format!("10.0.0.{n}:26257"), &lab.listen_addr(&format!("n{n}")));
+    fs::write(
+        &config,
+        (1..=4).fold(here("global"), server).replace("bind :26257", &format!("bind 127.0.0.1:{port}")),
+    )
+    .unwrap();
+    script(Path::new(&hook), &here("#!/bin/sh"));
+    lab.rewrite(|text| text + &here("[hooks]"));
+    let mut haproxy =
+        case.start_command(Command::new("haproxy").args(["-db", "-f", &config]), "haproxy".to_owned());
+    case.until("HAProxy listens", 10, || {
+        haproxy.goes_on();
+        Path::new(&socket).exists()
+    });
+
+    let plan = lab.plan(&["replace", "n3", "--with", "n4"]);
+    let mut running = lab.start(&["apply", &plan, "--yes"]);
+    let (mut statements, mut errors) = (0, Vec::new());
+    while running.runs() {
+        run(async {
+            match tokio::time::timeout(Duration::from_secs(60), query(port)).await {
+                Ok(Ok(())) => statements += 1,
+                other => errors.push(format!("{other:?}")),
+            }
+        });
+        sleep(Duration::from_millis(10));
+    }
+    running.end(case).exit(0);
+    case.note(&format!("{statements} statements"));
+    assert_eq!(errors, [""; 0]);
+    let stats = case
+        .run(Path::new("sh"), &["-c", &format!("echo 'show stat' | socat - UNIX-CONNECT:{socket}")])
+        .stdout;
+    // The eighth column is the number of sessions, and the eighteenth is the state.
+    let of = |host| {
+        let row = Vec::from_iter(
+            stats.lines().find(|line| line.starts_with(&format!("kwdb,{host},"))).unwrap().split(','),
+        );
+        (row[7] != "0", row[17])
+    };
+    assert_eq!((of("n3"), of("n4")), ((true, "MAINT"), (true, "UP")));
+}

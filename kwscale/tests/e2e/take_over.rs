@@ -1,0 +1,43 @@
+//! `--take-over` of a decommission that a person began with `kwbase`.
+
+use crate::printed::commands;
+use crate::support::Case;
+
+pub(crate) fn a_mark_set_by_hand_is_finished_under_the_guard(case: &Case) {
+    let lab = case.lab(5, 2, &["--ranges", "40"]);
+    // Ranges then shrink at the pace of KWDB's scanner, so that a member can die meanwhile.
+    lab.control("command-line");
+    let host = format!("--host={}", lab.listen_addr("n1"));
+    lab.plan(&["scale-in", "n5"]);
+    case.run(&lab.kwbase(), &["node", "decommission", "5", "--wait=none", "--insecure", &host]).exit(0);
+    lab.kwscale(&["plan", "scale-in", "n5"]).exit(3).says(&["--take-over"]);
+    let plan = lab.plan(&["scale-in", "n5", "--take-over"]);
+    let mut running = lab.start(&["apply", &plan, "--yes"]);
+    case.until("the guard runs", 60, || {
+        running.goes_on();
+        running.stderr().contains("[2/4]")
+    });
+    lab.lab("kill", &["n2"]);
+    case.until("the guard has recommissioned the node", 60, || {
+        running.goes_on();
+        running.stderr().contains("to mark n5 (node 5) again")
+    });
+    assert!(!lab.status().marked(5));
+    lab.lab("restart", &["n2"]);
+    running.end(case).exit(0).says(&["5 → 4 members"]);
+    assert_eq!((lab.status().class(5), lab.status().good()), ("removed", true));
+}
+
+pub(crate) fn a_member_that_is_down_comes_first(case: &Case) {
+    let lab = case.lab(4, 10, &["--ranges", "40"]);
+    let host = format!("--host={}", lab.listen_addr("n1"));
+    lab.lab("kill", &["n2"]);
+    case.run(&lab.kwbase(), &["node", "decommission", "4", "--wait=none", "--insecure", &host]).exit(0);
+    case.until("n2 counts as dead", 30, || lab.status().class(2) == "dead");
+    let refusal =
+        lab.kwscale(&["plan", "scale-in", "n4", "--take-over"]).exit(3).says(&["recommission node 4 first"]);
+    let first = commands(&refusal)[0];
+    assert!(first.starts_with("kwscale recommission"), "{first}");
+    case.paste(first).exit(0);
+    assert!(!lab.status().marked(4));
+}
