@@ -1,0 +1,141 @@
+//! The reconcile loop. It replaces one dead machine at a time, only after fencing it, and never clears data.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use kwdb_scale::{
+    Change, Cluster, ClusterBuilder, HookNode, HookResult, Hooks, HostName, NodeStatus, Operation, Proof,
+    Status, Why, async_trait,
+};
+
+pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// A machine that has been down for this long is replaced.
+const LOST_AFTER: SignedDuration = SignedDuration::from_hours(1);
+/// The time that a cluster has to settle after a change.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Your inventory, machines and load balancer. Every call may be repeated.
+#[async_trait]
+pub(crate) trait Platform: Send + Sync {
+    /// Returns the desired members.
+    async fn members(&self) -> Result<BTreeSet<HostName>>;
+    /// Stores the desired members.
+    async fn set_members(&self, members: &BTreeSet<HostName>) -> Result<()>;
+    /// Returns the empty hosts that may replace a dead machine.
+    async fn spares(&self) -> Result<BTreeSet<HostName>>;
+    /// Makes sure that a machine never runs again, and keeps its disks.
+    async fn fence(&self, host: &HostName) -> Result<()>;
+    /// Adds a host to the load balancer, or takes it out.
+    async fn route(&self, host: &HostName, takes_clients: bool) -> Result<()>;
+}
+
+struct Balancer(Arc<dyn Platform>);
+
+#[async_trait]
+impl Hooks for Balancer {
+    async fn joined(&self, node: &HookNode) -> HookResult {
+        self.0.route(node.host.as_ref().ok_or("its host is not configured")?, true).await
+    }
+
+    async fn leaving(&self, node: &HookNode) -> HookResult {
+        self.0.route(node.host.as_ref().ok_or("its host is not configured")?, false).await
+    }
+}
+
+pub(crate) struct Controller {
+    pub(crate) cluster: Cluster,
+    platform: Arc<dyn Platform>,
+}
+
+impl Controller {
+    pub(crate) async fn new(builder: ClusterBuilder, platform: Arc<dyn Platform>) -> Result<Self> {
+        Ok(Self { cluster: builder.hooks(Arc::new(Balancer(platform.clone()))).build().await?, platform })
+    }
+
+    /// Runs at most one operation to its end. Returns `None` if there is nothing to do, and an error if a person should look.
+    pub(crate) async fn reconcile(&self) -> Result<Option<Proof>> {
+        let Some(operation) = self.next().await? else { return Ok(None) };
+        Ok(Some(operation.wait().await?))
+    }
+
+    async fn next(&self) -> Result<Option<Operation>> {
+        let status = self.cluster.status().await?;
+        let down = Vec::from_iter(status.nodes.iter().filter(|node| node.down_since.is_some()));
+        let is_lost = |node: &&NodeStatus| {
+            node.down_since
+                .zip(status.server_time)
+                .is_some_and(|(since, now)| now.duration_since(since) >= LOST_AFTER)
+        };
+        if status.running.is_some() {
+            return Ok(None);
+        }
+        if let Some((past, why)) = status.last.as_ref().and_then(|past| Some((past, past.why()?))) {
+            // The repair undoes any other operation first.
+            let yields = down
+                .iter()
+                .copied()
+                .filter(is_lost)
+                .any(|node| !past.ledger().plan.gone().contains(&node.id));
+            match why {
+                Why::Running => return Ok(None),
+                _ if yields => {}
+                Why::Interrupted => return Ok(Some(self.cluster.resume(past).await?)),
+                Why::Stopped(reason) if reason.is_resumable() => {
+                    return Ok(Some(self.cluster.resume(past).await?));
+                }
+                _ => return Err(format!("a person has to continue or undo the {past}").into()),
+            }
+        }
+        let members = self.platform.members().await?;
+        match down[..] {
+            [] => {
+                let plan = self.cluster.plan_within(Change::members(members).one_by_one(), PATIENCE).await?;
+                if plan.is_empty() { Ok(None) } else { Ok(Some(self.cluster.start(plan).await?)) }
+            }
+            [node] if is_lost(&node) => self.replace(node, members).await.map(Some),
+            [_] => Ok(None),
+            _ => {
+                Err(format!("{} nodes are down, so a person has to decide which are lost", down.len()).into())
+            }
+        }
+    }
+
+    async fn replace(&self, node: &NodeStatus, mut members: BTreeSet<HostName>) -> Result<Operation> {
+        let host = node.host.as_ref().ok_or_else(|| format!("the host of {} is not configured", node.id))?;
+        if members.contains(host) {
+            let spare = (&self.platform.spares().await? - &members)
+                .pop_first()
+                .ok_or_else(|| format!("no spare can replace {host}"))?;
+            members.remove(host);
+            members.insert(spare);
+        }
+        // Plan first: if the cluster needs this machine's data, the plan is refused and the machine is left alone.
+        let plan = self.cluster.plan_within(Change::members(&members).gone(), PATIENCE).await?;
+        if plan.gone() != [node.id] {
+            return Err(format!("the cluster changed while the replacement of {host} was planned").into());
+        }
+        self.platform.fence(host).await.map_err(|e| format!("cannot fence {host}: {e}"))?;
+        self.platform.set_members(&members).await?;
+        Ok(self.cluster.start(plan).await?)
+    }
+}
+
+/// Returns lines of Prometheus text. An unknown value is left out.
+pub(crate) fn metrics(status: Option<&Status>) -> Vec<String> {
+    let Some(status) = status else { return vec!["kwdb_up 0".to_owned()] };
+    let count = |count: usize| i64::try_from(count).ok();
+    let gauges = [
+        ("up", Some(1)),
+        ("members", count(status.members)),
+        ("nodes_down", count(status.nodes.iter().filter(|node| node.down_since.is_some()).count())),
+        ("ranges_unavailable", status.ranges.as_ref().and_then(|ranges| count(ranges.unavailable))),
+        ("ranges_under_replicated", status.ranges.as_ref().and_then(|ranges| count(ranges.under_replicated))),
+        ("operation_running", Some(status.running.is_some().into())),
+        // Alert on `time() - kwdb_operation_last_progress_seconds > 1800`.
+        ("operation_last_progress_seconds", status.last_progress.map(Timestamp::as_second)),
+    ];
+    gauges.into_iter().filter_map(|(name, value)| Some(format!("kwdb_{name} {}", value?))).collect()
+}
