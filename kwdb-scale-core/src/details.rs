@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 
 use crate::fact::Fact;
+use crate::hook::Hook;
 use crate::observation::{Observation, Reply};
 use crate::port_error::PortErrorKind;
 use crate::rows::{Query, Rows, SizeRow, StartFlagsRow, StreamRow};
@@ -50,6 +51,8 @@ pub struct Configuration {
     pub resolved: BTreeMap<String, BTreeSet<IpAddr>>,
     /// The expiry of each client certificate with which the caller connects, by user.
     pub client_certificates: BTreeMap<String, Timestamp>,
+    /// The hooks whose program was not found.
+    pub missing_hooks: BTreeSet<Hook>,
 }
 
 /// The settings of a host.

@@ -41,6 +41,7 @@ impl Cluster {
         let mut config = Configuration::default();
         let Some(real) = self.0.access.real() else { return config };
         let spec = &real.resolved;
+        config.missing_hooks.extend(spec.hooks.iter().flat_map(|hooks| hooks.missing()));
         config.client_certificates = real
             .client_certificates()
             .map(|own| (own.common_name.unwrap_or(own.subject), own.not_after))

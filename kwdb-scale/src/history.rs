@@ -12,6 +12,7 @@ use kwdb_scale_core::topology::ClusterId;
 
 use serde::{Serialize, Serializer};
 
+use crate::event::Snapshot;
 use crate::text;
 
 /// No longer name is kept.
@@ -61,6 +62,7 @@ pub struct Past {
     began: Timestamp,
     last: Timestamp,
     seen: Timestamp,
+    progressed: Timestamp,
     ran: SignedDuration,
     steps: Vec<PastStep>,
     resumed: Vec<Resumption>,
@@ -149,7 +151,19 @@ impl Past {
         });
         let resumed = resumed.collect();
         let (id, began, last) = (id.to_owned(), first.at, last.at);
-        Ok(Some(Self { id, ledger, began, last, seen: last, ran, steps, resumed, is_running: false }))
+        let progressed = steps.iter().filter_map(|step| step.ended).max().unwrap_or(began);
+        Ok(Some(Self {
+            id,
+            ledger,
+            began,
+            last,
+            seen: last,
+            progressed,
+            ran,
+            steps,
+            resumed,
+            is_running: false,
+        }))
     }
 
     /// Returns the id of its journal.
@@ -185,6 +199,11 @@ impl Past {
     /// Returns the time of its last journal record or, for the most recent operation, of its last event.
     pub fn last_seen(&self) -> Timestamp {
         self.seen
+    }
+
+    /// Returns the time at which a step last ended or, for the most recent operation, at which data last moved. Resuming is not progress.
+    pub fn last_progress(&self) -> Timestamp {
+        self.progressed
     }
 
     /// Returns how long it ran until it was [last seen](Self::last_seen), excluding the time between a stop and a resume.
@@ -333,10 +352,13 @@ impl History {
     }
 
     /// Takes in when an operation that has not ended was seen for the last time.
-    pub(crate) fn seen(mut self, last: Option<(String, Timestamp)>) -> Self {
-        let Some((id, at)) = last else { return self };
+    pub(crate) fn seen(mut self, last: Option<(Snapshot, Timestamp)>) -> Self {
+        let Some((Snapshot { id, last_progress, .. }, at)) = last else { return self };
         for found in &mut self.0 {
             let Found::Operation(past) = found else { continue };
+            if let Some(progressed) = last_progress.filter(|_| past.id == id) {
+                past.progressed = past.progressed.max(progressed);
+            }
             if past.id == id && past.ledger.ended.is_none() && at > past.last {
                 let more = at.duration_since(past.last);
                 past.seen = at;

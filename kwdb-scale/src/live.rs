@@ -125,13 +125,16 @@ impl Reader {
     }
 
     /// The operation that ran last, whether it still does or not, and when it told something for the last time.
-    pub(crate) fn last_seen(directory: &Path) -> io::Result<Option<(String, Timestamp)>> {
+    pub(crate) fn last_seen(directory: &Path) -> io::Result<Option<(Snapshot, Timestamp)>> {
         let Some(mut reader) = Self::of_last(directory)? else { return Ok(None) };
-        let mut seen: Option<(String, Timestamp)> = None;
+        let mut seen = None;
         for event in reader.read()? {
             match (event, &mut seen) {
-                (Event::Snapshot(first), _) => seen = Some((first.id, first.since)),
-                (Event::Progress { at, .. }, Some((_, last))) => *last = at.max(*last),
+                (Event::Snapshot(first), _) => seen = Some((first.clone(), first.since)),
+                (Event::Progress { at, progress }, Some((snapshot, last))) => {
+                    snapshot.take(at, &progress);
+                    *last = at.max(*last);
+                }
                 (Event::Progress { .. }, None) => {}
             }
         }

@@ -234,6 +234,8 @@ pub(crate) struct Run {
     pub(crate) means: Option<Means>,
     /// When it began, also when it was resumed since.
     pub(crate) began: Timestamp,
+    /// When it last made progress.
+    pub(crate) progressed: Timestamp,
     pub(crate) by: String,
     /// These are told first.
     pub(crate) notes: Vec<String>,
@@ -243,7 +245,7 @@ pub(crate) struct Run {
 impl Operation {
     /// Runs it as a task. Other processes can follow it by a file beside the journals.
     pub(crate) fn run(run: Run, cluster: &Cluster) -> Self {
-        let Run { id, operation, clock, means, began, by, notes, undo } = run;
+        let Run { id, operation, clock, means, began, progressed, by, notes, undo } = run;
         let ledger = Arc::new(operation.ledger().clone());
         let is_undo = undo || ledger.cancel == Some(Cancel::Undo);
         if undo {
@@ -253,6 +255,7 @@ impl Operation {
             step: ledger.cursor,
             by: Some(by),
             undoing: is_undo,
+            last_progress: Some(progressed),
             ..Snapshot::new(id, &ledger.plan, began, clock.now())
         };
         let span = tracing::info_span!("operation", id = %snapshot.id, cluster = cluster.label());

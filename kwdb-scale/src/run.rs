@@ -64,7 +64,7 @@ impl Cluster {
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
         }
-        let run = Run { id, operation, clock, means, began, by, notes, undo: false };
+        let run = Run { id, operation, clock, means, began, progressed: began, by, notes, undo: false };
         Ok(self.run(run))
     }
 
@@ -423,7 +423,17 @@ impl Cluster {
             TakeUp::Resume | TakeUp::Undo => {}
         }
         let (id, began, notes) = (past.id().to_owned(), past.began(), Vec::new());
-        let run = Run { id, operation, clock, means, began, by, notes, undo: how == TakeUp::Undo };
+        let run = Run {
+            id,
+            operation,
+            clock,
+            means,
+            began,
+            progressed: past.last_progress(),
+            by,
+            notes,
+            undo: how == TakeUp::Undo,
+        };
         Ok(self.run(run))
     }
 

@@ -60,8 +60,8 @@ pub struct Status {
     /// The newest operation if it is unfinished, and otherwise the one that ended last. It is [`Why::Running`] only if another machine that
     /// shares the lock runs it.
     pub last: Option<Past>,
-    /// The time at which the running operation last made progress, or at which an unfinished one was last active. `None` if there is
-    /// neither. Alert if it is long ago.
+    /// The time at which the running or unfinished operation last ended a step or moved data. `None` if there is no such operation. Alert if it
+    /// is long ago.
     pub last_progress: Option<Timestamp>,
     /// Differences between the configuration and the cluster.
     pub findings: Vec<Finding>,
@@ -159,7 +159,7 @@ impl Cluster {
         status.last = elsewhere.or(history.last()).cloned();
         status.last_progress = match &running {
             Some(running) => running.last_progress,
-            None => status.last.as_ref().filter(|past| past.why().is_some()).map(Past::last_seen),
+            None => status.last.as_ref().filter(|past| past.why().is_some()).map(Past::last_progress),
         };
         status.running = running;
         status.findings = self.described(observation, None).await;

@@ -72,7 +72,15 @@ pub(crate) async fn commands(
     }
     let plans = join_all(changes.into_iter().map(|change| plan(global, cluster, change, output))).await;
     let mut found = Vec::new();
-    for line in plans.into_iter().flatten().chain(others.iter().map(|words| command(global, words))) {
+    let mut lines = [
+        Vec::from_iter(plans.into_iter().flatten()),
+        Vec::from_iter(others.iter().map(|words| command(global, words))),
+    ];
+    // An unguarded mark is more urgent than any plan.
+    if request.operation.takes_over() {
+        lines.reverse();
+    }
+    for line in lines.concat() {
         if !found.contains(&line) {
             found.push(line);
         }

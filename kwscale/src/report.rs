@@ -184,7 +184,14 @@ impl Report<'_> {
         // An operation that runs sees to these itself.
         if !is_busy {
             let down = self.down(global);
-            for node in &self.0.removed_running {
+            let unfinished =
+                self.0.last.as_ref().filter(|past| past.why().is_some()).map(|past| past.ledger());
+            // Resuming stops these, after their hooks.
+            let is_planned = |node: &&NodeId| {
+                unfinished
+                    .is_some_and(|ledger| ledger.marked.contains(node) && !ledger.stopped.contains(node))
+            };
+            for node in self.0.removed_running.iter().filter(|node| !is_planned(node)) {
                 text.push_str(&format!(
                     "{node} is decommissioned and empty, but still running: stop its process permanently"
                 ));

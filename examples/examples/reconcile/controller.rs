@@ -22,8 +22,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) trait Platform: Send + Sync {
     /// Returns the desired members.
     async fn members(&self) -> Result<BTreeSet<HostName>>;
-    /// Stores the desired members.
-    async fn set_members(&self, members: &BTreeSet<HostName>) -> Result<()>;
+    /// Replaces a dead host with a spare among the desired members.
+    async fn swap(&self, dead: &HostName, spare: &HostName) -> Result<()>;
     /// Returns the empty hosts that may replace a dead machine.
     async fn spares(&self) -> Result<BTreeSet<HostName>>;
     /// Makes sure that a machine never runs again, and keeps its disks.
@@ -92,8 +92,15 @@ impl Controller {
         let members = self.platform.members().await?;
         match down[..] {
             [] => {
-                let plan = self.cluster.plan_within(Change::members(members).one_by_one(), PATIENCE).await?;
-                if plan.is_empty() { Ok(None) } else { Ok(Some(self.cluster.start(plan).await?)) }
+                let plan = self.cluster.plan_within(Change::members(&members).one_by_one(), PATIENCE).await?;
+                if !plan.is_empty() {
+                    return Ok(Some(self.cluster.start(plan).await?));
+                }
+                // A repair continues when a hook fails, so the balancer may have missed a change.
+                for host in plan.request.inventory.hosts.keys() {
+                    self.platform.route(host, members.contains(host)).await?;
+                }
+                Ok(None)
             }
             [node] if is_lost(&node) => self.replace(node, members).await.map(Some),
             [_] => Ok(None),
@@ -105,12 +112,10 @@ impl Controller {
 
     async fn replace(&self, node: &NodeStatus, mut members: BTreeSet<HostName>) -> Result<Operation> {
         let host = node.host.as_ref().ok_or_else(|| format!("the host of {} is not configured", node.id))?;
-        if members.contains(host) {
-            let spare = (&self.platform.spares().await? - &members)
-                .pop_first()
-                .ok_or_else(|| format!("no spare can replace {host}"))?;
-            members.remove(host);
-            members.insert(spare);
+        let spare =
+            (&self.platform.spares().await? - &members).pop_first().filter(|_| members.contains(host));
+        if members.remove(host) {
+            members.insert(spare.clone().ok_or_else(|| format!("no spare can replace {host}"))?);
         }
         // Plan first: if the cluster needs this machine's data, the plan is refused and the machine is left alone.
         let plan = self.cluster.plan_within(Change::members(&members).gone(), PATIENCE).await?;
@@ -118,7 +123,9 @@ impl Controller {
             return Err(format!("the cluster changed while the replacement of {host} was planned").into());
         }
         self.platform.fence(host).await.map_err(|e| format!("cannot fence {host}: {e}"))?;
-        self.platform.set_members(&members).await?;
+        if let Some(spare) = &spare {
+            self.platform.swap(host, spare).await?;
+        }
         Ok(self.cluster.start(plan).await?)
     }
 }

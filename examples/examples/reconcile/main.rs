@@ -7,7 +7,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `members` | the desired hosts, one per line |
+//! | `members` | the desired hosts, one per line. Replace it by renaming: a half-written list would remove nodes |
 //! | `spares` | unused hosts that may replace a dead machine |
 //! | `fence` | a program that powers the host in its argument off for good |
 //! | `balancer`, `metrics` | written by the service: the hosts that take clients, and Prometheus text |
@@ -52,9 +52,14 @@ impl Platform for Directory {
         self.read("members").await
     }
 
-    async fn set_members(&self, members: &BTreeSet<HostName>) -> Result<()> {
-        self.write("members", members).await?;
-        self.write("spares", &self.spares().await? - members).await
+    async fn swap(&self, dead: &HostName, spare: &HostName) -> Result<()> {
+        let members = self.members().await?;
+        self.write(
+            "members",
+            Vec::from_iter(members.iter().map(|host| if host == dead { spare } else { host })),
+        )
+        .await?;
+        self.write("spares", &self.spares().await? - &[spare.clone()].into()).await
     }
 
     async fn spares(&self) -> Result<BTreeSet<HostName>> {

@@ -40,8 +40,10 @@ impl Platform for Fake {
         Ok(self.members.lock().unwrap().clone())
     }
 
-    async fn set_members(&self, members: &BTreeSet<HostName>) -> Result<()> {
-        self.members.lock().unwrap().clone_from(members);
+    async fn swap(&self, dead: &HostName, spare: &HostName) -> Result<()> {
+        let mut members = self.members.lock().unwrap();
+        members.remove(dead);
+        members.insert(spare.clone());
         Ok(())
     }
 
@@ -110,7 +112,9 @@ async fn a_dead_machine_is_replaced_after_an_hour_and_after_it_is_fenced() {
         (hosts(&controller).await.as_str(), fake.calls().as_str()),
         ("n1 n2 n4 n6", "fence n3, add n6, drop n3")
     );
+    fake.calls.lock().unwrap().clear();
     assert!(controller.reconcile().await.unwrap().is_none());
+    assert_eq!(fake.calls(), "add n1, add n2, drop n3, add n4, drop n5, add n6");
 }
 
 #[tokio::test]

@@ -57,6 +57,7 @@ pub(super) fn with_remedies(obs: &Observation, request: &Request) -> (Change, Ve
         finish: request.options.finish,
         is_gone: request.operation.is_gone(),
         is_one_by_one: request.operation.is_one_by_one(),
+        has_hooks: !request.operation.extra_options().hooks.is_empty(),
         gone: Vec::new(),
         findings: Vec::new(),
     };
@@ -100,6 +101,7 @@ struct Resolver<'a> {
     /// The machines of the leaving nodes will not come back.
     is_gone: bool,
     is_one_by_one: bool,
+    has_hooks: bool,
     /// Dead nodes whose addresses are free for others.
     gone: Vec<NodeId>,
     findings: Vec<(Finding, Vec<Remedy>)>,
@@ -249,7 +251,12 @@ impl<'a> Resolver<'a> {
         let mut remove = Vec::new();
         for (id, _) in named {
             match self.obs.nodes.get(&id) {
-                Some(n) if n.class == NodeClass::Removed => self.inform(format!("{id} is already removed")),
+                Some(n) if n.class == NodeClass::Removed => {
+                    self.inform(format!(
+                        "{id} is already removed{}",
+                        if self.has_hooks { ", so no hook runs for it" } else { "" }
+                    ));
+                }
                 // A check refuses one that runs.
                 Some(_) if self.is_gone => remove.push(id),
                 Some(n) if n.is_drained() && self.finish == Finish::LeaveDrained => {

@@ -50,13 +50,16 @@ impl Ledger {
                 _ if self.plan.gone().contains(node) => {
                     format!("{name} stays marked as decommissioning, and KWDB keeps rebuilding its replicas on other nodes")
                 }
+                _ if matches!(self.plan.steps.get(self.cursor), Some(Step::Hook { .. })) => format!("{name} is empty, and stays marked"),
                 _ => format!("{name} stays marked as decommissioning, and KWDB keeps moving its replicas"),
             }
         }));
         for run in
             self.hooks.iter().filter(|run| run.hook == Hook::Leaving && !self.stopped.contains(&run.node))
         {
-            lines.push(format!("the leaving hook was started for {}", name(self, run.node)));
+            let has =
+                if run.result == Some(Ok(())) { "has succeeded" } else { "may have done part of its work" };
+            lines.push(format!("the leaving hook for {} {has}", name(self, run.node)));
         }
         for (name, saved) in self.saved.iter().filter(|(name, _)| !self.restored.contains(*name)) {
             lines.push(format!(

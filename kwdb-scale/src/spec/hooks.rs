@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -97,6 +98,21 @@ impl fmt::Debug for Commands {
 }
 
 impl Commands {
+    /// Returns the hooks whose program is not an executable file.
+    pub(crate) fn missing(&self) -> impl Iterator<Item = Hook> {
+        let is_executable = |file: &Path| {
+            file.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+        };
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        // Joining an absolute path ignores the directory.
+        let exists =
+            move |program: &String| std::env::split_paths(&path).any(|dir| is_executable(&dir.join(program)));
+        self.commands
+            .iter()
+            .filter(move |(_, words)| !words.first().is_some_and(&exists))
+            .map(|(hook, _)| *hook)
+    }
+
     async fn run(&self, hook: Hook, node: &HookNode) -> HookResult {
         let words = self.commands.get(&hook).ok_or("it is not configured")?;
         // The runner drops this future at the real deadline, which terminates the command.

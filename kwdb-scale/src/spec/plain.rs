@@ -111,6 +111,11 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     if says(&["key with no value"]) {
         return Some(format!("`{key}` is not a valid key: a key is one word"));
     }
+    if ["joined", "leaving", "removed"].contains(&key) && says(&["invalid type", "must be quoted"]) {
+        return Some(format!(
+            "`{key}` is a list of quoted words: write `{key} = [\"program\", \"argument\"]`"
+        ));
+    }
     if says(&["expected a boolean", "invalid boolean"])
         || ["yes", "no", "on", "off"].contains(&value)
         || key == "secure"

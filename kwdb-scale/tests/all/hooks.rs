@@ -168,6 +168,8 @@ async fn a_hook_that_does_not_succeed_stops_the_operation_and_runs_again() {
             stopped.reason() == Some(StopReason::Hook) && stopped.to_string().contains(error),
             "{stopped}"
         );
+        let progressed = cluster.status().await.unwrap().last_progress.unwrap();
+        world.advance(Duration::from_secs(60));
         let without = Cluster::simulated(&world)
             .resume(&newest(&cluster).await)
             .await
@@ -176,6 +178,11 @@ async fn a_hook_that_does_not_succeed_stops_the_operation_and_runs_again() {
             .await
             .unwrap_err();
         assert!(without.to_string().contains("no longer configured"), "{without}");
+        assert_eq!(
+            cluster.status().await.unwrap().last_progress,
+            Some(progressed),
+            "a resume is no progress"
+        );
         assert_eq!(runs(&world, 4), hook != Hook::Removed);
         recorder.faults.lock().unwrap().clear();
         cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();

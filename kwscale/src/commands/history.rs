@@ -43,6 +43,9 @@ pub(crate) struct Entry {
     /// Left out unless the operation is paused.
     #[serde(skip_serializing_if = "Option::is_none")]
     balancing_off_since: Option<Timestamp>,
+    /// Left out unless the operation has ended although hooks failed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failed_hooks: Vec<String>,
     steps_done: usize,
     steps: usize,
     journal: String,
@@ -159,6 +162,7 @@ impl<'a> Record<'a> {
             balancing_off_since: ledger
                 .suspended
                 .filter(|_| past.why().is_some() && !ledger.restorable().is_empty()),
+            failed_hooks: if past.why().is_none() { ledger.failed_hooks() } else { Vec::new() },
             steps_done: ledger.cursor.min(ledger.plan.steps.len()),
             steps: ledger.plan.steps.len(),
             journal: self.survey.path(past).display().to_string(),
@@ -183,6 +187,7 @@ impl<'a> Record<'a> {
             causes(stopped, past.ledger())
                 .for_each(|line| text.push_str(&format!("\n    {}", line.replace('\n', "\n    "))));
         }
+        entry.failed_hooks.iter().for_each(|line| text.push_str(&format!("\n  {line}")));
         if let Some(since) = entry.balancing_off_since {
             text.push_str(&format!(
                 "\n  balancing is off since {}, until the operation is resumed or undone",

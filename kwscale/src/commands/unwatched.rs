@@ -16,7 +16,9 @@ use crate::report::ids;
 pub(crate) enum Way {
     Resume,
     TakeOver,
-    /// A node is down, or too few members remain.
+    /// A marked node is down.
+    Gone,
+    /// A member is down, or too few members remain.
     None,
 }
 
@@ -25,6 +27,8 @@ pub(crate) fn way(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> Way
     let newest = survey.newest().ok().flatten().filter(resumes);
     if newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id))) {
         Way::Resume
+    } else if status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some()) {
+        Way::Gone
     } else if status.members >= MIN_MEMBERS && status.nodes.iter().all(|node| node.down_since.is_none()) {
         Way::TakeOver
     } else {
@@ -46,6 +50,7 @@ pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], 
     let finish = match way {
         Way::Resume => format!("continue with {}", command_in(global, journal, "resume")),
         Way::TakeOver => format!("if no other machine is working on it, see how to finish it with {check}"),
+        Way::Gone => return "\n  it is down: restart it with its existing store, or remove it with --gone if its machine is lost".to_owned(),
         Way::None => "continue where it was started".to_owned(),
     };
     format!("\n  {finish}\n  or recommission with {}", command_in(global, journal, recommission(nodes)))

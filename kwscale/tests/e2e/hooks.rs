@@ -46,9 +46,17 @@ while grep -q block mode; do sleep 0.1; done
     lab.with(&lab.edited("empty.toml", |text| text + "[hooks]\nleaving = []\n"), &["status"])
         .exit(2)
         .says(&["line", "names no program"]);
+    let in_one_word = lab.edited("word.toml", |text| text + "[hooks]\nleaving = [\"echo hi\"]\n");
+    lab.with(&in_one_word, &["check", "scale-in", "n4", "--wait-healthy", "1m"])
+        .exit(0)
+        .says(&["hook-programs"]);
+    lab.with(&lab.edited("text.toml", |text| text + "[hooks]\nleaving = \"echo hi\"\n"), &["status"])
+        .exit(2)
+        .says(&["list of quoted words"]);
     lab.rewrite(|text| format!("{text}\n[hooks]\nleaving = {hook}\nremoved = {hook}\ndeadline = \"3s\"\n"));
     let plan = lab.plan(&["scale-in", "n4"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["run the leaving hook for n4"]);
+    assert!(!fs::read_to_string(&plan).unwrap().contains("hook-programs"));
     lab.with(&plain, &["apply", &plan, "--yes"]).exit(3).says(&["hooks"]);
 
     fs::write(&mode, "fail").unwrap();

@@ -18,6 +18,14 @@ fn joining<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a HostName, &'a Conf
     cx.change.add.iter().filter_map(move |name| Some((name, config?.hosts.get(name)?)))
 }
 
+pub(super) fn missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
+    let problem = |hook| {
+        Problem::new(format!("the program of the {hook} hook is not an executable file"))
+            .cure("correct it in [hooks]: the first word is the program alone, and no shell expands it")
+    };
+    cx.details.into_iter().flat_map(|details| &details.configuration.missing_hooks).map(problem).collect()
+}
+
 /// Finds leaving nodes without a host.
 pub(super) fn missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
     if cx.details.is_none() || cx.is_gone() || cx.request.inventory.hosts.is_empty() {

@@ -428,6 +428,8 @@ static CATALOGUE: &[Check] = table! {
         "members keep their time-series data where the configuration says", "kv_node_status.args";
     "seeds", [WARN WARN WARN WARN], addresses::seeds,
         "every seed is a member", "the caller's configuration";
+    "hook-programs", [WARN WARN WARN NO], configuration::missing_hooks,
+        "the programs in `[hooks]` exist", "a hook may first run after hours";
     "client-certificate-end", [WARN WARN WARN NO], certificates::own_ending,
         "your own client certificates do not expire within 7 days", "new connections fail with an expired certificate (observed)";
     "locality-tiers", [WARN NO WARN NO], configuration::other_tiers,

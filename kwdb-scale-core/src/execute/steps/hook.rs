@@ -108,13 +108,17 @@ pub(super) fn is_seeing_off(ledger: &Ledger) -> bool {
 pub(in super::super) fn failure(ledger: &Ledger, run: &HookRun) -> Option<String> {
     let error = run.result.as_ref()?.as_ref().err()?;
     Some(format!(
-        "warning: the {} hook for {} failed, and is not run again: {error}",
+        "warning: the {} hook for {} failed, so do its work by hand: {error}",
         run.hook,
         name(ledger, run.node)
     ))
 }
 
-/// Describes the hooks whose latest run has failed.
-pub(in super::super) fn failures(ledger: &Ledger) -> impl Iterator<Item = String> {
-    ledger.hooks.iter().filter_map(|run| failure(ledger, run))
+impl Ledger {
+    /// Describes the hooks whose latest run has failed, each with its error. A `leaving` that `joined` has followed is left out.
+    pub fn failed_hooks(&self) -> Vec<String> {
+        let matters =
+            |run: &&HookRun| run.hook != Hook::Leaving || self.hook(Hook::Joined, run.node).is_none();
+        self.hooks.iter().filter(matters).filter_map(|run| failure(self, run)).collect()
+    }
 }

@@ -14,6 +14,7 @@ use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen, successor};
 use super::{certify, hook, install, setting, stop};
 use crate::fact::Fact;
+use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Certification, Record, StopReason};
 use crate::plan::Step;
 use crate::rows::Query;
@@ -308,7 +309,17 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
         ));
     }
     lines.extend(install::summary(&state.ledger));
-    lines.extend(hook::failures(&state.ledger));
+    lines.extend(state.ledger.failed_hooks());
+    for node in state.ledger.adopted.iter().filter(|node| !state.ledger.stopped.contains(node)) {
+        if state.ledger.hook(Hook::Leaving, *node).is_some()
+            && state.ledger.hook(Hook::Joined, *node).is_none()
+        {
+            lines.push(format!(
+                "warning: the leaving hook ran for {}; if you recommission it, run the joined hook yourself",
+                name(&state.ledger, *node)
+            ));
+        }
+    }
     let back = state.ledger.wanted_back();
     for (name, saved) in &back {
         let old = saved.old.as_deref().unwrap_or("what it was");
