@@ -35,14 +35,13 @@ impl Drop for Block {
 }
 
 fn lock_file(first: u16) -> PathBuf {
-    std::env::temp_dir().join("kwdb-scale-lab-ports").join(first.to_string())
+    std::env::temp_dir().join(format!("kwdb-scale-lab-ports.{first}"))
 }
 
 impl Block {
     /// `None` when another lab that is being made has it, or something listens there.
     fn take(first: u16, needed: u16) -> Option<Self> {
         let path = lock_file(first);
-        let _ = path.parent().map(fs::create_dir);
         // Everybody may write there: nothing is truncated.
         let lock = File::options().write(true).create(true).truncate(false).open(&path).ok();
         // One that was removed since it was opened is nobody's lock.
