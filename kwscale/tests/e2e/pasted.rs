@@ -166,7 +166,12 @@ impl Operator<'_> {
     /// Follows `status` from an empty node 3 that runs to a plan.
     fn plans_the_stop_of_n3(&mut self) -> Out {
         self.case.until("it is empty", 120, || self.lab.status().0["removed_running"][0] == 3);
-        let checked = self.pastes(&self.lab.kwscale(&["status"]).exit(0), "check");
+        let status = self.lab.kwscale(&["status"]).exit(0).says(&["continue with"]);
+        assert!(
+            !status.stdout.contains("stop its process"),
+            "the stopped operation does that, after its hooks"
+        );
+        let checked = self.lab.kwscale(&["check", "scale-in", "3", "--wait-healthy", "2m"]).exit(0);
         self.pastes(&checked, "plan")
     }
 
