@@ -86,8 +86,8 @@ pub(crate) fn the_mark_is_taken_back(case: &Case) {
         assert!(!out.stdout.contains("stays marked"), "{}", out.stdout);
         assert_eq!(crate::printed::forms(&out), ["resume --undo"]);
         assert!(!lab.status().marked(5));
-        // Once another operation is done, the one that was left is overtaken.
-        lab.change(&["scale-in", "5"]);
+        // Once another operation is done, the one that was left is overtaken. With the same plan it would count as finished.
+        lab.change(&["scale-in", "5", "--pace", "full"]);
         let out = lab.kwscale(&["resume", "--yes"]).exit(2).says(&[
             "no operation to resume",
             "an older one has not",
