@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
+use super::steps::names;
 use crate::hook::{Hook, HookNode};
 use crate::journal::Ledger;
 use crate::ports::HookRunner;
@@ -77,12 +78,7 @@ impl RunningHook {
 
 fn describe(ledger: &Ledger, id: NodeId) -> Option<HookNode> {
     let plan = &ledger.plan;
-    let host = ledger
-        .joined
-        .iter()
-        .find(|(_, joined)| **joined == id)
-        .map(|(host, _)| host)
-        .or_else(|| plan.host_of(id));
+    let host = names::host(ledger, id);
     let entry = host.and_then(|host| plan.request.inventory.hosts.get(host));
     Some(HookNode {
         id,

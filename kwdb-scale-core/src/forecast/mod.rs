@@ -26,7 +26,7 @@ use crate::words::{about, size};
 /// A longer plan is compared with one at a higher rate.
 const LONG: SignedDuration = SignedDuration::from_mins(10);
 
-/// What a plan costs. Prints as two lines, or three for a long plan.
+/// The data that a plan moves, and its duration. Prints as two lines, or three for a long plan.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Forecast {

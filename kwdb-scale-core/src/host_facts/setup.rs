@@ -24,6 +24,6 @@ pub(crate) struct Setup {
     pub(crate) join_files: Vec<String>,
     /// The bytes of each file system that are neither used nor available, by mount point.
     pub(crate) reserved: BTreeMap<String, u64>,
-    /// What has to be installed, or why that is not possible. Read only for a plan, and only for a bare host.
+    /// The installation, or the reason why it is not possible. Read only for a plan, and only for a bare host.
     pub(crate) installation: Option<Result<Installation, String>>,
 }

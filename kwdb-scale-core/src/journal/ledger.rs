@@ -42,7 +42,7 @@ pub struct Ledger {
     pub plan: Arc<Plan>,
     /// The members through which the step at hand is judged and done; see [`Plan::gateways_at`].
     pub gateways: Vec<Gateway>,
-    /// Whether the preflight passed.
+    /// `true` if the preflight has passed.
     pub admitted: bool,
     /// Index of the step at hand; equal to the number of steps when all are done.
     pub cursor: usize,
@@ -53,7 +53,7 @@ pub struct Ledger {
     pub begun: Vec<Act>,
     /// The last act of the step at hand whose outcome is known, with the outcome.
     pub last: Option<(Act, ActResult)>,
-    /// Whether an act of the step at hand was begun, in this run or an earlier one.
+    /// `true` if an action of the current step was begun, in this run or an earlier one.
     pub attempted: bool,
     /// Hosts on which we may have replaced certificates.
     pub certified: BTreeMap<HostName, Certification>,
@@ -81,7 +81,7 @@ pub struct Ledger {
     pub cancel: Option<Cancel>,
     /// How it ended, if so.
     pub ended: Option<End>,
-    /// What each finished step proved.
+    /// The evidence of each finished step.
     pub notes: Vec<String>,
     /// The streams whose targets may lack rows.
     pub stream_gaps: Vec<StreamGap>,
@@ -279,7 +279,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether the last try to mark this node failed, so that it may be marked or not.
+    /// Returns `true` if the last attempt to mark this node failed. It may be marked anyway.
     pub fn mark_failed(&self, node: NodeId) -> bool {
         matches!(
             &self.last,

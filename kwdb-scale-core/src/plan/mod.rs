@@ -188,7 +188,7 @@ pub enum Step {
     Install {
         /// The host.
         host: HostName,
-        /// What is created there.
+        /// The account and the files to create.
         installation: Installation,
     },
     /// Run one of the caller's hooks. The removal of dead nodes does not wait for it.

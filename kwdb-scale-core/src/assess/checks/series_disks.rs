@@ -44,7 +44,7 @@ struct Target {
     disk: Disk,
     /// Its host and directory, or else its node.
     place: String,
-    /// Who has told the figures.
+    /// The source of the figures.
     source: String,
     /// `true` if a store is on it too.
     is_shared: bool,

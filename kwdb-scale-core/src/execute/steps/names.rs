@@ -3,7 +3,7 @@
 use crate::journal::Ledger;
 use crate::topology::{HostName, NodeId};
 
-fn host(ledger: &Ledger, node: NodeId) -> Option<&HostName> {
+pub(in super::super) fn host(ledger: &Ledger, node: NodeId) -> Option<&HostName> {
     let joined = ledger.joined.iter().find(|(_, id)| **id == node).map(|(host, _)| host);
     joined.or_else(|| ledger.plan.host_of(node))
 }
