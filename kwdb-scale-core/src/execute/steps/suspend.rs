@@ -116,11 +116,21 @@ pub(super) fn look_to_continue(state: &State, is_checked: bool, at: Timestamp) -
     }
 }
 
+/// Returns `true` if the recommission of a suspension was recorded but did not happen, so that no new mark is needed.
+fn is_still_marked(ctx: &Ctx<'_>) -> bool {
+    let is_marked = |node: &NodeId| bit(ctx.looked, *node, ctx.state.views_needed()) == Bit::Set;
+    ctx.state
+        .ledger
+        .begun
+        .iter()
+        .any(|act| matches!(act, Act::Recommission { nodes } if nodes.iter().all(is_marked)))
+}
+
 /// Repeats the checks if nodes will be marked, and then sets balancing and the rate as they were before the suspension.
 pub(super) fn judge_to_continue(ctx: &mut Ctx<'_>, polls: &mut u32, is_checked: &mut bool) -> Verdict {
     if let Some(request) = ctx.state.ledger.next_removal().filter(|_| !*is_checked) {
         let assessment = assess_with(ctx.obs, &ctx.details(), &request, ctx.state.policy());
-        let Some(first) = assessment.refusals().next() else {
+        let Some(first) = assessment.refusals().next().filter(|_| !is_still_marked(ctx)) else {
             *is_checked = true;
             return Verdict::Again;
         };
