@@ -130,6 +130,7 @@ const QUICK: &[Entry] = &[
         compat::files::kwscale_lists_a_journal_directory,
         NO_CLUSTER,
     ),
+    twin("compat_a_take_over_is_resumed", |_| run(compat::resume::a_take_over_is_resumed()), NO_CLUSTER),
     twin("compat_every_check_keeps_its_name", compat::files::every_check_keeps_its_name, NO_CLUSTER),
 ];
 

@@ -134,7 +134,7 @@ pub(crate) fn kwscale_shows_every_plan(case: &Case) {
 }
 
 pub(crate) fn the_event_log_keeps_every_field(_: &Case) {
-    for line in sample("eec158e/lab/kwscale-journal/operation.events").lines() {
+    for line in samples(".events").iter().flat_map(|(_, text)| text.lines()) {
         let written: Value = serde_json::from_str(line).unwrap();
         let event = Event::from_json(written.clone()).unwrap_or_else(|e| panic!("{line}: {e}"));
         assert_kept(&written, &event.to_json(), line);
@@ -144,18 +144,26 @@ pub(crate) fn the_event_log_keeps_every_field(_: &Case) {
 pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
     // Journals are opened for writing, so the test uses a copy.
     let copy = tempfile::tempdir().unwrap();
-    let (lab, to) = (format!("{SAMPLES}/eec158e/lab"), copy.path().to_str().unwrap());
-    case.run(Path::new("cp"), &["-R", &lab, to]).exit(0);
-    let cluster = format!("{to}/lab/cluster.toml");
-    let history = case.kwscale(&["history", "--cluster", &cluster, "--format", "json"]).exit(0).json();
-    let results: Vec<&Value> =
-        history["operations"].as_array().unwrap().iter().map(|o| &o["result"]).collect();
-    assert_eq!(results, ["cut_off", "done"]);
+    let to = copy.path().to_str().unwrap();
+    case.run(Path::new("cp"), &["-R", SAMPLES, to]).exit(0);
+    for (lab, expected, says) in [
+        ("eec158e/lab", &["cut_off", "done"][..], "cut off"),
+        ("4ed72f8/lab/two-unfinished", &["cut_off", "stopped"], "cut off"),
+        ("4ed72f8/lab/paused", &["stopped", "done", "done"], "balancing is off since"),
+    ] {
+        let cluster = format!("{to}/compat/{lab}/cluster.toml");
+        let history = case.kwscale(&["history", "--cluster", &cluster, "--format", "json"]).exit(0).json();
+        let results: Vec<&Value> =
+            history["operations"].as_array().unwrap().iter().map(|o| &o["result"]).collect();
+        assert_eq!(results, expected, "{lab}");
+        let newest = expected.len().to_string();
+        case.kwscale(&["history", "--cluster", &cluster, &newest]).exit(0).says(&[says, "kwscale resume"]);
+    }
 }
 
 /// Programs match on `Finding::check` and pass the names to `ClusterBuilder::refuse`.
 pub(crate) fn every_check_keeps_its_name(_: &Case) {
-    for name in sample("eec158e/checks.txt").lines() {
+    for name in samples("checks.txt").iter().flat_map(|(_, text)| text.lines()) {
         let is_listed = catalogue().iter().any(|check| check.name == name);
         // The planner, not a check, reports `plan-facts`.
         assert!(is_listed || name == "plan-facts", "no check is named {name}");

@@ -3,7 +3,7 @@
 //! The clusters are the twin's, in memory.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
@@ -12,9 +12,12 @@ use kwdb_scale_core::execute::{
     StopReason,
 };
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::hook::{Hook, HookNode};
 use kwdb_scale_core::plan::{Plan, Step};
-use kwdb_scale_core::ports::{CertifyHost, ClearData, Gateway, Journal as _, StartNode, StopNode};
-use kwdb_scale_core::request::Finish;
+use kwdb_scale_core::ports::{
+    CertifyHost, ClearData, Gateway, HookRunner, Journal as _, PortError, StartNode, StopNode, async_trait,
+};
+use kwdb_scale_core::request::{Finish, Redistribution};
 use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 use kwdb_scale_sim::memory::{MemJournal, SimHost, World};
 use kwdb_scale_sim::model::{Config, Security, TableSpec, Timings};
@@ -44,10 +47,67 @@ pub(crate) async fn every_journal_is_resumed_from_every_record() {
                     let at = format!("{name}, after record {cut} ({last:?}), done: {done}");
                     let world = before.fork();
                     go_through(&world, plan, records, done).await;
-                    let end = Operation::resume(on(&world, records).await).await.unwrap().run().await;
-                    assert_ended(&world, plan, records, &end, &at);
+                    resume(&world, &before, records, &at).await;
                 }
             }
+        }
+    }
+}
+
+/// No sample has a journal of a take-over, so the test writes the first two records.
+pub(crate) async fn a_take_over_is_resumed() {
+    let plan = Plan::from_json(&super::sample("4ed72f8/lab/plan-take-over.json")).unwrap();
+    let before = before(&plan);
+    let records = (1..).zip([Record::Begun { plan: plan.into() }, Record::Admitted]);
+    let records =
+        Vec::from_iter(records.map(|(seq, record)| JournalRecord { seq, at: before.now(), record }));
+    resume(&before.fork(), &before, &records, "take-over").await;
+}
+
+/// Records the hooks that it runs.
+#[derive(Debug, Default)]
+struct Hooks(Mutex<Vec<Hook>>);
+
+#[async_trait]
+impl HookRunner for Hooks {
+    async fn run(&self, hook: Hook, _: &HookNode) -> Result<(), PortError> {
+        self.0.lock().unwrap().push(hook);
+        Ok(())
+    }
+}
+
+/// Resumes a journal, and checks its end, its hooks, and that the settings are again those of `before`.
+async fn resume(world: &World, before: &World, records: &[JournalRecord], at: &str) {
+    let (plan, ports, hooks) =
+        (super::plan_of(records), on(world, records).await, Arc::new(Hooks::default()));
+    let run = async || {
+        let mut operation = Operation::resume(ports.clone()).await.unwrap();
+        operation.set_hooks(hooks.clone());
+        operation.run().await
+    };
+    let mut end = run().await;
+    // A pause that was cut off may be completed first.
+    if matches!(&end, End::Stopped(stopped) if stopped.reason == StopReason::Suspended) {
+        end = run().await;
+    }
+    assert_ended(world, plan, records, &end, at);
+
+    let planned = plan.steps.iter().filter_map(|step| match step {
+        Step::Hook { hook, .. } => Some(*hook),
+        _ => None,
+    });
+    let ended = records.iter().filter(|r| matches!(r.record, Record::HookEnded { .. })).count();
+    assert_eq!(*hooks.0.lock().unwrap(), Vec::from_iter(planned.skip(ended)), "{at}");
+
+    // `Redistribution::Off` is meant to last.
+    let lasts = |name: &str| {
+        plan.request.options.redistribution == Redistribution::Off && name.contains("ts_consider_rebalance")
+    };
+    for record in ports.journal.records().await.unwrap() {
+        if let Record::Intent { act: Act::SetSetting { name, .. }, .. } = record.record
+            && !lasts(&name)
+        {
+            assert_eq!(world.cluster().setting(&name), before.cluster().setting(&name), "{at}: {name}");
         }
     }
 }
@@ -132,6 +192,12 @@ fn before(plan: &Plan) -> World {
     for leaving in plan.leaving.iter().filter(|l| plan.fingerprint.nodes[&l.node].class == NodeClass::Dead) {
         world.cluster().kill_node(&leaving.address);
         world.advance(MINUTE);
+    }
+    for (node, _) in plan.fingerprint.nodes.iter().filter(|(_, node)| node.class == NodeClass::Leaving) {
+        world.cluster().decommission(first.as_ref().unwrap(), &[*node]).unwrap();
+        // Another change can begin only when the marked node is empty.
+        until(&world, |w| plan.leaving(*node).is_some() || w.cluster().replica_count(*node) == 0);
+        world.advance(Duration::from_secs(15));
     }
 
     for (name, host) in &inventory.hosts {
@@ -284,10 +350,4 @@ fn assert_ended(world: &World, plan: &Plan, records: &[JournalRecord], end: &End
     let joined: BTreeSet<_> =
         plan.change.add.iter().filter_map(|host| world.node_on(host.as_str())).collect();
     assert!(joined.len() == plan.change.add.len() && joined.is_disjoint(&plan.known_ids), "{at}: {joined:?}");
-    for step in &plan.steps {
-        if let Step::RestoreSetting { name } = step {
-            let was = plan.fingerprint.settings[name].known().map(String::as_str);
-            assert_eq!(world.cluster().setting(name), was, "{at}");
-        }
-    }
 }
