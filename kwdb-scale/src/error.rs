@@ -192,8 +192,16 @@ impl fmt::Debug for Error {
     }
 }
 
-/// Has no `source`: `Display` already includes the causes, and the variants hold them.
-impl std::error::Error for Error {}
+/// `source` returns the [`SpecError`] or [`PortError`] of the variant, for downcasting. `Display` already includes its text.
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Spec(error) => Some(error),
+            Self::Unreadable(error) | Self::Busy(error) | Self::Port { error, .. } => Some(error),
+            _ => None,
+        }
+    }
+}
 
 impl From<SpecError> for Error {
     fn from(error: SpecError) -> Self {

@@ -139,7 +139,11 @@ impl fmt::Debug for Stopped {
     }
 }
 
-impl std::error::Error for Stopped {}
+impl std::error::Error for Stopped {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.error().map(|cause| cause as _)
+    }
+}
 
 struct Live {
     snapshot: Snapshot,

@@ -140,3 +140,15 @@ impl From<PortError> for Failure {
         Self::new(exit_of(error.kind()), error.chain())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_cause_is_printed_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = kwdb_scale::Cluster::open(dir.path().join("missing.toml")).await.unwrap_err();
+        assert_eq!(Failure::from(error).message.matches("No such file").count(), 1);
+    }
+}

@@ -42,7 +42,7 @@ const FIRST_ANSWER: SignedDuration = SignedDuration::from_millis(250);
 pub enum ExecuteError {
     /// Another operation holds the lock, or the lock itself fails.
     #[error("cannot take the operation lock: {}", .0.chain())]
-    Lock(PortError),
+    Lock(#[source] PortError),
     /// The journal cannot be written or read.
     #[error("the journal failed")]
     Journal(#[source] PortError),

@@ -4,13 +4,15 @@ use std::error::Error as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kwdb_scale::core::execute::ExecuteError;
 use kwdb_scale::core::ports::{
-    HostFacts, NodeLifecycle, PortError, Ports, ProcessState, StartNode, StartOutcome, StopNode,
+    HostFacts, NodeLifecycle, PortError, PortErrorKind, Ports, ProcessState, StartNode, StartOutcome,
+    StopNode,
 };
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{
     Change, Cluster, ClusterBuilder, ClusterSpec, Cure, Error, Finding, HostName, HostSpec, NodeId, Severity,
-    StopReason, Why, async_trait,
+    SpecError, StopReason, Why, async_trait,
 };
 use serde_json::json;
 use tracing::Instrument as _;
@@ -158,11 +160,37 @@ async fn a_check_can_await() {
     assert!(error.to_string().contains("not paid for"), "{error}");
 }
 
+/// Returns the first cause of type `T`.
+fn cause<T: std::error::Error + 'static>(error: &dyn std::error::Error) -> Option<&T> {
+    std::iter::successors(error.source(), |cause| (*cause).source()).find_map(|cause| cause.downcast_ref())
+}
+
+#[tokio::test]
+async fn causes_can_be_downcast() {
+    let dir = tempfile::tempdir().unwrap();
+    let error = Cluster::open(dir.path().join("missing.toml")).await.unwrap_err();
+    assert!(cause::<SpecError>(&error).is_some());
+    assert_eq!(cause::<std::io::Error>(&error).unwrap().kind(), std::io::ErrorKind::NotFound);
+
+    let world = world();
+    let cluster = Cluster::simulated(&world);
+    let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
+    until(&operation, |now| now.replicas.is_some()).await;
+    assert!(operation.stop().await.unwrap_err().source().is_none());
+    let _held = cluster.ports().lock.acquire("another operation").await.unwrap();
+    let stopped = operation.undo().await.unwrap_err();
+    assert!(matches!(cause(&stopped), Some(Error::Busy(_))), "{stopped}");
+    assert!(cause::<PortError>(&stopped).is_some());
+
+    let error = ExecuteError::Lock(PortError::new(PortErrorKind::Denied, "held"));
+    assert!(cause::<PortError>(&error).is_some());
+}
+
 #[tokio::test]
 async fn errors_print_their_cause_once_and_debug_prints_no_secret() {
     let dir = tempfile::tempdir().unwrap();
     let error = Cluster::open(dir.path().join("missing.toml")).await.unwrap_err();
-    assert!(error.to_string().contains("No such file") && error.source().is_none());
+    assert_eq!(error.to_string().matches("No such file").count(), 1, "{error}");
     let mut host = HostSpec::local("a", "127.0.0.1:1");
     host.env.insert("TOKEN".to_owned(), "hunter2".to_owned());
     let mut spec = ClusterSpec::insecure("north", [host]);
