@@ -68,7 +68,7 @@ pub struct Observation {
     /// The settings of [`full_survey`] that were answered. A name that the server does not know is
     /// absent from a known map.
     pub settings: Fact<BTreeMap<String, String>>,
-    /// Jobs that have not ended.
+    /// Jobs that have not ended. Exports are left out if every node reports that it runs none: KWDB lists an interrupted one for ever.
     pub jobs: Fact<Vec<JobRow>>,
     /// What other gateways see of liveness.
     pub other_views: Vec<View>,
@@ -324,6 +324,12 @@ impl Observation {
             ),
             _ => BTreeMap::new(),
         };
+        // The gateway runs the query itself, so an answer without rows is incomplete.
+        let runs_no_export = find!(replies, primary, Statements).value.known().is_some_and(|rows| {
+            let is_removed = |id| node_table.get(id).is_some_and(|node| node.class == NodeClass::Removed);
+            !rows.is_empty()
+                && rows.iter().all(|row| row.runs_export == Some(false) || is_removed(&row.node_id))
+        });
         let mut others: Vec<Address> = Vec::new();
         for reply in replies {
             if reply.gateway != *primary && !others.contains(&reply.gateway) {
@@ -343,7 +349,9 @@ impl Observation {
             zones: zones.map(Clone::clone),
             settings: settings
                 .map(|rows| rows.iter().map(|row| (row.name.clone(), row.value.clone())).collect()),
-            jobs: jobs.map(Clone::clone),
+            jobs: jobs.map(|rows| {
+                rows.iter().filter(|job| !(job.is_export() && runs_no_export)).cloned().collect()
+            }),
             other_views: others.into_iter().map(|gateway| build_view(primary, gateway, replies)).collect(),
             hosts,
             reach: Vec::new(),

@@ -78,12 +78,23 @@ pub enum Query {
     Sizes,
     /// The copies whose learner a replicate queue has removed as abandoned in the last minute, from `system.rangelog`.
     Abandoned,
+    /// For each node that runs a statement or did not answer, a summary of `kwdb_internal.cluster_queries`. The gateway calls every node,
+    /// so this is asked only while [`Jobs`](Self::Jobs) lists an export.
+    Statements,
 }
 
 impl Query {
     /// Returns `true` if a source may fail this query with `Unsupported`: it is newer than some releases of this crate or of KWDB.
     pub(crate) fn is_optional(&self) -> bool {
-        matches!(self, Self::StartFlags | Self::Streams | Self::Moves { .. } | Self::Sizes | Self::Abandoned)
+        matches!(
+            self,
+            Self::StartFlags
+                | Self::Streams
+                | Self::Moves { .. }
+                | Self::Sizes
+                | Self::Abandoned
+                | Self::Statements
+        )
     }
 }
 
@@ -122,6 +133,15 @@ pub enum Rows {
     Sizes(Vec<SizeRow>),
     /// Answer to [`Query::Abandoned`].
     Abandoned(Vec<AbandonedRow>),
+    /// Answer to [`Query::Statements`].
+    Statements(Vec<StatementsRow>),
+}
+
+impl Rows {
+    /// Returns the query that is needed to interpret these rows, if there is one.
+    pub(crate) fn follow_up(&self) -> Option<Query> {
+        matches!(self, Self::Jobs(jobs) if jobs.iter().any(JobRow::is_export)).then_some(Query::Statements)
+    }
 }
 
 /// An answer, with the gateway that gave it and the server's `now()` of the same statement.
@@ -378,6 +398,29 @@ impl JobRow {
     pub fn hinders(&self) -> bool {
         let upkeep = self.made_by.as_deref().is_some_and(|name| name.starts_with(UPKEEP));
         HINDERING.contains(&self.job_type.as_str()) && !upkeep
+    }
+
+    /// Returns `true` for an export. Its statement does the work and updates the row (sql/conn_executor_exec.go), so the row says
+    /// `running` for ever if the statement is interrupted, and `CANCEL JOB` fails.
+    pub(crate) fn is_export(&self) -> bool {
+        self.job_type == "EXPORT"
+    }
+}
+
+/// See [`Query::Statements`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct StatementsRow {
+    /// The node.
+    pub node_id: NodeId,
+    /// `true` if it runs an `EXPORT`. `None` if it did not answer.
+    pub runs_export: Option<bool>,
+}
+
+impl StatementsRow {
+    /// Creates a row.
+    pub fn new(node_id: NodeId, runs_export: Option<bool>) -> Self {
+        Self { node_id, runs_export }
     }
 }
 

@@ -114,6 +114,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Moves { .. } => "moving ranges",
         Query::Sizes => "sizes of stores",
         Query::Abandoned => "abandoned copies",
+        Query::Statements => "statements",
     }
 }
 
@@ -183,6 +184,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         ],
         Query::Ranges | Query::RangesOn { .. } => MOVE_COLUMNS.split_at(MOVE_COLUMNS.len() - 2).0,
         Query::Moves { .. } => MOVE_COLUMNS,
+        Query::Statements => &["server_time", "present", "node_id", "runs_export"],
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
         Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
         Query::ReplicaCounts(_) => &["server_time", "present", "store_id", "replicas"],
@@ -314,6 +316,13 @@ pub fn sql(query: &Query) -> String {
                 .to_owned(),
             "r.range_id",
         ),
+        // A node that does not answer has one row, without a query id (populateQueriesTable in sql/kwdb_internal.go).
+        Query::Statements => (
+            "SELECT true AS present, node_id, bool_or(CASE WHEN query_id IS NOT NULL THEN query LIKE 'EXPORT %' END) AS runs_export \
+             FROM kwdb_internal.cluster_queries GROUP BY node_id"
+                .to_owned(),
+            "r.node_id",
+        ),
         Query::Sizes => (
             "SELECT true AS present, store_id, logical_bytes, (bytes_per_replica->>'PMax')::DECIMAL::INT8 AS largest_replica \
              FROM kwdb_internal.kv_store_status"
@@ -388,6 +397,7 @@ pub fn query_of(text: &str) -> Option<Query> {
         Query::Streams,
         Query::Sizes,
         Query::Abandoned,
+        Query::Statements,
     ];
     if text.contains("unnest(ARRAY[") {
         candidates.extend(stores().map(Query::ReplicaCounts));
@@ -456,6 +466,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Moves { .. } => Rows::Moves(table.each(row::moving)?),
         Query::Sizes => Rows::Sizes(table.each(row::size)?),
         Query::Abandoned => Rows::Abandoned(table.each(row::abandoned)?),
+        Query::Statements => Rows::Statements(table.each(row::statements)?),
     };
     Ok(Answer { gateway: gateway.clone(), server_time, rows })
 }
@@ -493,6 +504,7 @@ pub fn encode(
         (Query::Streams, Rows::Streams(rows)) => rows.iter().map(row::stream_cells).collect(),
         (Query::Moves { .. }, Rows::Moves(rows)) => rows.iter().map(row::moving_cells).collect(),
         (Query::Sizes, Rows::Sizes(rows)) => rows.iter().map(row::size_cells).collect(),
+        (Query::Statements, Rows::Statements(rows)) => rows.iter().map(row::statements_cells).collect(),
         (Query::Abandoned, Rows::Abandoned(rows)) => {
             rows.iter().map(|r| vec![Some(r.range_id.0.to_string()), r.at.map(cell::timestamp)]).collect()
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::{join, join_all};
 
 use super::awaited::Awaited;
-use super::perform::{look_at_authority, reply};
+use super::perform::{follow_up, look_at_authority, reply};
 use super::reach::reach;
 use crate::assess::{is_installed_by, models, resolve};
 use crate::details::Details;
@@ -173,6 +173,9 @@ pub async fn observe(
     let is_gone = request.is_some_and(|r| r.operation.is_gone());
     let is_one_by_one = request.is_some_and(|r| r.operation.is_one_by_one());
     for query in full_survey().into_iter().filter(|q| *q != Query::Cluster) {
+        replies.push(ask(facts, &primary, query).await);
+    }
+    if let Some(query) = follow_up(&replies) {
         replies.push(ask(facts, &primary, query).await);
     }
     let first = Observation::build(&primary, &replies, BTreeMap::new());

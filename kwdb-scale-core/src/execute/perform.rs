@@ -100,6 +100,11 @@ pub(super) fn reply(gateway: &Address, query: &Query, result: Result<Answer, Por
     })
 }
 
+/// Returns the query that is needed to interpret the replies of one gateway, if there is one.
+pub(super) fn follow_up(replies: &[Reply]) -> Option<Query> {
+    replies.iter().find_map(|reply| reply.result.as_ref().ok()?.rows.follow_up())
+}
+
 /// Lets the other questions of a look go on, also where the clock's sleep takes no time.
 async fn give_way() {
     let mut given = false;
@@ -146,6 +151,9 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
         }
         if replies.iter().all(|r| r.result.is_ok()) {
             answered.store(true, Ordering::Relaxed);
+            if let Some(query) = follow_up(&replies) {
+                replies.extend(reply(gateway, &query, ports.facts.fetch(gateway, &query).await));
+            }
         }
         (replies, scan_took, leases_took, quickest)
     });

@@ -5,7 +5,7 @@ use super::cell::{self, Cells};
 use crate::fact::Fact;
 use crate::rows::{
     AbandonedRow, ClusterRow, JobRow, LeaseRow, LivenessRow, MoveRow, NodeRow, RangeKind, RangeRow,
-    ReplicaCountRow, SettingRow, SizeRow, StartFlagsRow, StoreRow, StreamRow, ZoneRow,
+    ReplicaCountRow, SettingRow, SizeRow, StartFlagsRow, StatementsRow, StoreRow, StreamRow, ZoneRow,
 };
 use crate::start_command::{Arguments, SharedFlags};
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
@@ -262,6 +262,14 @@ pub(super) fn job_cells(r: &JobRow) -> Vec<Option<String>> {
         Some(r.description.clone().unwrap_or_default()),
         r.made_by.clone(),
     ]
+}
+
+pub(super) fn statements(c: &Cells<'_>) -> Result<StatementsRow, StatementError> {
+    Ok(StatementsRow::new(NodeId(c.required_number("node_id")?), c.bool("runs_export")?))
+}
+
+pub(super) fn statements_cells(r: &StatementsRow) -> Vec<Option<String>> {
+    vec![Some(r.node_id.0.to_string()), r.runs_export.map(|runs| runs.to_string())]
 }
 
 pub(super) fn setting(c: &Cells<'_>) -> Result<SettingRow, StatementError> {

@@ -72,6 +72,8 @@ pub struct Cluster {
     pub(crate) settings: BTreeMap<String, String>,
     pub(crate) read_settings: ReadSettings,
     pub(crate) jobs: Vec<JobRow>,
+    /// The ids of the exports whose statement was interrupted.
+    pub(crate) interrupted_exports: Vec<u64>,
     pub(crate) streams: BTreeMap<String, StreamRow>,
     /// Flags of the next process at each RPC address, if they are not the defaults.
     pub(crate) start_flags: BTreeMap<Address, SharedFlags>,
@@ -109,6 +111,7 @@ impl Cluster {
             settings: super::settings::defaults(&config.version),
             read_settings: ReadSettings::default(),
             jobs: Vec::new(),
+            interrupted_exports: Vec::new(),
             streams: BTreeMap::new(),
             start_flags: BTreeMap::new(),
             attributes: BTreeMap::new(),

@@ -3,7 +3,7 @@
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::rows::{
     AbandonedRow, Answer, ClusterRow, LeaseRow, LivenessRow, MoveRow, NodeRow, Query, RangeRow,
-    ReplicaCountRow, Rows, SettingRow, SizeRow, StartFlagsRow, StoreRow,
+    ReplicaCountRow, Rows, SettingRow, SizeRow, StartFlagsRow, StatementsRow, StoreRow,
 };
 use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
 
@@ -99,6 +99,19 @@ impl Cluster {
                 let over = ["succeeded", "failed", "canceled"];
                 let open = self.jobs.iter().filter(|j| !over.contains(&j.status.as_str()));
                 Rows::Jobs(open.cloned().collect())
+            }
+            Query::Statements => {
+                let runs_export = self.jobs.iter().any(|job| {
+                    job.job_type == "EXPORT"
+                        && job.status == "running"
+                        && !self.interrupted_exports.contains(&job.job_id)
+                });
+                // Exports run on the gateway. Other nodes run no statement, and have a row only if they do not answer.
+                let row = |m: &Member| match self.processes.get(m.process as usize)?.is_running() {
+                    true => (m.id == own).then(|| StatementsRow::new(own, Some(runs_export))),
+                    false => Some(StatementsRow::new(m.id, None)),
+                };
+                Rows::Statements(self.members.iter().filter_map(row).collect())
             }
             Query::Settings(names) => Rows::Settings(
                 names

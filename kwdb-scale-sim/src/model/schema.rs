@@ -156,6 +156,11 @@ impl Cluster {
         }
     }
 
+    /// Interrupts the statement of an `EXPORT` job. As in KWDB, the job keeps its status.
+    pub fn interrupt_export(&mut self, job_id: u64) {
+        self.interrupted_exports.push(job_id);
+    }
+
     /// How many ranges there are.
     pub fn range_count(&self) -> usize {
         self.ranges.len()

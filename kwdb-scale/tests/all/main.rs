@@ -6,6 +6,7 @@ mod cluster;
 mod flags;
 mod forecast;
 mod hooks;
+mod jobs;
 mod joins;
 mod large;
 mod service;

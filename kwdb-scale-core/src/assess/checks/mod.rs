@@ -273,7 +273,7 @@ static CATALOGUE: &[Check] = table! {
     "lease-preferences", [NO WARN WARN NO], zones::leases,
         "no lease preference names a leaving node's locality", PAGE;
     "jobs", [WARN REFUSE REFUSE NO], settings::jobs,
-        "no schema change, import, export, backup or restore is running", "KWDB upgrade page (SHOW JOBS)";
+        "no schema change, import, export, backup or restore is running; only a warning with `--gone`. An export counts unless every node reports that its statement has ended", "KWDB upgrade page (SHOW JOBS)";
     "streams", [REFUSE REFUSE REFUSE NO], streams::refused,
         "no stream is enabled", "a stream pins the nodes that run when it is switched on (sql/stream_job.go)";
     "streams-ignored", [WARN WARN WARN NO], streams::ignored,

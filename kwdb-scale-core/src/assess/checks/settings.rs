@@ -6,9 +6,10 @@ use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::policy::{READ_ONLY, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::{Redistribution, Request};
+use crate::rows::JobRow;
 
 pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
-    known_or(&cx.obs.jobs, "which jobs run", |rows| {
+    let problems = known_or(&cx.obs.jobs, "which jobs run", |rows| {
         let running: Vec<String> = rows
             .iter()
             .filter(|j| j.hinders())
@@ -22,13 +23,21 @@ pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
         if running.is_empty() {
             return Vec::new();
         }
+        let cure = match rows.iter().any(JobRow::is_export) {
+            true => {
+                "wait for them to end, or CANCEL JOB <id>; an export ends with CANCEL QUERY (see SHOW CLUSTER QUERIES)"
+            }
+            false => "wait for them to end, or CANCEL JOB <id>",
+        };
         vec![
             Problem::new(format!("unfinished jobs: {}", running.len()))
                 .evidence(some(running, cx.policy.list_ranges))
-                .cure("wait for them to end, or CANCEL JOB <id>")
+                .cure(cure)
                 .after_secs(60),
         ]
-    })
+    });
+    // A repair must not wait.
+    problems.into_iter().map(|problem| problem.warn_if(cx.is_gone())).collect()
 }
 
 pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
