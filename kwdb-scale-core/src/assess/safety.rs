@@ -74,9 +74,19 @@ impl Answer {
     }
 
     /// Takes in whose the directories of a host of these nodes are now, which no member can tell: a process may use them, or
-    /// another node may have come to them.
+    /// another node may have come to them. The answer is also no if they hold exports.
     #[must_use]
-    pub fn with_directories(mut self, observation: &Observation, host: &HostFacts) -> Self {
+    pub fn with_directories(self, observation: &Observation, host: &HostFacts) -> Self {
+        let mut answer = self.with_users(observation, host);
+        for (path, why_unknown) in host.exports() {
+            let retry = Retry::WhenFactChanges(format!("store of host {}", host.host));
+            answer.object(exports_message(&host.host, &path, why_unknown), KEEP_EXPORTS, retry);
+        }
+        answer
+    }
+
+    /// The part of [`with_directories`](Self::with_directories) that must hold even if the data is only moved aside.
+    pub(crate) fn with_users(mut self, observation: &Observation, host: &HostFacts) -> Self {
         let objections = directory_objections(observation, &self.nodes, host);
         if objections.is_empty() {
             self.evidence.push(format!("no process uses the directories of host {}", host.host));
@@ -364,6 +374,17 @@ fn removed(answer: &mut Answer, obs: &Observation, node: &Node) {
                 Retry::WhenFactChanges(format!("liveness of {id}")),
             );
         }
+    }
+}
+
+pub(crate) const KEEP_EXPORTS: &str =
+    "before the host is wiped, move the exports that you need to another machine, and empty that directory";
+
+/// Describes one of the [exports](HostFacts::exports) of a host.
+pub(crate) fn exports_message(host: &HostName, path: &str, why_unknown: Option<&str>) -> String {
+    match why_unknown {
+        None => format!("{path} of host {host} holds exports, which KWDB does not copy to other nodes"),
+        Some(why) => format!("whether {path} of host {host} holds exports is unknown: {why}"),
     }
 }
 

@@ -154,6 +154,14 @@ pub(crate) fn series_in(store: &str) -> String {
     format!("{}/tsdb", store.trim_end_matches('/'))
 }
 
+/// The name of the default `--external-io-dir` in a store (cli/start.go).
+const EXPORTS: &str = "extern";
+
+/// Returns the directory for exports of a node that has no `--external-io-dir`.
+pub(crate) fn exports_in(store: &str) -> String {
+    format!("{}/{EXPORTS}", store.trim_end_matches('/'))
+}
+
 impl StoreFacts {
     /// A directory in which nothing is mounted.
     pub fn new(path: impl Into<String>, content: Fact<StoreContent>) -> Self {
@@ -289,6 +297,21 @@ impl HostFacts {
     /// Returns the certificate directory, if it is there and could be read.
     pub(crate) fn certificates(&self) -> Option<&CertificateDirectory> {
         self.machine.as_deref()?.certificates.known()?.as_ref()
+    }
+
+    /// Returns the directories that hold exports or may do so, each with the reason if that is unknown.
+    pub(crate) fn exports(&self) -> Vec<(String, Option<&str>)> {
+        let Some(probed) = &self.setup.exports else {
+            let has_directory = |store: &&StoreFacts| matches!(&store.content, Fact::Known(StoreContent::InUse(names)) if names.iter().any(|name| name == EXPORTS));
+            return self
+                .stores
+                .iter()
+                .filter(has_directory)
+                .map(|store| (exports_in(&store.path), None))
+                .collect();
+        };
+        let used = probed.iter().filter(|(_, is_used)| *is_used != Fact::Known(false));
+        used.map(|(path, is_used)| (path.clone(), is_used.why_unknown())).collect()
     }
 
     /// Whether a path is one of the configured store directories.

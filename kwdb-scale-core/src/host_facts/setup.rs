@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Limit;
+use crate::fact::Fact;
 use crate::installation::Installation;
 use crate::logout::Logout;
 
@@ -24,6 +25,8 @@ pub(crate) struct Setup {
     pub(crate) join_files: Vec<String>,
     /// The bytes of each file system that are neither used nor available, by mount point.
     pub(crate) reserved: BTreeMap<String, u64>,
+    /// Each directory for exports, with `true` if it is not empty. `None` if the host was not probed.
+    pub(crate) exports: Option<Vec<(String, Fact<bool>)>>,
     /// The installation, or the reason why it is not possible. Read only for a plan, and only for a bare host.
     pub(crate) installation: Option<Result<Installation, String>>,
 }

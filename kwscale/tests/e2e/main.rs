@@ -143,6 +143,7 @@ const SLOW: &[Entry] = &[
     both("pause", pause::nothing_moves_during_a_pause),
     both("take_over", take_over::a_mark_set_by_hand_is_finished_under_the_guard),
     both("take_over_refused", take_over::a_member_that_is_down_comes_first),
+    both("exports_are_not_wiped", wipe::exports_are_not_wiped),
     both("haproxy", hooks::haproxy_clients_see_no_error),
     both("hooks", hooks::commands_fail_and_are_interrupted),
     both("systemd_logout", fleet::cases::a_node_without_a_unit_outlives_the_login),

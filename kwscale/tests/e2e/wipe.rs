@@ -58,6 +58,28 @@ pub(crate) fn a_live_store_is_never_cleared(case: &Case) {
     end(case, mounted);
 }
 
+pub(crate) fn exports_are_not_wiped(case: &Case) {
+    let lab = case.lab(4, 40, &["--ranges", "4"]);
+    let (inside, outside) = (lab.inside("nodes/n4/store/extern"), lab.inside("nodes/n4/backups"));
+    for directory in [&inside, &outside] {
+        fs::create_dir_all(directory).unwrap();
+        fs::write(directory.join("n4.0.csv"), "1,one").unwrap();
+    }
+    let holds = |directory: &Path| format!("{} of host n4 holds exports", directory.display());
+    lab.kwscale(&["check", "scale-in", "n4", "--wait-healthy", "2m"]).exit(0).says(&[&holds(&inside)]);
+    lab.change(&["scale-in", "n4"]);
+    lab.kwscale(&["safe-to-wipe", "n4"]).exit(3).says(&[&holds(&inside)]);
+    let rejoin = ["check", "scale-out", "n4", "--wait-healthy", "2m"];
+    lab.kwscale(&[&rejoin[..], &["--wipe-old-data=delete"]].concat()).exit(3).says(&[&holds(&inside)]);
+    lab.kwscale(&[&rejoin[..], &["--wipe-old-data"]].concat()).exit(0);
+
+    fs::remove_file(inside.join("n4.0.csv")).unwrap();
+    lab.kwscale(&["safe-to-wipe", "n4"]).exit(0);
+    let flag = format!("name = \"n4\"\nextra_flags = [\"--external-io-dir={}\"]\n", outside.display());
+    let external = lab.edited("external.toml", |text| text.replace("name = \"n4\"\n", &flag));
+    lab.with(&external, &["safe-to-wipe", "n4"]).exit(3).says(&[&holds(&outside)]);
+}
+
 /// The host's `owner = "pid"` has the node stopped by a signal.
 pub(crate) fn a_node_with_a_relative_store_is_stopped(case: &Case) {
     let lab = case.lab(3, 40, &["--ranges", "4"]);

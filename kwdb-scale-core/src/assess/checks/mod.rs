@@ -361,6 +361,8 @@ static CATALOGUE: &[Check] = table! {
         "no certificate of a new host expires within 30 days", "a node does not start with one that has ended";
     "join-lists", [NO WARN WARN NO], service::join_lists,
         "the `--join` of every remaining unit still names a member", "the installer names only its own node";
+    "exports", [NO WARN WARN NO], stores::exports,
+        "no leaving host holds exports, in `extern` of a store or in `--external-io-dir`", "nodelocal:// files exist on one node only (cli/start.go)";
     "ca-key-last", [NO REFUSE REFUSE NO], holders::last_holder,
         "no leaving host may hold the only copy of the CA's private key, or of the installer's `NODE` file", "only the initial deployment node has them (KWDB deployment pages)";
     "ca-key-unseen", [NO WARN WARN NO], holders::unseen_dead,

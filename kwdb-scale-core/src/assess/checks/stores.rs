@@ -1,9 +1,13 @@
 //! Checks on the stores of hosts that shall join, and on clearing what lies there.
 
+use std::path::Path;
+
 use super::Problem;
 use super::subjects::joining;
 use crate::assess::disks::node_of;
-use crate::assess::safety::{Answer, KEEP_LAST_COPY, LIVED_ON, last_copies, safe_to_move};
+use crate::assess::safety::{
+    Answer, KEEP_EXPORTS, KEEP_LAST_COPY, LIVED_ON, exports_message, last_copies, safe_to_move,
+};
 use crate::assess::{Choice, Context, Finding, Retry};
 use crate::fact::Fact;
 use crate::host_facts::{
@@ -62,6 +66,21 @@ pub(super) fn startable(cx: &Context<'_>) -> Vec<Problem> {
         })
     });
     found.collect()
+}
+
+/// Reports the exports on the hosts of leaving nodes. A decommission moves only replicas.
+pub(super) fn exports(cx: &Context<'_>) -> Vec<Problem> {
+    let hosts = cx.leaving.iter().filter_map(|node| cx.obs.hosts.get(cx.hosts.host_of(node)?)?.known());
+    let mut found = Vec::new();
+    for facts in hosts {
+        // A lost machine is not expected to answer.
+        for (path, why_unknown) in
+            facts.exports().into_iter().filter(|(_, why)| why.is_none() || !cx.is_gone())
+        {
+            found.push(Problem::new(exports_message(&facts.host, &path, why_unknown)).cure(KEEP_EXPORTS));
+        }
+    }
+    found
 }
 
 fn a_members(host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
@@ -285,7 +304,7 @@ fn objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Pro
 fn may_be_wiped(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Answer {
     let answer = safe_to_move(cx.obs, &old.ids());
     match cx.obs.hosts.get(host).and_then(Fact::known) {
-        Some(facts) => answer.with_directories(cx.obs, facts),
+        Some(facts) => answer.with_users(cx.obs, facts),
         None => answer,
     }
 }
@@ -302,6 +321,12 @@ fn in_the_way(
         found.extend(
             last_copies(cx.obs, cx.details, &old.ids()).into_iter().map(|message| (message, KEEP_LAST_COPY)),
         );
+        let exports = cx.obs.hosts.get(host).and_then(Fact::known).map(HostFacts::exports);
+        for (path, why_unknown) in exports.unwrap_or_default() {
+            if old.in_use.iter().any(|store| Path::new(&path).starts_with(&store.path)) {
+                found.push((exports_message(host, &path, why_unknown), KEEP_EXPORTS));
+            }
+        }
     }
     for store in &old.in_use {
         let (path, Fact::Known(StoreContent::InUse(names))) = (&store.path, &store.content) else { continue };

@@ -2,24 +2,34 @@
 
 use std::net::IpAddr;
 
-use crate::host_facts::{DirectoryUse, HostFacts, Listener, Placement};
+use crate::fact::Fact;
+use crate::host_facts::{DirectoryUse, HostFacts, Listener, Placement, same_path, text};
 use crate::hosts::command::{CommandLine, KwbaseHost, Security};
 use crate::hosts::owner;
 use crate::hosts::probe::read::Found;
 use crate::hosts::probe::{Also, Question};
-use crate::start_command::SharedFlags;
+use crate::start_command::{Arguments, SharedFlags};
 use crate::topology::Address;
 use crate::version::Version;
 
-const EXTERNAL: &str = "--external-io-dir=";
+/// Returns the `--external-io-dir` of a start command, unless it is the default or disabled.
+fn external_directory(words: &[String]) -> Option<String> {
+    let arguments = Arguments::parse(words);
+    arguments.get("external-io-dir").filter(|dir| !["", "disabled"].contains(dir)).map(str::to_owned)
+}
+
+/// Returns the start command that the configuration gives.
+fn configured_command(host: &KwbaseHost) -> Vec<String> {
+    let stores = host.stores.iter().map(|store| format!("--store={}", store.value()));
+    [host.program.clone(), "start".to_owned()].into_iter().chain(stores).chain(host.start_options()).collect()
+}
 
 /// What is to be asked of `host`, on which the authority's private key may lie in a file.
 pub(super) fn question(host: &KwbaseHost, authority_key: Option<&str>, also: Option<Also>) -> Question {
     let stores = host.stores.iter().map(|s| (s.path.clone(), DirectoryUse::Store));
     let series = host.ts_store.iter().map(|dir| (dir.clone(), DirectoryUse::TimeSeries));
-    let external = host.extra_flags.iter().filter_map(|flag| flag.strip_prefix(EXTERNAL));
-    let external =
-        external.filter(|dir| dir.starts_with('/')).map(|dir| (dir.to_owned(), DirectoryUse::External));
+    let external = external_directory(&configured_command(host)).filter(|dir| dir.starts_with('/'));
+    let external = external.map(|dir| (dir, DirectoryUse::External));
     Question {
         program: host.program.clone(),
         prefix: host.prefix(),
@@ -54,12 +64,14 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Found) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
     found.machine.clashes = host.clashes(version);
     let listening = found.machine.ports.as_ref().map(|ports| listening(host.listening_addresses(), ports));
-    let stores = host.stores.iter().map(|store| format!("--store={}", store.value()));
-    let words: Vec<String> = [host.program.clone(), "start".to_owned()]
-        .into_iter()
-        .chain(stores)
-        .chain(host.start_options())
-        .collect();
+    let words = configured_command(host);
+    let exports = found.setup.exports.get_or_insert_default();
+    for dir in [&words, &found.command.words].into_iter().filter_map(|words| external_directory(words)) {
+        if !exports.iter().any(|(probed, _)| same_path(probed, &dir)) {
+            let why = "the extra_flags of the host do not name this --external-io-dir by its absolute path";
+            exports.push((text(&dir), Fact::unknown(why)));
+        }
+    }
     let (start_flags, placement) = if host.owner.is_service() {
         // A unit that is yet to be installed gets the configured values.
         (

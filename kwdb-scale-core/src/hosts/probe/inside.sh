@@ -142,6 +142,19 @@ if [ -r /proc/net/fib_trie ] && table=$(bound grep -B 4 ' LOCAL' /proc/net/fib_t
     [ "$on" = 0 ] || emit "Kaddress ${any#*:}"
   done
 fi
+# Exports are in `extern` of a store, or in a directory that follows the stores.
+number=0
+for dir do
+  number=$((number + 1))
+  [ "$number" -gt "$stores" ] || dir=$dir/extern
+  nearest "$dir"
+  if [ ! -d "$near" ]; then emit 'Kexports no'
+  elif [ ! -x "$near" ]; then emit 'Kexports denied'
+  elif [ "$near" != "$dir" ]; then emit 'Kexports no'
+  elif [ ! -r "$dir" ]; then emit 'Kexports denied'
+  elif used "$dir"; then emit 'Kexports yes'
+  else emit 'Kexports no'; fi
+done
 for dir do
   nearest "$dir"
   table=$(bound df -Pk -- "$near" 2>/dev/null)

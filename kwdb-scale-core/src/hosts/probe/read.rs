@@ -16,7 +16,7 @@ use crate::fact::Fact;
 use crate::host_facts::{
     ClockOffset, Container, DirectoryUse, DirectoryUser, FileSystem, Installed, KeyMatch, Leftover, Limits,
     Listener, Machine, Owner, Rights, Setup, Space, StartLine, StoreContent, StoreFacts, System, Unit,
-    Writable, text,
+    Writable, exports_in, text,
 };
 use crate::hosts::command::output;
 use crate::hosts::reply::{self, Reply};
@@ -179,6 +179,7 @@ fn read_items(
                     (space.mount, space.size.saturating_sub(space.free).saturating_sub(used))
                 })
                 .collect(),
+            exports: Some(exports(question, &within, missing)),
             ..super::launch::setup(&out)
         },
         command: if matches!(question.owner, Owner::Container { .. }) { of_container } else { of_unit },
@@ -438,6 +439,25 @@ fn file_systems(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Fi
         all.push(FileSystem { directory, purpose: DirectoryUse::TimeSeries, space });
     }
     all
+}
+
+/// Returns each directory for exports, with `true` if it is not empty.
+fn exports(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<(String, Fact<bool>)> {
+    let directories = question.directories.iter().enumerate().filter_map(|(index, (directory, purpose))| {
+        let path = match purpose {
+            DirectoryUse::Store => exports_in(directory),
+            DirectoryUse::External => directory.clone(),
+            DirectoryUse::TimeSeries => return None,
+        };
+        let is_used = match facts.all("exports").get(index).copied() {
+            Some("yes") => Fact::Known(true),
+            Some("no") => Fact::Known(false),
+            Some(_) => Fact::unknown("the login cannot read it"),
+            None => Fact::unknown(missing),
+        };
+        Some((path, is_used))
+    });
+    directories.collect()
 }
 
 /// A line of `df -Pk`: source, 1024-byte blocks, used, available, share, mount. The first and the last may hold blanks.
