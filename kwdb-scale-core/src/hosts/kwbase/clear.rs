@@ -188,6 +188,20 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
+    fn lost_and_found_is_not_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let a = store(&dir.path().canonicalize().unwrap(), "a [*]");
+        fs::create_dir_all(a.join("logs/lost+found/deep")).unwrap();
+        let job = [directory(&a, None)];
+        fs::create_dir_all(a.join("lost+found/#12")).unwrap();
+        fs::write(a.join("lost+found/#13"), "recovered").unwrap();
+        run(&host(&[&a]), &job).unwrap();
+        assert_eq!(fs::read_dir(&a).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(a.join("lost+found")).unwrap().count(), 2);
+    }
+
+    #[test]
+    #[ignore = "needs root"]
     fn nothing_is_touched_when_one_directory_must_not_be() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();

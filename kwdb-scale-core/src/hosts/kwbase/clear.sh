@@ -46,7 +46,12 @@ clear_one() {
     fi
     say "C$1 was moved to $2"
   elif [ -d "$1" ]; then
-    find "$1" -xdev -mindepth 1 -delete || fail "$1 cannot be cleared in full"
+    # The consent does not list lost+found. -delete cannot be combined with -prune, so directories are removed afterwards.
+    (
+      cd "$1" &&
+        find . -xdev -path ./lost+found -prune -o ! -type d -exec rm -f -- {} + &&
+        find . -mindepth 1 -maxdepth 1 ! -name lost+found -exec sh -c 'find "$@" -xdev -type d -delete' sh {} +
+    ) || fail "$1 cannot be cleared in full"
     say "Cwhat was in $1 is deleted"
   fi
 }
