@@ -224,7 +224,7 @@ fn need(factor: u32, members: u32) -> u32 {
 }
 
 /// Checks whose findings the generated clusters cannot bring about, or that the request alone decides.
-const OTHERS: [&str; 44] = [
+const OTHERS: [&str; 45] = [
     "take-over",
     "rate-lowered",
     "targets-known",
@@ -248,6 +248,7 @@ const OTHERS: [&str; 44] = [
     "host-unit-broken",
     "host-store-owner",
     "host-logout",
+    "host-sudo",
     "host-owner",
     "host-flags",
     "streams",

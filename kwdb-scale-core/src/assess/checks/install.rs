@@ -1,7 +1,7 @@
 //! Decides which hosts are installed, and from which members.
 
 use super::Problem;
-use super::service::running_unit;
+use super::service::{mounts_segments, running_unit};
 use super::subjects::{is_installed_by, machines};
 use crate::assess::{Change, Context};
 use crate::fact::Fact;
@@ -67,8 +67,17 @@ pub(crate) fn models<'a>(
         {
             return Some("runs its node in a container".to_owned());
         }
+        let Some(unit) = running_unit(facts) else {
+            return Some("runs its node without a unit".to_owned());
+        };
+        if mounts_segments(obs) && !matches!(unit.user.as_deref(), Some("root" | "0")) {
+            return Some(
+                "runs a release before V3.0.0 as a user other than root, who needs sudo to read compressed time-series data, and \
+                 the copy would have no sudo"
+                    .to_owned(),
+            );
+        }
         match system(facts).map(release) {
-            _ if running_unit(facts).is_none() => Some("runs its node without a unit".to_owned()),
             Some(theirs) if Some(&theirs) == own.as_ref() => None,
             theirs => Some(format!(
                 "has {}, not {}",

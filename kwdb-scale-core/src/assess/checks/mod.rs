@@ -343,6 +343,8 @@ static CATALOGUE: &[Check] = table! {
         "if units run the members, a new host has an `owner`; only a warning with `owner = \"quit\"`", "a node without a unit does not survive a reboot";
     "host-logout", [REFUSE NO REFUSE NO], service::logout,
         "a node that no service manager starts outlives the login", "KillUserProcesses (logind.conf)";
+    "host-sudo", [REFUSE NO REFUSE NO], service::may_mount,
+        "before V3.0.0: the login that starts a node can use sudo without a password; only a warning without time-series data", "mount (kwdbts2/mmap/src/utils/compress_utils.cpp, V2.2)";
     "host-store-owner", [REFUSE NO REFUSE NO], service::store_owner,
         "a node does not run as root on a store that another user owns", "its unit could not start it afterwards (observed)";
     "host-unit-broken", [REFUSE NO REFUSE NO], service::broken_unit,

@@ -6,8 +6,9 @@ use crate::assess::{Context, Retry};
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, Owner, StoreContent, UNIT, Unit};
 use crate::logout::Logout;
-use crate::observation::{HostMap, Node};
+use crate::observation::{HostMap, Node, Observation};
 use crate::topology::{Address, HostName, NodeClass};
+use crate::version::Version;
 
 /// Number of addresses that KWDB's manual advises for `--join`, at most.
 const JOIN_LIST: usize = 5;
@@ -103,6 +104,37 @@ pub(super) fn logout(cx: &Context<'_>) -> Vec<Problem> {
     ours.filter(|new| new.facts.setup.logout == Logout::Killed)
         .map(|new| problem(new.host, &new.machine.user))
         .collect()
+}
+
+/// Returns `true` if nodes mount their compressed time-series data, with `sudo` unless they run as root.
+///
+/// Releases before V3.0.0 empty the directory of a segment first, so its rows are unreadable if the mount fails
+/// (kwdbts2/mmap/src/utils/compress_utils.cpp).
+pub(super) fn mounts_segments(obs: &Observation) -> bool {
+    obs.version().known().is_some_and(|version| *version < Version::new(3, 0, 0))
+}
+
+/// A node that no service manager starts runs as the login, which must be able to mount.
+pub(super) fn may_mount(cx: &Context<'_>) -> Vec<Problem> {
+    if !mounts_segments(cx.obs) {
+        return Vec::new();
+    }
+    let ours = machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside);
+    let problems = ours.filter(|new| new.machine.sudo != Fact::Known(true)).map(|new| {
+        let (host, user) = (new.host, &new.machine.user);
+        let problem = match new.machine.sudo.why_unknown() {
+            Some(why) => Problem::unknown(&format!("whether {user} can use sudo on host {host}"), why),
+            None => Problem::new(format!("{user} cannot use sudo without a password on host {host}")),
+        };
+        problem
+            .evidence([
+                "before V3.0.0, a node reads compressed time-series data only through sudo mount".to_owned()
+            ])
+            .cure("allow that user sudo without a password, as KWDB's installer does")
+            .inspect(host)
+            .warn_if(!cx.has_series)
+    });
+    problems.collect()
 }
 
 /// A node that runs as root leaves files that the store's owner cannot use.

@@ -15,7 +15,7 @@ use kwdb_scale_core::owner::{Described, Owner, StartLine};
 use kwdb_scale_core::plan::{Step, plan};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{AuthorityFacts, AuthorityKeyFile, PortState};
-use kwdb_scale_core::request::{Certificates, Finish, Goal, OldData, Request};
+use kwdb_scale_core::request::{Certificates, ExtraOptions, Finish, Goal, Install, OldData, Request};
 use kwdb_scale_core::rows::RangeKind;
 use kwdb_scale_core::topology::{Address, StartMode};
 use machine::*;
@@ -569,4 +569,51 @@ fn a_new_host_counts_for_the_constraints_that_it_meets() {
     };
     assert_eq!(with("region=other"), ["constraints-block"]);
     assert_eq!(with("region=NODE5"), [""; 0]);
+}
+
+/// Returns a scene in which every node and host has this release.
+fn of_release(build: &str) -> Scene {
+    let mut scene = Scene::new();
+    scene.cluster.all_nodes(|node| node.build = Some(build.into()));
+    (1..=NEW).for_each(|node| scene.cluster.host_mut(node).build = Fact::Known(build.into()));
+    scene
+}
+
+#[test]
+fn a_release_that_needs_sudo_is_installed_only_for_root() {
+    for (build, user, is_refused) in
+        [("V2.2.2", "kaiwudb", true), ("V2.2.2", "root", false), ("V3.0.0", "kaiwudb", false)]
+    {
+        let mut scene = of_release(build);
+        for node in 1..=NEW {
+            let machine = scene.machine(node);
+            (machine.owner, machine.user) =
+                (Owner::Systemd { unit: UNIT.into() }, Fact::Known("root".into()));
+            let Fact::Known(Some(unit)) = &mut machine.unit else { panic!() };
+            (unit.active, unit.user) = ("active".into(), Some(user.into()));
+        }
+        scene.machine(NEW).unit = Fact::Known(None);
+        let assessment = scene
+            .assess(scale_out(&[NEW]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember))));
+        let refusal = assessment.refusals().find(|finding| finding.check == "install");
+        assert_eq!(
+            refusal.map(|finding| finding.message.contains("sudo")),
+            is_refused.then_some(true),
+            "{build} {user}"
+        );
+    }
+}
+
+#[test]
+fn a_release_that_needs_sudo_is_not_started_without_it() {
+    for (build, kind, expected) in [
+        ("V2.2.2", RangeKind::TimeSeries, Some(Severity::Refuse)),
+        ("V2.2.2", RangeKind::Relational, Some(Severity::Warn)),
+        ("V3.0.0", RangeKind::TimeSeries, None),
+    ] {
+        let mut scene = of_release(build);
+        scene.cluster.ranges.iter_mut().for_each(|range| range.kind = kind);
+        scene.machine(NEW).sudo = Fact::Known(false);
+        assert_eq!(scene.assess(scale_out(&[NEW])).verdicts().get("host-sudo").copied(), expected, "{build}");
+    }
 }
