@@ -68,7 +68,8 @@
 //! # Testing your service
 //!
 //! With the `sim` feature, `Cluster::simulated` creates an in-memory cluster on a virtual clock. A whole scale-in takes milliseconds and
-//! needs no server. `World::kill` and `World::restart` act on nodes, and `Cluster::simulate_crash` on your service.
+//! needs no server. `World::kill` and `World::restart` act on nodes, and `Cluster::simulate_crash` on your service. The
+//! clock waits for your hooks, and for up to 10 s for each call to a port of your own.
 //!
 //! ```toml
 //! [dev-dependencies]

@@ -509,7 +509,7 @@ impl Operation {
             };
         }
         let acting = pin!(perform_act(&self.ports, &self.state.ledger.plan, order));
-        let result = match select(acting, self.ports.clock.sleep_until(limit)).await {
+        let result = match select(acting, self.ports.clock.await_deadline(limit)).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Err(PortError::new(
                 PortErrorKind::Deadline,

@@ -76,7 +76,7 @@ async fn fetch(
         _ => return fetch.await,
     };
     loop {
-        let pause = ports.clock.sleep_until(later(ports.clock.now(), late));
+        let pause = ports.clock.await_deadline(later(ports.clock.now(), late));
         match select(fetch, pause).await {
             Either::Left((result, _)) => return result,
             Either::Right(_) if others.load(Ordering::Relaxed) => {
@@ -230,7 +230,7 @@ async fn in_time<T>(
     looking: impl Future<Output = Result<T, PortError>>,
 ) -> Result<T, PortError> {
     let limit = later(ports.clock.now(), CERTIFICATES_DEADLINE);
-    match select(pin!(looking), ports.clock.sleep_until(limit)).await {
+    match select(pin!(looking), ports.clock.await_deadline(limit)).await {
         Either::Left((found, _)) => found,
         Either::Right(_) => {
             let text = format!("the certificate check did not finish within {CERTIFICATES_DEADLINE:#}");

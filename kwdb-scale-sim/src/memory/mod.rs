@@ -4,6 +4,9 @@
 //! clock: `sleep_until` lets the model's time go by and returns at once, and every call costs the time that it
 //! costs on real machines. Drive it from one task.
 //!
+//! On a tokio runtime, the clock stands still while an operation awaits a port of your own. It jumps to the deadline of the call when
+//! that much time has really passed, or after 10 s if that is sooner.
+//!
 //! ```
 //! use kwdb_scale_sim::memory::World;
 //! use std::time::Duration;

@@ -29,6 +29,9 @@ const CALL: Duration = Duration::from_millis(20);
 /// Time passes in these steps while requests are open.
 const STEP: Duration = Duration::from_millis(50);
 
+/// A call to a caller's own port that takes this much real time has missed its deadline, however far away that is.
+const HANGS_AFTER: Duration = Duration::from_secs(10);
+
 /// The process id of a process of the model.
 fn pid(number: u64) -> u32 {
     1000 + number as u32
@@ -81,6 +84,20 @@ impl Clock for SimClock {
             give_way().await;
         }
         self.0.advance_to(until);
+    }
+
+    async fn await_deadline(&self, deadline: Timestamp) {
+        if tokio::runtime::Handle::try_current().is_ok() {
+            let mut left = Duration::try_from(deadline.duration_since(self.now())).unwrap_or_default();
+            // The two differ while tokio's time is paused.
+            let began = std::time::Instant::now();
+            while !left.is_zero() && began.elapsed() < HANGS_AFTER {
+                let step = left.min(Duration::from_secs(1));
+                tokio::time::sleep(step).await;
+                left -= step;
+            }
+        }
+        self.sleep_until(deadline).await;
     }
 }
 

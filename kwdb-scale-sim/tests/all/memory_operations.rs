@@ -446,7 +446,7 @@ impl FactSource for Hangs {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_gateway_that_hangs_does_not_hold_up_what_others_say() {
     for from in [20, 60] {
         let world = settled(5);

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kwdb_scale::core::execute::ExecuteError;
 use kwdb_scale::core::ports::{
-    HostFacts, NodeLifecycle, PortError, PortErrorKind, Ports, ProcessState, StartNode, StartOutcome,
-    StopNode,
+    DecommissionControl, DecommissionStatus, Gateway, HostFacts, NodeLifecycle, PortError, PortErrorKind,
+    Ports, ProcessState, StartNode, StartOutcome, StopNode,
 };
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{
@@ -158,6 +158,40 @@ async fn a_check_can_await() {
     });
     let error = builder.build().await.unwrap().plan(Change::add(["n5"])).await.unwrap_err();
     assert!(error.to_string().contains("not paid for"), "{error}");
+}
+
+/// Sleeps in real time before it sets or clears a mark.
+#[derive(Debug)]
+struct SlowControl(Arc<dyn DecommissionControl>);
+
+#[async_trait]
+impl DecommissionControl for SlowControl {
+    async fn mark(
+        &self,
+        via: &Gateway,
+        nodes: &[NodeId],
+        deadline: Duration,
+    ) -> Result<Vec<DecommissionStatus>, PortError> {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        self.0.mark(via, nodes, deadline).await
+    }
+
+    async fn recommission(
+        &self,
+        via: &Gateway,
+        nodes: &[NodeId],
+        deadline: Duration,
+    ) -> Result<Vec<DecommissionStatus>, PortError> {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        self.0.recommission(via, nodes, deadline).await
+    }
+}
+
+#[tokio::test]
+async fn the_virtual_clock_waits_for_a_port() {
+    let slow = |ports: Ports| Ports { control: Arc::new(SlowControl(ports.control)), ..ports };
+    let cluster = ClusterBuilder::simulated(&world()).ports(slow).build().await.unwrap();
+    cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
 }
 
 /// Returns the first cause of type `T`.

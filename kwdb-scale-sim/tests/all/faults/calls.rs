@@ -142,7 +142,7 @@ async fn a_host_is_left_alone_once_its_node_has_appeared() {
 }
 
 /// A port that never answers is left at the act's deadline.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stop_that_hangs_is_left() {
     let scene = Scene::leave_one().await;
     let mut stage = scene.stage();
