@@ -1,14 +1,21 @@
 //! The signals that ask the program to stop: Ctrl-C, SIGTERM and a closed terminal.
 
+use std::time::{Duration, Instant};
+
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
+
+/// Signals within this time count as one. `timeout` signals both the process and its group.
+const REPEAT: Duration = Duration::from_secs(1);
 
 /// Keeps each signal from its creation on, also while nobody waits for one.
 pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Option<Signal>,
+    /// The time of the last signal that counted.
+    last: Option<Instant>,
 }
 
 impl StopSignals {
@@ -19,17 +26,23 @@ impl StopSignals {
             interrupt: watch(SignalKind::interrupt())?,
             terminate: watch(SignalKind::terminate())?,
             hangup: if ignores_hangup() { None } else { Some(watch(SignalKind::hangup())?) },
+            last: None,
         })
     }
 
     /// Waits for the next signal. A closed terminal sends SIGHUP more than once, so SIGHUP counts only as the first.
     pub(crate) async fn next(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            Some(()) = async { self.hangup.as_mut()?.recv().await } => {}
+        loop {
+            tokio::select! {
+                _ = self.interrupt.recv() => {}
+                _ = self.terminate.recv() => {}
+                Some(()) = async { self.hangup.as_mut()?.recv().await } => {}
+            }
+            if self.last.is_none_or(|last| last.elapsed() >= REPEAT) {
+                (self.hangup, self.last) = (None, Some(Instant::now()));
+                return;
+            }
         }
-        self.hangup = None;
     }
 }
 

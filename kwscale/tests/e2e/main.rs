@@ -141,6 +141,7 @@ const SLOW: &[Entry] = &[
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
     both("pause", pause::nothing_moves_during_a_pause),
+    both("signal_repeated", pause::a_repeated_signal_counts_once),
     both("take_over", take_over::a_mark_set_by_hand_is_finished_under_the_guard),
     both("take_over_refused", take_over::a_member_that_is_down_comes_first),
     both("exports_are_not_wiped", wipe::exports_are_not_wiped),

@@ -1,4 +1,4 @@
-//! `pause` and `--until`.
+//! `pause`, `--until` and signals.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Case, TestLab};
+use crate::support::{Case, Running, TestLab};
 
 const SPEED: u32 = 5;
 
@@ -69,4 +69,25 @@ pub(crate) fn nothing_moves_during_a_pause(case: &Case) {
     assert!(!lab.status().marked(6));
     lab.kwscale(&["resume", "--yes"]).exit(0);
     assert_eq!((lab.status().members(), &observe(&lab)["settings"]), (vec![1, 2, 3, 4, 5], &before));
+}
+
+/// Starts `kwscale`, and waits until its operation moves replicas.
+fn start_moving(case: &Case, lab: &TestLab<'_>, args: &[&str]) -> Running {
+    let mut running = lab.start(args);
+    case.until("replicas move", 60, || {
+        running.goes_on();
+        running.stderr().contains("replicas left")
+    });
+    running
+}
+
+pub(crate) fn a_repeated_signal_counts_once(case: &Case) {
+    let lab = case.lab(4, 2, &["--ranges", "60"]);
+    let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
+    let running = start_moving(case, &lab, &["apply", &plan, "--yes"]);
+    // Two kinds, because pending signals of one kind are merged.
+    [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT]
+        .into_iter()
+        .for_each(|signal| running.signal(signal));
+    running.end(case).exit(4).says(&["continue with"]);
 }
