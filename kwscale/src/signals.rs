@@ -9,6 +9,15 @@ use crate::failure::Failure;
 /// Signals within this time count as one. `timeout` signals both the process and its group.
 const REPEAT: Duration = Duration::from_secs(1);
 
+/// The kind of a signal.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum StopSignal {
+    /// Ctrl-C or SIGTERM.
+    Request,
+    /// The terminal has closed.
+    Hangup,
+}
+
 /// Keeps each signal from its creation on, also while nobody waits for one.
 pub(crate) struct StopSignals {
     interrupt: Signal,
@@ -31,16 +40,18 @@ impl StopSignals {
     }
 
     /// Waits for the next signal. A closed terminal sends SIGHUP more than once, so SIGHUP counts only as the first.
-    pub(crate) async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) -> StopSignal {
         loop {
-            tokio::select! {
-                _ = self.interrupt.recv() => {}
-                _ = self.terminate.recv() => {}
-                Some(()) = async { self.hangup.as_mut()?.recv().await } => {}
-            }
+            let signal = tokio::select! {
+                // The end of a session may send SIGTERM together with SIGHUP.
+                biased;
+                Some(()) = async { self.hangup.as_mut()?.recv().await } => StopSignal::Hangup,
+                _ = self.interrupt.recv() => StopSignal::Request,
+                _ = self.terminate.recv() => StopSignal::Request,
+            };
             if self.last.is_none_or(|last| last.elapsed() >= REPEAT) {
                 (self.hangup, self.last) = (None, Some(Instant::now()));
-                return;
+                return signal;
             }
         }
     }

@@ -3,8 +3,9 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use jiff::Timestamp;
 use kwdb_scale::{Cluster, Error, History, Operation, Outlook, Past, Plan};
-use kwdb_scale_core::execute::{Cancel, End, Ledger};
+use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::plan::Plan as CorePlan;
 use kwdb_scale_core::ports::{Journal as _, Journals as _, Means};
 use kwdb_scale_local::{FileJournal, FileJournals, FileLock};
@@ -15,14 +16,15 @@ use super::pause;
 use super::plan::{after_drift, confirmed, gives_way, read_plan, shown_again};
 use super::unfinished::{self, Survey};
 use super::watch;
-use crate::advice::command;
-use crate::cli::{ApplyArgs, EventsArg, Global, ResumeArgs};
+use crate::advice::{command, command_in};
+use crate::cli::{ApplyArgs, EventsArg, Global, ResumeArgs, RunArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{directory_of, journal_dir, open_with, own_journals};
 use crate::outcome::{self, exit_of, nothing_to_do};
-use crate::signals::StopSignals;
+use crate::signals::{StopSignal, StopSignals};
 use crate::ui::Ui;
 use crate::ways::Ways;
+use crate::when::clock;
 
 pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<Exit, Failure> {
     if args.run.own_session {
@@ -78,10 +80,8 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     }
     let gone = gone_machines(&cluster, &plan);
     let operation = cluster.start(order).await?;
-    args.run.until.map(|until| operation.suspend_at(until)).transpose()?;
     let before = survey.newest().ok().flatten().filter(|_| plan.gone().is_empty());
-    let exit =
-        drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run.events).await?;
+    let exit = drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
     if let (Exit::Refused, Some(before)) = (exit, before) {
         ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.explain(before)));
     } else if exit == Exit::Refused && args.plan.is_file() && !ui.json() && args.run.events.is_none() {
@@ -289,9 +289,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
         (false, Some(_)) => cluster.resume_ignoring_streams(&past).await?,
         (false, None) => cluster.resume(&past).await?,
     };
-    args.run.until.map(|until| operation.suspend_at(until)).transpose()?;
-    let exit =
-        drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run.events).await?;
+    let exit = drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
     if !args.undo && !is_undone {
         say_gone(ui, exit, &gone_machines(&cluster, plan));
     }
@@ -363,7 +361,7 @@ pub(crate) async fn undo(
     journal: Option<&Path>,
 ) -> Result<Vec<String>, Failure> {
     let operation = cluster.undo(past).await?;
-    let (end, outlook) = run(ui, &operation, None).await?;
+    let (end, outlook) = run(ui, &operation, None, None).await?;
     let exit = exit_of(&end);
     match end {
         End::Done(what) | End::Undone(what) => Ok(what),
@@ -374,16 +372,18 @@ pub(crate) async fn undo(
     }
 }
 
-/// Shows an operation to its end, and gives up on Ctrl-C.
+/// Shows an operation to its end. Stops it on Ctrl-C, and pauses it at `until`.
 pub(crate) async fn run(
     ui: &Ui,
     operation: &Operation,
     events: Option<EventsArg>,
+    until: Option<Timestamp>,
 ) -> Result<(End, Outlook), Failure> {
+    until.map(|until| operation.suspend_at(until)).transpose()?;
     if let Some(means) = operation.means().filter(|_| ui.verbose) {
         ui.say(with_what(&operation.ledger().plan, means));
     }
-    watch_signals(*ui, operation.clone())?;
+    watch_signals(*ui, operation.clone(), until.is_some())?;
     watch::show(ui, operation.events(), events).await;
     Ok(match operation.wait().await {
         Ok(proof) => (
@@ -401,29 +401,44 @@ async fn drive(
     journals: &FileJournals,
     operation: Operation,
     given: Option<&Path>,
-    events: Option<EventsArg>,
+    args: RunArgs,
 ) -> Result<Exit, Failure> {
-    let (end, outlook) = run(ui, &operation, events).await?;
+    let (end, outlook) = run(ui, &operation, args.events, args.until).await?;
     let exit = exit_of(&end);
-    if events.is_some() {
+    if args.events.is_some() {
         watch::last_event(ui, exit, Some(&operation.snapshot()));
-        return Ok(exit);
+    } else {
+        let ways = Ways::new(global, given, &operation.ledger().plan, &outlook);
+        outcome::show(ui, &operation, &end, &journals.path(&operation.id()), &ways)?;
     }
-    let ways = Ways::new(global, given, &operation.ledger().plan, &outlook);
-    outcome::show(ui, &operation, &end, &journals.path(&operation.id()), &ways)?;
+    if let (Some(until), End::Stopped(stopped)) = (args.until, &end)
+        && stopped.reason != StopReason::Suspended
+        && !stopped.reason.is_final()
+    {
+        ui.say(format_args!(
+            "warning: the pause at {} will not happen, so data can keep moving after that time\n  pause now with {}",
+            clock(until),
+            command_in(global, given, "pause")
+        ));
+    }
     Ok(exit)
 }
 
 /// The first signal asks the operation to stop and leaves its mark; the second ends the program.
-fn watch_signals(ui: Ui, operation: Operation) -> Result<(), Failure> {
+///
+/// A planned pause ends with this process. If the terminal closes before it, the operation therefore pauses at once.
+fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), Failure> {
     let mut signals = StopSignals::watch()?;
     tokio::spawn(async move {
-        signals.next().await;
-        ui.say(
+        if signals.next().await == StopSignal::Hangup && plans_pause && operation.suspend().is_ok() {
+            ui.say("pausing now, because the terminal has closed before the time of --until");
+        } else {
+            ui.say(
             "stopping after the current action, and once no range is dropping replicas; nodes stay marked, and data keeps moving \
              unless you use the pause command (press Ctrl-C again to exit at once)",
         );
-        tokio::spawn(async move { operation.stop().await });
+            tokio::spawn(async move { operation.stop().await });
+        }
         signals.next().await;
         std::process::exit(i32::from(Exit::Stopped as u8));
     });

@@ -111,7 +111,7 @@ pub(crate) async fn scale_in(ui: &Ui, args: &ScaleInArgs) -> Result<Exit, Failur
     let info = made.info().clone();
     let measured = tokio::select! {
         measured = measure(ui, args, &info) => measured,
-        () = signals.next() => Err(Failure::other("interrupted: the cluster was ended")),
+        _ = signals.next() => Err(Failure::other("interrupted: the cluster was ended")),
     };
     let _ = std::fs::remove_dir_all(copy_of(&info));
     for file in [control_file(&info), plan_file(&info)] {

@@ -62,7 +62,7 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
                 Some(outcome) => outcome,
                 None => break,
             },
-            () = signals.next() => {
+            _ = signals.next() => {
                 drop(under_way);
                 wait_for_ends(ui, fleet.as_ref(), signals).await;
                 return Ok(Exit::Failed);
@@ -94,7 +94,7 @@ async fn wait_for_ends(ui: &Ui, fleet: &dyn HostTransport, mut signals: StopSign
     ui.say("kwscale: interrupted; ending the commands (interrupt again to exit at once)");
     let idle = tokio::select! {
         idle = tokio::time::timeout(ENDING, fleet.wait_idle()) => idle.ok(),
-        () = signals.next() => None,
+        _ = signals.next() => None,
     };
     match idle {
         Some(Ok(())) => {}

@@ -144,12 +144,12 @@ pub(super) async fn make(
     let mut making = std::pin::pin!(blocking(move || lab::up(options, flags)));
     tokio::select! {
         made = &mut making => made,
-        () = signals.next() => {
+        _ = signals.next() => {
             // It ends what it has made, unless it is too slow for a person who insists.
             cancel.store(true, Ordering::Relaxed);
             tokio::select! {
                 _ = making => {}
-                () = signals.next() => {}
+                _ = signals.next() => {}
             }
             // What was started so far is not left behind.
             if let Ok(lab) = Lab::open(&dir) {

@@ -56,7 +56,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
         }
     } else {
         journal_dir(&cluster, global, journal)?;
-        apply::run(ui, &cluster.suspend(&past).await?, None).await?;
+        apply::run(ui, &cluster.suspend(&past).await?, None, None).await?;
     }
     let mut record = Record::read(global, journal, &cluster).await?;
     record.survey.ask(&cluster).await;

@@ -142,6 +142,7 @@ const SLOW: &[Entry] = &[
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
     both("pause", pause::nothing_moves_during_a_pause),
     both("signal_repeated", pause::a_repeated_signal_counts_once),
+    both("signal_before_until", pause::a_closed_terminal_brings_the_pause_forward),
     both("take_over", take_over::a_mark_set_by_hand_is_finished_under_the_guard),
     both("take_over_refused", take_over::a_member_that_is_down_comes_first),
     both("exports_are_not_wiped", wipe::exports_are_not_wiped),

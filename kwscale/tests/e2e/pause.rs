@@ -91,3 +91,19 @@ pub(crate) fn a_repeated_signal_counts_once(case: &Case) {
         .for_each(|signal| running.signal(signal));
     running.end(case).exit(4).says(&["continue with"]);
 }
+
+pub(crate) fn a_closed_terminal_brings_the_pause_forward(case: &Case) {
+    let lab = case.lab(4, 2, &["--ranges", "120"]);
+    let before = observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"].clone();
+    let plan = lab.plan(&["scale-in", "4", "--rate", "128MiB", "--pace", "server"]);
+    let running = start_moving(case, &lab, &["apply", &plan, "--yes", "--until", "4h"]);
+    running.signal(Signal::INT);
+    running.end(case).exit(4).says(&["will not happen", "kwscale pause"]);
+    assert!(lab.status().marked(4));
+
+    let running = start_moving(case, &lab, &["resume", "--yes", "--until", "4h"]);
+    running.signal(Signal::HUP);
+    let out = running.end(case).exit(4).says(&["paused"]);
+    assert!(!out.stderr.contains("will not happen") && !lab.status().marked(4), "{}", out.stderr);
+    assert_eq!(observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"], before);
+}
