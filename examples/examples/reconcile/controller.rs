@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{
     Change, Cluster, ClusterBuilder, HookNode, HookResult, Hooks, HostName, NodeStatus, Operation, Proof,
-    Status, Why, async_trait,
+    Status, StopReason, Why, async_trait,
 };
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -16,6 +16,15 @@ pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + S
 const LOST_AFTER: SignedDuration = SignedDuration::from_hours(1);
 /// The time that a cluster has to settle after a change.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The time between two rounds.
+pub(crate) const PAUSE: Duration = Duration::from_secs(5);
+const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+
+/// Returns the pause after this many consecutive failures. It doubles each time, because every resume adds to the journal.
+pub(crate) fn pause_after(failures: u32) -> Duration {
+    PAUSE.saturating_mul(2_u32.saturating_pow(failures)).min(LONGEST_PAUSE)
+}
 
 /// Your inventory, machines and load balancer. Every call may be repeated.
 #[async_trait]
@@ -83,7 +92,8 @@ impl Controller {
                 Why::Running => return Ok(None),
                 _ if yields => {}
                 Why::Interrupted => return Ok(Some(self.cluster.resume(past).await?)),
-                Why::Stopped(reason) if reason.is_resumable() => {
+                // Only a person can switch a stream off.
+                Why::Stopped(reason) if reason.is_resumable() && reason != StopReason::Streams => {
                     return Ok(Some(self.cluster.resume(past).await?));
                 }
                 _ => return Err(format!("a person has to continue or undo the {past}").into()),

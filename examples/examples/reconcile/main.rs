@@ -21,13 +21,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::{Controller, Platform, Result, metrics};
+use controller::{Controller, PAUSE, Platform, Result, metrics, pause_after};
 use kwdb_scale::{ClusterBuilder, HostName, async_trait};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tokio::{fs, process};
-
-const PAUSE: Duration = Duration::from_secs(5);
 
 struct Directory(PathBuf);
 
@@ -96,12 +94,15 @@ async fn main() -> Result<()> {
             .await?;
     }
     let reconcile = async {
+        let mut failures = 0_u32;
         loop {
-            match controller.reconcile().await {
+            let result = controller.reconcile().await;
+            failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
+            match result {
                 Ok(done) => done.into_iter().for_each(|proof| println!("{proof}")),
                 Err(e) => eprintln!("{e}"),
             }
-            sleep(PAUSE).await;
+            sleep(pause_after(failures)).await;
         }
     };
     let report = async {

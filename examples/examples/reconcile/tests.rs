@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kwdb_scale::sim::{SimHost, World};
-use kwdb_scale::{Change, ClusterBuilder, HostName, Why, async_trait};
+use kwdb_scale::{Change, ClusterBuilder, HostName, NodeId, StopReason, Why, async_trait};
 
-use crate::controller::{Controller, Platform, Result, metrics};
+use crate::controller::{Controller, Platform, Result, metrics, pause_after};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -161,4 +161,20 @@ async fn a_shutdown_and_a_crash_are_resumed_but_not_a_pause() {
         assert_eq!(controller.reconcile().await.is_ok(), why == Why::Interrupted);
         assert_eq!(hosts(&controller).await.contains("n4"), why == Why::Paused);
     }
+}
+
+#[tokio::test]
+async fn an_enabled_stream_is_left_to_a_person() {
+    let (world, fake) = setup(&["n1", "n2", "n3"]);
+    let controller = start(&world, &fake).await;
+    world.when(|model| model.replica_count(NodeId(4)) == 0, |model| model.set_stream("s", true));
+    controller.reconcile().await.unwrap_err();
+    assert!(controller.reconcile().await.unwrap_err().to_string().starts_with("a person"));
+    let last = controller.cluster.status().await.unwrap().last.unwrap();
+    assert_eq!((last.why(), last.resumed().len()), (Some(Why::Stopped(StopReason::Streams)), 0));
+}
+
+#[test]
+fn the_pause_grows_with_each_failure() {
+    assert_eq!([0, 1, 2, u32::MAX].map(|failures| pause_after(failures).as_secs()), [5, 10, 20, 300]);
 }

@@ -215,7 +215,11 @@ impl StopReason {
         matches!(self, Self::Refused | Self::Yielded)
     }
 
-    /// Whether trying to resume makes sense without a person's help.
+    /// Returns `true` if the operation can be resumed as it is, once the cause of the stop has cleared. `kwscale` then exits with 4.
+    ///
+    /// The cause may need a person: [`Streams`](Self::Streams) lasts until the stream is switched off or ignored, and
+    /// [`Cancelled`](Self::Cancelled) and [`Suspended`](Self::Suspended) were requested. Every attempt adds to the journal, so a service
+    /// should wait longer after each one that fails.
     pub fn is_resumable(self) -> bool {
         matches!(
             self,
