@@ -129,3 +129,19 @@ async fn an_undo_leaves_the_mark_unless_a_pause_has_removed_it() {
         assert_eq!(class(&cluster).await, after);
     }
 }
+
+#[tokio::test]
+async fn a_mark_on_one_of_three_members_is_cured_by_a_recommission() {
+    let world = World::started(3);
+    world.add_host(SimHost::numbered(4));
+    mark(&world, 3, true).await;
+    for change in [Change::add(["n4"]), Change::remove(["n3"]).take_over()] {
+        let Err(Error::Refused(refusal)) = Cluster::simulated(&world).plan(change).await else { panic!() };
+        assert_eq!(refusal.cures.first(), Some(&Cure::Recommission(vec![NodeId(3)])));
+        let cure = refusal.reasons().next().unwrap().cure.clone().unwrap();
+        assert!(
+            cure.starts_with("recommission") && !refusal.to_string().contains("--take-over"),
+            "{refusal}"
+        );
+    }
+}

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Problem;
 use super::machine::amount;
 use super::stores::OldDataOf;
+use super::take_over::recommission_first;
 use crate::assess::disks::Disk;
 use crate::assess::flow::{Data, Load, Share};
 use crate::assess::{Context, Retry};
@@ -46,7 +47,7 @@ pub(super) fn full(cx: &Context<'_>) -> Vec<Problem> {
                 percent(fraction),
                 percent(FULL)
             ))
-            .cure("free or add disk space, or scale out first")
+            .cure(format!("free or add disk space, or {}", recommission_first(cx, "scale out first")))
             .retry(Retry::WhenFactChanges(format!("disk of {}", node.id)))
             .warn_if(cx.is_gone())
         })
@@ -124,12 +125,15 @@ pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
     });
     let receivers: Vec<Receiver> = members.chain(new).collect();
     let cure = match cx.change.add.is_empty() {
-        true => "free or add disk space, scale out first, or replace instead",
-        false => "free or add disk space",
+        true => format!(
+            "free or add disk space, {}",
+            recommission_first(cx, "scale out first, or replace instead")
+        ),
+        false => "free or add disk space".to_owned(),
     };
     let problem = |message: String, is_mild: bool| {
         let retry = Retry::WhenFactChanges("free disk space".to_owned());
-        Problem::new(message).cure(cure).retry(retry).warn_if(is_mild || cx.is_gone())
+        Problem::new(message).cure(cure.clone()).retry(retry).warn_if(is_mild || cx.is_gone())
     };
     let room = |disk: Disk| ((disk.room as f64 * FULL) as u64).saturating_sub(disk.used);
     let all_room: Option<u64> = receivers.iter().map(|receiver| receiver.disk.map(room)).sum();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::subjects::name;
-use super::{Problem, gone, known_or};
+use super::{Problem, gone, known_or, take_over};
 use crate::assess::{Context, OperationKind, Remedy, Retry};
 use crate::fact::Fact;
 use crate::gone::is_down;
@@ -156,6 +156,12 @@ fn marked(cx: &Context<'_>, is_empty: bool) -> Vec<NodeId> {
 }
 
 pub(super) fn leaving(cx: &Context<'_>) -> Vec<Problem> {
+    let cure = match cx.obs.counted_members() {
+        members if members < MIN_MEMBERS => {
+            format!("recommission it first: its removal cannot finish with fewer than {MIN_MEMBERS} other members")
+        }
+        _ => "wait, resume the operation that marked it, or recommission it; if no run is working on it, scale it in with --take-over".to_owned(),
+    };
     cx.obs
         .of_class(NodeClass::Leaving)
         // A dead one that is marked already is removed all the same.
@@ -163,7 +169,7 @@ pub(super) fn leaving(cx: &Context<'_>) -> Vec<Problem> {
         .map(|n| {
             Problem::new(format!("{} is already being decommissioned", name(n)))
                 .evidence([format!("replicas left: {}", n.replicas)])
-                .cure("wait, resume the operation that marked it, or recommission it; if no run is working on it, scale it in with --take-over")
+                .cure(cure.clone())
                 .remedies([Remedy::Recommission(marked(cx, false))])
                 .retry(Retry::WhenFactChanges(format!("class of {}", n.id)))
         })
@@ -306,7 +312,10 @@ pub(super) fn remain(cx: &Context<'_>) -> Vec<Problem> {
             .evidence(lines)
             .cure(match cx.is_gone() {
                 true => gone::replace(cx),
-                false => format!("scale out by {} first, or replace instead", MIN_MEMBERS - after),
+                false => take_over::recommission_first(
+                    cx,
+                    &format!("scale out by {} first, or replace instead", MIN_MEMBERS - after),
+                ),
             })
             .remedies(gone::too_few(cx))
             .retry(Retry::WhenFactChanges("number of live members".to_owned())),

@@ -48,6 +48,14 @@ pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Returns a cure that adds nodes. For a take-over it begins with a recommission, because no node joins while another one is leaving.
+pub(super) fn recommission_first(cx: &Context<'_>, cure: &str) -> String {
+    match cx.adopted_and_up().as_slice() {
+        [] => cure.to_owned(),
+        marked => format!("recommission {}; to remove nodes afterwards, {cure}", ids(marked)),
+    }
+}
+
 pub(super) fn settings(cx: &Context<'_>) -> Vec<Problem> {
     let (Fact::Known(settings), true) = (&cx.obs.settings, cx.request.operation.takes_over()) else {
         return Vec::new();

@@ -46,7 +46,9 @@ pub(super) fn need(cx: &Context<'_>) -> Vec<Problem> {
                     .evidence([format!("the allocator would count {counted} members")])
                     .cure(match cx.is_gone() {
                         true => gone::replace(cx),
-                        false => "scale out first, or replace instead".to_owned(),
+                        false => {
+                            super::take_over::recommission_first(cx, "scale out first, or replace instead")
+                        }
                     })
                     .remedies(gone::too_few(cx))
                     .retry(Retry::WhenFactChanges("number of live members".to_owned())),
