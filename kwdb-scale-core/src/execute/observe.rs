@@ -210,7 +210,7 @@ pub async fn observe(
         let names: Vec<HostName> = of_interest.joining.union(&of_interest.others).cloned().collect();
         let (mut hosts, reached) = join(
             inspect(lifecycle, &names, &options.awaited),
-            reach(lifecycle, &first, &request.inventory, &of_interest.joining, &options.awaited),
+            reach(lifecycle, &first, request, &of_interest.joining, &options.awaited),
         )
         .await;
         for host in &of_interest.others {

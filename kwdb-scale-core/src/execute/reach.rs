@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::awaited::Awaited;
+use crate::assess::resolve;
 use crate::fact::Fact;
 use crate::observation::{HostMap, Node, Observation, Reach, Service};
 use crate::ports::NodeLifecycle;
-use crate::request::{Inventory, InventoryHost};
+use crate::request::{InventoryHost, Request};
 use crate::topology::{Address, HostName, NodeClass};
 use crate::version::Capabilities;
 
@@ -21,13 +22,17 @@ const DEADLINE: Duration = Duration::from_secs(3);
 pub(super) async fn reach(
     lifecycle: &dyn NodeLifecycle,
     observation: &Observation,
-    inventory: &Inventory,
+    request: &Request,
     joining: &BTreeSet<HostName>,
     awaited: &Awaited,
 ) -> Vec<Reach> {
     // Before V3.0.0 nodes have no brpc address.
     let brpc = Capabilities::of(observation.version().known().copied()).brpc_addr;
-    let members: Vec<&Node> = observation.of_class(NodeClass::Member).collect();
+    let inventory = &request.inventory;
+    // A node that has just died is a member until its liveness expires. No new node has to reach one whose machine is gone.
+    let gone = if request.operation.is_gone() { resolve(observation, request).0.remove } else { Vec::new() };
+    let members: Vec<&Node> =
+        observation.of_class(NodeClass::Member).filter(|node| !gone.contains(&node.id)).collect();
     let map = HostMap::new(observation, inventory);
     let to_members: Vec<(Service, Address)> =
         members.iter().flat_map(|node| addresses_of(node, &map, brpc)).collect();

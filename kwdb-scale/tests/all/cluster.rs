@@ -401,6 +401,16 @@ async fn every_refusal_has_a_cure_and_slips_are_found() {
 }
 
 #[tokio::test]
+async fn a_repair_waits_until_its_node_counts_as_dead() {
+    let world = World::started(3);
+    world.add_host(SimHost::numbered(4));
+    assert!(world.kill("n3"));
+    let repair = Change::replace(["n3"], ["n4"]).gone();
+    let plan = Cluster::simulated(&world).plan_within(repair, Duration::from_secs(120)).await.unwrap();
+    assert_eq!(plan.gone(), [NodeId(3)]);
+}
+
+#[tokio::test]
 async fn hosts_are_looked_at_before_and_after_a_wait_for_health_but_not_during_it() {
     let world = world();
     let job = world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");
