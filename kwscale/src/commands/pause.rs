@@ -10,21 +10,31 @@ use super::apply;
 use super::history::Record;
 use crate::cli::{Global, PauseArgs, RunArgs};
 use crate::failure::{Exit, Failure};
-use crate::open::{journal_dir, open_with};
+use crate::open::{directory_of, journal_dir, open_with};
 use crate::ui::Ui;
 use crate::when::clock;
 
 const POLL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<Exit, Failure> {
-    let journal = args.journal.as_deref();
+    let journal = args.journal.as_deref().map(directory_of);
     let cluster = open_with(global, journal).await?;
     let mut record = Record::read(global, journal, &cluster).await?;
     record.survey.ask(&cluster).await;
-    let Some(past) = record.survey.newest()?.cloned() else {
+    let history = &record.survey.history;
+    let past = match args.journal.as_deref().filter(|path| path.is_file()) {
+        Some(file) => {
+            history.unfinished().into_iter().find(|past| file.file_stem() == Some(past.id().as_ref()))
+        }
+        None => match history.operations().find(|past| past.why() == Some(Why::Running)) {
+            Some(running) => Some(running),
+            None => record.survey.newest()?,
+        },
+    };
+    let Some(past) = past.cloned() else {
         return Err(Failure::usage(format!(
             "there is no operation to pause in {}",
-            record.directory().display()
+            args.journal.as_deref().unwrap_or(record.directory()).display()
         )));
     };
     let plan = &past.ledger().plan;

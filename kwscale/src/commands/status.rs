@@ -53,11 +53,14 @@ pub(crate) async fn status(
     record.survey.see(&observation);
     let status = cluster.status_of(&observation).await;
     let said = if deploy { Some(scripts(&cluster).await) } else { None };
+    let unfinished = record.survey.history.unfinished();
     if ui.json() {
         let mut shown = json!(status);
         if let Some(fields) = shown.as_object_mut() {
             // The program also knows the journal's path, and the commands that continue the operation.
             fields.insert("last".to_owned(), json!(record.last().map(|past| record.entry(past))));
+            let entries = Vec::from_iter(unfinished.iter().map(|past| record.entry(past)));
+            fields.insert("unfinished".to_owned(), json!(entries));
             fields.extend(said.map(|said| ("deploy".to_owned(), json!(said))));
         }
         ui.print_json(&shown)?;
@@ -76,7 +79,8 @@ pub(crate) async fn status(
     }
     let leaving =
         observation.of_class(NodeClass::Leaving).filter(|node| !node.is_drained()).map(|node| node.id);
-    let is_known = |id: &NodeId| record.last().is_some_and(|past| past.ledger().marked.contains(id));
+    let is_known =
+        |id: &NodeId| record.last().iter().chain(&unfinished).any(|past| past.ledger().marked.contains(id));
     let unexplained: Vec<NodeId> = leaving.filter(|id| !is_known(id)).collect();
     let advice =
         |nodes| unwatched::advice(global, journal, nodes, unwatched::way(&record.survey, &status, nodes));
@@ -86,12 +90,10 @@ pub(crate) async fn status(
             advice(&unexplained)
         ));
     }
-    match &status.unwatched {
-        Some(found) => ui.say(unwatched::warning(&found.nodes, found.ranges) + &advice(&found.nodes)),
-        // A journal of an operation that runs reads like one that was cut off.
-        None if holder.is_none() => record.survey.warn_but(ui, record.last()),
-        None => {}
+    if let Some(found) = &status.unwatched {
+        ui.say(unwatched::warning(&found.nodes, found.ranges) + &advice(&found.nodes));
     }
+    record.survey.warn_but(ui, record.last().filter(|_| record.running.is_none() && holder.is_none()));
     for (host, said) in said.iter().flatten() {
         ui.print(format_args!("\n{host} according to its deploy.sh (for information only)\n{said}"));
     }

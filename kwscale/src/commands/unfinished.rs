@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kwdb_scale::{Cluster, Damaged, Error, History, Obstacle, Outlook, Past};
+use kwdb_scale::{Cluster, Damaged, Error, History, Obstacle, Outlook, Past, Why};
 use kwdb_scale_core::execute::{Cancel, End};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_local::FileJournals;
@@ -172,7 +172,7 @@ impl<'a> Survey<'a> {
         )
     }
 
-    /// Each that has not ended, with its journal and how it is gone on with on lines of their own.
+    /// Describes each unfinished operation that is not running, its journal and how to continue it.
     pub(crate) fn texts(&self) -> Vec<String> {
         self.texts_but(None)
     }
@@ -182,7 +182,9 @@ impl<'a> Survey<'a> {
             let ways = self.explain(past);
             format!("{}\n  its journal is {}{ways}", describe(past), self.path(past).display())
         };
-        let is_new = |past: &&&Past| told.is_none_or(|told| told.id() != past.id());
+        let is_new = |past: &&&Past| {
+            past.why() != Some(Why::Running) && told.is_none_or(|told| told.id() != past.id())
+        };
         self.history.unfinished().iter().filter(is_new).map(text).collect()
     }
 

@@ -143,6 +143,7 @@ const SLOW: &[Entry] = &[
     both("pause", pause::nothing_moves_during_a_pause),
     both("signal_repeated", pause::a_repeated_signal_counts_once),
     both("signal_before_until", pause::a_closed_terminal_brings_the_pause_forward),
+    both("pause_of_an_older_operation", pause::an_older_operation_is_listed_and_paused),
     both("take_over", take_over::a_mark_set_by_hand_is_finished_under_the_guard),
     both("take_over_refused", take_over::a_member_that_is_down_comes_first),
     both("exports_are_not_wiped", wipe::exports_are_not_wiped),

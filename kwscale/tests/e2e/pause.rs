@@ -107,3 +107,37 @@ pub(crate) fn a_closed_terminal_brings_the_pause_forward(case: &Case) {
     assert!(!out.stderr.contains("will not happen") && !lab.status().marked(4), "{}", out.stderr);
     assert_eq!(observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"], before);
 }
+
+pub(crate) fn an_older_operation_is_listed_and_paused(case: &Case) {
+    let lab = case.lab(3, 40, &["--ranges", "4"]);
+    let (fail, block) = (lab.inside("fail"), lab.inside("block"));
+    let hook = format!(
+        "test ! -e {} || exit 1; while test -e {}; do sleep 0.1; done",
+        fail.display(),
+        block.display()
+    );
+    (0..2).for_each(|_| drop(lab.lab("add", &[])));
+    lab.rewrite(|text| format!("{text}\n[hooks]\njoined = [\"sh\", \"-c\", \"{hook}\"]\n"));
+    std::fs::write(&fail, "").unwrap();
+    for host in ["n4", "n5"] {
+        lab.kwscale(&["apply", &lab.plan(&["scale-out", host]), "--yes"]).exit(4);
+    }
+    let unfinished = lab.status().0["unfinished"].clone();
+    let journal = |index: usize| unfinished[index]["journal"].as_str().unwrap();
+
+    std::fs::rename(&fail, &block).unwrap();
+    let mut older = lab.start(&["resume", "--yes", "--journal", journal(1)]);
+    case.until("the older operation runs", 60, || {
+        older.goes_on();
+        lab.status().0["running"]["doing"].is_string()
+    });
+    let status = lab.kwscale(&["status"]).exit(0).says(&["scale-out by n4", journal(0)]);
+    assert!(!status.stderr.contains(journal(1)), "{}", status.stderr);
+    let mut pause = lab.start(&["pause"]);
+    case.until("the pause is requested", 60, || {
+        pause.stderr().contains("pausing the scale-out by n4") || !pause.runs()
+    });
+    std::fs::remove_file(&block).unwrap();
+    pause.end(case).exit(0).says(&["pausing the scale-out by n4"]);
+    older.end(case);
+}
