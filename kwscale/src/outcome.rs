@@ -151,6 +151,9 @@ impl Ending<'_> {
         let mut text = match self.end {
             End::Done(_) => format!("done{}: {}, {members}\n", took("in"), self.goal),
             End::Undone(_) => format!("undone{}: {}\n", took("in"), self.goal),
+            End::Stopped(stopped) if stopped.reason == StopReason::Suspended => {
+                format!("paused{}: {}\n{}\n", took("after"), self.goal, stopped.message)
+            }
             End::Stopped(stopped) => {
                 let took = if stopped.reason == StopReason::Refused { String::new() } else { took("after") };
                 format!("stopped{took}: {}\n", stopped.message)

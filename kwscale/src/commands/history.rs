@@ -175,7 +175,7 @@ impl<'a> Record<'a> {
         let entry = self.entry(past);
         let at = clock(past.ended().unwrap_or(past.last_seen()));
         let by = people(past).map(|people| format!("; {people}")).unwrap_or_default();
-        let mut text = format!("{}: {} {at}", entry.goal, words(entry.result));
+        let mut text = format!("{}: {} {at}", entry.goal, words(past));
         match past.why() {
             None => text.push_str(&format!(" after {}{by}", in_words(past.duration()))),
             Some(_) => {
@@ -232,8 +232,14 @@ fn result(past: &Past) -> &'static str {
     }
 }
 
-fn words(result: &'static str) -> &'static str {
-    if result == "cut_off" { "cut off" } else { result }
+/// Returns the state of an operation for people. JSON keeps `stopped` for a paused one.
+fn words(past: &Past) -> &'static str {
+    match (past.why(), &past.ledger().ended) {
+        (Some(Why::Running), _) => "running",
+        (_, None) => "cut off",
+        (_, Some(End::Stopped(stopped))) if stopped.reason == StopReason::Suspended => "paused",
+        _ => result(past),
+    }
 }
 
 pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Result<Exit, Failure> {
@@ -303,7 +309,7 @@ fn list_text(record: &Record<'_>, page: Option<Size>) -> String {
                 // Who knows most of it.
                 last_by(past).unwrap_or("?").to_owned(),
                 entry.goal,
-                words(entry.result).to_owned(),
+                words(past).to_owned(),
             ]
         })
         .collect();

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kwdb_scale::{Cluster, Damaged, Error, History, Obstacle, Outlook, Past, Why};
-use kwdb_scale_core::execute::{Cancel, End};
+use kwdb_scale_core::execute::{Cancel, End, StopReason};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_local::FileJournals;
 
@@ -27,6 +27,7 @@ fn describe(past: &Past) -> String {
     let plan = &ledger.plan;
     let done = ledger.cursor.min(plan.steps.len());
     let stands = match &ledger.ended {
+        Some(End::Stopped(stopped)) if stopped.reason == StopReason::Suspended => stopped.message.clone(),
         Some(End::Stopped(stopped)) => format!("stopped: {}", stopped.message),
         _ if ledger.cancel == Some(Cancel::Undo) => "it was being undone".to_owned(),
         _ if done < plan.steps.len() => format!("current step: {}", plan.describe(done)),

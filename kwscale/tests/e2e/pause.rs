@@ -103,7 +103,8 @@ pub(crate) fn a_closed_terminal_brings_the_pause_forward(case: &Case) {
 
     let running = start_moving(case, &lab, &["resume", "--yes", "--until", "4h"]);
     running.signal(Signal::HUP);
-    let out = running.end(case).exit(4).says(&["paused"]);
+    let out = running.end(case).exit(4).says(&["paused after"]);
+    assert!(!(out.stdout.clone() + &out.stderr).contains("stopped"), "{}", case.transcript());
     assert!(!out.stderr.contains("will not happen") && !lab.status().marked(4), "{}", out.stderr);
     assert_eq!(observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"], before);
 }

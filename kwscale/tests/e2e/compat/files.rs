@@ -149,7 +149,7 @@ pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
     for (lab, expected, says) in [
         ("eec158e/lab", &["cut_off", "done"][..], "cut off"),
         ("4ed72f8/lab/two-unfinished", &["cut_off", "stopped"], "cut off"),
-        ("4ed72f8/lab/paused", &["stopped", "done", "done"], "balancing is off since"),
+        ("4ed72f8/lab/paused", &["stopped", "done", "done"], "scale-in of n5 (node 5): paused"),
     ] {
         let cluster = format!("{to}/compat/{lab}/cluster.toml");
         let history = case.kwscale(&["history", "--cluster", &cluster, "--format", "json"]).exit(0).json();
