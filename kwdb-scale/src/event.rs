@@ -42,7 +42,7 @@ pub struct Snapshot {
     pub of: usize,
     /// The description of the current step.
     pub doing: Option<String>,
-    /// The number of replicas left to move, and their number at the start of the step.
+    /// The number of replicas left to move, and their highest number during the step.
     pub replicas: Option<(u64, u64)>,
     /// The uncompressed bytes left to move, and their number at the start of this run.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -231,7 +231,7 @@ pub enum Progress {
     Replicas {
         /// Replicas left by range descriptors, all leaving nodes together.
         left: u64,
-        /// Replicas there were when the step began.
+        /// The highest number of replicas that were left during the step.
         of: u64,
         /// Moved per minute, over the last minutes.
         per_minute: f64,

@@ -54,7 +54,8 @@ pub(super) const LAST: u64 = 32;
 /// Replicas left over time, and when they are counted next.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct DrainWatch {
-    first: Option<u64>,
+    /// The highest count so far.
+    most: u64,
     /// The fewest replicas left so far, and since when.
     lowest: Option<(u64, Timestamp)>,
     /// What is being copied since then.
@@ -88,7 +89,7 @@ impl DrainWatch {
 
     /// Takes a count in. A count that rose (a move was undone) does not reset the stall clock.
     pub(super) fn counted(&mut self, at: Timestamp, left: u64) {
-        self.first.get_or_insert(left);
+        self.most = self.most.max(left);
         if self.lowest.is_none_or(|(lowest, _)| left < lowest) {
             self.lowest = Some((left, at));
             self.copies = Copies::default();
@@ -139,9 +140,9 @@ impl DrainWatch {
         self.history.back().map_or(u64::MAX, |(_, left)| *left)
     }
 
-    /// Replicas there were at the first count.
+    /// Returns the highest count so far. A count can rise, for example when ranges split.
     pub(super) fn of(&self) -> u64 {
-        self.first.unwrap_or(0)
+        self.most
     }
 
     /// Takes in the ranges that are left to move. A large one takes longer to copy than a stall may last.
@@ -218,6 +219,15 @@ mod tests {
 
     fn t(seconds: i64) -> Timestamp {
         Timestamp::from_second(seconds).unwrap()
+    }
+
+    #[test]
+    fn the_total_is_never_below_what_is_left() {
+        let mut watch = DrainWatch::default();
+        for (second, left, of) in [(0, 308, 308), (2, 372, 372), (4, 100, 372)] {
+            watch.counted(t(second), left);
+            assert_eq!(watch.of(), of);
+        }
     }
 
     #[test]
