@@ -101,6 +101,7 @@ mod history;
 mod hooks;
 mod legacy;
 mod live;
+mod lock;
 mod operation;
 mod outlook;
 mod patience;

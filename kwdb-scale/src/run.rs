@@ -12,7 +12,7 @@ use kwdb_scale_core::execute::{ExecuteError, Operation as CoreOperation, Remains
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Step;
-use kwdb_scale_core::ports::{Journal, LockGuard, PortError, PortErrorKind, SettingsControl};
+use kwdb_scale_core::ports::{Journal, PortError, PortErrorKind, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{ClusterId, HostName, NodeClass, NodeId};
 use kwdb_scale_local::operator;
@@ -24,6 +24,7 @@ use crate::error::{Error, Refusal};
 use crate::event::{Events, Snapshot};
 use crate::history::{self, Damaged, History, Past, Why};
 use crate::live::Reader;
+use crate::lock::HeldLock;
 use crate::operation::{Operation, Run};
 use crate::plan::Start;
 
@@ -47,9 +48,9 @@ impl Cluster {
             sound(&order.plan, None)?;
             return Ok(Operation::nothing(order.plan, Timestamp::now(), self));
         }
-        let mut notes = self.prepare(&order, true).await?;
+        let (lock, mut notes) = self.prepare(&order, true).await?;
         if order.plan.request.operation.is_gone() {
-            notes.extend(self.make_way().await?);
+            notes.extend(self.make_way(lock.clone()).await?);
         }
         let Start { plan, consent, by } = order;
         let began = self.ports().clock.now();
@@ -57,7 +58,7 @@ impl Cluster {
         let older = self.0.journals.list().await.map_err(|e| Error::port("the journals", e))?;
         let id = history::id(&plan, began, &by, &older);
         let journal = self.journal(&id).await?;
-        let ports = self.acting(&plan.gateways, journal).await?;
+        let ports = Ports { lock, ..self.acting(&plan.gateways, journal).await? };
         let (clock, means) = (ports.clock.clone(), ports.control.means());
         let operation = CoreOperation::begin_with_consent(plan, ports, consent.as_deref()).await;
         let mut operation = operation.map_err(|e| self.of_execution(e))?;
@@ -82,8 +83,8 @@ impl Cluster {
         self.prepare(order, false).await.map(drop)
     }
 
-    /// Everything before an operation begins. With `clean`, what older ones left is removed, and told.
-    async fn prepare(&self, order: &Start, clean: bool) -> Result<Vec<String>, Error> {
+    /// Checks that a plan may start, and takes the lock. With `clean`, removes and reports the files that older operations left.
+    async fn prepare(&self, order: &Start, clean: bool) -> Result<(Arc<HeldLock>, Vec<String>), Error> {
         let Start { plan, consent, .. } = order;
         sound(plan, None)?;
         self.must_be(&plan.cluster_id).await?;
@@ -98,7 +99,7 @@ impl Cluster {
         self.0.access.may_certify(certified)?;
         self.check_again(&plan.request, &plan.findings, clean).await?;
         // An operation that runs has a journal like one that was cut off, so the lock is held while they are read.
-        let _held = self.lock("a look at older operations").await?;
+        let lock = self.lock(&CoreOperation::lock_label(plan)).await?;
         let history = self.history_of(&plan.cluster_id).await?;
         if let Some(past) =
             history.newest_unfinished().map_err(damaged)?.filter(|_| !plan.request.operation.is_gone())
@@ -106,7 +107,7 @@ impl Cluster {
             self.nothing_to_restore(past, &*self.ports().settings).await?;
         }
         let left = if clean { self.clean(&history).await } else { Vec::new() };
-        Ok(left.iter().map(ToString::to_string).collect())
+        Ok((lock, left.iter().map(ToString::to_string).collect()))
     }
 
     /// Refuses a plan that was made with other hooks.
@@ -156,8 +157,8 @@ impl Cluster {
         Ok(())
     }
 
-    async fn lock(&self, label: &str) -> Result<Box<dyn LockGuard>, Error> {
-        self.ports().lock.acquire(label).await.map_err(|e| self.busy(e))
+    async fn lock(&self, label: &str) -> Result<Arc<HeldLock>, Error> {
+        self.ports().lock.acquire(label).await.map(HeldLock::new).map_err(|e| self.busy(e))
     }
 
     /// Removes the certificates and private keys that interrupted operations left on reachable hosts. [`start`](Self::start) also does
@@ -372,7 +373,7 @@ impl Cluster {
     /// # Errors
     /// See [`resume`](Self::resume).
     pub async fn resume_by(&self, past: &Past, by: impl Into<String>) -> Result<Operation, Error> {
-        self.take_up_by(past, TakeUp::Resume, by.into()).await
+        self.take_up_by(past, TakeUp::Resume, by.into(), None).await
     }
 
     /// Calls [`Operation::shutdown`] on the operation that this handle or one of its clones runs. Returns at once if there is none.
@@ -392,10 +393,16 @@ impl Cluster {
     }
 
     pub(crate) async fn take_up(&self, past: &Past, how: TakeUp) -> Result<Operation, Error> {
-        self.take_up_by(past, how, operator()).await
+        self.take_up_by(past, how, operator(), None).await
     }
 
-    async fn take_up_by(&self, past: &Past, how: TakeUp, by: String) -> Result<Operation, Error> {
+    pub(crate) async fn take_up_by(
+        &self,
+        past: &Past,
+        how: TakeUp,
+        by: String,
+        lock: Option<Arc<HeldLock>>,
+    ) -> Result<Operation, Error> {
         let ledger = past.ledger();
         self.must_be(&ledger.plan.cluster_id).await?;
         if let (Some(Why::Suspended), TakeUp::Resume | TakeUp::IgnoreStreams, Some(request)) =
@@ -404,7 +411,10 @@ impl Cluster {
             self.check_again(&request, &[], true).await?;
         }
         let journal = self.journal(past.id()).await?;
-        let ports = self.acting(&ledger.gateways, journal).await?;
+        let mut ports = self.acting(&ledger.gateways, journal).await?;
+        if let Some(lock) = lock {
+            ports.lock = lock;
+        }
         let (clock, means) = (ports.clock.clone(), ports.control.means());
         let seen = Some(past.last_seen()).filter(|seen| *seen > past.last_record());
         let operation = CoreOperation::resume_by(ports, history::name(&by), seen).await;

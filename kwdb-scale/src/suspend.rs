@@ -5,6 +5,7 @@
 use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -17,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
+use crate::lock::HeldLock;
 use crate::operation::Operation;
 use crate::run::TakeUp;
 
@@ -98,9 +100,9 @@ impl Cluster {
     }
 
     /// Undoes the operation that hinders a repair, and returns a note about it. A failure does not stop the repair.
-    pub(crate) async fn make_way(&self) -> Result<Option<String>, Error> {
+    pub(crate) async fn make_way(&self, lock: Arc<HeldLock>) -> Result<Option<String>, Error> {
         let Some(past) = self.gives_way_to_repair(&self.observe().await?).await else { return Ok(None) };
-        let undo = self.take_up(&past, TakeUp::GiveWay).await?;
+        let undo = self.take_up_by(&past, TakeUp::GiveWay, kwdb_scale_local::operator(), Some(lock)).await?;
         let result = match timeout(GIVING_WAY, undo.wait()).await {
             Ok(result) => result,
             // The second request stops at once.

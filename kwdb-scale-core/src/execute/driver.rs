@@ -243,6 +243,12 @@ impl Operation {
         }
     }
 
+    /// Returns the label with which the operation of a plan takes the lock. It contains the id of the plan.
+    #[doc(hidden)]
+    pub fn lock_label(plan: &Plan) -> String {
+        format!("{} plan {} cluster {}", plan.kind(), plan.id, plan.cluster_id)
+    }
+
     /// Sets what runs the hooks of the plan. Without it, every hook fails.
     pub fn set_hooks(&mut self, runner: Arc<dyn HookRunner>) {
         self.runner = Some(runner);
@@ -534,6 +540,5 @@ fn for_good(end: &End) -> String {
 }
 
 async fn take_lock(ports: &Ports, plan: &Plan) -> Result<Box<dyn LockGuard>, ExecuteError> {
-    let label = format!("{} plan {} cluster {}", plan.kind(), plan.id, plan.cluster_id);
-    ports.lock.acquire(&label).await.map_err(ExecuteError::Lock)
+    ports.lock.acquire(&Operation::lock_label(plan)).await.map_err(ExecuteError::Lock)
 }

@@ -9,6 +9,7 @@ mod hooks;
 mod jobs;
 mod joins;
 mod large;
+mod lock;
 mod service;
 mod streams;
 mod suspend;
