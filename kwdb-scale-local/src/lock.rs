@@ -110,7 +110,7 @@ impl Drop for FileGuard {
 
 fn take(path: PathBuf, label: &str) -> Result<FileGuard, PortError> {
     if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-        make_directory(dir)?;
+        make_directory(dir).map_err(not_held)?;
     }
     let mut file = OpenOptions::new()
         .read(true)
@@ -140,7 +140,17 @@ fn take(path: PathBuf, label: &str) -> Result<FileGuard, PortError> {
 }
 
 fn unusable(path: &Path, error: io::Error) -> PortError {
-    file_error(format!("the lock file '{}' cannot be used", path.display()), error)
+    not_held(file_error(format!("the lock file '{}' cannot be used", path.display()), error))
+}
+
+/// Keeps a missing permission apart from a lock that is held, which is what `Denied` means for a lock.
+fn not_held(error: PortError) -> PortError {
+    match error.kind() {
+        PortErrorKind::Denied => {
+            PortError::new(PortErrorKind::Authentication, error.to_string()).with_source(error)
+        }
+        _ => error,
+    }
 }
 
 /// Another operation holds the lock. Its note names it.

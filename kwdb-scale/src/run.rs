@@ -158,7 +158,7 @@ impl Cluster {
     }
 
     async fn lock(&self, label: &str) -> Result<Arc<HeldLock>, Error> {
-        self.ports().lock.acquire(label).await.map(HeldLock::new).map_err(|e| self.busy(e))
+        self.ports().lock.acquire(label).await.map(HeldLock::new).map_err(|e| self.lock_error(e))
     }
 
     /// Removes the certificates and private keys that interrupted operations left on reachable hosts. [`start`](Self::start) also does
@@ -215,7 +215,7 @@ impl Cluster {
         let ports = self.ports();
         // The way back is not barred by a full disk: an operation that runs stops when it sees it.
         let _held = match ports.lock.acquire("recommission").await {
-            Err(e) if e.kind() == PortErrorKind::Denied => return Err(self.busy(e)),
+            Err(e) if e.kind() == PortErrorKind::Denied => return Err(self.lock_error(e)),
             held => held.inspect_err(|e| tracing::warn!(error = %e.chain(), "cannot take the lock")).ok(),
         };
         let (inventory, policy) = (self.inventory(), self.policy());
@@ -543,10 +543,13 @@ impl Cluster {
         Error::port(format!("the event log in the journal directory {directory} cannot be read"), error)
     }
 
-    /// The lock is held: by whom, and for what.
-    fn busy(&self, error: PortError) -> Error {
+    /// Converts an error of the lock. Only a lock that is held makes the cluster busy.
+    fn lock_error(&self, error: PortError) -> Error {
         match self.running() {
-            Ok(Some(running)) if error.kind() == PortErrorKind::Denied => {
+            _ if error.kind() != PortErrorKind::Denied => {
+                Error::port("cannot take the operation lock", error)
+            }
+            Ok(Some(running)) => {
                 let by = running.by.as_deref().unwrap_or("somebody");
                 let since = running.since.strftime("%Y-%m-%d %H:%M:%SZ");
                 let why = format!(
@@ -561,7 +564,7 @@ impl Cluster {
 
     fn of_execution(&self, error: ExecuteError) -> Error {
         match error {
-            ExecuteError::Lock(error) => self.busy(error),
+            ExecuteError::Lock(error) => self.lock_error(error),
             ExecuteError::Journal(error) => Error::port("the journal failed", error),
             ExecuteError::Unsound { plan, violations } => Error::Unsound { plan, violations },
             ExecuteError::Ended(_) => Error::Ended(error.to_string()),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kwdb_scale::core::ports::{LockGuard, OperationLock, PortError, PortErrorKind, Ports};
 use kwdb_scale::sim::{MemLock, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, async_trait};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, async_trait};
 
 use crate::large::PATIENCE;
 
@@ -33,4 +33,23 @@ async fn start_takes_the_lock_once() {
     let cluster = with(Arc::new(SlowRelease::default())).await;
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
+
+#[derive(Debug)]
+struct WrongPassword;
+
+#[async_trait]
+impl OperationLock for WrongPassword {
+    async fn acquire(&self, _label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        Err(PortError::new(PortErrorKind::Authentication, "wrong password"))
+    }
+}
+
+#[tokio::test]
+async fn a_lock_that_fails_is_not_reported_as_busy() {
+    let cluster = with(Arc::new(WrongPassword)).await;
+    let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+    let error = cluster.start(plan).await.unwrap_err();
+    assert!(matches!(&error, Error::Port { error, .. } if error.kind() == PortErrorKind::Authentication));
+    assert_eq!(error.cures(), []);
 }
