@@ -23,7 +23,8 @@ const LONGEST_NAME: usize = 64;
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Why {
-    /// Its process [shut down](crate::Operation::shutdown), exited or was killed. Resume it.
+    /// Its process [shut down](crate::Operation::shutdown), exited or was killed. Resume it. If it was being undone or suspended,
+    /// resuming completes that.
     Interrupted,
     /// A person asked it to stop, and decides when it continues.
     Paused,
@@ -40,7 +41,9 @@ impl Why {
     pub(crate) fn of(ledger: &Ledger) -> Option<Self> {
         match &ledger.ended {
             None | Some(End::Stopped(_))
-                if ledger.suspended.is_some() && ledger.cancel != Some(Cancel::Undo) =>
+                if ledger.suspended.is_some()
+                    && !ledger.is_suspending()
+                    && ledger.cancel != Some(Cancel::Undo) =>
             {
                 Some(Self::Suspended)
             }
@@ -145,7 +148,7 @@ impl Past {
         let resumed = records.iter().filter(|r| r.record.resumes()).map(|r| Resumption {
             at: r.at,
             by: match &r.record {
-                Record::ResumedBy { by, .. } => Some(by.clone()),
+                Record::ResumedBy { by, .. } | Record::ResumedTo { by, .. } => Some(by.clone()),
                 _ => None,
             },
         });
@@ -269,7 +272,7 @@ fn times(ledger: &Ledger, records: &[JournalRecord]) -> (SignedDuration, Vec<Pas
     let mut last: Option<Timestamp> = None;
     for JournalRecord { at, record, .. } in records {
         let until = match record {
-            Record::ResumedBy { seen, .. } => *seen,
+            Record::ResumedBy { seen, .. } | Record::ResumedTo { seen, .. } => *seen,
             Record::Resumed => None,
             _ => Some(*at),
         };

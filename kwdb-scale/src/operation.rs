@@ -243,18 +243,14 @@ pub(crate) struct Run {
     pub(crate) by: String,
     /// These are told first.
     pub(crate) notes: Vec<String>,
-    pub(crate) undo: bool,
 }
 
 impl Operation {
     /// Runs it as a task. Other processes can follow it by a file beside the journals.
     pub(crate) fn run(run: Run, cluster: &Cluster) -> Self {
-        let Run { id, operation, clock, means, began, progressed, by, notes, undo } = run;
+        let Run { id, operation, clock, means, began, progressed, by, notes } = run;
         let ledger = Arc::new(operation.ledger().clone());
-        let is_undo = undo || ledger.cancel == Some(Cancel::Undo);
-        if undo {
-            operation.canceller().cancel(Cancel::Undo);
-        }
+        let is_undo = ledger.cancel == Some(Cancel::Undo);
         let snapshot = Snapshot {
             step: ledger.cursor,
             by: Some(by),
@@ -416,13 +412,16 @@ impl Operation {
     /// ranges, and moves them for constraints or full disks. Before that it waits for ranges that are dropping replicas, and lets a node
     /// finish whose drain or stop has begun.
     ///
+    /// The request is not durable: it is lost if the process ends during the current action. [`Cluster::suspend_running`] waits until the
+    /// journal has it.
+    ///
     /// # Errors
     /// Returns [`Error::Port`] if the operation is being undone, or removes dead nodes: a repair never waits.
     pub fn suspend(&self) -> Result<(), Error> {
         self.suspend_at(Timestamp::MIN)
     }
 
-    /// Like [`suspend`](Self::suspend), at a later time. The request ends with this process.
+    /// Like [`suspend`](Self::suspend), at a later time. The request is not durable: until it is due, it ends with this process.
     ///
     /// # Errors
     /// See [`suspend`](Self::suspend).

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
-use kwdb_scale_core::execute::{ExecuteError, Operation as CoreOperation, Remains, clean_certificates};
+use kwdb_scale_core::execute::{
+    ExecuteError, Operation as CoreOperation, Purpose, Remains, clean_certificates,
+};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Step;
@@ -65,7 +67,7 @@ impl Cluster {
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
         }
-        let run = Run { id, operation, clock, means, began, progressed: began, by, notes, undo: false };
+        let run = Run { id, operation, clock, means, began, progressed: began, by, notes };
         Ok(self.run(run))
     }
 
@@ -417,33 +419,25 @@ impl Cluster {
         }
         let (clock, means) = (ports.clock.clone(), ports.control.means());
         let seen = Some(past.last_seen()).filter(|seen| *seen > past.last_record());
-        let operation = CoreOperation::resume_by(ports, history::name(&by), seen).await;
+        let operation = match how {
+            TakeUp::To(purpose) => CoreOperation::resume_to(purpose, ports, history::name(&by), seen).await,
+            TakeUp::Resume | TakeUp::IgnoreStreams => {
+                CoreOperation::resume_by(ports, history::name(&by), seen).await
+            }
+        };
         let mut operation = operation.map_err(|e| self.of_execution(e))?;
         if let Some(hooks) = self.0.extras.hooks.clone() {
-            operation.set_hooks(Arc::new(if how == TakeUp::GiveWay {
+            operation.set_hooks(Arc::new(if how == TakeUp::To(Purpose::GiveWay) {
                 hooks.within(HOOKS_BEFORE_A_REPAIR)
             } else {
                 hooks
             }));
         }
-        match how {
-            TakeUp::IgnoreStreams => operation.ignore_streams(),
-            TakeUp::Suspend => operation.canceller().suspend_at(Timestamp::MIN),
-            TakeUp::GiveWay => operation.give_way(),
-            TakeUp::Resume | TakeUp::Undo => {}
+        if how == TakeUp::IgnoreStreams {
+            operation.ignore_streams();
         }
         let (id, began, notes) = (past.id().to_owned(), past.began(), Vec::new());
-        let run = Run {
-            id,
-            operation,
-            clock,
-            means,
-            began,
-            progressed: past.last_progress(),
-            by,
-            notes,
-            undo: how == TakeUp::Undo,
-        };
+        let run = Run { id, operation, clock, means, began, progressed: past.last_progress(), by, notes };
         Ok(self.run(run))
     }
 
@@ -577,6 +571,8 @@ impl Cluster {
 
     /// Undoes an operation as a task. [`Operation::wait`] reports what was restored.
     ///
+    /// The journal records the request before this returns. After a crash, resuming the operation continues the undo.
+    ///
     /// # Errors
     /// Returns [`Error::Busy`] while an operation runs, and [`Error::Port`] if the undo would revert changes of a newer operation.
     pub async fn undo(&self, past: &Past) -> Result<Operation, Error> {
@@ -596,7 +592,7 @@ impl Cluster {
                 changed.join(", ")
             )));
         }
-        self.take_up(past, TakeUp::Undo).await
+        self.take_up(past, TakeUp::To(Purpose::Undo)).await
     }
 }
 
@@ -691,9 +687,7 @@ impl Unfinished {
 pub(crate) enum TakeUp {
     Resume,
     IgnoreStreams,
-    Undo,
-    Suspend,
-    GiveWay,
+    To(Purpose),
 }
 
 fn damaged(journal: &Damaged) -> Error {

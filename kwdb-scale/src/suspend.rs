@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale_core::execute::{Cancel, Canceller, Ledger};
+use kwdb_scale_core::execute::{Cancel, Canceller, Ledger, Purpose};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tokio::task::spawn_blocking;
@@ -61,23 +61,45 @@ pub(crate) async fn listen(directory: Option<&Path>, canceller: &Canceller) -> I
 impl Cluster {
     /// [Suspends](Operation::suspend) an operation that was stopped or interrupted, as a task.
     ///
+    /// The journal records the request before this returns. After a crash, resuming the operation completes the suspension.
+    ///
     /// # Errors
     /// Returns [`Error::Port`] if it removes dead nodes or is being undone. See also [`resume`](Self::resume).
     pub async fn suspend(&self, past: &Past) -> Result<Operation, Error> {
         may_suspend(past.ledger())?;
-        self.take_up(past, TakeUp::Suspend).await
+        self.take_up(past, TakeUp::To(Purpose::Suspend)).await
     }
 
     /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever process of this machine it runs.
-    /// Returns when it has received the request or has ended.
+    /// Returns when its journal has the request, which is after its current action, or when it has ended.
     ///
     /// # Errors
-    /// Returns [`Error::Port`] if it removes dead nodes, is being undone, or does not react.
+    /// Returns [`Error::Port`] if it removes dead nodes, is being undone, does not react, or is interrupted before it records the request.
     pub async fn suspend_running(&self, past: &Past) -> Result<(), Error> {
         may_suspend(past.ledger())?;
-        if let Some(operation) = self.0.last.running() {
-            return operation.suspend();
+        match self.0.last.running() {
+            Some(operation) => operation.suspend()?,
+            None => self.ask_other_process().await?,
         }
+        // Each action of the operation has a deadline.
+        loop {
+            let is_running = self.0.last.running().is_some() || matches!(self.running(), Ok(Some(_)));
+            let now =
+                Past::read(&*self.0.journals, past.id()).await.map_err(|e| Error::port("the journals", e))?;
+            let has_ended = |now: &Past| now.ledger().ended.is_some() && now.why() != Some(Why::Interrupted);
+            if now.is_some_and(|now| now.ledger().is_suspending() || has_ended(&now)) {
+                return Ok(());
+            }
+            if !is_running {
+                return Err(refuse(
+                    "it was interrupted, or runs on another machine; pause it again where it last ran",
+                ));
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    async fn ask_other_process(&self) -> Result<(), Error> {
         let directory =
             self.journal_directory().ok_or_else(|| refuse("another handle runs it; suspend it there"))?;
         let file = directory.join(FILE_NAME);
@@ -102,7 +124,9 @@ impl Cluster {
     /// Undoes the operation that hinders a repair, and returns a note about it. A failure does not stop the repair.
     pub(crate) async fn make_way(&self, lock: Arc<HeldLock>) -> Result<Option<String>, Error> {
         let Some(past) = self.gives_way_to_repair(&self.observe().await?).await else { return Ok(None) };
-        let undo = self.take_up_by(&past, TakeUp::GiveWay, kwdb_scale_local::operator(), Some(lock)).await?;
+        let undo = self
+            .take_up_by(&past, TakeUp::To(Purpose::GiveWay), kwdb_scale_local::operator(), Some(lock))
+            .await?;
         let result = match timeout(GIVING_WAY, undo.wait()).await {
             Ok(result) => result,
             // The second request stops at once.

@@ -21,7 +21,10 @@ struct CancelCell {
 
 /// Gives up an operation from anywhere. An act under way is finished first.
 ///
-/// So are ranges that give up replicas because a node is marked: while they do, a member that goes down would cost live
+/// A request is lost if the process ends before the operation has journalled it. See [`Operation::resume_to`](super::Operation::resume_to)
+/// for a durable one.
+///
+/// A stop also waits for ranges that give up replicas because a node is marked: while they do, a member that goes down would cost live
 /// replicas, which the operation prevents. That takes seconds, or minutes where servers cannot be asked to look at ranges
 /// ([`Ports::queue`](super::Ports::queue)). A second [`Cancel::Leave`] stops at once.
 #[derive(Clone, Default)]

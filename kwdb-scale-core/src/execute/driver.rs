@@ -23,7 +23,7 @@ use super::perform::{perform_act, perform_look};
 use super::requests::Running;
 use super::state::{Stage, State};
 use super::steps::guard;
-use crate::journal::{Act, ActResult, Cancel, End, Ledger, OutOfOrder, Record, StopReason, Stopped};
+use crate::journal::{Act, ActResult, Cancel, End, Ledger, OutOfOrder, Purpose, Record, StopReason, Stopped};
 use crate::plan::{Plan, Step, Violation, check};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
 use crate::time::later;
@@ -204,6 +204,19 @@ impl Operation {
         seen: Option<Timestamp>,
     ) -> Result<Self, ExecuteError> {
         Self::take_up(ports, Record::ResumedBy { by: by.into(), seen }).await
+    }
+
+    /// Like [`resume_by`](Self::resume_by), but only to undo or suspend the operation. The journal records that before this returns.
+    ///
+    /// # Errors
+    /// As [`resume`](Self::resume).
+    pub async fn resume_to(
+        purpose: Purpose,
+        ports: Ports,
+        by: impl Into<String>,
+        seen: Option<Timestamp>,
+    ) -> Result<Self, ExecuteError> {
+        Self::take_up(ports, Record::ResumedTo { purpose, by: by.into(), seen }).await
     }
 
     async fn take_up(ports: Ports, record: Record) -> Result<Self, ExecuteError> {

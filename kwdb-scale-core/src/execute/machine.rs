@@ -40,6 +40,7 @@ pub(super) fn step_on(next: &mut State, at: Timestamp, event: Event) -> Vec<Effe
     if next.ledger.ended.is_some() {
         return effects;
     }
+    accept_suspension(next, at, &mut effects);
     match event {
         Event::Start => {
             let stage = next.stage;
@@ -64,6 +65,16 @@ pub(super) fn step_on(next: &mut State, at: Timestamp, event: Event) -> Vec<Effe
         Event::Cancel(how) => cancel(next, at, how, &mut effects),
     }
     effects
+}
+
+/// Journals a suspension as soon as it is due, because the safe point for it may be minutes away.
+fn accept_suspension(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
+    if state.ledger.is_suspending() {
+        state.run.suspend_at.get_or_insert(at);
+    } else if state.stage != Stage::Undo && state.run.suspend_at.is_some_and(|due| due <= at) {
+        state.run.suspend_at = Some(at);
+        state.record(Record::SuspensionDue, effects);
+    }
 }
 
 /// A gateway through which an act failed for want of an answer is left alone for a while.
@@ -223,7 +234,7 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
     if state.run.leaves_soon && may_leave(state, &verdict) {
         return cancel(state, at, Cancel::Leave, effects);
     }
-    if state.run.suspend_at.is_some_and(|due| due <= at) {
+    if state.ledger.is_suspending() {
         if steps::suspend::is_possible(state, &verdict) {
             state.run.requests.withdraw();
             state.record(Record::Suspending { since: at }, effects);

@@ -29,7 +29,7 @@ mod watch;
 mod work;
 
 pub use crate::journal::{
-    self, Act, ActResult, Cancel, Certification, End, JournalRecord, Ledger, OutOfOrder, Record,
+    self, Act, ActResult, Cancel, Certification, End, JournalRecord, Ledger, OutOfOrder, Purpose, Record,
     SavedSetting, StopReason, Stopped, StreamGap,
 };
 pub use crate::ports::Ports;

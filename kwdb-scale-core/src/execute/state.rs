@@ -123,6 +123,7 @@ impl State {
     pub fn resume(ledger: Ledger) -> Self {
         let stage = match (ledger.cancel, ledger.admitted) {
             (Some(Cancel::Undo), _) => Stage::Undo,
+            _ if ledger.suspended.is_some() && ledger.is_suspending() => Stage::Suspend,
             _ if ledger.suspended.is_some() => Stage::Continue,
             (_, true) => Stage::Step,
             (_, false) => Stage::Preflight,

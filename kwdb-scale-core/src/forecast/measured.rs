@@ -86,7 +86,7 @@ impl Former {
                     since = Some(*at);
                 }
                 // While it was interrupted the servers went on, and nobody looked.
-                Record::Resumed | Record::ResumedBy { .. } => since = None,
+                record if record.resumes() => since = None,
                 _ => {}
             }
         }

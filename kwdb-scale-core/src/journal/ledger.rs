@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::StreamGap;
-use super::record::{Act, ActResult, Cancel, Certification, End, Record};
+use super::record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, StopReason, Stopped};
 use crate::hook::Hook;
 use crate::installation::InstallAction;
 use crate::plan::{Plan, Step};
@@ -87,6 +87,8 @@ pub struct Ledger {
     pub stream_gaps: Vec<StreamGap>,
     /// The time since which the operation is suspended, or was when its undo began.
     pub suspended: Option<Timestamp>,
+    /// A suspension is due, and is not complete yet.
+    suspension_due: bool,
     /// The settings that the suspension may have changed.
     pub(crate) switched_off: BTreeSet<String>,
     /// The operation is undone for the sake of a repair.
@@ -136,6 +138,7 @@ impl Ledger {
             stream_gaps: Vec::new(),
             installed: BTreeMap::new(),
             suspended: None,
+            suspension_due: false,
             switched_off: BTreeSet::new(),
             gives_way: false,
             hooks: Vec::new(),
@@ -176,7 +179,7 @@ impl Ledger {
                     self.plan.change.remove.iter().copied().filter(|node| self.plan.adopts(*node)).collect();
                 self.marked.extend(&self.adopted);
             }
-            Record::Resumed | Record::ResumedBy { .. } => {
+            Record::Resumed | Record::ResumedBy { .. } | Record::ResumedTo { .. } => {
                 self.ended = None;
                 // An undo that was begun is finished: going forward from half of it would fight with itself.
                 if self.cancel == Some(Cancel::Leave) {
@@ -185,7 +188,15 @@ impl Ledger {
                 // What came of acts is found out by looking; a failure of an earlier run is no verdict on this one.
                 self.last = None;
                 self.pending = None;
+                if let Record::ResumedTo { purpose, .. } = record {
+                    self.apply(&match purpose {
+                        Purpose::Undo => Record::CancelAsked { how: Cancel::Undo },
+                        Purpose::Suspend => Record::SuspensionDue,
+                        Purpose::GiveWay => Record::GaveWay,
+                    })?;
+                }
             }
+            Record::SuspensionDue => self.suspension_due = true,
             Record::Intent { step, act } => {
                 self.at(*step)?;
                 if !self.admitted {
@@ -274,9 +285,23 @@ impl Ledger {
                     run.ok_or_else(|| OutOfOrder(format!("the {hook} hook ends without having started")))?;
                 run.result = Some(error.clone().map_or(Ok(()), Err));
             }
-            Record::Ended { end } => self.ended = Some(end.clone()),
+            Record::Ended { end } => {
+                // After these two stops, only a person resumes the operation.
+                if let End::Stopped(Stopped {
+                    reason: StopReason::Suspended | StopReason::Cancelled, ..
+                }) = end
+                {
+                    self.suspension_due = false;
+                }
+                self.ended = Some(end.clone());
+            }
         }
         Ok(())
+    }
+
+    /// Returns `true` if a suspension was accepted and is not complete. Resuming the operation completes the suspension.
+    pub fn is_suspending(&self) -> bool {
+        self.suspension_due && self.cancel != Some(Cancel::Undo)
     }
 
     /// Returns `true` if the last attempt to mark this node failed. It may be marked anyway.

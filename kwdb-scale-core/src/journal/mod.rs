@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use ledger::HookRun;
 pub use ledger::{Ledger, OutOfOrder, SavedSetting};
-pub use record::{Act, ActResult, Cancel, Certification, End, Record, StopReason, Stopped};
+pub use record::{Act, ActResult, Cancel, Certification, End, Purpose, Record, StopReason, Stopped};
 pub use stream_gap::StreamGap;
 
 use crate::canonical;

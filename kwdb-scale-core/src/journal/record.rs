@@ -173,6 +173,19 @@ pub enum Cancel {
     Undo,
 }
 
+/// The reason for resuming an operation that is not to continue.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Purpose {
+    /// Undo it, like [`Cancel::Undo`].
+    Undo,
+    /// Suspend it, without running a hook, a drain or a stop.
+    Suspend,
+    /// Undo it so that dead nodes can be removed. Marked nodes that are down stay marked.
+    GiveWay,
+}
+
 /// Why an operation stopped before its end.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -364,11 +377,23 @@ pub enum Record {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         error: Option<String>,
     },
+    /// The operation is resumed only to be undone or suspended. This is one record, so that a crash cannot leave a plain resume.
+    ResumedTo {
+        /// What the caller asked for.
+        purpose: Purpose,
+        /// As in [`ResumedBy`](Self::ResumedBy).
+        by: String,
+        /// As in [`ResumedBy`](Self::ResumedBy).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seen: Option<Timestamp>,
+    },
+    /// The operation is suspended at the next safe point, also if it is interrupted before that.
+    SuspensionDue,
 }
 
 impl Record {
     /// Whether the operation is taken up again here.
     pub fn resumes(&self) -> bool {
-        matches!(self, Self::Resumed | Self::ResumedBy { .. })
+        matches!(self, Self::Resumed | Self::ResumedBy { .. } | Self::ResumedTo { .. })
     }
 }

@@ -420,6 +420,12 @@ fn records() -> Vec<Record> {
     records.extend([
         Record::Admitted,
         Record::Resumed,
+        Record::ResumedTo {
+            purpose: kwdb_scale_core::execute::Purpose::GiveWay,
+            by: "ops".into(),
+            seen: None,
+        },
+        Record::SuspensionDue,
         serde_json::from_value(
             json!({"streams": {"gaps": [{"name": "s", "is_enabled": false, "since": now()}]}}),
         )

@@ -202,3 +202,35 @@ async fn a_crash_at_any_record_of_a_suspension_or_its_end_loses_nothing() {
     }
     assert!(crashes[0] >= 28 && crashes[0] < 36 && crashes[1] == 36, "{crashes:?}");
 }
+
+#[tokio::test]
+async fn an_accepted_undo_or_pause_survives_a_crash() {
+    let scene = World::started(4);
+    for is_undo in [true, false] {
+        let world = scene.fork();
+        let cluster = Cluster::simulated(&world);
+        let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+        let operation = cluster.start(plan).await.unwrap();
+        until(&operation, |now| now.replicas.is_some()).await;
+        operation.stop().await.unwrap_err();
+        let past = newest(&cluster).await;
+        if is_undo { cluster.undo(&past).await } else { cluster.suspend(&past).await }.unwrap();
+        cluster.simulate_crash().await;
+        let past = newest(&cluster).await;
+        assert_eq!(past.why(), Some(Why::Interrupted));
+        let _ = cluster.resume(&past).await.unwrap().wait().await;
+        assert_eq!(newest(&cluster).await.why(), (!is_undo).then_some(Why::Suspended));
+        assert!(world.cluster().listening(&SimHost::numbered(4).address));
+    }
+}
+
+#[tokio::test]
+async fn suspend_running_returns_when_the_journal_has_the_request() {
+    let cluster = Cluster::simulated(&six());
+    let operation = cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
+    until(&operation, |now| now.replicas.is_some()).await;
+    cluster.suspend_running(&newest(&cluster).await).await.unwrap();
+    cluster.simulate_crash().await;
+    let past = newest(&cluster).await;
+    assert!(past.ledger().is_suspending() || past.why() == Some(Why::Suspended), "{past}");
+}
