@@ -59,7 +59,7 @@ pub(crate) async fn listen(directory: Option<&Path>, canceller: &Canceller) -> I
 }
 
 impl Cluster {
-    /// [Suspends](Operation::suspend) an operation that was stopped or interrupted, as a task.
+    /// [Suspends](Operation::suspend) an operation that was stopped or interrupted, as a task. This runs no hook, drain or stop.
     ///
     /// The journal records the request before this returns. After a crash, resuming the operation completes the suspension.
     ///

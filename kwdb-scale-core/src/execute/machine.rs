@@ -143,6 +143,7 @@ fn start_hook(state: &mut State, at: Timestamp, hook: Hook, node: NodeId, effect
     state.record(Record::HookStarted { hook, node }, effects);
     state.pacing.hooks.insert((hook, node));
     state.run.hooks.push((hook, node));
+    state.run.finishing.extend((hook == Hook::Leaving).then_some(node));
     look(state, at, effects);
 }
 
@@ -235,7 +236,11 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
         return cancel(state, at, Cancel::Leave, effects);
     }
     if state.ledger.is_suspending() {
-        if steps::suspend::is_possible(state, &verdict) {
+        if steps::suspend::is_possible(state, &verdict, at) {
+            if let Verdict::Stop(stopped) = verdict {
+                effects
+                    .push(Effect::Notify(Progress::Note { text: format!("warning: {}", stopped.message) }));
+            }
             state.run.requests.withdraw();
             state.record(Record::Suspending { since: at }, effects);
             state.enter(Stage::Suspend, at);
@@ -450,7 +455,10 @@ fn order(state: &mut State, at: Timestamp, act: Act, effects: &mut Vec<Effect>) 
     let deadline = limits::act_deadline(state, &act);
     let (mut certify, mut target) = (None, None);
     match &act {
-        Act::Drain { node } | Act::Stop { node } => target = state.stop_target(*node, at),
+        Act::Drain { node } | Act::Stop { node } => {
+            state.run.finishing.insert(*node);
+            target = state.stop_target(*node, at);
+        }
         Act::Certify { job } | Act::RestoreCertificates { job } | Act::CleanCertificates { job } => {
             certify = Some(steps::certify::job(state, at, job));
         }

@@ -78,6 +78,8 @@ pub(super) struct Run {
     pub awaits_hook: bool,
     /// The operation is suspended as soon as possible from this time on.
     pub suspend_at: Option<Timestamp>,
+    /// The nodes whose `leaving` hook, drain or stop began in this run. A suspension lets only these finish.
+    pub finishing: BTreeSet<NodeId>,
     /// The longest time that the scans of one poll took.
     pub longest_scan: SignedDuration,
     pub requests: Requests,

@@ -251,6 +251,17 @@ async fn a_pause_lets_a_node_finish_whose_hook_has_begun() {
 }
 
 #[tokio::test]
+async fn a_pause_of_a_stopped_operation_runs_no_hook_and_stops_no_node() {
+    let world = World::started(5);
+    let (cluster, recorder) = with(Recorder::new(&world, &[(Hook::Leaving, Fault::Fails)])).await;
+    start(&cluster, Change::remove(["n4", "n5"])).await.wait().await.unwrap_err();
+    recorder.faults.lock().unwrap().clear();
+    let paused = cluster.suspend(&newest(&cluster).await).await.unwrap().wait().await.unwrap_err();
+    assert_eq!((paused.reason(), recorder.calls()), (Some(StopReason::Suspended), String::new()));
+    assert!(runs(&world, 4) && runs(&world, 5));
+}
+
+#[tokio::test]
 async fn a_repair_does_not_wait_for_hooks() {
     let world = world();
     let (cluster, recorder) =

@@ -234,3 +234,23 @@ async fn suspend_running_returns_when_the_journal_has_the_request() {
     let past = newest(&cluster).await;
     assert!(past.ledger().is_suspending() || past.why() == Some(Why::Suspended), "{past}");
 }
+
+#[tokio::test]
+async fn a_pause_lets_the_proof_of_emptiness_finish() {
+    let start = async || {
+        let cluster = Cluster::simulated(&World::started(4));
+        let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+        (cluster.start(plan).await.unwrap(), cluster)
+    };
+    // A first run shows when the proof ends. It takes 10 s.
+    let (operation, cluster) = start().await;
+    operation.wait().await.unwrap();
+    let past = newest(&cluster).await;
+    let during_proof =
+        past.steps()[1].ended.unwrap().duration_since(past.began()) - jiff::SignedDuration::from_secs(4);
+
+    let (operation, cluster) = start().await;
+    operation.suspend_at(operation.snapshot().began + during_proof).unwrap();
+    assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+    assert!(cluster.observe().await.unwrap().nodes[&NodeId(4)].is_drained());
+}

@@ -93,17 +93,6 @@ pub(super) fn judge_undo(ctx: &Ctx<'_>) -> Option<Verdict> {
     Some(Verdict::StartHook(hook, node))
 }
 
-/// Returns `true` if `leaving` has been started for a node whose steps are not all done.
-pub(super) fn is_seeing_off(ledger: &Ledger) -> bool {
-    let has_begun = |node: &NodeId| ledger.hook(Hook::Leaving, *node).is_some();
-    ledger.plan.steps.iter().skip(ledger.cursor).any(|step| match step {
-        Step::Drain { node } | Step::Stop { node } | Step::Hook { node: NodeRef::Id(node), .. } => {
-            has_begun(node)
-        }
-        _ => false,
-    })
-}
-
 /// Describes a run that has failed.
 pub(in super::super) fn failure(ledger: &Ledger, run: &HookRun) -> Option<String> {
     let error = run.result.as_ref()?.as_ref().err()?;

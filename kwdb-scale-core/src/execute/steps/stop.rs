@@ -59,7 +59,10 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict
     }
     let (told, pacing) = (ctx.notify.len(), ctx.state.pacing.clone());
     let next = nodes.into_iter().find(|n| *n != node && !ctx.state.ledger.stopped.contains(n));
-    if let Some(next) = next.filter(|next| ctx.state.gateways(ctx.at).iter().all(|g| g.node != *next))
+    let may_begin =
+        |next: &NodeId| !ctx.state.ledger.is_suspending() || ctx.state.run.finishing.contains(next);
+    if let Some(next) =
+        next.filter(may_begin).filter(|next| ctx.state.gateways(ctx.at).iter().all(|g| g.node != *next))
         && let ahead @ (Verdict::Act(_) | Verdict::Again) = judge_one(ctx, gate, next)
     {
         return ahead;

@@ -7,16 +7,19 @@ use jiff::Timestamp;
 
 use super::super::event::Look;
 use super::super::state::{Stage, State};
+use super::super::work::Work;
 use super::names::{names, verb};
 use super::setting::{current, judge_restore, judge_set, unless_done};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen};
-use super::{guard, hook, preflight};
+use super::{guard, preflight};
 use crate::assess::{Finding, assess_with};
 use crate::journal::{Act, ActResult, StopReason};
 use crate::plan::Step;
 use crate::policy::{LOAD_BASED, RATE_SETTINGS, REBALANCE_THRESHOLD, TS_REBALANCE};
+use crate::request::NodeRef;
 use crate::rows::Query;
+use crate::time::later;
 use crate::topology::NodeId;
 
 /// The settings that switch balancing off. Repair, and moves for constraints or full disks, continue.
@@ -26,27 +29,39 @@ const BALANCING_OFF: [(&str, &str); 3] =
 const POLLS: u32 = 8;
 
 /// Returns `true` if the operation can be suspended instead of following `verdict`.
-pub(in super::super) fn is_possible(state: &State, verdict: &Verdict) -> bool {
-    let ledger = &state.ledger;
-    if matches!(verdict, Verdict::Done(_) | Verdict::Yield(_) | Verdict::Act(Act::Recommission { .. }))
-        || guard::is_needed(state)
-        || !state.run.hooks.is_empty()
-        || hook::is_seeing_off(ledger)
-    {
+pub(in super::super) fn is_possible(state: &State, verdict: &Verdict, at: Timestamp) -> bool {
+    if matches!(state.stage, Stage::Preflight | Stage::Undo | Stage::Suspend) || !state.run.hooks.is_empty() {
         return false;
     }
-    match (state.stage, state.step_at_hand()) {
-        (Stage::Preflight | Stage::Undo | Stage::Suspend, _) => false,
-        (Stage::Continue, _) => true,
+    match verdict {
+        Verdict::Done(_) | Verdict::Yield(_) | Verdict::Act(Act::Recommission { .. }) => return false,
+        // An operation whose node was recommissioned can only be undone.
+        Verdict::Stop(stopped) => return stopped.reason != StopReason::Recommissioned,
+        Verdict::Act(Act::Mark { .. }) => return true,
+        _ if guard::is_needed(state) || is_proving_empty(state, at) => return false,
+        _ if state.stage != Stage::Step => return true,
+        _ => {}
+    }
+    let ledger = &state.ledger;
+    match state.step_at_hand() {
         // The guard has to see what the mark does.
-        (_, Some(Step::Mark { nodes })) => !nodes.iter().any(|node| ledger.marked.contains(node)),
-        (_, Some(Step::SetSetting { .. })) => ledger.adopted.is_empty(),
-        (_, Some(Step::Drain { .. })) => !ledger.attempted,
-        (_, Some(Step::Stop { .. })) => !ledger.attempted && !ledger.plan.request.options.drain,
+        Some(Step::Mark { nodes }) => !nodes.iter().any(|node| ledger.marked.contains(node)),
+        Some(Step::SetSetting { .. }) => ledger.adopted.is_empty(),
+        Some(Step::Drain { node } | Step::Stop { node } | Step::Hook { node: NodeRef::Id(node), .. }) => {
+            !state.run.finishing.contains(node)
+        }
         // No data is left to move.
-        (_, Some(Step::RestoreSetting { .. } | Step::Verify { .. }) | None) => false,
+        Some(Step::RestoreSetting { .. } | Step::Verify { .. }) | None => false,
         _ => true,
     }
+}
+
+/// Returns `true` for a short time while nodes show no replicas. Recommissioning them would make ranges grow back for nothing.
+fn is_proving_empty(state: &State, at: Timestamp) -> bool {
+    let policy = state.policy();
+    let proof = policy.sample_spacing.saturating_mul(i32::try_from(policy.samples).unwrap_or(i32::MAX));
+    matches!(&state.work, Work::Empty(work) if work.removal.is_confirming && state.ledger.withdrawn.is_empty())
+        && state.run.suspend_at.is_some_and(|due| at < later(due, proof.saturating_mul(2)))
 }
 
 fn settings() -> Query {
@@ -80,7 +95,9 @@ pub(super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
 
 /// Recommissions the live nodes that are being emptied.
 fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    let Some(Step::AwaitEmpty { nodes }) = ctx.state.step_at_hand() else { return None };
+    let Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) = ctx.state.step_at_hand() else {
+        return None;
+    };
     let (views, needed, ledger) = (seen(ctx.looked), ctx.state.views_needed(), &ctx.state.ledger);
     // Without its mark, nothing would repair the ranges of a node that is down.
     let is_down = |node: &NodeId| {
