@@ -13,7 +13,7 @@ use kwdb_scale_core::execute::{
 };
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::Step;
+use kwdb_scale_core::plan::{Step, gateways};
 use kwdb_scale_core::ports::{Journal, PortError, PortErrorKind, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{ClusterId, HostName, NodeClass, NodeId};
@@ -413,7 +413,13 @@ impl Cluster {
             self.check_again(&request, &[], true).await?;
         }
         let journal = self.journal(past.id()).await?;
-        let mut ports = self.acting(&ledger.gateways, journal).await?;
+        // Other operations may have changed the members since the plan was made.
+        let observation = self.observe_briefly().await;
+        let leaving = ledger.plan.change.remove.iter().copied().collect();
+        let members = observation.as_ref().map(|now| gateways(now, &ledger.plan.request, &leaving));
+        let members =
+            members.filter(|members| !members.is_empty()).unwrap_or_else(|| ledger.gateways.clone());
+        let mut ports = self.acting(&members, journal).await?;
         if let Some(lock) = lock {
             ports.lock = lock;
         }
@@ -432,6 +438,9 @@ impl Cluster {
             } else {
                 hooks
             }));
+        }
+        if let Some(observation) = &observation {
+            operation.see_members(observation);
         }
         if how == TakeUp::IgnoreStreams {
             operation.ignore_streams();

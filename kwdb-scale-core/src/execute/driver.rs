@@ -24,6 +24,7 @@ use super::requests::Running;
 use super::state::{Stage, State};
 use super::steps::guard;
 use crate::journal::{Act, ActResult, Cancel, End, Ledger, OutOfOrder, Purpose, Record, StopReason, Stopped};
+use crate::observation::Observation;
 use crate::plan::{Plan, Step, Violation, check};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
 use crate::time::later;
@@ -260,6 +261,12 @@ impl Operation {
     #[doc(hidden)]
     pub fn lock_label(plan: &Plan) -> String {
         format!("{} plan {} cluster {}", plan.kind(), plan.id, plan.cluster_id)
+    }
+
+    /// Shows a resumed operation the current members. It needs them if the plan's gateways have all left the cluster.
+    #[doc(hidden)]
+    pub fn see_members(&mut self, observation: &Observation) {
+        self.state.roster.update(&self.state.ledger, observation);
     }
 
     /// Sets what runs the hooks of the plan. Without it, every hook fails.

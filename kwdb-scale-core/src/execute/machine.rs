@@ -216,6 +216,7 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
     obs.authority.clone_from(&looked.authority);
     obs.means.clone_from(&looked.means);
     obs.owned.clone_from(&looked.owned);
+    state.roster.update(&state.ledger, &obs);
     state.run.requests.expire(at, &obs);
     let (mut notify, mut records) = (Vec::new(), Vec::new());
     let mut work = std::mem::take(&mut state.work);
@@ -304,16 +305,16 @@ enum Sight {
 
 fn sight(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
     let asked: BTreeSet<&Address> = looked.replies.iter().map(|r| &r.gateway).collect();
-    let asked = state.ledger.gateways.iter().filter(|g| asked.contains(&g.sql_address)).count();
+    let asked = state.members().into_iter().filter(|g| asked.contains(&g.sql_address)).count();
     let needed = state.views_needed().min(asked);
     let answers =
         |g: &&Gateway| looked.replies.iter().any(|r| r.gateway == g.sql_address && r.result.is_ok());
-    let answered = state.ledger.gateways.iter().filter(answers).count();
+    let answered = state.members().into_iter().filter(answers).count();
     if answered >= needed {
         state.run.blind_since = None;
         return Sight::Enough;
     }
-    let rested = state.ledger.gateways.iter().filter(|g| state.is_rested(g, at)).count();
+    let rested = state.rested_gateways(at).count();
     if rested >= needed {
         return Sight::AskOthers;
     }
@@ -362,7 +363,7 @@ fn note_gateways(state: &mut State, at: Timestamp, looked: &Looked) {
     let asked: BTreeSet<&Address> = looked.replies.iter().map(|r| &r.gateway).collect();
     for gateway in asked {
         let silent = looked.replies.iter().filter(|r| r.gateway == *gateway).all(|r| r.result.is_err());
-        if silent && state.ledger.gateways.iter().any(|g| g.sql_address == *gateway) {
+        if silent && state.members().iter().any(|g| g.sql_address == *gateway) {
             state.rest(gateway.clone(), at);
         } else {
             state.run.resting.remove(gateway);

@@ -19,6 +19,7 @@ mod reach;
 mod receivers;
 mod remains;
 mod requests;
+mod roster;
 mod standing;
 mod state;
 mod steps;

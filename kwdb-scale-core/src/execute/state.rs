@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::event::{Effect, WaitReason};
 use super::requests::Requests;
+use super::roster::Roster;
 use super::work::{Undoing, Work};
 use crate::hook::Hook;
 use crate::journal::{Act, Cancel, End, HookRun, Ledger, Record, StopReason, Stopped};
@@ -32,6 +33,7 @@ pub struct State {
     /// The durable part. A replay of the journal gives it back.
     pub ledger: Ledger,
     pub(super) stage: Stage,
+    pub(super) roster: Roster,
     pub(super) run: Run,
     pub(super) pacing: Pacing,
     pub(super) work: Work,
@@ -139,27 +141,29 @@ impl State {
             hooks: ledger.hooks.iter().filter(is_owed).map(|run| (run.hook, run.node)).collect(),
             ..Run::default()
         };
-        Self { ledger, stage, run, pacing: Pacing::default(), work }
+        Self { roster: Roster::new(&ledger.plan), ledger, stage, run, pacing: Pacing::default(), work }
     }
 
     pub(super) fn policy(&self) -> &Policy {
         &self.ledger.plan.policy
     }
 
-    /// Up to two gateways that answered lately, in the plan's order.
+    /// Returns all members that can serve as gateways.
+    pub(super) fn members(&self) -> Vec<&Gateway> {
+        self.roster.gateways(&self.ledger)
+    }
+
+    /// Returns up to two gateways, and prefers those that answered lately.
     pub(super) fn gateways(&self, at: Timestamp) -> Vec<&Gateway> {
-        let all = &self.ledger.gateways;
-        let mut list: Vec<&Gateway> = all.iter().filter(|g| self.is_rested(g, at)).collect();
-        if list.len() < 2 {
-            list.extend(all.iter().filter(|g| !self.is_rested(g, at)));
-        }
+        let mut list = self.members();
+        list.sort_by_key(|gateway| !self.is_rested(gateway, at));
         list.truncate(2);
         list
     }
 
-    /// Every gateway that answered lately.
+    /// Returns every gateway that answered lately.
     pub(super) fn rested_gateways(&self, at: Timestamp) -> impl Iterator<Item = &Gateway> {
-        self.ledger.gateways.iter().filter(move |g| self.is_rested(g, at))
+        self.members().into_iter().filter(move |gateway| self.is_rested(gateway, at))
     }
 
     pub(super) fn is_rested(&self, gateway: &Gateway, at: Timestamp) -> bool {

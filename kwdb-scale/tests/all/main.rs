@@ -10,6 +10,7 @@ mod jobs;
 mod joins;
 mod large;
 mod lock;
+mod meetings;
 mod service;
 mod streams;
 mod suspend;

@@ -47,7 +47,7 @@ fn question(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
         Begun::Mark(BegunMark {
             nodes: nodes.to_vec(),
             hosts: leaving.filter_map(|l| l.host.clone()).collect(),
-            via: state.ledger.gateways.clone(),
+            via: state.members().into_iter().cloned().collect(),
         })
     };
     match act {
@@ -64,7 +64,7 @@ fn question(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
             deadline: limits::act_deadline(state, act).unsigned_abs(),
         }))),
         Act::Drain { node } | Act::Stop { node } => {
-            let via = state.ledger.gateways.clone();
+            let via = state.members().into_iter().cloned().collect();
             state.stop_target(*node, at).map(|node| Begun::Work(BegunWork::Stop { node, via }))
         }
         Act::SetSetting { .. }

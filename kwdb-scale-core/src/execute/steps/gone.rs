@@ -18,11 +18,12 @@ use super::leave::changed_identity;
 use super::names::{name, names, verb};
 use super::stall;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, health_queries, missing, successor, unfit_members};
+use super::view::{Bit, ask, bit, health_queries, missing, remaining, successor, unfit_members};
 use crate::fact::Fact;
 use crate::gone::{dead_for_all, seen_alive, unaware};
 use crate::health::{needed, range_health};
 use crate::journal::{Act, ActResult, StopReason};
+use crate::observation::Node;
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::ports::ProcessState;
 use crate::request::Pace;
@@ -56,7 +57,7 @@ pub(super) fn look_mark(state: &State, gate: &Gate, at: Timestamp, nodes: &[Node
 
 /// Any member may see a node alive that the first two hold for dead.
 pub(super) fn ask_every_member(state: &State, look: &mut Look) {
-    for gateway in &state.ledger.plan.gateways {
+    for gateway in state.members() {
         if !look.asks.iter().any(|(address, _)| *address == gateway.sql_address) {
             look.asks.push((gateway.sql_address.clone(), Query::Liveness));
         }
@@ -351,27 +352,19 @@ fn hindered(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String
     Some(format!("the other members to be healthy: {first}"))
 }
 
-/// Members of the plan, and new ones, that are down, draining or not heard.
+/// Describes the members that are down, draining or not heard, and the nodes that the gateway does not know.
 fn unfit_others(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
-    let ledger = &ctx.state.ledger;
-    let planned = ledger.plan.fingerprint.nodes.iter().filter(|(_, n)| n.class == NodeClass::Member);
-    let members = planned.map(|(id, _)| id).chain(ledger.joined.values()).filter(|id| !nodes.contains(id));
-    members
-        .filter_map(|id| {
-            let name = name(ledger, *id);
-            let Some(node) = ctx.obs.nodes.get(id) else {
-                return Some(format!("{} does not know {name}", ctx.obs.gateway));
-            };
-            match (node.class, node.is_healthy(), &node.draining) {
-                (NodeClass::Dead, ..) => Some(format!("{name} is down")),
-                (_, _, Fact::Known(true)) => Some(format!("{name} is draining")),
-                (NodeClass::Member, Fact::Known(true), _) => None,
-                (NodeClass::Member, Fact::Known(false), _) => Some(format!("{name} is not live")),
-                (NodeClass::Member, Fact::Unknown(why), _) => Some(format!("{name}: {why}")),
-                _ => Some(format!("{name} is no longer a member")),
-            }
-        })
-        .collect()
+    let trouble = |node: &Node| {
+        let name = name(&ctx.state.ledger, node.id);
+        match (node.class, node.is_healthy(), &node.draining) {
+            (NodeClass::Dead, ..) => Some(format!("{name} is down")),
+            (_, _, Fact::Known(true)) => Some(format!("{name} is draining")),
+            (_, Fact::Known(true), _) => None,
+            (_, Fact::Known(false), _) => Some(format!("{name} is not live")),
+            (_, Fact::Unknown(why), _) => Some(format!("{name}: {why}")),
+        }
+    };
+    remaining(ctx).filter(|node| !nodes.contains(&node.id)).filter_map(trouble).chain(missing(ctx)).collect()
 }
 
 /// Says what becomes of a node that was said to be gone and is back.

@@ -21,7 +21,7 @@ use crate::details::Details;
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, START_MODE, first_names};
 use crate::journal::{Act, ActResult, Record, StopReason};
-use crate::observation::full_survey;
+use crate::observation::{Node, full_survey};
 use crate::ports::{Readiness, StoreContent};
 use crate::request::Pace;
 use crate::rows::{MoveRow, NodeRow, Query};
@@ -218,13 +218,26 @@ fn start(
         }];
         return Verdict::stop_with(reason, message, evidence, next);
     }
-    if let Some(verdict) = conflicting_flags(ctx, facts)
+    if let Some(verdict) = stale_join_list(ctx, host, join)
+        .or_else(|| conflicting_flags(ctx, facts))
         .or_else(|| install::refusal(ctx, host))
         .or_else(|| super::streams::closed_gate(ctx))
     {
         return verdict;
     }
     verdict::attempt(ctx, act, &format!("starting the node on host {host}"))
+}
+
+/// Stops the operation if other operations have removed every member through which the new node would join.
+fn stale_join_list(ctx: &Ctx<'_>, host: &HostName, join: &[Address]) -> Option<Verdict> {
+    let may_be_listed = |node: &Node| node.address.known().is_none_or(|address| join.contains(address));
+    let mut members = ctx.obs.nodes.values().filter(|node| node.decommissioning != Fact::Known(true));
+    (ctx.obs.membership.known().is_some() && !members.any(may_be_listed)).then(|| {
+        let message =
+            format!("the nodes that host {host} was to join have all left the cluster; it was not started");
+        let next = vec!["undo the operation, and make a new plan".to_owned()];
+        Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), next)
+    })
 }
 
 /// Compares the start flags again: hours may have passed since the preflight.

@@ -17,25 +17,23 @@ use super::names::names;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, bit, seen};
 use crate::journal::{Act, StopReason};
-use crate::topology::{NodeClass, NodeId};
+use crate::topology::NodeId;
 
 /// A mark that appears so long after ours is not of an operation that looked for marks before.
 const SAME_MOMENT: SignedDuration = SignedDuration::from_mins(2);
 /// How long the other operation has to take its mark back.
 const ROUND: SignedDuration = SignedDuration::from_mins(2);
-/// Nodes that carry a mark which is neither ours nor older than the plan.
+
+/// Returns the nodes that others have marked, and that are still being emptied.
 pub(super) fn marked_by_others(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
-    let ledger = &ctx.state.ledger;
-    let is_known = |id: &NodeId| {
-        let class = ledger.plan.fingerprint.nodes.get(id).map(|n| n.class);
-        let was_removed = class.is_none() && ledger.plan.known_ids.contains(id);
-        was_removed || class == Some(NodeClass::Leaving)
-    };
+    let (ledger, roster) = (&ctx.state.ledger, &ctx.state.roster);
     let views = seen(ctx.looked);
     let rows = views.iter().filter_map(|view| view.liveness()).flat_map(|(rows, _)| rows);
     rows.filter(|row| row.decommissioning == Some(true))
         .map(|row| row.node_id)
-        .filter(|id| ledger.plan.leaving(*id).is_none() && !ledger.marked.contains(id) && !is_known(id))
+        .filter(|id| {
+            ledger.plan.leaving(*id).is_none() && !ledger.marked.contains(id) && !roster.is_emptied(*id)
+        })
         .collect()
 }
 

@@ -22,10 +22,7 @@ use crate::topology::{HostName, NodeId};
 
 pub(super) fn look(state: &State, work: &Undoing, at: Timestamp) -> Look {
     let names: Vec<String> = state.ledger.wanted_back().into_keys().collect();
-    let mut first = vec![Query::Liveness];
-    if !state.ledger.started.is_empty() || !state.ledger.stopped.is_empty() {
-        first.push(Query::Nodes);
-    }
+    let mut first = vec![Query::Liveness, Query::Nodes];
     if !names.is_empty() {
         first.push(Query::Settings(names));
     }

@@ -43,6 +43,8 @@ pub(super) fn judge(
         }
     }
     let needed = ctx.state.views_needed();
+    // Another operation may have removed members since. One that is still being emptied keeps the gate closed below.
+    expected.retain(|id| bit(ctx.looked, *id, needed) != Bit::Set);
     let views = seen(ctx.looked);
     if views.iter().filter(|v| v.liveness().is_some()).count() < needed {
         return Verdict::Wait(format!("{needed} remaining members to answer"));
@@ -83,7 +85,7 @@ pub(super) fn judge(
     }
     super::streams::remember(ctx);
     let witnesses =
-        ctx.state.ledger.gateways.iter().filter(|g| views.iter().any(|view| *view.gateway == g.sql_address));
+        ctx.state.members().into_iter().filter(|g| views.iter().any(|view| *view.gateway == g.sql_address));
     let end = if finish == Finish::Stop { "removed" } else { "empty, still marked and running" };
     let left = match left {
         [] => String::new(),

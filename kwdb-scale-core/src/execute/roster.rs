@@ -1,0 +1,87 @@
+//! The members of the cluster as the latest polls show them.
+//!
+//! Other operations may have added and removed nodes since a plan was made, so an operation does not rely on its plan for these.
+
+use std::collections::BTreeSet;
+
+use crate::fact::Fact;
+use crate::journal::{Cancel, Ledger};
+use crate::observation::{Node, Observation};
+use crate::plan::{Plan, Step};
+use crate::topology::{Gateway, NodeClass, NodeId};
+
+/// The differences between the plan's members and the cluster's.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Roster {
+    marked: BTreeSet<NodeId>,
+    /// Marked nodes whose decommission is over.
+    emptied: BTreeSet<NodeId>,
+    /// Live members that can serve as gateways.
+    live: Vec<Gateway>,
+}
+
+impl Roster {
+    pub(super) fn new(plan: &Plan) -> Self {
+        // The checks accept no marked node that holds replicas, unless the plan removes it.
+        let has_left =
+            |id: &NodeId| plan.fingerprint.nodes.get(id).is_none_or(|n| n.class == NodeClass::Leaving);
+        let emptied = plan.known_ids.iter().copied().filter(has_left).collect();
+        Self { marked: BTreeSet::new(), emptied, live: Vec::new() }
+    }
+
+    /// Takes in a poll. Whatever the poll has not read stays as it was.
+    pub(super) fn update(&mut self, ledger: &Ledger, obs: &Observation) {
+        for node in obs.nodes.values() {
+            match node.decommissioning {
+                Fact::Known(true) => {
+                    self.marked.insert(node.id);
+                    self.emptied.extend((node.replicas == Fact::Known(0)).then_some(node.id));
+                }
+                Fact::Known(false) => {
+                    self.marked.remove(&node.id);
+                    self.emptied.remove(&node.id);
+                }
+                Fact::Unknown(_) => {}
+            }
+        }
+        if obs.nodes.values().all(|node| node.sql_address.known().is_none()) {
+            return;
+        }
+        let is_fit =
+            |node: &&Node| node.is_healthy() == Fact::Known(true) && node.draining == Fact::Known(false);
+        // Where commands run on the control host, no gateway names a host.
+        let names_hosts = ledger.plan.gateways.iter().any(|gateway| gateway.host.is_some());
+        self.live = obs
+            .of_class(NodeClass::Member)
+            .filter(is_fit)
+            .filter_map(|node| obs.gateway_of(node, &ledger.plan.request.inventory))
+            .map(|gateway| Gateway { host: gateway.host.filter(|_| names_hosts), ..gateway })
+            .collect();
+    }
+
+    /// Returns `true` for a marked node that was seen without replicas.
+    pub(super) fn is_emptied(&self, node: NodeId) -> bool {
+        self.emptied.contains(&node)
+    }
+
+    /// Returns the members through which the current step is judged and done: those of the plan, then any others.
+    pub(super) fn gateways<'a>(&'a self, ledger: &'a Ledger) -> Vec<&'a Gateway> {
+        let is_undo = ledger.cancel == Some(Cancel::Undo);
+        // A node that joins or leaves is no witness of its own state.
+        let is_witness = |gateway: &&Gateway| match ledger.plan.steps.get(ledger.cursor) {
+            Some(Step::Join { address, .. }) if *address == gateway.address => false,
+            _ if is_undo => !ledger.marked.contains(&gateway.node),
+            _ => ledger.plan.leaving(gateway.node).is_none(),
+        };
+        let is_planned =
+            |gateway: &Gateway| ledger.gateways.iter().any(|planned| planned.node == gateway.node);
+        let others = self.live.iter().filter(|gateway| !is_planned(gateway)).filter(is_witness);
+        let (marked, mut list): (Vec<_>, Vec<_>) =
+            ledger.gateways.iter().chain(others).partition(|gateway| self.marked.contains(&gateway.node));
+        // A marked node still answers while it runs.
+        if list.len() < 2 {
+            list.extend(marked);
+        }
+        list
+    }
+}

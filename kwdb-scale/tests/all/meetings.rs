@@ -1,0 +1,65 @@
+//! Operations that are resumed after others have changed the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kwdb_scale::sim::{MemJournals, SimHost, World};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, NodeId, Past};
+
+use crate::large::{PATIENCE, until};
+use crate::suspend::newest;
+
+/// Carries out a change with journals of its own.
+async fn elsewhere(world: &World, change: Change) {
+    let other = ClusterBuilder::simulated(world).journals(Arc::new(MemJournals::default()));
+    let other = other.build().await.unwrap();
+    other.start(other.plan_within(change, PATIENCE).await.unwrap()).await.unwrap().wait().await.unwrap();
+}
+
+/// Returns an operation that was interrupted after `steps` steps. With none, it has passed its preflight.
+async fn interrupted(cluster: &Cluster, change: Change, steps: usize) -> Past {
+    let operation = cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap();
+    until(&operation, |_| operation.ledger().admitted && operation.ledger().cursor >= steps).await;
+    cluster.simulate_crash().await;
+    newest(cluster).await
+}
+
+#[tokio::test]
+async fn an_operation_ends_after_all_its_gateways_were_replaced() {
+    let world = World::started(4);
+    (5..=7).for_each(|n| world.add_host(SimHost::numbered(n)));
+    let cluster = Cluster::simulated(&world);
+    let past = interrupted(&cluster, Change::remove(["n4"]), 2).await;
+    elsewhere(&world, Change::replace(["n1", "n2", "n3"], ["n5", "n6", "n7"]).one_by_one()).await;
+    cluster.resume(&past).await.unwrap().wait().await.unwrap();
+    assert!(!world.cluster().listening(&SimHost::numbered(4).address));
+}
+
+#[tokio::test]
+async fn an_operation_ends_after_a_lost_member_was_removed() {
+    let world = World::started(5);
+    let cluster = Cluster::simulated(&world);
+    let past = interrupted(&cluster, Change::remove(["n5"]), 3).await;
+    world.kill("n2");
+    world.advance(Duration::from_secs(30));
+    elsewhere(&world, Change::remove(["n2"]).gone()).await;
+    cluster.resume(&past).await.unwrap().wait().await.unwrap();
+}
+
+async fn paused_scale_in(cluster: &Cluster, node: &str) -> Past {
+    let plan = cluster.plan_within(Change::remove([node]), PATIENCE).await.unwrap();
+    let operation = cluster.start(plan).await.unwrap();
+    operation.suspend().unwrap();
+    operation.wait().await.unwrap_err();
+    newest(cluster).await
+}
+
+#[tokio::test]
+async fn a_node_that_was_removed_during_a_pause_is_no_rival() {
+    let world = World::started(6);
+    let cluster = Cluster::simulated(&world);
+    let past = paused_scale_in(&cluster, "n6").await;
+    elsewhere(&world, Change::remove(["n5"])).await;
+    cluster.resume(&past).await.unwrap().wait().await.unwrap();
+    assert_eq!(world.cluster().replica_count(NodeId(6)), 0);
+}
