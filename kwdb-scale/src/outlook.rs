@@ -99,8 +99,11 @@ impl History {
             // Only an undo ends an operation whose node was recommissioned.
             let is_void = why == Why::Stopped(StopReason::Recommissioned)
                 || recommissioned(ledger, observation).is_some();
-            let has_left =
-                ours.is_empty() && !(ledger.stopped.is_empty() && ledger.marked.is_disjoint(&removed));
+            let mut ahead = ledger.plan.steps.iter().skip(ledger.cursor);
+            let changes_more = ahead.any(|step| matches!(step, Step::Mark { .. } | Step::Join { .. }));
+            let has_left = !changes_more
+                && ours.is_empty()
+                && !(ledger.stopped.is_empty() && ledger.marked.is_disjoint(&removed));
             let restores =
                 !ledger.restorable().is_empty() || ledger.restorable_certificates().next().is_some();
             let can_resume = !is_void && obstacle.is_none();

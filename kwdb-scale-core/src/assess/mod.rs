@@ -189,6 +189,22 @@ pub(crate) fn check_installed(
         .collect()
 }
 
+/// Returns the refusals of the checks that a resumed operation repeats before it sets a mark.
+pub(crate) fn check_before_mark(
+    obs: &Observation,
+    details: &Details,
+    request: &Request,
+    policy: &Policy,
+) -> Vec<Finding> {
+    let repeated = ["batch-too-large", "disk-full", "disk-projected", "ts-disk-full"];
+    let is_repeated = |name: &str| repeated.contains(&name) || checks::COUNT_MEMBERS.contains(&name);
+    assess_with(obs, details, request, policy)
+        .refusals()
+        .filter(|found| is_repeated(&found.check))
+        .cloned()
+        .collect()
+}
+
 fn run_checks(
     obs: &Observation,
     details: Option<&Details>,

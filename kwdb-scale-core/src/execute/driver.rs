@@ -375,6 +375,7 @@ impl Operation {
             Stage::Undo => "undo",
             Stage::Suspend => "pause",
             Stage::Continue => "continue",
+            Stage::Recheck => "recheck",
         };
         self.span
             .get_or_insert_with(|| (stage, index, tracing::info_span!("step", number = index + 1, name)))

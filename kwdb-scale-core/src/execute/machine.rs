@@ -15,6 +15,7 @@ use super::steps::names::name;
 use super::steps::verdict::{self, Ctx, Verdict};
 use super::steps::{self, hook, limits};
 use super::work::{Removal, Work};
+use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
 use crate::observation::Observation;
@@ -269,6 +270,10 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
             wait(state, at, reason.to_string(), effects);
         }
         Verdict::Unfit(why) => unfit(state, at, why, effects),
+        Verdict::Act(Act::Mark { nodes }) if needs_recheck(state, &obs, &nodes) => {
+            state.enter(Stage::Recheck, at);
+            look(state, at, effects);
+        }
         Verdict::Act(act) => order(state, at, act, effects),
         Verdict::StartHook(hook, node) => start_hook(state, at, hook, node, effects),
         Verdict::AwaitHook => await_hook(state, at, effects),
@@ -283,6 +288,11 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
         Verdict::Stop(stopped) => stop(state, stopped, effects),
         Verdict::Done(note) => done(state, at, note, effects),
     }
+}
+
+fn needs_recheck(state: &State, obs: &Observation, nodes: &[NodeId]) -> bool {
+    let is_marked = |id| obs.nodes.get(id).is_some_and(|node| node.decommissioning == Fact::Known(true));
+    state.run.is_resumed && !state.run.is_rechecked && !nodes.iter().all(is_marked)
 }
 
 /// Whether the caller, who wants to leave, can do so now: nothing is left to watch over, or something new would begin.
@@ -384,7 +394,7 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
     let entered = *state.pacing.entered.get_or_insert(at);
     let limit = match state.stage {
         Stage::Step => limits::deadline(state),
-        Stage::Preflight | Stage::Undo | Stage::Suspend | Stage::Continue => state.policy().join_deadline,
+        _ => state.policy().join_deadline,
     };
     // What was begun before has its own time to end.
     let limit = limit.saturating_add(steps::begun::patience(state));
@@ -463,6 +473,7 @@ fn order(state: &mut State, at: Timestamp, act: Act, effects: &mut Vec<Effect>) 
         Act::Certify { job } | Act::RestoreCertificates { job } | Act::CleanCertificates { job } => {
             certify = Some(steps::certify::job(state, at, job));
         }
+        Act::Recommission { .. } => state.run.is_rechecked = false,
         _ => {}
     }
     state.run.over.retain(|(a, _)| *a != act);
@@ -487,7 +498,14 @@ fn done(state: &mut State, at: Timestamp, note: String, effects: &mut Vec<Effect
             );
             effects.push(Effect::Notify(Progress::Note { text: note }));
         }
+        Stage::Recheck => {
+            state.run.is_rechecked = true;
+            effects.push(Effect::Notify(Progress::Detail { text: note }));
+            state.enter(Stage::Step, at);
+            return look(state, at, effects);
+        }
         Stage::Step => {
+            state.run.is_rechecked = false;
             let step = state.ledger.cursor;
             state.record(Record::StepDone { step, note: note.clone() }, effects);
             effects.push(Effect::Notify(Progress::StepDone { step: step + 1, note }));

@@ -48,6 +48,8 @@ pub(super) enum Stage {
     Suspend,
     /// Ends a suspension.
     Continue,
+    /// Interrupts a step of a resumed operation before it sets a mark.
+    Recheck,
 }
 
 impl Stage {
@@ -56,6 +58,7 @@ impl Stage {
             Self::Preflight => Work::Preflight { polls: 0 },
             Self::Step => Work::of(ledger.plan.steps.get(ledger.cursor)),
             Self::Undo => Work::Undo(Undoing::default()),
+            Self::Recheck => Work::Recheck { polls: 0 },
             Self::Suspend => Work::Suspend,
             Self::Continue => Work::Continue { polls: 0, is_checked: false },
         }
@@ -70,6 +73,10 @@ pub(super) struct Run {
     pub blind_since: Option<Timestamp>,
     /// Since when the cluster is not fit for the first action.
     pub unfit_since: Option<Timestamp>,
+    /// The preflight has passed in an earlier run.
+    pub is_resumed: bool,
+    /// The checks for the next mark have passed.
+    pub is_rechecked: bool,
     /// The caller wants to stop as soon as no range drops replicas.
     pub leaves_soon: bool,
     /// That stop is a shutdown, not a person's request.
@@ -139,6 +146,7 @@ impl State {
         };
         let run = Run {
             hooks: ledger.hooks.iter().filter(is_owed).map(|run| (run.hook, run.node)).collect(),
+            is_resumed: ledger.admitted,
             ..Run::default()
         };
         Self { roster: Roster::new(&ledger.plan), ledger, stage, run, pacing: Pacing::default(), work }

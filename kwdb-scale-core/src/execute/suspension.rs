@@ -5,7 +5,7 @@ use crate::journal::Ledger;
 use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::request::{ExtraOptions, Goal, NodeRef, Options, Request};
-use crate::topology::NodeClass;
+use crate::topology::{NodeClass, NodeId};
 
 impl Plan {
     /// Returns a warning if suspending this plan's operation can make ranges grow again.
@@ -19,24 +19,34 @@ impl Plan {
 impl Ledger {
     /// Returns the removal that the operation marks nodes for next, unless a node joins first or one is marked already.
     pub fn next_removal(&self) -> Option<Request> {
-        let ahead = self.plan.steps.iter().skip(self.cursor).skip_while(|step| {
+        let mut ahead = self.plan.steps.iter().skip(self.cursor).skip_while(|step| {
             matches!(step, Step::SetSetting { .. } | Step::Enable { .. } | Step::Hook { .. })
         });
-        ahead.clone().next().filter(|step| matches!(step, Step::Mark { .. } | Step::AwaitEmpty { .. }))?;
+        ahead.next().filter(|step| matches!(step, Step::Mark { .. } | Step::AwaitEmpty { .. }))?;
+        let nodes = self.leaving_next();
+        let is_marked = |node| self.marked.contains(node) && !self.withdrawn.contains(node);
+        (!nodes.iter().any(is_marked)).then(|| self.removal_of(nodes.clone()))
+    }
+
+    /// Returns the nodes that have yet to be emptied before another node joins.
+    pub(super) fn leaving_next(&self) -> Vec<NodeId> {
+        let ahead = self.plan.steps.iter().skip(self.cursor);
         let until_join = ahead.take_while(|step| !matches!(step, Step::Join { .. }));
-        let nodes: Vec<_> = until_join
+        until_join
             .flat_map(|step| if let Step::AwaitEmpty { nodes } = step { nodes.as_slice() } else { &[] })
-            .collect();
-        if nodes.iter().any(|node| self.marked.contains(node) && !self.withdrawn.contains(node)) {
-            return None;
-        }
+            .copied()
+            .collect()
+    }
+
+    /// Returns a request to remove `nodes` with the options of this operation.
+    pub(super) fn removal_of(&self, nodes: Vec<NodeId>) -> Request {
         let Options { finish, drain, pace, batch, .. } = self.plan.request.options;
-        let goal = Goal::ScaleIn { nodes: nodes.into_iter().copied().map(NodeRef::Id).collect() };
-        Some(Request {
+        let goal = Goal::ScaleIn { nodes: nodes.into_iter().map(NodeRef::Id).collect() };
+        Request {
             operation: goal.with(ExtraOptions::default().streams(self.goal.extra_options().streams)),
             inventory: self.plan.request.inventory.clone(),
             options: Options { finish, drain, pace, batch, ..Options::default() },
-        })
+        }
     }
 
     /// Returns `true` if the operation has to [give way](super::Operation::give_way) before dead nodes are removed: it has changed

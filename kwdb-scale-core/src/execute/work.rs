@@ -24,6 +24,9 @@ pub(super) enum Work {
     Preflight {
         polls: u32,
     },
+    Recheck {
+        polls: u32,
+    },
     Certify(Certifying),
     Join(Joining),
     Balance(Balancing),

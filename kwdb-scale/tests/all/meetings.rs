@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale::sim::{MemJournals, SimHost, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, NodeId, Past};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, NodeId, Options, Past, StopReason};
 
 use crate::large::{PATIENCE, until};
 use crate::suspend::newest;
@@ -62,4 +62,18 @@ async fn a_node_that_was_removed_during_a_pause_is_no_rival() {
     elsewhere(&world, Change::remove(["n5"])).await;
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
     assert_eq!(world.cluster().replica_count(NodeId(6)), 0);
+}
+
+#[tokio::test]
+async fn a_resumed_operation_checks_the_remaining_members_before_it_marks() {
+    let world = World::started(5);
+    let cluster = Cluster::simulated(&world);
+    let in_turn = Options { batch: std::num::NonZeroU32::new(1), ..Options::default() };
+    let past = interrupted(&cluster, Change::remove(["n4", "n5"]).options(in_turn), 2).await;
+    elsewhere(&world, Change::remove(["n3"])).await;
+    let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
+    assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
+    assert!(stopped.to_string().contains("2 live members would remain"), "{stopped}");
+    assert!(stopped.cures().contains(&Cure::Undo(past.id().to_owned())), "{:?}", stopped.cures());
+    assert!(cluster.observe().await.unwrap().members().contains(&NodeId(5)));
 }

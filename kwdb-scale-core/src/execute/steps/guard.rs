@@ -41,7 +41,7 @@ const YOUNG: SignedDuration = SignedDuration::from_mins(1);
 /// `true` while the operation must not be left alone: a mark is set, and ranges may still give up replicas.
 pub(in super::super) fn is_needed(state: &State) -> bool {
     match (state.step_at_hand(), &state.work) {
-        (_, Work::Suspend | Work::Continue { .. }) => false,
+        (_, Work::Suspend | Work::Continue { .. } | Work::Recheck { .. }) => false,
         (Some(Step::Mark { .. }), _) => {
             let marked = matches!(
                 &state.ledger.last,

@@ -16,6 +16,7 @@ mod leave;
 pub(super) mod limits;
 pub(super) mod names;
 mod preflight;
+mod recheck;
 mod rivals;
 mod setting;
 mod stall;
@@ -38,7 +39,7 @@ use verdict::{Ctx, Verdict};
 
 pub(super) fn look(state: &State, at: Timestamp) -> Look {
     match (state.step_at_hand(), &state.work) {
-        (_, Work::Preflight { .. }) => preflight::look(state, at),
+        (_, Work::Preflight { .. } | Work::Recheck { .. }) => preflight::look(state, at),
         (_, Work::Undo(work)) => undo::look(state, work, at),
         (_, Work::Suspend) => suspend::look(state, at),
         (_, Work::Continue { is_checked, .. }) => suspend::look_to_continue(state, *is_checked, at),
@@ -67,6 +68,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
     let plan = ctx.plan();
     match (plan.steps.get(ctx.state.ledger.cursor), work) {
         (_, Work::Preflight { polls }) => preflight::judge(ctx, polls),
+        (_, Work::Recheck { polls }) => recheck::judge(ctx, polls),
         (_, Work::Undo(work)) => undo::judge(ctx, work),
         (_, Work::Suspend) => suspend::judge(ctx),
         (_, Work::Continue { polls, is_checked }) => suspend::judge_to_continue(ctx, polls, is_checked),

@@ -9,6 +9,7 @@ use super::super::event::Look;
 use super::super::state::{Stage, State};
 use super::super::work::Work;
 use super::names::{names, verb};
+use super::recheck::POLLS;
 use super::setting::{current, judge_restore, judge_set, unless_done};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen};
@@ -25,8 +26,6 @@ use crate::topology::NodeId;
 /// The settings that switch balancing off. Repair, and moves for constraints or full disks, continue.
 const BALANCING_OFF: [(&str, &str); 3] =
     [(REBALANCE_THRESHOLD, "1000"), (LOAD_BASED, "off"), (TS_REBALANCE, "false")];
-/// The checks must refuse in this many polls, which span the time by which the nodes' gauges lag.
-const POLLS: u32 = 8;
 
 /// Returns `true` if the operation can be suspended instead of following `verdict`.
 pub(in super::super) fn is_possible(state: &State, verdict: &Verdict, at: Timestamp) -> bool {

@@ -1,0 +1,36 @@
+//! Checks that the remaining members can still take over, before a resumed operation sets a new mark.
+//!
+//! Other operations may have removed members, and disks may have filled, since the preflight.
+
+use super::verdict::{Ctx, Verdict};
+use crate::assess::check_before_mark;
+use crate::fact::Fact;
+use crate::journal::StopReason;
+
+/// The checks must refuse in this many polls, which span the time by which the nodes' gauges lag.
+pub(super) const POLLS: u32 = 8;
+
+pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
+    let obs = ctx.obs;
+    let unknown = [obs.membership.why_unknown(), obs.ranges.why_unknown(), obs.zones.why_unknown()];
+    if let Some(why) = unknown.into_iter().flatten().next() {
+        return Verdict::Wait(format!("the members, ranges and zones to be read: {why}"));
+    }
+    let ledger = &ctx.state.ledger;
+    let mut nodes = ledger.leaving_next();
+    nodes.retain(|id| obs.nodes.get(id).is_some_and(|node| node.decommissioning == Fact::Known(false)));
+    let refusals = check_before_mark(obs, &ctx.details(), &ledger.removal_of(nodes), ctx.state.policy());
+    let Some(first) = refusals.first() else {
+        return Verdict::Done("the remaining members can still take over the data".to_owned());
+    };
+    *polls += 1;
+    if *polls < POLLS {
+        return Verdict::Wait(format!("the checks to pass: {}", first.message));
+    }
+    Verdict::stop_with(
+        StopReason::GateClosed,
+        format!("the cluster has changed since the plan was made, so no node was marked: {}", first.message),
+        refusals.iter().map(ToString::to_string).collect(),
+        vec!["undo the operation, or fix the listed problems and then resume".to_owned()],
+    )
+}
