@@ -11,7 +11,7 @@ use crate::topology::{Address, HostName, NodeId};
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Hook {
-    /// A node has joined, or an undo keeps a node for which [`Leaving`](Self::Leaving) ran.
+    /// A node has joined, or is a member again after an undo or a recommission.
     Joined,
     /// A node is empty, and has not been drained or stopped. For a dead node: it has been marked.
     Leaving,

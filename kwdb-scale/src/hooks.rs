@@ -25,6 +25,8 @@ pub type HookResult = Result<(), Box<dyn Error + Send + Sync>>;
 /// panics or exceeds the [`deadline`](Self::deadline), the operation stops with [`StopReason::Hook`](crate::StopReason::Hook), and
 /// resuming calls it again. An undo and the removal of dead nodes report the failure and continue.
 ///
+/// A hook is skipped if it no longer matches the node's state, or if a newer node has the address.
+///
 /// ```
 /// use kwdb_scale::{HookNode, HookResult, Hooks, async_trait};
 ///
@@ -40,7 +42,8 @@ pub type HookResult = Result<(), Box<dyn Error + Send + Sync>>;
 /// ```
 #[async_trait]
 pub trait Hooks: Send + Sync {
-    /// Runs after a node's join is proven, and when an undo keeps a node for which [`leaving`](Self::leaving) ran. The default does nothing.
+    /// Runs after a node's join is proven, when an undo keeps a node for which [`leaving`](Self::leaving) ran, and after
+    /// [`Cluster::recommission`](crate::Cluster::recommission). The default does nothing.
     async fn joined(&self, _node: &HookNode) -> HookResult {
         Ok(())
     }

@@ -9,12 +9,13 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::execute::{
-    ExecuteError, Operation as CoreOperation, Purpose, Remains, clean_certificates,
+    ExecuteError, Operation as CoreOperation, Owed, Purpose, Remains, clean_certificates, hook_node,
 };
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Step, gateways};
-use kwdb_scale_core::ports::{Journal, PortError, PortErrorKind, Ports, SettingsControl};
+use kwdb_scale_core::ports::{HookRunner as _, Journal, PortError, PortErrorKind, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::{ClusterId, HostName, NodeClass, NodeId};
 use kwdb_scale_local::operator;
@@ -205,14 +206,14 @@ impl Cluster {
         Err(Error::OtherCluster { wanted: wanted.clone(), found, description: self.0.access.name() })
     }
 
-    /// Recommissions nodes, and waits until the cluster confirms it.
+    /// Recommissions nodes, waits until the cluster confirms it, and runs the [`joined`](crate::Hooks::joined) hook for each.
     ///
     /// If an operation decommissioned the nodes, [undo](Unfinished::undo) it instead. Otherwise it keeps its changed settings and cannot be
     /// resumed.
     ///
     /// # Errors
     /// Returns [`Error::Busy`] while an operation runs. Returns [`Error::Port`] if a node is unknown, or is still decommissioning at the
-    /// policy's deadline for actions.
+    /// policy's deadline for actions. It also returns that if the hook fails, and the nodes are recommissioned then.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
         let ports = self.ports();
         // The way back is not barred by a full disk: an operation that runs stops when it sees it.
@@ -244,7 +245,7 @@ impl Cluster {
             let left: Vec<String> = nodes.iter().filter(is_marked).map(|id| id.0.to_string()).collect();
             let now = ports.clock.now();
             if left.is_empty() {
-                return Ok(());
+                return self.announce(nodes, &after).await;
             }
             if now >= until {
                 let why = format!("still marked after recommission: {}", left.join(", "));
@@ -252,6 +253,34 @@ impl Cluster {
             }
             ports.clock.sleep_until(now.checked_add(policy.poll).unwrap_or(until).min(until)).await;
         }
+    }
+
+    /// Runs the `joined` hook for recommissioned nodes.
+    async fn announce(&self, nodes: &[NodeId], observation: &Observation) -> Result<(), Error> {
+        let Some(hooks) = self.0.extras.hooks.as_ref().filter(|_| self.hooks().contains(&Hook::Joined))
+        else {
+            return Ok(());
+        };
+        let inventory = self.inventory();
+        let mut failed = Vec::new();
+        for node in nodes.iter().filter_map(|id| observation.nodes.get(id)) {
+            let owed =
+                node.address.as_ref().map(|address| (address, Owed::by(observation, node.id, address)));
+            let error = match owed {
+                Fact::Known((address, Fact::Known(Owed::Hook(Hook::Joined)))) => {
+                    let target = hook_node(node.id, address, inventory.host_at(address), &inventory);
+                    hooks.run(Hook::Joined, &target).await.err().map(|error| error.chain())
+                }
+                Fact::Known((_, Fact::Unknown(why))) | Fact::Unknown(why) => Some(why),
+                Fact::Known(_) => None,
+            };
+            failed.extend(error.map(|why| format!("{}: {why}", node.id)));
+        }
+        if failed.is_empty() {
+            return Ok(());
+        }
+        let what = "the nodes are recommissioned, but the joined hook failed, so do its work by hand";
+        Err(Error::port(what, PortError::new(PortErrorKind::CommandFailed, failed.join("; "))))
     }
 
     async fn journal(&self, id: &str) -> Result<Arc<dyn Journal>, Error> {

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
+use super::owed::hook_node;
 use super::steps::names;
 use crate::hook::{Hook, HookNode};
 use crate::journal::Ledger;
@@ -77,14 +78,7 @@ impl RunningHook {
 }
 
 fn describe(ledger: &Ledger, id: NodeId) -> Option<HookNode> {
-    let plan = &ledger.plan;
-    let host = names::host(ledger, id);
-    let entry = host.and_then(|host| plan.request.inventory.hosts.get(host));
-    Some(HookNode {
-        id,
-        host: host.cloned(),
-        address: plan.leaving(id).map(|node| &node.address).or(entry.map(|entry| &entry.address))?.clone(),
-        sql_address: entry.map(|entry| entry.sql_address.as_ref().unwrap_or(&entry.address).clone()),
-        is_gone: plan.gone().contains(&id),
-    })
+    let (address, host) = (names::address(ledger, id)?, names::host(ledger, id));
+    let node = hook_node(id, address, host, &ledger.plan.request.inventory);
+    Some(HookNode { is_gone: ledger.plan.gone().contains(&id), ..node })
 }

@@ -178,7 +178,8 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
         return;
     }
     state.run.awaits_hook = false;
-    if state.stage == Stage::Step && state.step_at_hand().is_none() {
+    if state.stage == Stage::Step && state.step_at_hand().is_none() && state.run.interrupted_hooks.is_empty()
+    {
         if !state.run.hooks.is_empty() {
             return await_hook(state, at, effects);
         }

@@ -14,6 +14,7 @@ mod machine;
 mod nudge;
 mod observe;
 mod overlap;
+mod owed;
 mod perform;
 mod reach;
 mod receivers;
@@ -43,5 +44,6 @@ pub use event::{
 pub use machine::step;
 pub use observe::{ObserveError, ObserveOptions, observe, observe_details};
 pub use overlap::Changed;
+pub use owed::{Owed, hook_node};
 pub use remains::{Remains, clean_certificates};
 pub use state::State;

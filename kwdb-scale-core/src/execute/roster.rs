@@ -2,9 +2,10 @@
 //!
 //! Other operations may have added and removed nodes since a plan was made, so an operation does not rely on its plan for these.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fact::Fact;
+use crate::gone::is_down;
 use crate::journal::{Cancel, Ledger};
 use crate::observation::{Node, Observation};
 use crate::plan::{Plan, Step};
@@ -13,7 +14,8 @@ use crate::topology::{Gateway, NodeClass, NodeId};
 /// The differences between the plan's members and the cluster's.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Roster {
-    marked: BTreeSet<NodeId>,
+    /// The marked nodes, each with `true` if it is up.
+    marked: BTreeMap<NodeId, bool>,
     /// Marked nodes whose decommission is over.
     emptied: BTreeSet<NodeId>,
     /// Live members that can serve as gateways.
@@ -26,7 +28,7 @@ impl Roster {
         let has_left =
             |id: &NodeId| plan.fingerprint.nodes.get(id).is_none_or(|n| n.class == NodeClass::Leaving);
         let emptied = plan.known_ids.iter().copied().filter(has_left).collect();
-        Self { marked: BTreeSet::new(), emptied, live: Vec::new() }
+        Self { marked: BTreeMap::new(), emptied, live: Vec::new() }
     }
 
     /// Takes in a poll. Whatever the poll has not read stays as it was.
@@ -34,7 +36,7 @@ impl Roster {
         for node in obs.nodes.values() {
             match node.decommissioning {
                 Fact::Known(true) => {
-                    self.marked.insert(node.id);
+                    self.marked.insert(node.id, !is_down(obs, node));
                     self.emptied.extend((node.replicas == Fact::Known(0)).then_some(node.id));
                 }
                 Fact::Known(false) => {
@@ -59,6 +61,11 @@ impl Roster {
             .collect();
     }
 
+    /// Returns `true` for a marked node that is up.
+    pub(super) fn is_leaving(&self, node: NodeId) -> bool {
+        self.marked.get(&node) == Some(&true)
+    }
+
     /// Returns `true` for a marked node that was seen without replicas.
     pub(super) fn is_emptied(&self, node: NodeId) -> bool {
         self.emptied.contains(&node)
@@ -77,7 +84,7 @@ impl Roster {
             |gateway: &Gateway| ledger.gateways.iter().any(|planned| planned.node == gateway.node);
         let others = self.live.iter().filter(|gateway| !is_planned(gateway)).filter(is_witness);
         let (marked, mut list): (Vec<_>, Vec<_>) =
-            ledger.gateways.iter().chain(others).partition(|gateway| self.marked.contains(&gateway.node));
+            ledger.gateways.iter().chain(others).partition(|gateway| self.marked.contains_key(&gateway.node));
         // A marked node still answers while it runs.
         if list.len() < 2 {
             list.extend(marked);

@@ -83,7 +83,9 @@ pub(super) struct Run {
     pub shuts_down: bool,
     /// The hooks that were started in this run and have not ended. They run one after another.
     pub hooks: Vec<(Hook, NodeId)>,
-    /// The operation has nothing to do until the first of these has ended.
+    /// The hooks of a repair that an earlier run did not finish, and that have not been started again.
+    pub interrupted_hooks: Vec<(Hook, NodeId)>,
+    /// The operation has nothing to do until the first of `hooks` has ended.
     pub awaits_hook: bool,
     /// The operation is suspended as soon as possible from this time on.
     pub suspend_at: Option<Timestamp>,
@@ -145,7 +147,7 @@ impl State {
             stage == Stage::Step && ledger.plan.request.operation.is_gone() && run.result.is_none()
         };
         let run = Run {
-            hooks: ledger.hooks.iter().filter(is_owed).map(|run| (run.hook, run.node)).collect(),
+            interrupted_hooks: ledger.hooks.iter().filter(is_owed).map(|run| (run.hook, run.node)).collect(),
             is_resumed: ledger.admitted,
             ..Run::default()
         };

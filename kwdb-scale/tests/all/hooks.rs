@@ -315,3 +315,39 @@ async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
     }
     assert_eq!(repeated, 3, "each hook runs again only if its end was not recorded");
 }
+
+#[tokio::test]
+async fn an_old_operation_skips_the_hook_of_a_machine_that_has_joined_again() {
+    let world = world();
+    let (cluster, recorder) = with(Recorder::new(&world, &[(Hook::Removed, Fault::Fails)])).await;
+    start(&cluster, Change::remove(["n4"])).await.wait().await.unwrap_err();
+    let old = newest(&cluster).await;
+    recorder.faults.lock().unwrap().clear();
+    world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
+    start(&cluster, Change::add(["n4"])).await.wait().await.unwrap();
+    let proof = cluster.resume(&old).await.unwrap().wait().await.unwrap().to_string();
+    assert!(proof.contains("removed hook for n4 (node 4) was skipped: node 5 has its address"), "{proof}");
+    assert_eq!(recorder.calls(), "leaving n4 empty, joined n4");
+}
+
+#[tokio::test]
+async fn a_recommission_runs_joined() {
+    let (cluster, recorder) = with(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
+    let options = Options { finish: kwdb_scale::Finish::LeaveDrained, ..Options::default() };
+    start(&cluster, Change::remove(["n4"]).options(options)).await.wait().await.unwrap();
+    let error = cluster.recommission(&[NodeId(4)]).await.unwrap_err().to_string();
+    assert!(error.contains("the joined hook failed") && error.contains("node 4: 503"), "{error}");
+    recorder.faults.lock().unwrap().clear();
+    cluster.recommission(&[NodeId(4)]).await.unwrap();
+    assert_eq!(recorder.calls(), "leaving n4 empty, joined n4");
+}
+
+#[tokio::test]
+async fn an_undo_after_the_stop_runs_removed() {
+    let world = world();
+    let (cluster, recorder) = with(Recorder::new(&world, &[])).await;
+    let operation = start(&cluster, Change::remove(["n4"])).await;
+    until(&operation, |_| !runs(&world, 4)).await;
+    operation.undo().await.unwrap();
+    assert_eq!(recorder.calls(), "leaving n4 empty, removed n4 down");
+}

@@ -48,7 +48,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
         }
         ours.retain(is_there);
         if !ours.is_empty() && ours.is_subset(&named) {
-            // An undo leaves an adopted mark. Without the mark, it also runs the hook for a node that stays.
+            // An undo leaves an adopted mark.
             let adopted = Vec::from_iter(
                 ids.iter().copied().filter(|id| ledger.plan.adopts(*id) && !ledger.stopped.contains(id)),
             );

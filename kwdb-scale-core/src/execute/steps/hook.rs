@@ -3,15 +3,19 @@
 //! Hooks run beside the operation, one after another. A step usually waits for its hook. The removal of dead nodes and an undo only wait
 //! at their end, and report a failure instead of stopping.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 
 use super::super::event::Look;
+use super::super::owed::Owed;
 use super::super::state::State;
 use super::emptiness::pinned;
-use super::names::name;
+use super::names::{address, name};
 use super::stop;
 use super::verdict::{Ctx, Verdict};
-use super::view::{Bit, ask, bit, seen};
+use super::view::ask;
+use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::journal::{HookRun, Ledger, StopReason};
 use crate::plan::Step;
@@ -30,15 +34,66 @@ fn has_succeeded(ledger: &Ledger, hook: Hook, node: NodeId) -> bool {
     ledger.hook(hook, node).is_some_and(|run| run.result == Some(Ok(())))
 }
 
-pub(super) fn look(state: &State, at: Timestamp, hook: Hook, node: &NodeRef) -> Look {
-    let (Hook::Leaving, NodeRef::Id(node), false) =
-        (hook, node, state.ledger.plan.request.operation.is_gone())
-    else {
-        return Look::default();
+/// Adds the queries that show which hook a node is owed.
+pub(super) fn add_queries(state: &State, at: Timestamp, look: &mut Look) {
+    if let Some(first) = state.gateways(at).first() {
+        for query in [Query::Liveness, Query::Nodes, Query::Stores] {
+            look.add(&first.sql_address, query);
+        }
+    }
+}
+
+fn owed(ctx: &Ctx<'_>, node: NodeId) -> Result<Owed, Verdict> {
+    let ledger = &ctx.state.ledger;
+    let address = Fact::from_option(address(ledger, node), "the plan does not have this node");
+    match address.map(|address| Owed::by(ctx.obs, node, address)) {
+        Fact::Known(Fact::Known(owed)) => Ok(owed),
+        Fact::Known(Fact::Unknown(why)) | Fact::Unknown(why) => {
+            Err(Verdict::Wait(format!("the state of {} to be read for its hook: {why}", name(ledger, node))))
+        }
+    }
+}
+
+/// Starts a planned hook, or skips it if the node is no longer owed that hook.
+fn start(ctx: &Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
+    let ledger = &ctx.state.ledger;
+    let reason = match owed(ctx, node) {
+        Err(waiting) => return waiting,
+        Ok(Owed::Hook(owed)) if (owed == Hook::Joined) == (hook == Hook::Joined) => {
+            return Verdict::StartHook(hook, node);
+        }
+        Ok(Owed::Hook(Hook::Joined)) => "it has been recommissioned".to_owned(),
+        Ok(Owed::Hook(_)) => {
+            "it has been decommissioned; if you recommission it, do the hook's work by hand".to_owned()
+        }
+        Ok(Owed::Nothing { successor }) if hook != Hook::Joined && announces_later(ledger, successor) => {
+            return Verdict::StartHook(hook, node);
+        }
+        Ok(Owed::Nothing { successor }) => format!("{successor} has its address now"),
     };
-    let queries =
-        [Query::Liveness, Query::ReplicaCounts(pinned(&state.ledger.plan, &[*node]).into_iter().collect())];
-    ask(state, at, &queries, &queries)
+    Verdict::Done(format!("the {hook} hook for {} was skipped: {reason}", name(ledger, node)))
+}
+
+/// Returns `true` if this operation has started `node`, and has yet to run `joined` for it.
+fn announces_later(ledger: &Ledger, node: NodeId) -> bool {
+    let is_its_hook = |step: &Step| {
+        matches!(step, Step::Hook { hook: Hook::Joined, node: NodeRef::Host(host) }
+            if ledger.started.contains(host) && ledger.joined.get(host) == Some(&node))
+    };
+    ledger.plan.steps.iter().any(is_its_hook) && !has_succeeded(ledger, Hook::Joined, node)
+}
+
+pub(super) fn look(state: &State, at: Timestamp, hook: Hook, node: &NodeRef) -> Look {
+    let mut look = match (hook, node, state.ledger.plan.request.operation.is_gone()) {
+        (Hook::Leaving, NodeRef::Id(node), false) => {
+            let count = Query::ReplicaCounts(pinned(&state.ledger.plan, &[*node]).into_iter().collect());
+            let queries = [Query::Liveness, count];
+            ask(state, at, &queries, &queries)
+        }
+        _ => Look::default(),
+    };
+    add_queries(state, at, &mut look);
+    look
 }
 
 pub(super) fn judge(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
@@ -50,7 +105,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
     if ledger.plan.request.operation.is_gone() {
         return match run {
             Some(_) => Verdict::Done(format!("{what} was started; a repair does not wait for hooks")),
-            None => Verdict::StartHook(hook, node),
+            None => start(ctx, hook, node),
         };
     }
     match (run.and_then(|run| run.result.as_ref()), ctx.state.pacing.hooks.contains(&(hook, node))) {
@@ -59,38 +114,54 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
         (None, true) => Verdict::AwaitHook,
         // The operation may have been resumed long after the node was proven empty.
         (_, false) if hook == Hook::Leaving => {
-            stop::unless_empty(ctx, node).unwrap_or(Verdict::StartHook(hook, node))
+            stop::unless_empty(ctx, node).unwrap_or_else(|| start(ctx, hook, node))
         }
-        (_, false) => Verdict::StartHook(hook, node),
+        (_, false) => start(ctx, hook, node),
     }
 }
 
-/// Returns the next hook that an undo owes: `joined` for the nodes that it keeps, and `removed` for those that have left.
-pub(super) fn judge_undo(ctx: &Ctx<'_>) -> Option<Verdict> {
-    let (ledger, views) = (&ctx.state.ledger, seen(ctx.looked));
-    let is_member = |node: &NodeId| bit(ctx.looked, *node, ctx.state.views_needed()) == Bit::Clear;
-    let is_up = |node: &NodeId| {
-        views
-            .iter()
-            .filter_map(|view| view.row(*node))
-            .any(|(row, now)| row.expiration.is_some_and(|end| end > now))
-    };
-    let kept = ledger.hooks.iter().filter(|run| run.hook == Hook::Leaving).map(|run| run.node);
-    let joined = kept.chain(ledger.joined.values().copied().filter(is_up)).filter(is_member);
-    let stopped = ledger.plan.steps.iter().take(ledger.cursor).filter_map(|step| match step {
-        Step::Stop { node } => Some(*node),
-        _ => None,
-    });
-    let removed = stopped.chain(ledger.removed_gone()).map(|node| (Hook::Removed, node));
+/// Starts the hooks of a repair again that an earlier run did not finish. Their steps are done already.
+pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let (hook, node) = *ctx.state.run.interrupted_hooks.first()?;
+    let verdict = start(ctx, hook, node);
+    if matches!(verdict, Verdict::Wait(_)) {
+        // The repair continues meanwhile, but later hooks must not overtake this one.
+        return matches!(ctx.state.step_at_hand(), Some(Step::Hook { .. }) | None).then_some(verdict);
+    }
+    ctx.state.run.interrupted_hooks.remove(0);
+    let Verdict::Done(skipped) = verdict else { return Some(verdict) };
+    ctx.note(skipped);
+    Some(Verdict::Again)
+}
+
+/// Returns the next hook that an undo owes: `removed` for the nodes that have left, then `joined` for those that it keeps.
+///
+/// `emptied` are the marked nodes that went down by themselves and hold no replicas.
+pub(super) fn judge_undo(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Verdict> {
+    let (ledger, state) = (&ctx.state.ledger, &*ctx.state);
+    let left = &(&ledger.stopped | &ledger.removed_gone()) | emptied;
+    let announced = ledger.hooks.iter().filter(|run| run.hook != Hook::Joined).map(|run| run.node);
+    // The run that set an adopted mark may have run `leaving`.
+    let adopted = ledger.marked.iter().copied().filter(|node| ledger.plan.adopts(*node));
+    let kept = announced.chain(adopted).chain(ledger.joined.values().copied());
+    let candidates =
+        left.into_iter().map(|node| (Hook::Removed, node)).chain(kept.map(|node| (Hook::Joined, node)));
     let asked = ledger.goal.extra_options().hooks;
-    let mut owed = removed.chain(joined.map(|node| (Hook::Joined, node)));
-    let (hook, node) = owed.find(|owed| {
-        asked.contains(&owed.0)
-            && !has_succeeded(ledger, owed.0, owed.1)
-            && !ctx.state.pacing.hooks.contains(owed)
-            && !ctx.state.run.hooks.contains(owed)
-    })?;
-    Some(Verdict::StartHook(hook, node))
+    let is_open = |run: &(Hook, NodeId)| {
+        asked.contains(&run.0)
+            && !has_succeeded(ledger, run.0, run.1)
+            && !state.pacing.hooks.contains(run)
+            && !state.run.hooks.contains(run)
+    };
+    let may_wait = ctx.at.duration_since(ctx.entered()) < state.policy().act_deadline;
+    candidates.filter(is_open).find_map(|(hook, node)| match owed(ctx, node) {
+        Err(waiting) => Some(waiting),
+        Ok(Owed::Hook(owed)) if owed == hook => Some(Verdict::StartHook(hook, node)),
+        Ok(Owed::Hook(Hook::Leaving)) if hook == Hook::Removed && may_wait => {
+            Some(Verdict::Wait(format!("{}, which was told to stop, to be seen down", name(ledger, node))))
+        }
+        Ok(_) => None,
+    })
 }
 
 /// Describes a run that has failed.

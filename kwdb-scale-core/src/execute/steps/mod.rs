@@ -32,12 +32,20 @@ mod view;
 use jiff::Timestamp;
 
 use super::event::Look;
-use super::state::State;
+use super::state::{Stage, State};
 use super::work::Work;
 use crate::plan::Step;
 use verdict::{Ctx, Verdict};
 
 pub(super) fn look(state: &State, at: Timestamp) -> Look {
+    let mut look = look_for_step(state, at);
+    if !state.run.interrupted_hooks.is_empty() {
+        hook::add_queries(state, at, &mut look);
+    }
+    look
+}
+
+fn look_for_step(state: &State, at: Timestamp) -> Look {
     match (state.step_at_hand(), &state.work) {
         (_, Work::Preflight { .. } | Work::Recheck { .. }) => preflight::look(state, at),
         (_, Work::Undo(work)) => undo::look(state, work, at),
@@ -65,6 +73,11 @@ pub(super) fn look(state: &State, at: Timestamp) -> Look {
 }
 
 pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
+    if ctx.state.stage == Stage::Step
+        && let Some(verdict) = hook::repeat_interrupted(ctx)
+    {
+        return verdict;
+    }
     let plan = ctx.plan();
     match (plan.steps.get(ctx.state.ledger.cursor), work) {
         (_, Work::Preflight { polls }) => preflight::judge(ctx, polls),

@@ -1,11 +1,17 @@
 //! Nodes by the names that people use.
 
 use crate::journal::Ledger;
-use crate::topology::{HostName, NodeId};
+use crate::topology::{Address, HostName, NodeId};
 
 pub(in super::super) fn host(ledger: &Ledger, node: NodeId) -> Option<&HostName> {
     let joined = ledger.joined.iter().find(|(_, id)| **id == node).map(|(host, _)| host);
     joined.or_else(|| ledger.plan.host_of(node))
+}
+
+/// Returns the address of a node that the operation removes or has added.
+pub(in super::super) fn address(ledger: &Ledger, node: NodeId) -> Option<&Address> {
+    let configured = || Some(&ledger.plan.request.inventory.hosts.get(host(ledger, node)?)?.address);
+    ledger.plan.leaving(node).map(|leaving| &leaving.address).or_else(configured)
 }
 
 /// `n5 (node 6)`, or `node 6` where no host is described for it.

@@ -23,12 +23,13 @@ use crate::topology::{HostName, NodeId};
 pub(super) fn look(state: &State, work: &Undoing, at: Timestamp) -> Look {
     let names: Vec<String> = state.ledger.wanted_back().into_keys().collect();
     let mut first = vec![Query::Liveness, Query::Nodes];
+    first.extend((!state.ledger.goal.extra_options().hooks.is_empty()).then_some(Query::Stores));
     if !names.is_empty() {
         first.push(Query::Settings(names));
     }
     let mut further = vec![Query::Liveness];
     if work.counts_replicas {
-        let stores = pinned(&state.ledger.plan, &Vec::from_iter(state.ledger.recommissionable()));
+        let stores = pinned(&state.ledger.plan, &Vec::from_iter(state.ledger.withdrawable()));
         let count = Query::ReplicaCounts(stores.into_iter().collect());
         first.push(count.clone());
         further.push(count);
@@ -93,7 +94,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
             vec![format!("restart {list} with its existing store, then resume the operation")],
         );
     }
-    if let Some(verdict) = hook::judge_undo(ctx) {
+    if let Some(verdict) = hook::judge_undo(ctx, &removed) {
         return verdict;
     }
     let gone: Vec<NodeId> = ctx
@@ -159,7 +160,7 @@ fn removed(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<NodeId>> {
         return Some(removed.clone());
     }
     let (views, needed) = (seen(ctx.looked), ctx.state.views_needed());
-    let mut nodes = ctx.state.ledger.recommissionable();
+    let mut nodes = ctx.state.ledger.withdrawable();
     nodes.retain(|node| {
         let mut rows = views.iter().filter_map(|view| view.row(*node));
         bit(ctx.looked, *node, needed) == Bit::Set
@@ -307,16 +308,12 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
     }
     lines.extend(install::summary(&state.ledger));
     lines.extend(state.ledger.failed_hooks());
-    for node in state.ledger.adopted.iter().filter(|node| !state.ledger.stopped.contains(node)) {
-        if state.ledger.hook(Hook::Leaving, *node).is_some()
-            && state.ledger.hook(Hook::Joined, *node).is_none()
-        {
-            lines.push(format!(
-                "warning: the leaving hook ran for {}; if you recommission it, run the joined hook yourself",
-                name(&state.ledger, *node)
-            ));
-        }
-    }
+    let has_removed_hook = state.ledger.goal.extra_options().hooks.contains(&Hook::Removed);
+    let is_running = |node: &&NodeId| state.roster.is_leaving(**node) && has_removed_hook;
+    lines.extend(state.ledger.stopped.iter().filter(is_running).map(|node| {
+        let name = name(&state.ledger, *node);
+        format!("warning: {name} is still running, so the removed hook did not run; stop it with a scale-in")
+    }));
     let back = state.ledger.wanted_back();
     for (name, saved) in &back {
         let old = saved.old.as_deref().unwrap_or("what it was");

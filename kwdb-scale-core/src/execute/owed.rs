@@ -1,0 +1,58 @@
+//! Decides which hook a node is owed. Steps, undos and recommissions all ask here.
+
+use crate::fact::Fact;
+use crate::gone::is_down;
+use crate::hook::{Hook, HookNode};
+use crate::observation::{Node, Observation};
+use crate::request::Inventory;
+use crate::topology::{Address, HostName, NodeId};
+
+/// The hook that matches the state of a node.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Owed {
+    /// `joined` for a member, `leaving` for a marked node that is up, and `removed` for a marked node that is down.
+    Hook(Hook),
+    /// No hook may run, because it would act on the newer node that has the address now.
+    Nothing {
+        /// The newer node.
+        successor: NodeId,
+    },
+}
+
+impl Owed {
+    /// Decides from an observation of liveness and addresses. `address` is the node's own, which the cluster may have forgotten.
+    pub fn by(obs: &Observation, id: NodeId, address: &Address) -> Fact<Self> {
+        let Some(node) = obs.nodes.get(&id) else {
+            return Fact::unknown(obs.membership.why_unknown().unwrap_or("it has no liveness record"));
+        };
+        let has_left = |node: &Node| node.decommissioning == Fact::Known(true) && is_down(obs, node);
+        for newer in obs.nodes.values().filter(|other| other.id > id && !has_left(other)) {
+            match &newer.address {
+                Fact::Known(other) if other == address => {
+                    return Fact::Known(Self::Nothing { successor: newer.id });
+                }
+                Fact::Unknown(why) if !is_down(obs, newer) => return Fact::Unknown(why.clone()),
+                _ => {}
+            }
+        }
+        node.decommissioning.clone().map(|is_marked| match is_marked {
+            false => Self::Hook(Hook::Joined),
+            true if has_left(node) => Self::Hook(Hook::Removed),
+            true => Self::Hook(Hook::Leaving),
+        })
+    }
+}
+
+/// Describes a node for its hooks.
+#[doc(hidden)]
+pub fn hook_node(id: NodeId, address: &Address, host: Option<&HostName>, inventory: &Inventory) -> HookNode {
+    let entry = host.and_then(|host| inventory.hosts.get(host));
+    HookNode {
+        id,
+        host: host.cloned(),
+        address: address.clone(),
+        sql_address: entry.map(|entry| entry.sql_address.as_ref().unwrap_or(&entry.address).clone()),
+        is_gone: false,
+    }
+}
