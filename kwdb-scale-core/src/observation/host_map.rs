@@ -33,8 +33,13 @@ impl<'a> HostMap<'a> {
     }
 
     /// Returns the host of a node. The host of a removed node may run another node by now.
+    ///
+    /// A dead node whose address a live member uses has no host: the host belongs to that member.
     pub fn host_of(&self, node: &Node) -> Option<&'a HostName> {
-        self.hosts.get(node.address.known()?).copied()
+        let address = node.address.known()?;
+        let mut there = self.nodes.get(address).into_iter().flatten();
+        let is_taken = node.is_silent() && there.any(|other| other.class == NodeClass::Member);
+        self.hosts.get(address).copied().filter(|_| !is_taken)
     }
 
     /// Returns the nodes of a host that are not removed, by id. More than one is a conflict.

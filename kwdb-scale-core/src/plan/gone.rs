@@ -19,13 +19,17 @@ impl Plan {
         let gone = self.gone();
         let mut lines: Vec<String> =
             gone.iter().filter_map(|id| self.leaving(*id)).map(|leaving| self.never(leaving)).collect();
-        let taken = |l: &&Leaving| {
-            !self.steps.iter().any(|s| matches!(s, Step::Join { address, .. } if *address == l.address))
+        let is_unused = |l: &&Leaving| {
+            self.member_at(&l.address).is_none()
+                && !self
+                    .steps
+                    .iter()
+                    .any(|s| matches!(s, Step::Join { address, .. } if *address == l.address))
         };
         let addresses: Vec<String> = gone
             .iter()
             .filter_map(|id| self.leaving(*id))
-            .filter(taken)
+            .filter(is_unused)
             .map(|l| l.address.to_string())
             .collect();
         if let Some(stale) = self.findings.iter().find(|finding| finding.check == "join-lists") {

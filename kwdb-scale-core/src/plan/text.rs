@@ -7,7 +7,7 @@ use super::{OldDirectory, Plan, Step};
 use crate::assess::{Finding, OperationKind};
 use crate::certificate::brief;
 use crate::request::{Certificates, Finish, NodeRef, Pace};
-use crate::topology::{Address, HostName, NodeId, ids};
+use crate::topology::{Address, HostName, NodeClass, NodeId, ids};
 
 /// What it is for, its steps and what the checks found. What is said before every change of its kind is only counted; `{:#}` has it in
 /// full.
@@ -101,7 +101,15 @@ impl Plan {
     /// Returns the described host of a node that the plan knows.
     pub fn host_of(&self, node: NodeId) -> Option<&HostName> {
         let leaving = self.leaving(node).and_then(|leaving| leaving.host.as_ref());
-        leaving.or_else(|| self.request.inventory.host_at(&self.address_of(node)?))
+        let address =
+            self.address_of(node).filter(|address| self.member_at(address).is_none_or(|id| id == node));
+        leaving.or_else(|| self.request.inventory.host_at(&address?))
+    }
+
+    /// Returns the live member that had this address when the plan was made.
+    pub(super) fn member_at(&self, address: &Address) -> Option<NodeId> {
+        let mut members = self.fingerprint.nodes.iter().filter(|(_, node)| node.class == NodeClass::Member);
+        members.find(|(_, node)| node.is_at(address)).map(|(id, _)| *id)
     }
 
     fn address_of(&self, node: NodeId) -> Option<Address> {

@@ -351,3 +351,20 @@ async fn an_undo_after_the_stop_runs_removed() {
     operation.undo().await.unwrap();
     assert_eq!(recorder.calls(), "leaving n4 empty, removed n4 down");
 }
+
+#[tokio::test]
+async fn a_dead_node_whose_address_a_member_uses_has_no_host_and_no_hooks() {
+    let world = world();
+    let (cluster, recorder) = with(Recorder::new(&world, &[])).await;
+    assert!(world.kill("n4"));
+    world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
+    world.advance(Duration::from_secs(30));
+    let operation = start(&cluster, Change::replace([NodeId(4)], ["n4"]).gone()).await;
+    until(&operation, |_| !operation.ledger().started.is_empty()).await;
+    operation.undo().await.unwrap();
+    let plan = cluster.plan_within(Change::remove([NodeId(4)]).gone(), PATIENCE).await.unwrap();
+    assert_eq!(plan.host_of(NodeId(4)), None);
+    let proof = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
+    assert!(!proof.contains("host n4") && !proof.contains("--join"), "{proof}");
+    assert_eq!(recorder.calls(), "joined n4");
+}

@@ -101,13 +101,8 @@ pub(super) fn down(cx: &Context<'_>) -> Vec<Problem> {
 /// What the node's host shows of its process. A host that cannot be looked at shows nothing: the caller's word counts then.
 fn process(cx: &Context<'_>, node: &Node) -> Vec<String> {
     let Some(host) = cx.hosts.host_of(node) else { return Vec::new() };
-    let taken = cx.obs.nodes.values().any(|other| {
-        other.id != node.id
-            && other.class == NodeClass::Member
-            && other.address.known() == node.address.known()
-    });
-    // Another machine has the address, or is to get it.
-    if taken || cx.change.add.contains(host) {
+    // Another machine is to get the address.
+    if cx.change.add.contains(host) {
         return Vec::new();
     }
     let Some(facts) = cx.obs.hosts.get(host).and_then(Fact::known) else { return Vec::new() };
