@@ -1,8 +1,10 @@
 //! What the journal of a stopped or suspended operation means for the next change.
 
+use std::collections::BTreeSet;
+
 use crate::fact::Fact;
 use crate::journal::Ledger;
-use crate::observation::Observation;
+use crate::observation::{Node, Observation};
 use crate::plan::{Plan, Step};
 use crate::request::{ExtraOptions, Goal, NodeRef, Options, Request};
 use crate::topology::{NodeClass, NodeId};
@@ -50,10 +52,27 @@ impl Ledger {
     }
 
     /// Returns `true` if the operation has to [give way](super::Operation::give_way) before dead nodes are removed: it has changed
-    /// settings, or has marked a node that is up.
+    /// settings, or has marked a node that could take replicas.
     pub fn hinders_repair(&self, observation: &Observation) -> bool {
-        let is_up = |id| observation.nodes.get(id).is_some_and(|node| node.is_available == Fact::Known(true));
-        !self.restorable().is_empty() || self.withdrawable().iter().any(is_up)
+        !self.restorable().is_empty() || !self.needed_for_repair(observation).is_empty()
+    }
+
+    /// Returns the nodes that the operation recommissions when it gives way.
+    ///
+    /// A node that is down stays marked, so that KWDB repairs its ranges. So does an empty, drained one, which takes no replicas until it is
+    /// restarted.
+    pub(super) fn needed_for_repair(&self, observation: &Observation) -> BTreeSet<NodeId> {
+        let done = self.plan.steps.iter().take(self.cursor);
+        let is_useful = |node: &Node| {
+            let was_emptied =
+                |step: &Step| matches!(step, Step::AwaitEmpty { nodes } if nodes.contains(&node.id));
+            node.is_available == Fact::Known(true)
+                && !(node.draining == Fact::Known(true) && done.clone().any(was_emptied))
+        };
+        self.withdrawable()
+            .into_iter()
+            .filter(|id| observation.nodes.get(id).is_some_and(is_useful))
+            .collect()
     }
 
     /// Changes `observation` to what it will be once the operation has given way.
@@ -67,12 +86,8 @@ impl Ledger {
                 }
             }
         }
-        let ours = self.withdrawable();
-        for node in observation
-            .nodes
-            .values_mut()
-            .filter(|node| ours.contains(&node.id) && node.is_available == Fact::Known(true))
-        {
+        let ours = self.needed_for_repair(observation);
+        for node in observation.nodes.values_mut().filter(|node| ours.contains(&node.id)) {
             (node.class, node.decommissioning) = (NodeClass::Member, Fact::Known(false));
             for view in &mut observation.other_views {
                 if let Fact::Known(rows) = &mut view.liveness {

@@ -30,7 +30,7 @@ pub(super) enum Work {
     Certify(Certifying),
     Join(Joining),
     Balance(Balancing),
-    /// A mark or a stop, which needs a healthy cluster.
+    /// A mark, a drain or a stop, which needs a healthy cluster.
     Gated(Gate),
     Empty(Box<Emptying>),
     Repair(Removal),
@@ -48,7 +48,7 @@ impl Work {
             Some(Step::Certify { .. }) => Self::Certify(Certifying::default()),
             Some(Step::Join { .. }) => Self::Join(Joining::default()),
             Some(Step::AwaitBalance) => Self::Balance(Balancing::default()),
-            Some(Step::Mark { .. } | Step::MarkGone { .. } | Step::Stop { .. }) => {
+            Some(Step::Mark { .. } | Step::MarkGone { .. } | Step::Drain { .. } | Step::Stop { .. }) => {
                 Self::Gated(Gate::default())
             }
             Some(Step::AwaitEmpty { .. }) => Self::Empty(Box::default()),

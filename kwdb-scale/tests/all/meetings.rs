@@ -77,3 +77,22 @@ async fn a_resumed_operation_checks_the_remaining_members_before_it_marks() {
     assert!(stopped.cures().contains(&Cure::Undo(past.id().to_owned())), "{:?}", stopped.cures());
     assert!(cluster.observe().await.unwrap().members().contains(&NodeId(5)));
 }
+
+#[tokio::test]
+async fn a_drain_waits_for_the_members_and_does_not_hinder_a_repair() {
+    let drains = Change::remove(["n5"]).options(Options { drain: true, ..Options::default() });
+    // The member is lost before the drain, or after it.
+    for steps in [2, 3] {
+        let world = World::started(5);
+        world.add_host(SimHost::numbered(6));
+        let cluster = Cluster::simulated(&world);
+        let past = interrupted(&cluster, drains.clone(), steps).await;
+        world.kill("n2");
+        world.advance(Duration::from_secs(30));
+        let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
+        assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
+        assert_eq!(world.cluster().gateway(&SimHost::numbered(5).address).is_ok(), steps == 2);
+        let repair = cluster.plan(Change::replace(["n2"], ["n6"]).gone()).await.unwrap();
+        cluster.start(repair).await.unwrap().wait().await.unwrap();
+    }
+}

@@ -12,7 +12,7 @@ use super::emptiness::{self, Count, Counts, pinned, recommissioned};
 use super::names::{name, names, verb};
 use super::stall;
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, health_queries, not_there, remaining, seen, unfit};
+use super::view::{Bit, ask, bit, health_queries, remaining, seen, unfit};
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, StopReason};
 use crate::request::Pace;
@@ -193,56 +193,4 @@ fn note_events(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     for note in notes {
         ctx.note(note);
     }
-}
-
-pub(super) fn look_drain(state: &State, at: Timestamp, node: NodeId) -> Look {
-    let count = Query::ReplicaCounts(pinned(&state.ledger.plan, &[node]).into_iter().collect());
-    ask(state, at, &[Query::Liveness, Query::Nodes, count.clone(), Query::Streams], &[Query::Liveness, count])
-}
-
-/// A drain cannot be undone, so the node must still be ours and empty, and at its address.
-pub(super) fn judge_drain(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
-    let name = name(&ctx.state.ledger, node);
-    let needed = ctx.state.views_needed();
-    match bit(ctx.looked, node, needed) {
-        Bit::Set => {}
-        Bit::Clear => return recommissioned(ctx, node),
-        Bit::Unclear => {
-            return Verdict::Wait(format!("{needed} members to confirm that {name} is still marked"));
-        }
-    }
-    let stores = pinned(&ctx.plan(), &[node]);
-    let views = seen(ctx.looked);
-    let counts: Vec<u64> = views.iter().filter_map(|v| v.count(&stores)).map(|(n, _)| n).collect();
-    if let Some(left) = counts.iter().copied().find(|n| *n > 0) {
-        return refilled(ctx, node, left, "drained");
-    }
-    let rows: Vec<_> = views.iter().filter_map(|v| v.row(node)).collect();
-    if rows.iter().filter(|(row, now)| row.expiration.is_some_and(|e| e <= *now)).count() >= needed {
-        return Verdict::Done(format!("{name} is down already"));
-    }
-    if rows.iter().all(|(row, _)| row.draining == Some(true)) {
-        return Verdict::Done(format!("{name} is drained"));
-    }
-    if counts.len() < needed {
-        return Verdict::Wait(format!("{needed} members to count the replicas on {name}"));
-    }
-    if matches!(ctx.state.ledger.last, Some((Act::Drain { .. }, ActResult::Done(_)))) {
-        return Verdict::Wait(format!("{needed} members to see that {name} is drained"));
-    }
-    if let Some(why) = not_there(ctx, node) {
-        return verdict::gate(ctx, vec![why]);
-    }
-    if let Some(verdict) = super::streams::closed_gate(ctx) {
-        return verdict;
-    }
-    verdict::attempt(ctx, Act::Drain { node }, &format!("draining {name}"))
-}
-
-/// An emptied node holds replicas again.
-pub(super) fn refilled(ctx: &Ctx<'_>, node: NodeId, left: u64, not: &str) -> Verdict {
-    Verdict::stop(
-        StopReason::GateClosed,
-        format!("{} holds {left} replicas again; it was not {not}", name(&ctx.state.ledger, node)),
-    )
 }

@@ -37,7 +37,9 @@ pub(in super::super) fn deadline(state: &State) -> SignedDuration {
         Some(Step::Stop { .. }) => {
             policy.stop_deadline.saturating_add(policy.removed_deadline).saturating_add(policy.stall_after)
         }
-        Some(Step::Drain { .. }) => policy.stop_deadline.saturating_add(policy.act_deadline),
+        Some(Step::Drain { .. }) => {
+            policy.stop_deadline.saturating_add(policy.act_deadline).saturating_add(policy.stall_after)
+        }
         Some(Step::Certify { .. } | Step::Mark { .. } | Step::Hook { .. } | Step::Verify { .. }) => {
             policy.join_deadline
         }

@@ -64,7 +64,7 @@ fn look_for_step(state: &State, at: Timestamp) -> Look {
         (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::look(state, work, at, nodes),
         (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => gone::look_mark(state, gate, at, nodes),
         (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => gone::look_repair(state, work, at, nodes),
-        (Some(Step::Drain { node }), _) => leave::look_drain(state, at, *node),
+        (Some(Step::Drain { node }), Work::Gated(gate)) => stop::look_at_gate(state, gate, at, &[*node]),
         (Some(Step::Stop { .. }), Work::Gated(gate)) => stop::look(state, gate, at),
         (Some(Step::Hook { hook, node }), _) => hook::look(state, at, *hook, node),
         (Some(Step::Verify { left, .. }), _) => verify::look(state, at, left),
@@ -104,7 +104,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::AwaitEmpty { nodes }), Work::Empty(work)) => guard::judge(ctx, work, nodes),
         (Some(Step::MarkGone { nodes }), Work::Gated(gate)) => gone::judge_mark(ctx, gate, nodes),
         (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => gone::judge_repair(ctx, work, nodes),
-        (Some(Step::Drain { node }), _) => leave::judge_drain(ctx, *node),
+        (Some(Step::Drain { node }), Work::Gated(gate)) => stop::judge_drain(ctx, gate, *node),
         (Some(Step::Stop { node }), Work::Gated(gate)) => stop::judge(ctx, gate, *node),
         (Some(Step::Verify { members, joined, left, finish }), _) => {
             verify::judge(ctx, members, joined, left, *finish)

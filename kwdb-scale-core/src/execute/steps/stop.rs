@@ -1,4 +1,4 @@
-//! Stopping an emptied node: the gate, the last confirmation, the act, and the proof from the members that stay.
+//! Draining and stopping an emptied node: the gate, the last confirmation, the act, and the proof from the members that stay.
 //!
 //! While these wait for the liveness of one node to expire, the next empty node of the same batch is stopped, under the same
 //! conditions as in its own step. That step then finds it stopped.
@@ -10,7 +10,6 @@ use super::super::state::State;
 use super::super::work::Gate;
 use super::down::{self, expired};
 use super::emptiness::{pinned, recommissioned};
-use super::leave::refilled;
 use super::names::name;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, health_queries, marked_so_far, not_there, seen, successor, unfit};
@@ -36,16 +35,21 @@ fn together(state: &State) -> Vec<NodeId> {
 
 pub(super) fn look(state: &State, gate: &Gate, at: Timestamp) -> Look {
     let nodes = together(state);
-    let stores: Vec<StoreId> = pinned(&state.ledger.plan, &nodes).into_iter().collect();
+    let mut look = look_at_gate(state, gate, at, &nodes);
+    look.processes.extend(nodes.into_iter().filter_map(|node| state.stop_target(node, at)));
+    look
+}
+
+/// Returns the queries that the conditions of a drain or a stop need.
+pub(super) fn look_at_gate(state: &State, gate: &Gate, at: Timestamp, nodes: &[NodeId]) -> Look {
+    let stores: Vec<StoreId> = pinned(&state.ledger.plan, nodes).into_iter().collect();
     let count = Query::ReplicaCounts(stores);
     let mut first = vec![Query::Liveness, Query::Nodes, count.clone()];
     if gate.reads_health {
         first = health_queries().to_vec();
         first.extend([count.clone(), Query::Streams]);
     }
-    let mut look = ask(state, at, &first, &[Query::Liveness, count]);
-    look.processes.extend(nodes.into_iter().filter_map(|node| state.stop_target(node, at)));
-    look
+    ask(state, at, &first, &[Query::Liveness, count])
 }
 
 pub(super) fn judge(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
@@ -89,7 +93,30 @@ pub(super) fn unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict> {
     if counts.len() < needed {
         return Some(Verdict::Wait(format!("{needed} members to count the replicas on {name}")));
     }
-    counts.into_iter().find(|n| *n > 0).map(|left| refilled(ctx, node, left, "stopped"))
+    let left = counts.into_iter().find(|n| *n > 0)?;
+    Some(Verdict::stop(
+        StopReason::GateClosed,
+        format!("{name} holds {left} replicas again; it was not stopped"),
+    ))
+}
+
+/// A drain cannot be undone, so it has the same conditions as a stop.
+pub(super) fn judge_drain(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
+    let (needed, name) = (ctx.state.views_needed(), name(&ctx.state.ledger, node));
+    if let Some(verdict) = unless_empty(ctx, node) {
+        return verdict;
+    }
+    if expired(ctx, node) >= needed {
+        return Verdict::Done(format!("{name} is down already"));
+    }
+    if seen(ctx.looked).iter().filter_map(|view| view.row(node)).all(|(row, _)| row.draining == Some(true)) {
+        return Verdict::Done(format!("{name} is drained"));
+    }
+    if matches!(ctx.state.ledger.last, Some((Act::Drain { .. }, ActResult::Done(_)))) {
+        return Verdict::Wait(format!("{needed} members to see that {name} is drained"));
+    }
+    closed_gate(ctx, gate, node)
+        .unwrap_or_else(|| verdict::attempt(ctx, Act::Drain { node }, &format!("draining {name}")))
 }
 
 fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {

@@ -13,7 +13,6 @@ use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen, successor};
 use super::{certify, hook, install, setting, stop};
-use crate::fact::Fact;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Certification, Record, StopReason};
 use crate::plan::Step;
@@ -45,17 +44,18 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
         return verdict;
     }
     let Some(removed) = removed(ctx, work) else { return Verdict::Again };
-    let mut back = &ctx.state.ledger.recommissionable() - &removed;
-    match stayed(ctx) {
-        Ok(nodes) => back.extend(nodes),
-        Err(waiting) => return waiting,
-    }
-    if ctx.state.ledger.gives_way {
-        back.extend(ctx.state.ledger.withdrawable());
-        back.retain(|node| {
-            ctx.obs.nodes.get(node).is_some_and(|node| node.is_available == Fact::Known(true))
-        });
-    }
+    let back = match ctx.state.ledger.gives_way {
+        true if ctx.obs.membership.known().is_none() => {
+            return Verdict::Wait("a member to list the nodes".into());
+        }
+        true => ctx.state.ledger.needed_for_repair(ctx.obs),
+        false => match stayed(ctx) {
+            Ok(stayed) => {
+                (&ctx.state.ledger.recommissionable() - &removed).into_iter().chain(stayed).collect()
+            }
+            Err(waiting) => return waiting,
+        },
+    };
     // A mark whose end was not told may have left more behind than the bit, which taking it back removes.
     let in_doubt = ctx.state.ledger.begun.iter().any(Act::marks);
     let set: Vec<NodeId> =
@@ -271,6 +271,15 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
             format!("{} is down and holds no data: it stays removed", name(&state.ledger, *node))
         };
         lines.extend(nodes.iter().map(line));
+    }
+    if state.ledger.gives_way {
+        let drained = state.ledger.withdrawable().into_iter().filter(|node| state.roster.is_leaving(*node));
+        lines.extend(drained.map(|node| {
+            format!(
+                "{} is empty and drained, and stays marked: stop it with a scale-in",
+                name(&state.ledger, node)
+            )
+        }));
     }
     if let Some(Step::Join { host, .. }) = state.step_at_hand()
         && state.ledger.started.contains(host)

@@ -228,6 +228,7 @@ fn afterwards(ctx: &Ctx<'_>) -> String {
         _ => format!("when {} {} back", back.join(", "), verb(&down, "is", "are")),
     };
     match ctx.state.step_at_hand() {
+        Some(Step::Drain { node }) => format!(". {} is empty, and is drained {when}", name(ledger, *node)),
         Some(Step::Stop { node }) => format!(". {} is empty, and is stopped {when}", name(ledger, *node)),
         Some(Step::Mark { nodes } | Step::MarkGone { nodes }) => {
             format!(". {} {} marked {when}", names(ledger, nodes), verb(nodes, "is", "are"))
