@@ -190,10 +190,10 @@ impl Cluster {
             ));
         }
         if let Some(request) = request {
-            if request.operation.is_gone()
-                && let Some(past) = self.gives_way_to_repair(&observation).await
-            {
-                past.ledger().assume_gave_way(&mut observation);
+            if request.operation.is_gone() {
+                for past in self.hindering(&observation).await {
+                    past.ledger().assume_gave_way(&mut observation);
+                }
             }
             let leave = resolve(&observation, request).0.remove.into_iter().collect();
             let gateways = gateways(&observation, request, &leave);
@@ -254,7 +254,7 @@ impl Cluster {
 
     /// Observes the cluster for a request, including the hosts that will join and the means of decommissioning.
     ///
-    /// For the removal of dead nodes, the result assumes that an operation which [gives way](Self::gives_way_to_repair) is already undone.
+    /// For the removal of dead nodes, the result assumes that the operations which [give way](Self::gives_way_to_repair) are undone.
     ///
     /// # Errors
     /// See [`observe`](Self::observe).

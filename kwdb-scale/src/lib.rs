@@ -106,6 +106,7 @@ mod operation;
 mod outlook;
 mod patience;
 mod plan;
+mod repair;
 mod run;
 mod spec;
 mod status;

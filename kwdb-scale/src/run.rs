@@ -4,7 +4,6 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
@@ -31,9 +30,6 @@ use crate::lock::HeldLock;
 use crate::operation::{Operation, Run};
 use crate::plan::Start;
 
-/// The deadline for the hooks of an operation that is undone before a repair.
-const HOOKS_BEFORE_A_REPAIR: Duration = Duration::from_secs(5);
-
 impl Cluster {
     /// Starts a plan as a task. An empty plan completes immediately.
     ///
@@ -51,22 +47,22 @@ impl Cluster {
             sound(&order.plan, None)?;
             return Ok(Operation::nothing(order.plan, Timestamp::now(), self));
         }
-        let (lock, mut notes) = self.prepare(&order, true).await?;
-        if order.plan.request.operation.is_gone() {
-            notes.extend(self.make_way(lock.clone()).await?);
-        }
+        let (lock, notes) = self.prepare(&order, true).await?;
         let Start { plan, consent, by } = order;
         let began = self.ports().clock.now();
         let by = by.unwrap_or_else(operator);
         let older = self.0.journals.list().await.map_err(|e| Error::port("the journals", e))?;
         let id = history::id(&plan, began, &by, &older);
         let journal = self.journal(&id).await?;
-        let ports = Ports { lock, ..self.acting(&plan.gateways, journal).await? };
+        let ports = Ports { lock: lock.clone(), ..self.acting(&plan.gateways, journal).await? };
         let (clock, means) = (ports.clock.clone(), ports.control.means());
         let operation = CoreOperation::begin_with_consent(plan, ports, consent.as_deref()).await;
         let mut operation = operation.map_err(|e| self.of_execution(e))?;
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
+        }
+        if operation.ledger().plan.request.operation.is_gone() {
+            self.displace_for(&mut operation, &id, &self.observe().await?, lock).await;
         }
         let run = Run { id, operation, clock, means, began, progressed: began, by, notes };
         Ok(self.run(run))
@@ -404,7 +400,7 @@ impl Cluster {
     /// # Errors
     /// See [`resume`](Self::resume).
     pub async fn resume_by(&self, past: &Past, by: impl Into<String>) -> Result<Operation, Error> {
-        self.take_up_by(past, TakeUp::Resume, by.into(), None).await
+        self.take_up_by(past, TakeUp::Resume, by.into()).await
     }
 
     /// Calls [`Operation::shutdown`] on the operation that this handle or one of its clones runs. Returns at once if there is none.
@@ -424,59 +420,63 @@ impl Cluster {
     }
 
     pub(crate) async fn take_up(&self, past: &Past, how: TakeUp) -> Result<Operation, Error> {
-        self.take_up_by(past, how, operator(), None).await
+        self.take_up_by(past, how, operator()).await
     }
 
-    pub(crate) async fn take_up_by(
-        &self,
-        past: &Past,
-        how: TakeUp,
-        by: String,
-        lock: Option<Arc<HeldLock>>,
-    ) -> Result<Operation, Error> {
+    async fn take_up_by(&self, past: &Past, how: TakeUp, by: String) -> Result<Operation, Error> {
         let ledger = past.ledger();
         self.must_be(&ledger.plan.cluster_id).await?;
-        if let (Some(Why::Suspended), TakeUp::Resume | TakeUp::IgnoreStreams, Some(request)) =
-            (past.why(), how, ledger.next_removal())
-        {
+        let purpose = if let TakeUp::To(purpose) = how { Some(purpose) } else { None };
+        if let (Some(Why::Suspended), None, Some(request)) = (past.why(), purpose, ledger.next_removal()) {
             self.check_again(&request, &[], true).await?;
         }
-        let journal = self.journal(past.id()).await?;
+        let Reopened { mut operation, ports, lock, observation } =
+            self.reopen(past, purpose, &by, None).await?;
+        if let Some(observation) = &observation {
+            self.displace_for(&mut operation, past.id(), observation, lock).await;
+        }
+        if let Some(hooks) = self.0.extras.hooks.clone() {
+            operation.set_hooks(Arc::new(hooks));
+        }
+        if how == TakeUp::IgnoreStreams {
+            operation.ignore_streams();
+        }
+        let (id, began, progressed) = (past.id().to_owned(), past.began(), past.last_progress());
+        let (clock, means) = (ports.clock, ports.control.means());
+        Ok(self.run(Run { id, operation, clock, means, began, progressed, by, notes: Vec::new() }))
+    }
+
+    /// Takes the lock unless the caller holds it, and records that an operation is resumed.
+    pub(crate) async fn reopen(
+        &self,
+        past: &Past,
+        purpose: Option<Purpose>,
+        by: &str,
+        lock: Option<Arc<HeldLock>>,
+    ) -> Result<Reopened, Error> {
+        let (ledger, journal) = (past.ledger(), self.journal(past.id()).await?);
         // Other operations may have changed the members since the plan was made.
         let observation = self.observe_briefly().await;
         let leaving = ledger.plan.change.remove.iter().copied().collect();
         let members = observation.as_ref().map(|now| gateways(now, &ledger.plan.request, &leaving));
         let members =
             members.filter(|members| !members.is_empty()).unwrap_or_else(|| ledger.gateways.clone());
-        let mut ports = self.acting(&members, journal).await?;
-        if let Some(lock) = lock {
-            ports.lock = lock;
-        }
-        let (clock, means) = (ports.clock.clone(), ports.control.means());
+        let ports = self.acting(&members, journal).await?;
+        let lock = match lock {
+            Some(lock) => lock,
+            None => self.lock(&CoreOperation::lock_label(&ledger.plan)).await?,
+        };
+        let (held, by) = (Ports { lock: lock.clone(), ..ports.clone() }, history::name(by));
         let seen = Some(past.last_seen()).filter(|seen| *seen > past.last_record());
-        let operation = match how {
-            TakeUp::To(purpose) => CoreOperation::resume_to(purpose, ports, history::name(&by), seen).await,
-            TakeUp::Resume | TakeUp::IgnoreStreams => {
-                CoreOperation::resume_by(ports, history::name(&by), seen).await
-            }
+        let operation = match purpose {
+            Some(purpose) => CoreOperation::resume_to(purpose, held, by, seen).await,
+            None => CoreOperation::resume_by(held, by, seen).await,
         };
         let mut operation = operation.map_err(|e| self.of_execution(e))?;
-        if let Some(hooks) = self.0.extras.hooks.clone() {
-            operation.set_hooks(Arc::new(if how == TakeUp::To(Purpose::GiveWay) {
-                hooks.within(HOOKS_BEFORE_A_REPAIR)
-            } else {
-                hooks
-            }));
-        }
         if let Some(observation) = &observation {
             operation.see_members(observation);
         }
-        if how == TakeUp::IgnoreStreams {
-            operation.ignore_streams();
-        }
-        let (id, began, notes) = (past.id().to_owned(), past.began(), Vec::new());
-        let run = Run { id, operation, clock, means, began, progressed: past.last_progress(), by, notes };
-        Ok(self.run(run))
+        Ok(Reopened { operation, ports, lock, observation })
     }
 
     /// Returns the progress of the running operation, or `None` if there is none. The operation may run in any process on this machine.
@@ -718,6 +718,14 @@ impl Unfinished {
     pub async fn undo(self) -> Result<Operation, Error> {
         self.cluster.undo(&self.past).await
     }
+}
+
+/// An operation that has been resumed, and has not run yet.
+pub(crate) struct Reopened {
+    pub(crate) operation: CoreOperation,
+    ports: Ports,
+    lock: Arc<HeldLock>,
+    observation: Option<Observation>,
 }
 
 /// How a stopped operation continues.

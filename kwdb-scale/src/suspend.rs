@@ -1,16 +1,14 @@
-//! Suspends operations that run elsewhere or have stopped, and ends those that hinder a repair.
+//! Suspends operations that run elsewhere or have stopped.
 //!
 //! Another process asks for a suspension by creating a file beside the operation lock. The operation confirms by removing it.
 
 use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{Cancel, Canceller, Ledger, Purpose};
-use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -18,7 +16,6 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
-use crate::lock::HeldLock;
 use crate::operation::Operation;
 use crate::run::TakeUp;
 
@@ -26,8 +23,6 @@ const FILE_NAME: &str = "pause.request";
 const POLL: Duration = Duration::from_millis(200);
 /// The time that a running operation has to confirm a request.
 const CONFIRMATION: Duration = Duration::from_secs(10);
-/// A repair waits this long for an older operation to be undone.
-const GIVING_WAY: Duration = Duration::from_secs(180);
 
 fn refuse(why: impl Into<String>) -> Error {
     Error::port("the operation cannot be paused", PortError::new(PortErrorKind::Denied, why))
@@ -112,35 +107,5 @@ impl Cluster {
         let result = timeout(CONFIRMATION, confirmed).await;
         forget(directory);
         result.map_err(|_| refuse("its process does not react, and may be an older release; stop it with Ctrl-C, then pause again"))
-    }
-
-    /// Returns the stopped or suspended operation that is undone before dead nodes are removed, if there is one.
-    pub async fn gives_way_to_repair(&self, observation: &Observation) -> Option<Past> {
-        let history = self.with_running(self.history_of(observation.cluster_id.known()?).await.ok()?).await;
-        let past = history.newest_unfinished().ok()??;
-        (past.why() != Some(Why::Running) && past.ledger().hinders_repair(observation)).then(|| past.clone())
-    }
-
-    /// Undoes the operation that hinders a repair, and returns a note about it. A failure does not stop the repair.
-    pub(crate) async fn make_way(&self, lock: Arc<HeldLock>) -> Result<Option<String>, Error> {
-        let Some(past) = self.gives_way_to_repair(&self.observe().await?).await else { return Ok(None) };
-        let undo = self
-            .take_up_by(&past, TakeUp::To(Purpose::GiveWay), kwdb_scale_local::operator(), Some(lock))
-            .await?;
-        let result = match timeout(GIVING_WAY, undo.wait()).await {
-            Ok(result) => result,
-            // The second request stops at once.
-            Err(_) => {
-                tokio::join!(undo.stop(), async {
-                    sleep(POLL).await;
-                    undo.stop().await
-                })
-                .0
-            }
-        };
-        Ok(Some(match result {
-            Ok(proof) => format!("the {} was ended first: {}", past.goal(), proof.lines().join("; ")),
-            Err(stopped) => format!("warning: the {} could not be undone completely: {stopped}", past.goal()),
-        }))
     }
 }

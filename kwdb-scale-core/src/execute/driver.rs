@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_channel::mpsc;
-use futures_util::future::{Either, poll_fn, select};
+use futures_util::future::{BoxFuture, Either, poll_fn, select};
 use futures_util::{FutureExt as _, Stream};
 use jiff::{SignedDuration, Timestamp};
 use tracing::{Instrument as _, Span};
@@ -122,6 +122,8 @@ pub struct Operation {
     requests: Running,
     runner: Option<Arc<dyn HookRunner>>,
     hook: RunningHook,
+    /// Undoes the displaced operations, and returns notes about them. The mutex only makes the future `Sync`.
+    make_way: Mutex<Option<BoxFuture<'static, Vec<String>>>>,
     /// A record is being written.
     is_appending: bool,
     /// The span of the current step, with its stage and index.
@@ -249,6 +251,7 @@ impl Operation {
             requests: Running::default(),
             runner: None,
             hook: RunningHook::default(),
+            make_way: Mutex::default(),
             is_appending: false,
             span: None,
             canceller: Canceller::default(),
@@ -289,6 +292,14 @@ impl Operation {
         self.state.record(Record::GaveWay, &mut effects);
         self.state.stage = Stage::Undo;
         self.effects.extend(effects);
+    }
+
+    /// Makes a repair await `undo` after its preflight has passed, and before its first step. `undo` must make `others`
+    /// [give way](Purpose::GiveWay). A repair that is refused leaves them alone.
+    #[doc(hidden)]
+    pub fn displace(&mut self, others: Vec<Ledger>, undo: BoxFuture<'static, Vec<String>>) {
+        self.state.run.displaced = others;
+        self.make_way = Mutex::new(Some(undo));
     }
 
     /// What is known durably.
@@ -491,6 +502,14 @@ impl Operation {
             }
             Effect::Notify(progress) => self.notify(&progress),
             Effect::Look(look) => {
+                if self.state.stage == Stage::Step
+                    && let Some(undo) = self.make_way.get_mut().ok().and_then(Option::take)
+                {
+                    for text in undo.await {
+                        self.notify(&Progress::Note { text });
+                    }
+                    self.state.enter(Stage::Step, self.ports.clock.now());
+                }
                 self.requests.start(&self.ports, &look);
                 if !look.nudges.is_empty() {
                     self.sleep(later(self.ports.clock.now(), FIRST_ANSWER)).await;

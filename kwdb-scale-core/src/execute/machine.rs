@@ -218,6 +218,9 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
     obs.authority.clone_from(&looked.authority);
     obs.means.clone_from(&looked.means);
     obs.owned.clone_from(&looked.owned);
+    if state.stage == Stage::Preflight {
+        state.run.displaced.iter().for_each(|other| other.assume_gave_way(&mut obs));
+    }
     state.roster.update(&state.ledger, &obs);
     state.run.requests.expire(at, &obs);
     let (mut notify, mut records) = (Vec::new(), Vec::new());

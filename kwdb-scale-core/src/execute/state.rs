@@ -73,6 +73,8 @@ pub(super) struct Run {
     pub blind_since: Option<Timestamp>,
     /// Since when the cluster is not fit for the first action.
     pub unfit_since: Option<Timestamp>,
+    /// The operations that are undone once this repair is admitted. The preflight assumes that they are.
+    pub displaced: Vec<Ledger>,
     /// The preflight has passed in an earlier run.
     pub is_resumed: bool,
     /// The checks for the next mark have passed.
@@ -189,6 +191,11 @@ impl State {
     /// How many views must agree: two, or as many members as stay.
     pub(super) fn views_needed(&self) -> usize {
         self.ledger.gateways.len().min(2)
+    }
+
+    /// Returns `true` while the operation can still be refused, because it has changed nothing.
+    pub(super) fn has_changed_nothing(&self) -> bool {
+        self.ledger.cursor == 0 && !self.ledger.attempted && self.run.displaced.is_empty()
     }
 
     pub(super) fn step_at_hand(&self) -> Option<&Step> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale::sim::{MemJournals, SimHost, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, NodeId, Options, Past, StopReason};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, NodeId, Options, Past, StopReason, Why};
 
 use crate::large::{PATIENCE, until};
 use crate::suspend::newest;
@@ -95,4 +95,19 @@ async fn a_drain_waits_for_the_members_and_does_not_hinder_a_repair() {
         let repair = cluster.plan(Change::replace(["n2"], ["n6"]).gone()).await.unwrap();
         cluster.start(repair).await.unwrap().wait().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_repair_that_is_refused_leaves_a_paused_operation_alone() {
+    let world = World::started(6);
+    let cluster = Cluster::simulated(&world);
+    let paused = paused_scale_in(&cluster, "n6").await;
+    world.kill("n2");
+    world.advance(Duration::from_secs(30));
+    let repair = cluster.plan(Change::remove(["n2"]).gone()).await.unwrap();
+    world.restart("n2");
+    world.advance(Duration::from_secs(30));
+    let refused = cluster.start(repair).await.unwrap().wait().await.unwrap_err();
+    assert_eq!(refused.reason(), Some(StopReason::Refused));
+    assert_eq!(cluster.history().await.unwrap().get(paused.id()).unwrap().why(), Some(Why::Suspended));
 }

@@ -131,8 +131,7 @@ fn alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     if lines.is_empty() {
         return None;
     }
-    let ledger = &ctx.state.ledger;
-    if ledger.cursor == 0 && !ledger.attempted {
+    if ctx.state.has_changed_nothing() {
         return Some(Verdict::Unfit(lines));
     }
     let list = names(&ctx.state.ledger, nodes);

@@ -198,7 +198,7 @@ pub(super) fn patience(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
 /// The gate before an act stays closed: wait for it to open, and stop after the policy's stall time. Before the first
 /// act the plan is compared again instead, so that drift which shows only now refuses.
 pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
-    if ctx.state.ledger.cursor == 0 && !ctx.state.ledger.attempted {
+    if ctx.state.has_changed_nothing() {
         return Verdict::Unfit(why);
     }
     let open_for = ctx.gate_open_for();

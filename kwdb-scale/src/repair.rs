@@ -1,0 +1,87 @@
+//! Ends the unfinished operations that hinder the removal of dead nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use kwdb_scale_core::execute::{End, Operation as CoreOperation, Purpose};
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::topology::NodeClass;
+use kwdb_scale_local::operator;
+
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::history::{Past, Why};
+use crate::lock::HeldLock;
+
+/// A repair waits this long for an older operation to be undone.
+const GIVING_WAY: Duration = Duration::from_secs(180);
+/// The deadline for each hook of that operation.
+const HOOKS: Duration = Duration::from_secs(5);
+
+impl Cluster {
+    /// Returns the newest of the stopped or suspended operations that are undone before dead nodes are removed, if there is one.
+    pub async fn gives_way_to_repair(&self, observation: &Observation) -> Option<Past> {
+        self.hindering(observation).await.into_iter().next()
+    }
+
+    /// Returns the operations that hinder a repair and are not running, newest first.
+    pub(crate) async fn hindering(&self, observation: &Observation) -> Vec<Past> {
+        let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
+        let history = self.with_running(self.history_of(cluster).await.unwrap_or_default()).await;
+        let hinders =
+            |past: &&Past| past.why() != Some(Why::Running) && past.ledger().hinders_repair(observation);
+        history.unfinished().into_iter().filter(hinders).cloned().collect()
+    }
+
+    /// Arranges for a repair to undo the operations that hinder it, once it is admitted. `id` is the repair's own.
+    ///
+    /// Does nothing for other operations, and for a repair that has begun or is no longer needed.
+    pub(crate) async fn displace_for(
+        &self,
+        repair: &mut CoreOperation,
+        id: &str,
+        observation: &Observation,
+        lock: Arc<HeldLock>,
+    ) {
+        let (ledger, cluster) = (repair.ledger(), self.clone());
+        let is_removed = |id| observation.nodes.get(id).is_some_and(|node| node.class == NodeClass::Removed);
+        if ledger.cursor > 0 || ledger.attempted || ledger.plan.gone().iter().all(is_removed) {
+            return;
+        }
+        // The caller holds the lock, so no other operation is running.
+        let history = self.history_of(&ledger.plan.cluster_id).await.unwrap_or_default();
+        let mut others: Vec<Past> = history.unfinished().into_iter().cloned().collect();
+        others.retain(|past| past.id() != id && past.ledger().hinders_repair(observation));
+        let ledgers = others.iter().map(|past| past.ledger().clone()).collect();
+        let undo = async move {
+            let mut notes = Vec::new();
+            for past in others {
+                notes.push(cluster.undo_for_repair(&past, lock.clone()).await);
+            }
+            notes
+        };
+        repair.displace(ledgers, undo.boxed());
+    }
+
+    /// Undoes an operation, and returns a note about it. A failure does not stop the repair.
+    async fn undo_for_repair(&self, past: &Past, lock: Arc<HeldLock>) -> String {
+        let undo = async {
+            let mut undo =
+                self.reopen(past, Some(Purpose::GiveWay), &operator(), Some(lock)).await?.operation;
+            if let Some(hooks) = self.0.extras.hooks.clone() {
+                undo.set_hooks(Arc::new(hooks.within(HOOKS)));
+            }
+            Ok::<_, Error>(undo.run().await)
+        };
+        let failure = match tokio::time::timeout(GIVING_WAY, undo).await {
+            Ok(Ok(End::Undone(lines))) => {
+                return format!("the {} was ended first: {}", past.goal(), lines.join("; "));
+            }
+            Ok(Ok(end)) => end.to_string(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("it took longer than {GIVING_WAY:?}; resume it after the repair"),
+        };
+        format!("warning: the {} could not be undone completely: {failure}", past.goal())
+    }
+}
