@@ -241,7 +241,12 @@ fn short<'a>(ctx: &Ctx<'_>, health: &'a RangeHealth) -> Vec<&'a UnderReplicated>
 /// server copies them when it counts such a node as dead (`server.time_until_store_dead`, 30 minutes by default),
 /// which no step hastens; only a scale-out is planned with a member down, and it may be the cure.
 fn waiting_for_the_dead(ctx: &Ctx<'_>, health: &RangeHealth) -> BTreeSet<RangeId> {
-    let down: BTreeSet<StoreId> = known_dead(ctx).flat_map(|n| n.stores.keys().copied()).collect();
+    // An earlier repair may have marked a lost node already.
+    let lost = ctx.state.ledger.plan.gone().into_iter().filter_map(|id| ctx.obs.nodes.get(&id));
+    let down: BTreeSet<StoreId> = known_dead(ctx)
+        .chain(lost.filter(|node| node.is_silent()))
+        .flat_map(|n| n.stores.keys().copied())
+        .collect();
     if down.is_empty() {
         return BTreeSet::new();
     }
