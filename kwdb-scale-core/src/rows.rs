@@ -81,6 +81,9 @@ pub enum Query {
     /// For each node that runs a statement or did not answer, a summary of `kwdb_internal.cluster_queries`. The gateway calls every node,
     /// so this is asked only while [`Jobs`](Self::Jobs) lists an export.
     Statements,
+    /// The rows of `system.settings` with these names. A setting has a row only if it was set and not reset. The values are exact, and in
+    /// KWDB's internal form.
+    StoredSettings(Vec<String>),
 }
 
 impl Query {
@@ -94,6 +97,7 @@ impl Query {
                 | Self::Sizes
                 | Self::Abandoned
                 | Self::Statements
+                | Self::StoredSettings(_)
         )
     }
 }
@@ -121,7 +125,7 @@ pub enum Rows {
     Zones(Vec<ZoneRow>),
     /// Answer to [`Query::Jobs`].
     Jobs(Vec<JobRow>),
-    /// Answer to [`Query::Settings`].
+    /// Answer to [`Query::Settings`] and [`Query::StoredSettings`].
     Settings(Vec<SettingRow>),
     /// Answer to [`Query::StartFlags`].
     StartFlags(Vec<StartFlagsRow>),

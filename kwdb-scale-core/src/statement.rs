@@ -109,6 +109,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Zones => "zones",
         Query::Jobs => "jobs",
         Query::Settings(_) => "settings",
+        Query::StoredSettings(_) => "stored settings",
         Query::StartFlags => "start flags",
         Query::Streams => "streams",
         Query::Moves { .. } => "moving ranges",
@@ -207,7 +208,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         Query::Jobs => {
             &["server_time", "is_admin", "present", "job_id", "job_type", "status", "description", "made_by"]
         }
-        Query::Settings(_) => &["server_time", "present", "variable", "value"],
+        Query::Settings(_) | Query::StoredSettings(_) => &["server_time", "present", "variable", "value"],
         Query::StartFlags => &["server_time", "present", "node_id", "args"],
         Query::Streams => &["server_time", "present", "name", "status", "end_time"],
     }
@@ -343,11 +344,15 @@ pub fn sql(query: &Query) -> String {
                 .to_owned(),
             "r.job_id",
         ),
-        Query::Settings(names) => {
+        Query::Settings(names) | Query::StoredSettings(names) => {
+            let table = match query {
+                Query::Settings(_) => "kwdb_internal.cluster_settings",
+                _ => "(SELECT name AS variable, value FROM system.settings)",
+            };
             let list = names.iter().map(|n| literal(&n.to_lowercase())).collect::<Vec<_>>().join(", ");
             (
                 format!(
-                    "SELECT true AS present, variable, value FROM kwdb_internal.cluster_settings \
+                    "SELECT true AS present, variable, value FROM {table} \
                      WHERE variable = ANY (ARRAY[{list}]::STRING[])"
                 ),
                 "r.variable",
@@ -418,6 +423,7 @@ pub fn query_of(text: &str) -> Option<Query> {
     }
     if let Some((_, list)) = text.split_once("WHERE variable = ANY (ARRAY[") {
         candidates.extend(literals(list).map(Query::Settings));
+        candidates.extend(literals(list).map(Query::StoredSettings));
     }
     candidates.into_iter().find(|query| sql(query) == text)
 }
@@ -460,7 +466,7 @@ pub fn parse<C: AsRef<str>>(
         Query::LeasesOn { .. } | Query::LeasesOf(_) => Rows::Leases(table.each(row::lease)?),
         Query::Zones => Rows::Zones(table.each(row::zone)?),
         Query::Jobs => Rows::Jobs(table.each(row::job)?),
-        Query::Settings(_) => Rows::Settings(table.each(row::setting)?),
+        Query::Settings(_) | Query::StoredSettings(_) => Rows::Settings(table.each(row::setting)?),
         Query::StartFlags => Rows::StartFlags(table.each(row::start_flags)?),
         Query::Streams => Rows::Streams(table.each(row::stream)?),
         Query::Moves { .. } => Rows::Moves(table.each(row::moving)?),
@@ -497,7 +503,7 @@ pub fn encode(
         }
         (Query::Zones, Rows::Zones(rows)) => rows.iter().map(row::zone_cells).collect(),
         (Query::Jobs, Rows::Jobs(rows)) => rows.iter().map(row::job_cells).collect(),
-        (Query::Settings(_), Rows::Settings(rows)) => {
+        (Query::Settings(_) | Query::StoredSettings(_), Rows::Settings(rows)) => {
             rows.iter().map(|r| vec![Some(r.name.clone()), Some(r.value.clone())]).collect()
         }
         (Query::StartFlags, Rows::StartFlags(rows)) => rows.iter().map(row::start_flags_cells).collect(),

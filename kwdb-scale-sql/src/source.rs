@@ -293,6 +293,10 @@ impl SettingsControl for SqlSource {
         let sql = format!("SET CLUSTER SETTING {name} = {}", statement::literal(value));
         self.ask(gateway, "set", &sql).await.map(drop)
     }
+
+    async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
+        self.ask(gateway, "reset", &format!("RESET CLUSTER SETTING {}", setting_name(name)?)).await.map(drop)
+    }
 }
 
 /// Checks the name of a setting, which stands bare in a statement; KWDB's are lower case.

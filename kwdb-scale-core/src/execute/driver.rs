@@ -554,7 +554,7 @@ impl Operation {
                 message: "the lease of the operation lock does not outlast the action's deadline".into(),
             };
         }
-        let acting = pin!(perform_act(&self.ports, &self.state.ledger.plan, order));
+        let acting = pin!(perform_act(&self.ports, &self.state.ledger, order));
         let result = match select(acting, self.ports.clock.await_deadline(limit)).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Err(PortError::new(

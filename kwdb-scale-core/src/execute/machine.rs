@@ -193,8 +193,10 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
     look.begun.extend(steps::begun::look(state, at));
     let via = state.gateways(at).first().map(|gateway| gateway.sql_address.clone());
     state.run.requests.add_to(&mut look, at, via.as_ref());
-    // A query that fails ends the queries to its gateway, so those that only serve requests come last.
-    look.asks.sort_by_key(|(_, query)| matches!(query, Query::Abandoned | Query::Moves { .. }));
+    // A query that fails ends the queries to its gateway, so those that a step can do without come last.
+    look.asks.sort_by_key(|(_, query)| {
+        matches!(query, Query::Abandoned | Query::Moves { .. } | Query::StoredSettings(_))
+    });
     look.longest_scan = state.run.longest_scan;
     effects.push(Effect::Look(look));
 }

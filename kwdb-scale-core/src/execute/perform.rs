@@ -14,9 +14,9 @@ use jiff::SignedDuration;
 use super::event::{Begun, Look, Looked, Order};
 use crate::fact::Fact;
 use crate::installation::InstallHost;
-use crate::journal::{Act, ActResult};
+use crate::journal::{Act, ActResult, Ledger};
 use crate::observation::Reply;
-use crate::plan::{Plan, Step};
+use crate::plan::Step;
 use crate::ports::{
     AuthorityFacts, CertificateControl, ClearData, DecommissionStatus, PortError, PortErrorKind, Ports,
     ProcessState, StartNode, StartOutcome,
@@ -57,6 +57,7 @@ fn is_quick(query: &Query) -> bool {
             | Query::Sizes
             | Query::Abandoned
             | Query::Settings(_)
+            | Query::StoredSettings(_)
     )
 }
 
@@ -270,8 +271,12 @@ fn agreed(nodes: &[NodeId], said: &[Vec<DecommissionStatus>]) -> ActResult {
     ActResult::Counted(nodes.iter().filter_map(most).collect())
 }
 
-pub(super) async fn perform_act(ports: &Ports, plan: &Plan, order: &Order) -> Result<ActResult, PortError> {
-    let via = &order.via;
+pub(super) async fn perform_act(
+    ports: &Ports,
+    ledger: &Ledger,
+    order: &Order,
+) -> Result<ActResult, PortError> {
+    let (plan, via) = (&ledger.plan, &order.via);
     let deadline: Duration = order.deadline.unsigned_abs();
     let target = || {
         order
@@ -280,6 +285,16 @@ pub(super) async fn perform_act(ports: &Ports, plan: &Plan, order: &Order) -> Re
             .ok_or_else(|| PortError::new(PortErrorKind::Config, "the node to stop is not known"))
     };
     match &order.act {
+        // Setting the old default would keep it after an upgrade.
+        Act::RestoreSetting { name, value } if ledger.stored.get(name) == Some(&None) => {
+            match ports.settings.reset(&via.sql_address, name).await {
+                Err(e) if e.kind() == PortErrorKind::Unsupported => {
+                    ports.settings.set(&via.sql_address, name, value).await?
+                }
+                result => result?,
+            }
+            Ok(ActResult::Done(format!("{name} = {value}")))
+        }
         Act::SetSetting { name, value, .. } | Act::RestoreSetting { name, value } => {
             ports.settings.set(&via.sql_address, name, value).await?;
             Ok(ActResult::Done(format!("{name} = {value}")))

@@ -91,6 +91,10 @@ pub struct Ledger {
     suspension_due: bool,
     /// The settings that the suspension may have changed.
     pub(crate) switched_off: BTreeSet<String>,
+    /// The rows of `system.settings` before the [`saved`](Self::saved) settings were changed, as far as they were read.
+    pub(crate) stored: BTreeMap<String, Option<String>>,
+    /// The row that was read for the next action.
+    found: Option<(String, Option<String>)>,
     /// The operation is undone for the sake of a repair.
     pub(crate) gives_way: bool,
     /// The goal of the plan, with the options that were changed when the operation was resumed.
@@ -140,6 +144,8 @@ impl Ledger {
             suspended: None,
             suspension_due: false,
             switched_off: BTreeSet::new(),
+            stored: BTreeMap::new(),
+            found: None,
             gives_way: false,
             hooks: Vec::new(),
             adopted: BTreeSet::new(),
@@ -196,6 +202,7 @@ impl Ledger {
                     })?;
                 }
             }
+            Record::SettingFound { name, stored } => self.found = Some((name.clone(), stored.clone())),
             Record::SuspensionDue => self.suspension_due = true,
             Record::Intent { step, act } => {
                 self.at(*step)?;
@@ -401,6 +408,11 @@ impl Ledger {
             Act::SetSetting { name, value, old } => {
                 if self.restored.remove(name) {
                     self.saved.remove(name);
+                }
+                let found = self.found.take().filter(|(found, _)| found == name);
+                if !self.saved.contains_key(name) {
+                    self.stored.remove(name);
+                    self.stored.extend(found);
                 }
                 let is_planned = self.saved.contains_key(name) || RATE_SETTINGS.contains(&name.as_str());
                 if self.suspended.is_some() && !is_planned {

@@ -389,6 +389,13 @@ pub enum Record {
     },
     /// The operation is suspended at the next safe point, also if it is interrupted before that.
     SuspensionDue,
+    /// The row of `system.settings` for the setting that the next action changes.
+    SettingFound {
+        /// The name of the setting.
+        name: String,
+        /// The exact value, or `None` if the setting has no row and follows the default.
+        stored: Option<String>,
+    },
 }
 
 impl Record {

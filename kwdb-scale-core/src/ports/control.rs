@@ -132,7 +132,6 @@ pub trait ReplicateQueue: Debug + Send + Sync {
 }
 
 /// Reads and sets cluster settings.
-#[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait SettingsControl: Debug + Send + Sync {
     /// Returns the current value, or `None` if the server does not know the setting. Read-only.
@@ -140,4 +139,25 @@ pub trait SettingsControl: Debug + Send + Sync {
 
     /// Runs `SET CLUSTER SETTING name = value`. Durable in the cluster on `Ok`. May be repeated.
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError>;
+
+    /// Runs `RESET CLUSTER SETTING name`, after which the setting follows the default of each release. Durable in the cluster on `Ok`. May
+    /// be repeated.
+    ///
+    /// The default fails with `Unsupported`. An operation then sets the former value instead.
+    async fn reset(&self, _gateway: &Address, _name: &str) -> Result<(), PortError> {
+        Err(PortError::new(super::PortErrorKind::Unsupported, "this implementation cannot reset a setting"))
+    }
+}
+
+#[cfg(feature = "mock")]
+mockall::mock! {
+    /// A mock of [`SettingsControl`]. It keeps the default of `reset`, so only `get` and `set` need expectations.
+    #[derive(Debug)]
+    pub SettingsControl {}
+
+    #[async_trait]
+    impl SettingsControl for SettingsControl {
+        async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError>;
+        async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError>;
+    }
 }

@@ -434,6 +434,7 @@ fn records() -> Vec<Record> {
         Record::Suspending { since: now() },
         Record::Continued,
         Record::GaveWay,
+        Record::SettingFound { name: "n".into(), stored: None },
         Record::HookStarted { hook: Hook::Joined, node: NodeId(5) },
         Record::HookEnded { hook: Hook::Leaving, node: NodeId(4), error: None },
         Record::HookEnded { hook: Hook::Removed, node: NodeId(4), error: Some("e".into()) },

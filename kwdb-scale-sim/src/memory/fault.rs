@@ -206,6 +206,10 @@ impl<T: SettingsControl + ?Sized> SettingsControl for Faulty<T> {
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
         through!(self, SetSetting, self.inner.set(gateway, name, value).await)
     }
+
+    async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
+        through!(self, SetSetting, self.inner.reset(gateway, name).await)
+    }
 }
 
 #[async_trait]

@@ -145,6 +145,12 @@ impl SettingsControl for SimSettings {
         let done = self.0.cluster().set_setting(name, value);
         done.map_err(|e| PortError::new(PortErrorKind::CommandFailed, e.to_string()))
     }
+
+    async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
+        self.connect(gateway)?;
+        let done = self.0.cluster().reset_setting(name);
+        done.map_err(|e| PortError::new(PortErrorKind::CommandFailed, e.to_string()))
+    }
 }
 
 impl SimControl {

@@ -70,6 +70,8 @@ pub struct Cluster {
     pub(crate) policies: Vec<Policy>,
     pub(crate) databases: Vec<String>,
     pub(crate) settings: BTreeMap<String, String>,
+    /// The rows of `system.settings`.
+    pub(crate) stored_settings: BTreeMap<String, String>,
     pub(crate) read_settings: ReadSettings,
     pub(crate) jobs: Vec<JobRow>,
     /// The ids of the exports whose statement was interrupted.
@@ -109,6 +111,7 @@ impl Cluster {
             policies: Vec::new(),
             databases: ["system", "defaultdb", "postgres"].map(str::to_owned).to_vec(),
             settings: super::settings::defaults(&config.version),
+            stored_settings: BTreeMap::new(),
             read_settings: ReadSettings::default(),
             jobs: Vec::new(),
             interrupted_exports: Vec::new(),

@@ -8,7 +8,7 @@ use kwdb_scale_core::rows::ZoneRow;
 
 use super::cluster::{Cluster, Event};
 use super::schema::SYSTEM_DATABASE;
-use super::settings::{ReadSettings, parse_duration, print_duration};
+use super::settings::{ReadSettings, defaults, parse_duration, print_duration};
 use super::types::{SqlRefusal, ZoneTarget};
 use super::zones::{Policy, ZoneConfig, config_sql, parse_constraints, target_name};
 
@@ -35,6 +35,7 @@ impl Cluster {
             code: "42804",
             message: format!("argument of {name} must be type {kind}, not type string"),
         };
+        let mut exact = None;
         *old = if matches!(old.as_str(), "true" | "false") {
             match value {
                 "true" | "on" | "t" => "true".to_owned(),
@@ -51,14 +52,32 @@ impl Cluster {
             }
             print_duration(new)
         } else if name.ends_with(".max_rate") {
-            kwdb_scale_core::words::size(
-                kwdb_scale_core::words::parse_size(value).ok_or_else(|| bad("byte size"))?,
-            )
+            let bytes = value.parse().ok().or_else(|| kwdb_scale_core::words::parse_size(value));
+            let bytes = bytes.ok_or_else(|| bad("byte size"))?;
+            exact = Some(bytes.to_string());
+            kwdb_scale_core::words::size(bytes)
         } else {
             value.to_owned()
         };
+        self.stored_settings.insert(name.to_owned(), exact.unwrap_or_else(|| old.clone()));
         self.read_settings = ReadSettings::of(&self.settings);
         Ok(())
+    }
+
+    /// `RESET CLUSTER SETTING name`, which deletes its row of `system.settings`.
+    ///
+    /// # Errors
+    /// As [`set_setting`](Self::set_setting).
+    pub fn reset_setting(&mut self, name: &str) -> Result<(), SqlRefusal> {
+        let default = defaults(&self.config.version).remove(name).unwrap_or_default();
+        self.set_setting(name, &default)?;
+        self.stored_settings.remove(name);
+        Ok(())
+    }
+
+    /// Returns the value in a setting's row of `system.settings`. A rate is stored in bytes, and shown rounded.
+    pub fn stored_setting(&self, name: &str) -> Option<&str> {
+        self.stored_settings.get(name).map(String::as_str)
     }
 
     pub(crate) fn time_until_store_dead(&self) -> Duration {

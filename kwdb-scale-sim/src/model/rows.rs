@@ -113,6 +113,14 @@ impl Cluster {
                 };
                 Rows::Statements(self.members.iter().filter_map(row).collect())
             }
+            Query::StoredSettings(names) => {
+                let stored = self.stored_settings.iter().filter(|(name, _)| names.contains(name));
+                Rows::Settings(
+                    stored
+                        .map(|(name, value)| SettingRow { name: name.clone(), value: value.clone() })
+                        .collect(),
+                )
+            }
             Query::Settings(names) => Rows::Settings(
                 names
                     .iter()

@@ -171,6 +171,11 @@ impl Front {
                 cluster.set_setting(&name, &value)?;
                 Ok(Reply::Done("SET CLUSTER SETTING"))
             }
+            Statement::ResetClusterSetting(name) => {
+                admin_only("SET CLUSTER SETTING")?;
+                cluster.reset_setting(&name)?;
+                Ok(Reply::Done("SET CLUSTER SETTING"))
+            }
             Statement::Health => {
                 admin_only("read kwdb_internal.kv_store_status")?;
                 health(&cluster, self)

@@ -18,6 +18,7 @@ pub(super) enum Statement {
         name: String,
         value: String,
     },
+    ResetClusterSetting(String),
     CreateUser {
         name: String,
         password: Option<String>,
@@ -82,6 +83,7 @@ impl Statement {
                 let value = words.get(3 + at + 1..)?.concat();
                 Some(Self::SetClusterSetting { name, value: unquoted(&value) })
             }
+            ["reset", "cluster", "setting", rest @ ..] => Some(Self::ResetClusterSetting(rest.concat())),
             ["set", ..] => Some(Self::Set),
             ["create", "user", rest @ ..] => {
                 let rest = rest.strip_prefix(&["if", "not", "exists"]).unwrap_or(rest);

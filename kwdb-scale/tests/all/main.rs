@@ -12,6 +12,7 @@ mod large;
 mod lock;
 mod meetings;
 mod service;
+mod settings;
 mod streams;
 mod suspend;
 mod take_over;

@@ -6,16 +6,22 @@ use super::super::event::Look;
 use super::super::state::State;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{ask, seen};
-use crate::journal::{Act, ActResult, StopReason};
+use crate::journal::{Act, ActResult, Record, StopReason};
+use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::rows::Query;
 
 pub(super) fn look(state: &State, at: Timestamp, name: &str) -> Look {
-    ask(state, at, &[Query::Settings(vec![name.to_owned()])], &[])
+    ask(state, at, &queries(vec![name.to_owned()]), &[])
+}
+
+/// Returns the queries that changing these settings needs.
+pub(super) fn queries(names: Vec<String>) -> [Query; 2] {
+    [Query::Settings(names.clone()), Query::StoredSettings(names)]
 }
 
 /// The value in force; the outer `None` means that nobody answered.
 pub(super) fn current(ctx: &Ctx<'_>, name: &str) -> Option<Option<String>> {
-    seen(ctx.looked).iter().find_map(|s| s.setting(name)).map(|row| row.map(|r| r.value.clone()))
+    seen(ctx.looked).iter().find_map(|s| s.setting(name)).map(|row| row.map(str::to_owned))
 }
 
 pub(super) fn judge_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
@@ -30,7 +36,13 @@ pub(super) fn judge_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
         }
         Some(now) => {
             let act = Act::SetSetting { name: name.to_owned(), value: value.to_owned(), old: Some(now) };
-            verdict::attempt(ctx, act, &format!("setting {name}"))
+            let verdict = verdict::attempt(ctx, act, &format!("setting {name}"));
+            let stored = seen(ctx.looked).iter().find_map(|view| view.stored_setting(name));
+            if let (Verdict::Act(_), Some(stored)) = (&verdict, stored) {
+                ctx.records
+                    .push(Record::SettingFound { name: name.to_owned(), stored: stored.map(str::to_owned) });
+            }
+            verdict
         }
     }
 }
@@ -55,7 +67,9 @@ pub(super) fn judge_restore(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
     {
         return Verdict::Wait(format!("{name} to be {old}"));
     }
-    let act = Act::RestoreSetting { name: name.to_owned(), value: old };
+    // KWDB shows a rate rounded. The other settings are shown exactly, and are stored in forms that `SET` may not accept.
+    let exact = ctx.state.ledger.stored.get(name).filter(|_| [REBALANCE_RATE, RECOVERY_RATE].contains(&name));
+    let act = Act::RestoreSetting { name: name.to_owned(), value: exact.cloned().flatten().unwrap_or(old) };
     verdict::attempt(ctx, act, &format!("restoring {name}"))
 }
 

@@ -10,7 +10,7 @@ use super::super::state::{Stage, State};
 use super::super::work::Work;
 use super::names::{names, verb};
 use super::recheck::POLLS;
-use super::setting::{current, judge_restore, judge_set, unless_done};
+use super::setting::{current, judge_restore, judge_set, queries, unless_done};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen};
 use super::{guard, preflight};
@@ -63,14 +63,10 @@ fn is_proving_empty(state: &State, at: Timestamp) -> bool {
         && state.run.suspend_at.is_some_and(|due| at < later(due, proof.saturating_mul(2)))
 }
 
-fn settings() -> Query {
-    Query::Settings(
-        BALANCING_OFF.iter().map(|(name, _)| *name).chain(RATE_SETTINGS).map(str::to_owned).collect(),
-    )
-}
-
 pub(super) fn look(state: &State, at: Timestamp) -> Look {
-    ask(state, at, &[Query::Liveness, settings()], &[Query::Liveness])
+    let names = BALANCING_OFF.iter().map(|(name, _)| *name).chain(RATE_SETTINGS).map(str::to_owned);
+    let first = Vec::from_iter([Query::Liveness].into_iter().chain(queries(names.collect())));
+    ask(state, at, &first, &[Query::Liveness])
 }
 
 pub(super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {

@@ -13,7 +13,7 @@ use crate::health::{RangeHealth, UnderReplicated, range_health};
 use crate::observation::{Node, Observation, Reply};
 use crate::plan::Step;
 use crate::policy::TIME_UNTIL_DEAD;
-use crate::rows::{ClusterRow, LivenessRow, NodeRow, Query, RangeRow, Rows, SettingRow};
+use crate::rows::{ClusterRow, LivenessRow, NodeRow, Query, RangeRow, Rows};
 use crate::topology::{Address, NodeClass, NodeId, RangeId, StartMode, StoreId};
 
 /// What one gateway answered in this look.
@@ -60,11 +60,20 @@ impl<'a> Seen<'a> {
         })
     }
 
-    pub(super) fn setting(&self, name: &str) -> Option<Option<&'a SettingRow>> {
-        self.rows().find_map(|(rows, _)| match rows {
-            Rows::Settings(list) => Some(list.iter().find(|s| s.name == name)),
-            _ => None,
-        })
+    /// Returns the value that KWDB shows for a setting. The outer `None` means that the gateway has not answered.
+    pub(super) fn setting(&self, name: &str) -> Option<Option<&'a str>> {
+        self.setting_by(|query| matches!(query, Query::Settings(_)), name)
+    }
+
+    /// Like [`setting`](Self::setting), for the row of `system.settings`.
+    pub(super) fn stored_setting(&self, name: &str) -> Option<Option<&'a str>> {
+        self.setting_by(|query| matches!(query, Query::StoredSettings(_)), name)
+    }
+
+    fn setting_by(&self, is_query: fn(&Query) -> bool, name: &str) -> Option<Option<&'a str>> {
+        let reply = self.replies.iter().find(|reply| is_query(&reply.query))?;
+        let Rows::Settings(rows) = &reply.result.as_ref().ok()?.rows else { return None };
+        Some(rows.iter().find(|row| row.name == name).map(|row| row.value.as_str()))
     }
 
     /// Answer to [`Query::RangesOn`], when it was asked.

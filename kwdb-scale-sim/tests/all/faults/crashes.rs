@@ -67,14 +67,14 @@ async fn scale_in_left_drained() {
 #[tokio::test]
 async fn undo() {
     let scene = Scene::replace_with_everything().await;
-    let cancel = [(Moment::Record(11), Cancel::Undo)];
+    let cancel = [(Moment::Record(12), Cancel::Undo)];
     let mut stage = scene.stage();
     let book = Book::cancelling(&cancel);
     let end = stage.run(&book, &[]).await.unwrap();
     stage.prove_undone(&end, "without a crash");
     let records = book.all().await.len();
-    assert!(records > 14, "{:#?}", book.all().await);
-    for n in 12..=records {
+    assert!(records > 15, "{:#?}", book.all().await);
+    for n in 13..=records {
         for how in [Crash::Before, Crash::After] {
             let which = format!("crash {how:?} record {n} of {records}");
             let mut stage = scene.stage();
@@ -83,7 +83,7 @@ async fn undo() {
             let End::Stopped(stopped) = end else { panic!("{which}: {end:?}") };
             assert_eq!(stopped.reason, StopReason::Journal, "{which}");
             let end = stage.go_on(&book).await;
-            if (n, how) == (12, Crash::Before) {
+            if (n, how) == (13, Crash::Before) {
                 // The wish to undo was lost with the crash.
                 stage.prove_done(&end, &which);
             } else {

@@ -1,0 +1,47 @@
+//! Cluster settings that operations change and restore.
+
+use std::sync::Arc;
+
+use kwdb_scale::core::policy::{REBALANCE_RATE, RECOVERY_RATE};
+use kwdb_scale::core::ports::{PortError, Ports, SettingsControl};
+use kwdb_scale::sim::World;
+use kwdb_scale::{Address, Change, ClusterBuilder, async_trait};
+
+use crate::large::PATIENCE;
+
+fn scale_in() -> Change {
+    Change::remove(["n4"]).rate("64MiB".parse().unwrap())
+}
+
+/// A port that was written before `reset` existed.
+#[derive(Debug)]
+struct WithoutReset(Arc<dyn SettingsControl>);
+
+#[async_trait]
+impl SettingsControl for WithoutReset {
+    async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError> {
+        self.0.get(gateway, name).await
+    }
+
+    async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
+        self.0.set(gateway, name, value).await
+    }
+}
+
+#[tokio::test]
+async fn a_setting_gets_its_exact_value_back_or_is_reset() {
+    for (can_reset, rebalance_row) in [(true, None), (false, Some("16777216"))] {
+        let world = World::started(4);
+        world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
+        let wrap = move |ports: Ports| match can_reset {
+            true => ports,
+            false => Ports { settings: Arc::new(WithoutReset(ports.settings.clone())), ..ports },
+        };
+        let cluster = ClusterBuilder::simulated(&world).ports(wrap).build().await.unwrap();
+        let plan = cluster.plan_within(scale_in(), PATIENCE).await.unwrap();
+        cluster.start(plan).await.unwrap().wait().await.unwrap();
+        let model = world.cluster();
+        assert_eq!(model.stored_setting(RECOVERY_RATE), Some("15000000"));
+        assert_eq!(model.stored_setting(REBALANCE_RATE), rebalance_row);
+    }
+}
