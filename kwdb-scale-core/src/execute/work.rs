@@ -134,6 +134,8 @@ pub(super) struct Undoing {
     pub counts_replicas: bool,
     /// Marked nodes that are down and empty. `None` until replicas were counted.
     pub removed: Option<BTreeSet<NodeId>>,
+    /// The outcome for each setting that was to be restored, from the last poll.
+    pub settings: Vec<String>,
     /// Nodes whose unit or container could not be stopped, with the error.
     pub stop_failed: BTreeMap<NodeId, String>,
 }

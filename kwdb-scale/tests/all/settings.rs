@@ -5,9 +5,9 @@ use std::sync::Arc;
 use kwdb_scale::core::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use kwdb_scale::core::ports::{PortError, Ports, SettingsControl};
 use kwdb_scale::sim::World;
-use kwdb_scale::{Address, Change, ClusterBuilder, async_trait};
+use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Severity, async_trait};
 
-use crate::large::PATIENCE;
+use crate::large::{PATIENCE, until};
 
 fn scale_in() -> Change {
     Change::remove(["n4"]).rate("64MiB".parse().unwrap())
@@ -44,4 +44,28 @@ async fn a_setting_gets_its_exact_value_back_or_is_reset() {
         assert_eq!(model.stored_setting(RECOVERY_RATE), Some("15000000"));
         assert_eq!(model.stored_setting(REBALANCE_RATE), rebalance_row);
     }
+}
+
+#[tokio::test]
+async fn a_plan_and_an_undo_name_the_rates_that_they_read() {
+    let world = World::started(4);
+    world.cluster().set_setting(RECOVERY_RATE, "32 MiB").unwrap();
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan_within(scale_in(), PATIENCE).await.unwrap();
+    let finding = |check: &str| plan.findings.iter().find(|finding| finding.check == check).unwrap().clone();
+    assert!(finding("rate-restored").message.contains(&format!("{REBALANCE_RATE} = 16 MiB")));
+    let warning = finding("rate-not-default");
+    assert!(
+        warning.severity == Severity::Warn
+            && warning.message.ends_with(&format!(": {RECOVERY_RATE} = 32 MiB"))
+    );
+
+    let operation = cluster.start(plan).await.unwrap();
+    until(&operation, |now| now.replicas.is_some()).await;
+    world.cluster().set_setting(RECOVERY_RATE, "128 MiB").unwrap();
+    let undone = operation.undo().await.unwrap().to_string();
+    assert!(
+        undone.contains(&format!("{RECOVERY_RATE} stays 128 MiB")) && !undone.contains("32 MiB"),
+        "{undone}"
+    );
 }

@@ -412,6 +412,10 @@ static CATALOGUE: &[Check] = table! {
         "the cluster is not read-only if the plan changes a setting", "checkPlanNodeType (sql/conn_executor_exec.go)";
     "rate-lowered", [NO REFUSE REFUSE NO], rate::lowered,
         "the rate of copies is not lowered for a repair", "a repair never waits";
+    "rate-restored", [INFO INFO INFO NO], rate::restored,
+        "with `--rate`: the values that are restored at the end", "the current settings";
+    "rate-not-default", [WARN WARN WARN NO], rate::not_default,
+        "with `--rate`: those values are KWDB's defaults", "an operation on another machine may have raised them";
     "ts-rebalance-off", [WARN NO WARN NO], settings::ts_rebalance,
         "time-series ranges may move to the new node", "kv.allocator.ts_consider_rebalance.enabled";
     "ts-dead-rebalance-off", [INFO INFO INFO NO], settings::ts_dead_rebalance,

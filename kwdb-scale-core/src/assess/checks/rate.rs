@@ -4,7 +4,7 @@ use jiff::SignedDuration;
 
 use super::Problem;
 use crate::assess::Context;
-use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET};
+use crate::policy::{RATE_SETTINGS, REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET, is_default};
 use crate::words::size;
 
 /// KWDB's default for `range_max_bytes`.
@@ -28,6 +28,42 @@ pub(super) fn lowered(cx: &Context<'_>) -> Vec<Problem> {
         .cure(format!("leave the rate out, or choose at least {}", size(now)))
     };
     Vec::from_iter(lower.map(problem))
+}
+
+/// Returns the settings that the requested rate changes, each with the value that the operation will restore.
+fn restored_values<'a>(cx: &Context<'a>) -> Vec<(&'static str, &'a str)> {
+    if cx.request.operation.extra_options().rate.is_none() {
+        return Vec::new();
+    }
+    let names = RATE_SETTINGS.into_iter().filter(|name| *name != TIME_BUDGET || time_budget(cx).is_some());
+    names.filter_map(|name| Some((name, cx.obs.setting(name).known().copied()??))).collect()
+}
+
+fn list(values: &[(&str, &str)]) -> String {
+    values.iter().map(|(name, value)| format!("{name} = {value}")).collect::<Vec<_>>().join(", ")
+}
+
+pub(super) fn restored(cx: &Context<'_>) -> Vec<Problem> {
+    let values = restored_values(cx);
+    Vec::from_iter(
+        (!values.is_empty())
+            .then(|| Problem::new(format!("the operation restores {} at its end", list(&values)))),
+    )
+}
+
+pub(super) fn not_default(cx: &Context<'_>) -> Vec<Problem> {
+    let mut values = restored_values(cx);
+    values.retain(|(name, value)| !is_default(name, value, cx.obs.version().known().copied()));
+    if values.is_empty() {
+        return Vec::new();
+    }
+    vec![
+        Problem::new(format!(
+            "the operation will restore values that are not KWDB's defaults: {}",
+            list(&values)
+        ))
+        .cure("if another operation has set them, let it end first; otherwise they would stay for good"),
+    ]
 }
 
 /// Returns the value of [`TIME_BUDGET`] with which the requested rate shortens no timeout, or `None` if the current one suffices.

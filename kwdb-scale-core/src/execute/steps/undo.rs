@@ -39,7 +39,7 @@ pub(super) fn look(state: &State, work: &Undoing, at: Timestamp) -> Look {
 pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     let needed = ctx.state.views_needed();
     if ctx.state.ledger.gives_way
-        && let Some(verdict) = restore_settings(ctx)
+        && let Some(verdict) = restore_settings(ctx, work)
     {
         return verdict;
     }
@@ -73,7 +73,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     {
         return verdict;
     }
-    if let Some(verdict) = restore_settings(ctx) {
+    if let Some(verdict) = restore_settings(ctx, work) {
         return verdict;
     }
     // The mark that was taken back is of a later state of the record than the drain, so a drain of ours is seen.
@@ -143,13 +143,15 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
 }
 
 /// Restores the rates before the timeout that they need.
-fn restore_settings(ctx: &mut Ctx<'_>) -> Option<Verdict> {
-    ctx.state
-        .ledger
-        .wanted_back()
-        .keys()
-        .rev()
-        .find_map(|name| setting::unless_done(setting::judge_restore(ctx, name)))
+fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
+    work.settings.clear();
+    for name in ctx.state.ledger.wanted_back().keys().rev() {
+        match setting::judge_restore(ctx, name) {
+            Verdict::Done(outcome) => work.settings.insert(0, outcome),
+            verdict => return Some(verdict),
+        }
+    }
+    None
 }
 
 /// Returns the nodes that got empty and went down after our mark. Without its mark such a node would count as a dead member.
@@ -324,12 +326,11 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
         format!("warning: {name} is still running, so the removed hook did not run; stop it with a scale-in")
     }));
     let back = state.ledger.wanted_back();
-    for (name, saved) in &back {
-        let old = saved.old.as_deref().unwrap_or("what it was");
-        lines.push(format!("{name} is {old}, unless someone else changed it meanwhile"));
+    if let Work::Undo(work) = &state.work {
+        lines.extend_from_slice(&work.settings);
     }
     for (name, saved) in state.ledger.saved.iter().filter(|(name, _)| !back.contains_key(*name)) {
-        lines.push(format!("{name} stays {}, as requested", saved.ours));
+        lines.push(format!("{name} was set to {} as requested, and is not restored", saved.ours));
     }
     for (host, node) in &state.ledger.joined {
         lines.push(format!("{node} on host {host} has joined and stays a member"));
