@@ -32,6 +32,9 @@ pub struct Details {
     /// Nodes that an operation emptied and then stopped: the [`ended_there`](crate::execute::Ledger::ended_there) of this cluster's
     /// journals. The cluster cannot tell this, so `observe_details` leaves it empty.
     pub stopped: BTreeSet<NodeId>,
+    /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one. `observe_details` leaves it
+    /// empty.
+    pub paused_by: Option<String>,
     /// The caller's configuration, which checks compare with the cluster. `observe_details` leaves it empty.
     pub configuration: Configuration,
     /// The leaving nodes whose [`check_stop`](crate::ports::NodeLifecycle::check_stop) failed, with the error. `observe_details` leaves it

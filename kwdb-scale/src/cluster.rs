@@ -17,7 +17,7 @@ use kwdb_scale_core::hook::Hook;
 use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan as CorePlan, check as check_plan, gateways, plan_assessed};
-use kwdb_scale_core::policy::Policy;
+use kwdb_scale_core::policy::{Policy, REBALANCE_THRESHOLD, is_default};
 use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind};
 use kwdb_scale_core::request::{Inventory, Request};
 use kwdb_scale_core::rows::{Query, Rows};
@@ -27,6 +27,7 @@ use crate::access::{Access, no_journal};
 use crate::change::Change;
 use crate::cure::Cure;
 use crate::error::{Error, Refusal};
+use crate::history::Past;
 use crate::hooks::Runner;
 use crate::operation::Last;
 use crate::plan::Plan;
@@ -269,15 +270,25 @@ impl Cluster {
     /// Reads the facts that an observation has no fields for. A query that fails gives an unknown fact.
     pub async fn details(&self, observation: &Observation) -> Details {
         let mut details = observe_details(&*self.ports().facts, observation).await;
+        self.add_own_details(observation, &mut details).await;
+        details
+    }
+
+    /// Adds the details that come from the configuration and the journals.
+    pub(crate) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
         details.configuration = self.configuration(observation).await;
         let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
+        let threshold = observation.setting(REBALANCE_THRESHOLD).known().copied().flatten();
+        let may_be_paused = threshold.is_some_and(|value| !is_default(REBALANCE_THRESHOLD, value, None));
         // Without its journal a node counts as one that died, which is the safe side.
-        if let Some(cluster) = observation.cluster_id.known().filter(|_| has_removed)
+        if let Some(cluster) = observation.cluster_id.known().filter(|_| has_removed || may_be_paused)
             && let Ok(history) = self.history_of(cluster).await
         {
             details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
+            let is_paused = |past: &&Past| past.ledger().restorable().contains_key(REBALANCE_THRESHOLD);
+            details.paused_by =
+                history.unfinished().into_iter().find(is_paused).map(|past| past.id().to_owned());
         }
-        details
     }
 
     /// Plans a request from its observation and the current [`details`](Self::details).

@@ -108,6 +108,8 @@ impl Cure {
                 Self::Plan(Change::remove(nodes.clone()).extra_options(goal.extra_options()))
             }
             Remedy::Recommission(nodes) => Self::Recommission(nodes.clone()),
+            Remedy::Resume(id) => Self::Resume(id.clone()),
+            Remedy::Undo(id) => Self::Undo(id.clone()),
             _ => return None,
         })
     }

@@ -27,7 +27,7 @@ impl Cluster {
             return check_configuration(observation, &self.details(observation).await, request);
         }
         let mut details = Details::default();
-        details.configuration = self.configuration(observation).await;
+        self.add_own_details(observation, &mut details).await;
         let operation = Goal::ScaleOut { hosts: Vec::new() };
         check_configuration(
             observation,

@@ -24,6 +24,10 @@ pub enum Remedy {
     StopEmpty(Vec<NodeId>),
     /// Recommission these nodes.
     Recommission(Vec<NodeId>),
+    /// Resume the operation with this id.
+    Resume(String),
+    /// Undo the operation with this id.
+    Undo(String),
 }
 
 impl Remedy {

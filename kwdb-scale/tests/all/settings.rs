@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kwdb_scale::core::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use kwdb_scale::core::ports::{PortError, Ports, SettingsControl};
-use kwdb_scale::sim::World;
-use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Severity, async_trait};
+use kwdb_scale::sim::{MemJournals, SimHost, World};
+use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Finding, Severity, async_trait};
 
 use crate::large::{PATIENCE, until};
 
@@ -68,4 +68,27 @@ async fn a_plan_and_an_undo_name_the_rates_that_they_read() {
         undone.contains(&format!("{RECOVERY_RATE} stays 128 MiB")) && !undone.contains("32 MiB"),
         "{undone}"
     );
+}
+
+#[tokio::test]
+async fn a_pause_is_recognised_with_and_without_its_journal() {
+    let world = World::started(4);
+    world.add_host(SimHost::numbered(5));
+    let cluster = Cluster::simulated(&world);
+    let operation = cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
+    operation.suspend().unwrap();
+    operation.wait().await.unwrap_err();
+    let cure = |findings: &[Finding]| {
+        findings.iter().find(|finding| finding.check == "balancing-off").unwrap().cure.clone().unwrap()
+    };
+    assert!(cure(&cluster.status().await.unwrap().findings).contains(&operation.id()));
+
+    let other = ClusterBuilder::simulated(&world).journals(Arc::new(MemJournals::default()));
+    let other = other.build().await.unwrap();
+    let reset = "RESET CLUSTER SETTING kv.allocator.range_rebalance_threshold;";
+    assert!(cure(&other.status().await.unwrap().findings).contains(reset));
+    let plan = other.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
+    assert!(cure(&plan.findings).contains(reset));
+    let proof = other.start(plan).await.unwrap().wait().await.unwrap().to_string();
+    assert!(proof.contains("warning: not balanced"), "{proof}");
 }

@@ -416,6 +416,8 @@ static CATALOGUE: &[Check] = table! {
         "with `--rate`: the values that are restored at the end", "the current settings";
     "rate-not-default", [WARN WARN WARN NO], rate::not_default,
         "with `--rate`: those values are KWDB's defaults", "an operation on another machine may have raised them";
+    "balancing-off", [WARN WARN WARN WARN], settings::balancing_off,
+        "the settings do not have the values of a [pause](much-data.md)", "its journal may be lost, or on another machine";
     "ts-rebalance-off", [WARN NO WARN NO], settings::ts_rebalance,
         "time-series ranges may move to the new node", "kv.allocator.ts_consider_rebalance.enabled";
     "ts-dead-rebalance-off", [INFO INFO INFO NO], settings::ts_dead_rebalance,
@@ -483,8 +485,15 @@ const HEALTH: [&str; 18] = [
 ];
 
 /// Checks that compare the caller's configuration with the cluster.
-pub(super) const CONFIGURATION: [&str; 6] =
-    ["host-alias", "host-ts-store", "host-undescribed", "ts-store-undescribed", "seeds", "locality-tiers"];
+pub(super) const CONFIGURATION: [&str; 7] = [
+    "host-alias",
+    "host-ts-store",
+    "host-undescribed",
+    "ts-store-undescribed",
+    "seeds",
+    "locality-tiers",
+    "balancing-off",
+];
 
 /// Checks that refuse when too few live members remain.
 pub(super) const COUNT_MEMBERS: [&str; 3] = ["members-remain", "zone-need", "constraints-block"];

@@ -1,10 +1,12 @@
 //! Checks on jobs and on the cluster settings of time-series data.
 
 use super::{Problem, known_or, some};
-use crate::assess::{Context, Retry};
+use crate::assess::{Context, Remedy, Retry};
 use crate::fact::Fact;
 use crate::observation::Observation;
-use crate::policy::{READ_ONLY, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALANCE};
+use crate::policy::{
+    BALANCING_OFF, READ_ONLY, REBALANCE_THRESHOLD, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALANCE,
+};
 use crate::request::{Redistribution, Request};
 use crate::rows::JobRow;
 
@@ -84,8 +86,43 @@ pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
+/// Returns the settings that have the values of a pause. People may set the other two themselves, so only the threshold identifies one.
+fn paused_settings(cx: &Context<'_>) -> Vec<(&'static str, &'static str)> {
+    let is_set = |(name, value): &(&str, &str)| cx.obs.setting(name) == Fact::Known(Some(value));
+    let found: Vec<_> = BALANCING_OFF.into_iter().filter(is_set).collect();
+    if found.iter().any(|(name, _)| *name == REBALANCE_THRESHOLD) { found } else { Vec::new() }
+}
+
+pub(super) fn balancing_off(cx: &Context<'_>) -> Vec<Problem> {
+    let found = paused_settings(cx);
+    if found.is_empty() {
+        return Vec::new();
+    }
+    let values = Vec::from_iter(found.iter().map(|(name, value)| format!("{name} = {value}"))).join(", ");
+    let problem = Problem::new(format!(
+        "a pause has switched balancing off, so new nodes get no share of the data: {values}"
+    ));
+    vec![match cx.details.and_then(|details| details.paused_by.as_ref()) {
+        Some(id) => problem
+            .cure(format!("resume or undo the paused operation ({id})"))
+            .remedies([Remedy::Resume(id.clone()), Remedy::Undo(id.clone())]),
+        None => {
+            let resets =
+                Vec::from_iter(found.iter().map(|(name, _)| format!("RESET CLUSTER SETTING {name};")));
+            problem
+                .evidence(
+                    ["no journal here records that pause, so the earlier values are unknown".to_owned()],
+                )
+                .cure(format!(
+                    "resume or undo it where it was paused; if its journal is lost: {}",
+                    resets.join(" ")
+                ))
+        }
+    }]
+}
+
 pub(super) fn ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
-    if cx.single_replica() {
+    if cx.single_replica() || !paused_settings(cx).is_empty() {
         return Vec::new();
     }
     let consequence =

@@ -23,7 +23,9 @@ use crate::topology::{NodeClass, NodeId, StoreId};
 const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// KWDB's default of `kv.allocator.range_rebalance_threshold`.
 const DEFAULT_THRESHOLD: f64 = 0.05;
-/// The same for leases, which no setting changes (`leaseRebalanceThreshold`, allocator.go).
+/// A greater threshold, such as that of a pause, limits balancing instead of defining what is even.
+const WIDEST_THRESHOLD: f64 = 0.25;
+/// The default for leases, which no setting changes (`leaseRebalanceThreshold`, allocator.go).
 const LEASE_THRESHOLD: f64 = 0.05;
 /// Differences that the allocator leaves whatever the mean (`minRangeRebalanceThreshold` and `shouldRebalance`, allocator_scorer.go;
 /// `shouldTransferLeaseWithoutStats`, allocator.go). The limits are whole numbers: the upper one rounded up, the lower one of ranges down,
@@ -113,12 +115,14 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdic
             return Verdict::Wait(format!("every store to report its ranges and leases: {why}"));
         }
     };
-    let threshold = ctx
+    let configured = ctx
         .obs
         .setting(REBALANCE_THRESHOLD)
         .known()
         .and_then(|v| v.and_then(|t| t.parse::<f64>().ok()))
         .unwrap_or(DEFAULT_THRESHOLD);
+    let is_off = configured > WIDEST_THRESHOLD;
+    let threshold = if is_off { DEFAULT_THRESHOLD } else { configured };
     let figures = counts
         .iter()
         .map(|c| format!("{}: {} ranges {} leases", c.of, c.ranges, c.leases))
@@ -156,6 +160,11 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdic
             // The counts change when it has arrived.
             work.best = Some((uneven, ctx.at));
             return Verdict::Wait(format!("{range} to be copied to {store}, for an even spread: {figures}"));
+        }
+        if is_off && !is_near {
+            return Verdict::Done(format!(
+                "warning: not balanced, because {REBALANCE_THRESHOLD} is {configured}: {figures}"
+            ));
         }
         let state = if is_near { "nearly balanced, and" } else { "still uneven, but" };
         return Verdict::Done(format!("{state} unchanged for {patience:#}: {figures}"));

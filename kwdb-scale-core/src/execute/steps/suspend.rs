@@ -17,15 +17,11 @@ use super::{guard, preflight};
 use crate::assess::{Finding, assess_with};
 use crate::journal::{Act, ActResult, StopReason};
 use crate::plan::Step;
-use crate::policy::{LOAD_BASED, RATE_SETTINGS, REBALANCE_THRESHOLD, TS_REBALANCE};
+use crate::policy::{BALANCING_OFF, RATE_SETTINGS};
 use crate::request::NodeRef;
 use crate::rows::Query;
 use crate::time::later;
 use crate::topology::NodeId;
-
-/// The settings that switch balancing off. Repair, and moves for constraints or full disks, continue.
-const BALANCING_OFF: [(&str, &str); 3] =
-    [(REBALANCE_THRESHOLD, "1000"), (LOAD_BASED, "off"), (TS_REBALANCE, "false")];
 
 /// Returns `true` if the operation can be suspended instead of following `verdict`.
 pub(in super::super) fn is_possible(state: &State, verdict: &Verdict, at: Timestamp) -> bool {
