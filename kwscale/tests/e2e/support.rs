@@ -252,7 +252,7 @@ impl Running {
     /// the mark is taken back. Later the mark stays, and nothing is stopped.
     #[track_caller]
     pub(crate) fn is_held_up(&mut self, case: &Case, without: u64) {
-        let later = format!("paused: n{without} (node {without}) is down");
+        let later = format!("held up: n{without} (node {without}) is down");
         let [withdrawn, cause] = ["to mark n5 (node 5) again", &format!("(node {without}) is")];
         case.until("nothing goes on", 240, || {
             self.goes_on();

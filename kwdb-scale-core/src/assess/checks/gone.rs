@@ -141,7 +141,7 @@ pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
     }
     let waits = match cx.change.add.is_empty() {
         true => "nothing is marked before that",
-        false => "ranges with a lease there are repaired only after that",
+        false => "ranges with a lease there may have to wait for that",
     };
     let (mut late, mut found) = (BTreeMap::new(), Vec::new());
     for (node, until) in unaware(cx.obs, &cx.change.remove) {

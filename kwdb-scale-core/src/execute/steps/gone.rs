@@ -36,6 +36,8 @@ use crate::zone::ZoneSet;
 const SHOWS: SignedDuration = SignedDuration::from_secs(5);
 /// A round of the servers' scanners, and its jitter: the repair may begin so long after a store counts as dead.
 const SCANNER: SignedDuration = SignedDuration::from_mins(20);
+/// Replicas that have not moved for this long are waiting for something.
+const IDLE: SignedDuration = SignedDuration::from_mins(1);
 
 fn settings() -> Query {
     Query::Settings(vec![TIME_UNTIL_DEAD.to_owned()])
@@ -170,7 +172,7 @@ fn last_to_know(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
     let known = |(node, until): (NodeId, Fact<Timestamp>)| until.known().map(|until| (*until, node));
     let (until, node) = unaware(ctx.obs, nodes).into_iter().filter_map(known).max()?;
     Some(format!(
-        "{} to count the stores of {} as dead, in {} min ({TIME_UNTIL_DEAD} after its start)",
+        "{} to count the stores of {} as dead, in at most {} min ({TIME_UNTIL_DEAD} after its start)",
         name(&ctx.state.ledger, node),
         names(&ctx.state.ledger, nodes),
         until.duration_since(ctx.at).as_mins() + 1
@@ -389,11 +391,13 @@ fn moving(
 ) -> Verdict {
     let limit = ctx.state.policy().stall_after;
     moves.watch.copying(ctx.at, &ranges.on_dead);
-    let waiting = match hindered.clone().or_else(|| last_to_know(ctx, nodes)) {
+    let idle = moves.watch.idle(ctx.at);
+    // Most repairs end without that member, so it is named only when replicas have stopped moving.
+    let unaware = || last_to_know(ctx, nodes).filter(|_| idle >= IDLE.min(limit / 2));
+    let waiting = match hindered.clone().or_else(unaware) {
         Some(why) => Verdict::Wait(format!("{why}; replicas left: {left}")),
         None => stall::waiting(ctx, moves, nodes, left),
     };
-    let idle = moves.watch.idle(ctx.at);
     // A member that does not know the dead stores begins when it holds them for dead.
     let begins = match (dead_for_all(ctx.obs, nodes), &ctx.obs.server_time) {
         (Fact::Known(dead), Fact::Known(now)) => later(dead, SCANNER) > *now,

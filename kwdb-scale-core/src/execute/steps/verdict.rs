@@ -205,18 +205,18 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
     let limit = ctx.state.policy().stall_after;
     let first = why.first().cloned().unwrap_or_default();
     if open_for >= limit {
-        let message = format!("still paused after {limit:#}: {first}");
+        let message = format!("cannot continue after waiting {limit:#}: {first}");
         return Verdict::stop_with(StopReason::GateClosed, message, why, Vec::new());
     }
     // What is over by the next look is not worth a line.
     if !open_for.is_zero() {
-        let paused = format!("paused: {first}{}", afterwards(ctx));
-        ctx.note(paused);
+        let held_up = format!("held up: {first}{}", afterwards(ctx));
+        ctx.note(held_up);
     }
     Verdict::Wait(first)
 }
 
-/// What follows a pause, as a sentence of its own.
+/// Describes what happens when the gate opens, as a sentence of its own.
 fn afterwards(ctx: &Ctx<'_>) -> String {
     let ledger = &ctx.state.ledger;
     let is_missed =
