@@ -325,11 +325,13 @@ fn join_list(case: &Case<'_>, report: &mut Report) {
             if case.is_one_by_one() && case.is_there_for(join.index, address) {
                 continue;
             }
-            if case.plan.leaving.iter().any(|l| l.address == *address) {
-                report.at(join.index, format!("{address} in the join list is a leaving node's"));
-            } else if !case.members_at(address).any(|id| survivors.contains(&id)) {
-                report.at(join.index, format!("{address} in the join list is no live member's"));
+            // A member may have the address of a dead node that leaves.
+            if case.members_at(address).any(|id| survivors.contains(&id)) {
+                continue;
             }
+            let is_leaving = case.plan.leaving.iter().any(|l| l.address == *address);
+            let whose = if is_leaving { "a leaving node's" } else { "no live member's" };
+            report.at(join.index, format!("{address} in the join list is {whose}"));
         }
         if join.join.is_empty() {
             report.at(join.index, "the join list is empty: the node would wait for an init for ever");
