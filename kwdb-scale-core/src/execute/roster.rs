@@ -33,11 +33,15 @@ impl Roster {
 
     /// Takes in a poll. Whatever the poll has not read stays as it was.
     pub(super) fn update(&mut self, ledger: &Ledger, obs: &Observation) {
+        // A live node that becomes empty while ours are marked may belong to a rival, which waits for the same reason as we do.
+        let is_emptying = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::AwaitEmpty { .. }))
+            && ledger.withdrawn.is_empty();
         for node in obs.nodes.values() {
             match node.decommissioning {
                 Fact::Known(true) => {
                     self.marked.insert(node.id, !is_down(obs, node));
-                    self.emptied.extend((node.replicas == Fact::Known(0)).then_some(node.id));
+                    let is_over = node.replicas == Fact::Known(0) && (!is_emptying || is_down(obs, node));
+                    self.emptied.extend(is_over.then_some(node.id));
                 }
                 Fact::Known(false) => {
                     self.marked.remove(&node.id);
@@ -66,28 +70,28 @@ impl Roster {
         self.marked.get(&node) == Some(&true)
     }
 
-    /// Returns `true` for a marked node that was seen without replicas.
+    /// Returns `true` for a marked node whose decommission is over.
     pub(super) fn is_emptied(&self, node: NodeId) -> bool {
         self.emptied.contains(&node)
     }
 
     /// Returns the members through which the current step is judged and done: those of the plan, then any others.
     pub(super) fn gateways<'a>(&'a self, ledger: &'a Ledger) -> Vec<&'a Gateway> {
-        let is_undo = ledger.cancel == Some(Cancel::Undo);
         // A node that joins or leaves is no witness of its own state.
-        let is_witness = |gateway: &&Gateway| match ledger.plan.steps.get(ledger.cursor) {
-            Some(Step::Join { address, .. }) if *address == gateway.address => false,
-            _ if is_undo => !ledger.marked.contains(&gateway.node),
-            _ => ledger.plan.leaving(gateway.node).is_none(),
-        };
+        let is_joining = |gateway: &Gateway| matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::Join { address, .. }) if *address == gateway.address);
         let is_planned =
             |gateway: &Gateway| ledger.gateways.iter().any(|planned| planned.node == gateway.node);
-        let others = self.live.iter().filter(|gateway| !is_planned(gateway)).filter(is_witness);
+        let others = self.live.iter().filter(|gateway| !is_planned(gateway) && !is_joining(gateway));
+        let (leaving, others): (Vec<_>, Vec<_>) =
+            others.partition(|gateway| ledger.plan.leaving(gateway.node).is_some());
         let (marked, mut list): (Vec<_>, Vec<_>) =
             ledger.gateways.iter().chain(others).partition(|gateway| self.marked.contains_key(&gateway.node));
-        // A marked node still answers while it runs.
         if list.len() < 2 {
-            list.extend(marked);
+            // In an undo, nodes that were never marked stay. A marked node still answers while it runs.
+            let stays = |gateway: &&Gateway| {
+                ledger.cancel == Some(Cancel::Undo) && !ledger.marked.contains(&gateway.node)
+            };
+            list.extend(leaving.into_iter().filter(stays).chain(marked));
         }
         list
     }

@@ -3,10 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kwdb_scale::core::execute::{JournalRecord, Ports, Record};
+use kwdb_scale::core::ports::{Journal, PortError, PortErrorKind};
 use kwdb_scale::sim::{MemJournals, SimHost, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, NodeId, Options, Past, StopReason, Why};
+use kwdb_scale::{
+    Change, Cluster, ClusterBuilder, Cure, NodeId, Options, Past, StopReason, Why, async_trait,
+};
 
-use crate::large::{PATIENCE, until};
+use crate::large::PATIENCE;
 use crate::suspend::newest;
 
 /// Carries out a change with journals of its own.
@@ -16,12 +20,45 @@ async fn elsewhere(world: &World, change: Change) {
     other.start(other.plan_within(change, PATIENCE).await.unwrap()).await.unwrap().wait().await.unwrap();
 }
 
-/// Returns an operation that was interrupted after `steps` steps. With none, it has passed its preflight.
-async fn interrupted(cluster: &Cluster, change: Change, steps: usize) -> Past {
-    let operation = cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap();
-    until(&operation, |_| operation.ledger().admitted && operation.ledger().cursor >= steps).await;
-    cluster.simulate_crash().await;
-    newest(cluster).await
+/// Fails after it has stored the end of a step.
+#[derive(Debug)]
+struct Crashing {
+    inner: Arc<dyn Journal>,
+    steps: usize,
+}
+
+#[async_trait]
+impl Journal for Crashing {
+    async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
+        self.inner.append(record).await?;
+        match record.record {
+            Record::StepDone { step, .. } if step + 1 == self.steps => {
+                Err(PortError::new(PortErrorKind::Other, "killed"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
+        self.inner.records().await
+    }
+}
+
+/// Returns an operation that was interrupted after `steps` steps.
+async fn interrupted(world: &World, change: Change, steps: usize) -> Past {
+    let crash = move |ports: Ports| Ports {
+        journal: Arc::new(Crashing { inner: ports.journal.clone(), steps }),
+        ..ports
+    };
+    let cluster = ClusterBuilder::simulated(world).ports(crash).build().await.unwrap();
+    cluster
+        .start(cluster.plan_within(change, PATIENCE).await.unwrap())
+        .await
+        .unwrap()
+        .wait()
+        .await
+        .unwrap_err();
+    newest(&cluster).await
 }
 
 #[tokio::test]
@@ -29,7 +66,7 @@ async fn an_operation_ends_after_all_its_gateways_were_replaced() {
     let world = World::started(4);
     (5..=7).for_each(|n| world.add_host(SimHost::numbered(n)));
     let cluster = Cluster::simulated(&world);
-    let past = interrupted(&cluster, Change::remove(["n4"]), 2).await;
+    let past = interrupted(&world, Change::remove(["n4"]), 2).await;
     elsewhere(&world, Change::replace(["n1", "n2", "n3"], ["n5", "n6", "n7"]).one_by_one()).await;
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
     assert!(!world.cluster().listening(&SimHost::numbered(4).address));
@@ -39,7 +76,7 @@ async fn an_operation_ends_after_all_its_gateways_were_replaced() {
 async fn an_operation_ends_after_a_lost_member_was_removed() {
     let world = World::started(5);
     let cluster = Cluster::simulated(&world);
-    let past = interrupted(&cluster, Change::remove(["n5"]), 3).await;
+    let past = interrupted(&world, Change::remove(["n5"]), 3).await;
     world.kill("n2");
     world.advance(Duration::from_secs(30));
     elsewhere(&world, Change::remove(["n2"]).gone()).await;
@@ -69,7 +106,7 @@ async fn a_resumed_operation_checks_the_remaining_members_before_it_marks() {
     let world = World::started(5);
     let cluster = Cluster::simulated(&world);
     let in_turn = Options { batch: std::num::NonZeroU32::new(1), ..Options::default() };
-    let past = interrupted(&cluster, Change::remove(["n4", "n5"]).options(in_turn), 2).await;
+    let past = interrupted(&world, Change::remove(["n4", "n5"]).options(in_turn), 2).await;
     elsewhere(&world, Change::remove(["n3"])).await;
     let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
@@ -86,7 +123,7 @@ async fn a_drain_waits_for_the_members_and_does_not_hinder_a_repair() {
         let world = World::started(5);
         world.add_host(SimHost::numbered(6));
         let cluster = Cluster::simulated(&world);
-        let past = interrupted(&cluster, drains.clone(), steps).await;
+        let past = interrupted(&world, drains.clone(), steps).await;
         world.kill("n2");
         world.advance(Duration::from_secs(30));
         let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
