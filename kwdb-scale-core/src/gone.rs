@@ -67,6 +67,15 @@ pub(crate) fn started_at(node: &Node) -> Fact<Timestamp> {
 /// passed since its start it takes them neither for dead nor for leaving, and removes live replicas where a range has too many
 /// (`getStoreDetailLocked`, store_pool.go). Those whose time has passed are left out.
 pub(crate) fn unaware(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<Timestamp>)> {
+    let mut members = started_late(obs, gone);
+    members.retain(|(_, until)| {
+        until.known().zip(obs.server_time.known()).is_none_or(|(until, now)| until > now)
+    });
+    members
+}
+
+/// Like [`unaware`], with the members whose time has passed.
+fn started_late(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<Timestamp>)> {
     if gone.is_empty() {
         return Vec::new();
     }
@@ -86,12 +95,7 @@ pub(crate) fn unaware(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<T
             if heard_before.is_some_and(|before| started <= before) {
                 return None;
             }
-            let until = match time_until_dead(obs) {
-                Fact::Known(time) => later(started, time),
-                Fact::Unknown(why) => return Some((node.id, Fact::Unknown(why))),
-            };
-            let passed = obs.server_time.known().is_some_and(|now| until <= *now);
-            (!passed).then_some((node.id, Fact::Known(until)))
+            Some((node.id, time_until_dead(obs).map(|time| later(started, time))))
         })
         .collect()
 }
@@ -110,13 +114,17 @@ pub(crate) fn dead_for_all(obs: &Observation, gone: &[NodeId]) -> Fact<Timestamp
         };
         latest = latest.max(later(*end, time));
     }
-    known_to_all(obs, gone).map(|known| known.map_or(latest, |known| latest.max(known)))
+    latest_of(started_late(obs, gone)).map(|known| known.map_or(latest, |known| latest.max(known)))
 }
 
 /// Returns the time from which the last of the [unaware] members holds the stores of the dead nodes for dead. `None` if there is none.
 pub(crate) fn known_to_all(obs: &Observation, gone: &[NodeId]) -> Fact<Option<Timestamp>> {
+    latest_of(unaware(obs, gone))
+}
+
+fn latest_of(members: Vec<(NodeId, Fact<Timestamp>)>) -> Fact<Option<Timestamp>> {
     let mut latest = None;
-    for (_, until) in unaware(obs, gone) {
+    for (_, until) in members {
         match until {
             Fact::Known(until) => latest = latest.max(Some(until)),
             Fact::Unknown(why) => return Fact::Unknown(why),
