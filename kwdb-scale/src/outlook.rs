@@ -108,7 +108,7 @@ impl History {
                 !ledger.restorable().is_empty() || ledger.restorable_certificates().next().is_some();
             let can_resume = !is_void && obstacle.is_none();
             outlook.obstacles.extend(obstacle);
-            (can_resume, may_undo && (is_void || !has_left || restores))
+            (can_resume, may_undo && (!can_resume || !has_left || restores))
         };
         let dead = &of_class(observation, NodeClass::Dead) - &BTreeSet::from_iter(ledger.plan.gone());
         if can_resume || can_undo && why == Why::Stopped(StopReason::Recommissioned) {

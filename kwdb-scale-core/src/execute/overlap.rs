@@ -46,19 +46,35 @@ impl Ledger {
         if yielded || matches!(newer.ended, Some(End::Undone(_))) {
             return BTreeSet::new();
         }
-        // A setting that was put back already is not put back once more; one that the newer one put back was its all the same.
-        let wanted = self.changed(self.restorable().into_keys());
-        newer.changed(newer.saved.keys().cloned()).intersection(&wanted).cloned().collect()
-    }
-
-    fn changed(&self, settings: impl Iterator<Item = String>) -> BTreeSet<Changed> {
-        let hosts = self.certified.keys().chain(&self.started).chain(self.joined.keys());
-        let nodes = self.marked.iter().chain(&self.stopped);
+        // An undo leaves the hosts that have joined, and the nodes that are removed.
+        let hosts = self.touched_hosts().filter(|host| !self.joined.contains_key(*host));
+        let hosts = hosts.filter(|host| self.has_files_on(host) || !newer.is_done());
+        let hosts = hosts.filter(|host| newer.touched_hosts().any(|other| other == *host));
+        let removed = &newer.ended_there | &newer.removed_gone();
+        let nodes = self.marked.intersection(&newer.marked).filter(|node| !removed.contains(node));
+        // A finished operation has restored the values that it found, which may be ours.
+        let is_kept = |name: &String| {
+            newer.saved.contains_key(name) && !(newer.is_done() && newer.wanted_back().contains_key(name))
+        };
+        let settings = self.restorable().into_keys().filter(is_kept);
         hosts
             .cloned()
             .map(Changed::Host)
             .chain(nodes.copied().map(Changed::Node))
             .chain(settings.map(Changed::Setting))
             .collect()
+    }
+
+    fn touched_hosts(&self) -> impl Iterator<Item = &HostName> {
+        self.certified.keys().chain(self.installed.keys()).chain(&self.started).chain(self.joined.keys())
+    }
+
+    /// Returns `true` if an undo may remove certificates or an installation from this host.
+    fn has_files_on(&self, host: &HostName) -> bool {
+        self.certified.contains_key(host) || self.installed.contains_key(host)
+    }
+
+    fn is_done(&self) -> bool {
+        matches!(self.ended, Some(End::Done(_)))
     }
 }

@@ -8,7 +8,7 @@ use super::super::event::Look;
 use super::super::state::State;
 use super::names::{name, names, short, verb};
 use super::verdict::{self, Ctx, Verdict};
-use super::view::{Bit, ask, bit, counted, health_queries, replicated, seen, unfit};
+use super::view::{Bit, ask, bit, counted, health_queries, replicated, seen, successor, unfit};
 use crate::fact::Fact;
 use crate::ports::ProcessState;
 use crate::request::Finish;
@@ -117,8 +117,9 @@ fn not_left(ctx: &Ctx<'_>, id: NodeId, finish: Finish, needed: usize) -> Option<
             // A machine may be re-used at once: an id that is Removed with a listener at its address is another
             // node only when the cluster knows it.
             let address = node.address.known()?;
-            let reused = ctx.obs.at_address(address).iter().any(|n| n.class == NodeClass::Member);
-            (!reused).then(|| format!("{name} is still running on its host, or {address} is in use"))
+            successor(ctx, id)
+                .is_none()
+                .then(|| format!("{name} is still running on its host, or {address} is in use"))
         }
         (Fact::Known(_), Finish::Stop) => None,
     }
