@@ -6,28 +6,23 @@
 
 mod awaited;
 mod canceller;
-mod copies;
 mod driver;
 mod event;
 mod hooks;
 mod machine;
-mod nudge;
+mod moves;
 mod observe;
 mod overlap;
 mod owed;
 mod perform;
 mod reach;
-mod receivers;
 mod remains;
-mod requests;
 mod roster;
 mod standing;
 mod state;
 mod steps;
 mod suspension;
 mod text;
-mod urgent;
-mod watch;
 mod work;
 
 pub use crate::journal::{

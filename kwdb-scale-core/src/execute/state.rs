@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::event::{Effect, WaitReason};
-use super::requests::Requests;
+use super::moves::requests::Requests;
 use super::roster::Roster;
 use super::work::{Undoing, Work};
 use crate::hook::Hook;

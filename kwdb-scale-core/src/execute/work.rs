@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::event::Look;
-use super::nudge::Nudges;
-use super::urgent::Urgent;
-use super::watch::{DrainWatch, Samples};
+use super::moves::nudge::Nudges;
+use super::moves::urgent::Urgent;
+use super::moves::watch::{DrainWatch, Samples};
 use crate::plan::Step;
 use crate::ports::Gateway;
 use crate::shrinking::Shrinking;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::super::event::{Look, Progress};
-use super::super::nudge::{self, LISTED};
+use super::super::moves::nudge::{self, LISTED};
 use super::super::state::{State, scan_pause};
 use super::super::work::Removal;
 use super::names::{name, names, verb};

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::Look;
-use super::super::nudge::Moving;
+use super::super::moves::nudge::Moving;
 use super::super::state::State;
 use super::super::work::{Gate, Moves, Removal};
 use super::emptiness::{self, Count, Counts, pinned};

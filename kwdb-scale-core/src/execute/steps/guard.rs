@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::Look;
+use super::super::moves::urgent::Wanted;
 use super::super::state::{State, scan_pause};
-use super::super::urgent::Wanted;
 use super::super::work::{Emptying, Guard, Work};
 use super::names::{name, names, verb};
 use super::verdict::{self, Ctx, Verdict};

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::super::event::Look;
-use super::super::nudge::Moving;
+use super::super::moves::nudge::Moving;
 use super::super::state::State;
 use super::super::work::{Joining, Moves, Started};
 use super::names::{names, verb};

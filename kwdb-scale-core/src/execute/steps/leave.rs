@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::super::event::Look;
-use super::super::nudge::{LISTED, Moving};
+use super::super::moves::nudge::{LISTED, Moving};
 use super::super::state::State;
 use super::super::work::{Emptying, Gate};
 use super::emptiness::{self, Count, Counts, pinned, recommissioned};

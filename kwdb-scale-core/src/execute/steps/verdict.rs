@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::{Looked, Progress, WaitReason};
-use super::super::requests::Sender;
+use super::super::moves::requests::Sender;
 use super::super::state::State;
 use super::names::{name, names, short, verb};
 use crate::details::Details;

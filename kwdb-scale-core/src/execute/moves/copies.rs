@@ -25,7 +25,7 @@ struct Copy {
 
 /// Copies of the ranges that are left to move.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Copies {
+pub(in super::super) struct Copies {
     by_range: BTreeMap<RangeId, Copy>,
     /// All that is left is time-series ranges to which nothing is being copied.
     is_idle_series: bool,
@@ -33,7 +33,7 @@ pub(super) struct Copies {
 
 impl Copies {
     /// Takes in all ranges that are left to move.
-    pub(super) fn seen<'a>(&mut self, at: Timestamp, left: impl IntoIterator<Item = &'a RangeRow>) {
+    pub(in super::super) fn seen<'a>(&mut self, at: Timestamp, left: impl IntoIterator<Item = &'a RangeRow>) {
         let before = std::mem::take(&mut self.by_range);
         let mut ranges = left.into_iter().peekable();
         self.is_idle_series = ranges.peek().is_some();
@@ -60,7 +60,7 @@ impl Copies {
     }
 
     /// Takes in a list that has all ranges with a learner, and only some of the others.
-    pub(super) fn seen_some(&mut self, at: Timestamp, some: &[RangeRow]) {
+    pub(in super::super) fn seen_some(&mut self, at: Timestamp, some: &[RangeRow]) {
         let before = self.by_range.clone();
         self.seen(at, some);
         self.is_idle_series = false;
@@ -76,31 +76,31 @@ impl Copies {
     }
 
     /// `true` if so many copies have failed that more are likely to.
-    pub(super) fn keep_failing(&self) -> bool {
+    pub(in super::super) fn keep_failing(&self) -> bool {
         self.failures() >= TRIES
     }
 
     /// When a copy was last seen that may come to its end.
-    pub(super) fn last_good(&self) -> Option<Timestamp> {
+    pub(in super::super) fn last_good(&self) -> Option<Timestamp> {
         let keep_failing = self.keep_failing();
         let is_good = |copy: &&Copy| copy.given_up < TRIES && (copy.to.is_some() || !keep_failing);
         self.by_range.values().filter(is_good).map(|copy| copy.seen).max()
     }
 
     /// A range that is being copied now, with the store that takes it.
-    pub(super) fn under_way(&self) -> Option<(RangeId, StoreId)> {
+    pub(in super::super) fn under_way(&self) -> Option<(RangeId, StoreId)> {
         let good = self.by_range.iter().filter(|(_, copy)| copy.given_up < TRIES);
         good.filter_map(|(range, copy)| Some((*range, copy.to?))).next()
     }
 
     /// `true` if only time-series ranges are left and none is being copied. They wait for KWDB's scanner: a copy that a request has
     /// begun and that is cut off with it can leave rows behind, so these ranges are not sent to their queues.
-    pub(super) fn wait_for_scanner(&self) -> bool {
+    pub(in super::super) fn wait_for_scanner(&self) -> bool {
         self.is_idle_series
     }
 
     /// Ranges whose copies failed, if they [keep failing](Self::keep_failing): how often, and the store that was to take the last one.
-    pub(super) fn failing(&self) -> impl Iterator<Item = (RangeId, u32, StoreId)> + '_ {
+    pub(in super::super) fn failing(&self) -> impl Iterator<Item = (RangeId, u32, StoreId)> + '_ {
         let keep_failing = self.keep_failing();
         let failing = self.by_range.iter().filter(move |(_, copy)| keep_failing && copy.given_up > 0);
         failing.map(|(range, copy)| (*range, copy.given_up, copy.last_to))

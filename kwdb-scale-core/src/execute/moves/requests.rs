@@ -15,7 +15,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
-use super::event::{ACT_MARGIN, Look, Looked, Nudge, Nudged};
+use super::super::event::{ACT_MARGIN, Look, Looked, Nudge, Nudged};
 use crate::fact::Fact;
 use crate::observation::Observation;
 use crate::ports::{Enqueued, Gateway, PortErrorKind, Ports};
@@ -24,7 +24,7 @@ use crate::time::later;
 use crate::topology::{Address, NodeId, RangeId};
 
 /// The deadline of a request, not counting the copies that it is expected to wait for. KWDB's own queue allows the same.
-pub(super) const DEADLINE: SignedDuration = SignedDuration::from_mins(5);
+pub(in super::super) const DEADLINE: SignedDuration = SignedDuration::from_mins(5);
 /// The pauses before another request for the same range, by the result of the last one.
 const AFTER_ANSWER: SignedDuration = SignedDuration::from_millis(500);
 const AFTER_ERROR: SignedDuration = SignedDuration::from_secs(2);
@@ -46,7 +46,7 @@ struct Open {
 
 /// The requests of one run.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Requests {
+pub(in super::super) struct Requests {
     /// Sent with the next poll.
     due: Vec<Nudge>,
     /// Cancelled with the next poll.
@@ -60,7 +60,7 @@ pub(super) struct Requests {
 
 impl Requests {
     /// Records the answers of a poll. Returns a note if no further request can succeed.
-    pub(super) fn answered(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {
+    pub(in super::super) fn answered(&mut self, at: Timestamp, looked: &Looked) -> Option<String> {
         let mut note = None;
         self.resting.retain(|_, until| at < *until);
         for (range, result) in &looked.nudged {
@@ -99,7 +99,7 @@ impl Requests {
     }
 
     /// Adds the requests and cancellations that are due to a poll, and the query for collisions.
-    pub(super) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: Option<&Address>) {
+    pub(in super::super) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: Option<&Address>) {
         if let Some(via) =
             via.filter(|_| self.open().any(|(_, since)| at.duration_since(since) >= CHECKED_AFTER))
         {
@@ -110,40 +110,40 @@ impl Requests {
     }
 
     /// Forgets requests that will get no answer, so that another node can be asked.
-    pub(super) fn expire(&mut self, at: Timestamp, obs: &Observation) {
+    pub(in super::super) fn expire(&mut self, at: Timestamp, obs: &Observation) {
         let is_down =
             |node: NodeId| obs.nodes.get(&node).is_some_and(|n| n.is_available == Fact::Known(false));
         self.open.retain(|_, open| at < open.until && !is_down(open.node));
     }
 
-    pub(super) fn are_possible(&self, looked: &Looked) -> bool {
+    pub(in super::super) fn are_possible(&self, looked: &Looked) -> bool {
         looked.can_nudge && !self.is_off
     }
 
-    pub(super) fn rest(&mut self, range: RangeId, until: Timestamp) {
+    pub(in super::super) fn rest(&mut self, range: RangeId, until: Timestamp) {
         self.resting.entry(range).and_modify(|rest| *rest = until.max(*rest)).or_insert(until);
     }
 
-    pub(super) fn is_open(&self, range: RangeId) -> bool {
+    pub(in super::super) fn is_open(&self, range: RangeId) -> bool {
         self.open.contains_key(&range)
     }
 
     /// Returns `true` if a request for `range` may be sent now.
-    pub(super) fn is_free(&self, range: RangeId) -> bool {
+    pub(in super::super) fn is_free(&self, range: RangeId) -> bool {
         !self.is_open(range) && !self.resting.contains_key(&range)
     }
 
     /// Returns the unanswered requests, each with the time at which it was sent.
-    pub(super) fn open(&self) -> impl Iterator<Item = (RangeId, Timestamp)> + '_ {
+    pub(in super::super) fn open(&self) -> impl Iterator<Item = (RangeId, Timestamp)> + '_ {
         self.open.iter().map(|(range, open)| (*range, open.since))
     }
 
-    pub(super) fn has_due(&self) -> bool {
+    pub(in super::super) fn has_due(&self) -> bool {
         !self.due.is_empty() || !self.lost.is_empty()
     }
 
     /// Withdraws the requests that were not sent yet.
-    pub(super) fn withdraw(&mut self) {
+    pub(in super::super) fn withdraw(&mut self) {
         for nudge in std::mem::take(&mut self.due) {
             self.open.remove(&nudge.range);
         }
@@ -151,7 +151,7 @@ impl Requests {
 }
 
 /// The result of a poll, and the means to send requests.
-pub(super) struct Sender<'a> {
+pub(in super::super) struct Sender<'a> {
     pub at: Timestamp,
     pub looked: &'a Looked,
     pub obs: &'a Observation,
@@ -167,7 +167,7 @@ pub(super) struct Sender<'a> {
 
 impl Sender<'_> {
     /// Asks `node` to process `range` now.
-    pub(super) fn request(&mut self, range: RangeId, node: NodeId, deadline: SignedDuration) {
+    pub(in super::super) fn request(&mut self, range: RangeId, node: NodeId, deadline: SignedDuration) {
         let until = later(self.at, deadline.saturating_add(ACT_MARGIN));
         self.requests.open.insert(range, Open { node, since: self.at, until });
         self.requests.due.push(Nudge { via: self.via.clone(), node, range, deadline });
@@ -178,7 +178,7 @@ type Futures = BTreeMap<RangeId, BoxFuture<'static, Nudged>>;
 
 /// The requests that the driver has sent. Dropping this cancels them.
 #[derive(Default)]
-pub(super) struct Running {
+pub(in super::super) struct Running {
     /// The mutex is never locked. It keeps an operation `Sync`.
     futures: Mutex<Futures>,
     answers: Vec<(RangeId, Nudged)>,
@@ -186,7 +186,7 @@ pub(super) struct Running {
 
 impl Running {
     /// Starts and cancels the requests of a poll.
-    pub(super) fn start(&mut self, ports: &Ports, look: &Look) {
+    pub(in super::super) fn start(&mut self, ports: &Ports, look: &Look) {
         let Some(queue) = &ports.queue else { return };
         let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
         futures.retain(|range, _| !look.cancelled.contains(range));
@@ -203,7 +203,7 @@ impl Running {
     }
 
     /// Drives all requests. Ready while there are answers to take.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(in super::super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let futures = self.futures.get_mut().unwrap_or_else(PoisonError::into_inner);
         futures.retain(|range, future| {
             future.poll_unpin(cx).map(|answer| self.answers.push((*range, answer))).is_pending()
@@ -212,7 +212,7 @@ impl Running {
     }
 
     /// Drives all requests until `future` is done.
-    pub(super) async fn beside<T>(&mut self, future: impl Future<Output = T>) -> T {
+    pub(in super::super) async fn beside<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         std::future::poll_fn(|cx| {
             let _ = self.poll(cx);
@@ -221,11 +221,11 @@ impl Running {
         .await
     }
 
-    pub(super) fn has_answers(&self) -> bool {
+    pub(in super::super) fn has_answers(&self) -> bool {
         !self.answers.is_empty()
     }
 
-    pub(super) fn take_answers(&mut self) -> Vec<(RangeId, Nudged)> {
+    pub(in super::super) fn take_answers(&mut self) -> Vec<(RangeId, Nudged)> {
         std::mem::take(&mut self.answers)
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::event::{Look, Looked};
+use super::super::event::{Look, Looked};
 use super::receivers::{self, Choice, Speed};
 use super::requests::{DEADLINE, Sender};
 use super::watch::{DrainWatch, LAST};
@@ -20,7 +20,7 @@ use crate::time::later;
 use crate::topology::{NodeId, RangeId, StoreId};
 
 /// Maximum number of ranges in a list. Each costs the server a request or two.
-pub(super) const LISTED: u32 = 256;
+pub(in super::super) const LISTED: u32 = 256;
 /// Maximum number of small ranges that servers work on.
 const MOST_AT_ONCE: usize = 8;
 /// An older request is waiting for its receiver, and costs nothing.
@@ -43,7 +43,7 @@ const LONGEST_WORDS: usize = 300;
 
 /// The requests of one wait.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Nudges {
+pub(in super::super) struct Nudges {
     /// Small ranges are requested too.
     on: bool,
     at_once: usize,
@@ -75,7 +75,7 @@ pub(super) struct Nudges {
 
 /// The state of a wait for replicas to move.
 #[derive(Clone, Copy)]
-pub(super) struct Moving<'a> {
+pub(in super::super) struct Moving<'a> {
     pub pace: Pace,
     /// Replicas left to move off leaving nodes, or ranges left that want one more.
     pub left: u64,
@@ -89,7 +89,7 @@ pub(super) struct Moving<'a> {
 }
 
 /// Returns the list of moving ranges, if the poll has read one.
-pub(super) fn listed(looked: &Looked) -> Option<&[MoveRow]> {
+pub(in super::super) fn listed(looked: &Looked) -> Option<&[MoveRow]> {
     looked.replies.iter().find_map(|reply| match &reply.result.as_ref().ok()?.rows {
         Rows::Moves(rows) => Some(rows.as_slice()),
         _ => None,
@@ -98,7 +98,7 @@ pub(super) fn listed(looked: &Looked) -> Option<&[MoveRow]> {
 
 impl Nudges {
     /// Adds the queries for a new list to a poll, if one is due. It has the ranges of `stores`, and `ranges`.
-    pub(super) fn ask(
+    pub(in super::super) fn ask(
         &self,
         at: Timestamp,
         via: &Gateway,
@@ -127,7 +127,7 @@ impl Nudges {
     }
 
     /// Takes in the result of a poll, and sends the requests that are due.
-    pub(super) fn judge(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
+    pub(in super::super) fn judge(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
         let at = sender.at;
         self.answers(sender);
         let may_send = moving.pace != Pace::Server && sender.requests.are_possible(sender.looked);
@@ -245,12 +245,12 @@ impl Nudges {
     }
 
     /// What servers said of ranges that did not move.
-    pub(super) fn reasons(&self) -> impl Iterator<Item = String> + '_ {
+    pub(in super::super) fn reasons(&self) -> impl Iterator<Item = String> + '_ {
         self.why.iter().map(|(range, words)| format!("{range}: the server reports: {words}"))
     }
 
     /// Summarizes the requests, if there were any.
-    pub(super) fn summary(&self) -> Option<String> {
+    pub(in super::super) fn summary(&self) -> Option<String> {
         let kinds: Vec<String> = self.errors.iter().map(|(kind, n)| format!("{n} {kind}")).collect();
         let of_them = if kinds.is_empty() { String::new() } else { format!(" ({})", kinds.join(", ")) };
         (self.asked > 0).then(|| format!("{} requests to process a range{of_them}", self.asked))

@@ -26,7 +26,7 @@ const SCAN_ROUND: f64 = 600.0;
 
 /// The speed of copies.
 #[derive(Clone, Copy)]
-pub(super) struct Speed(pub u64);
+pub(in super::super) struct Speed(pub u64);
 
 impl Speed {
     /// Returns the seconds that a copy takes. A range of unknown size counts as large.
@@ -34,14 +34,14 @@ impl Speed {
         row.bytes.map_or(LARGE, |bytes| bytes as f64 / self.0.clamp(1, FASTEST) as f64)
     }
 
-    pub(super) fn is_large(self, row: &MoveRow) -> bool {
+    pub(in super::super) fn is_large(self, row: &MoveRow) -> bool {
         self.seconds(row) >= LARGE
     }
 }
 
 /// A large range to request.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Choice {
+pub(in super::super) struct Choice {
     pub range: RangeId,
     /// The node that holds its lease.
     pub node: NodeId,
@@ -57,7 +57,7 @@ pub(super) struct Choice {
 }
 
 /// Chooses among `wanted`. `rows` lists all copies under way, and `ours` has the earlier choices that have not ended.
-pub(super) fn choose(
+pub(in super::super) fn choose(
     mut wanted: Vec<&MoveRow>,
     rows: &[MoveRow],
     ours: &BTreeMap<RangeId, Choice>,

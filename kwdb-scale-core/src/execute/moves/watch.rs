@@ -9,14 +9,14 @@ use crate::rows::RangeRow;
 
 /// Agreeing samples, spaced by the server's clock.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Samples {
+pub(in super::super) struct Samples {
     count: u32,
     last: Option<Timestamp>,
 }
 
 impl Samples {
     /// Takes a sample in, unless it is too close to the one before; returns how many agree so far.
-    pub(super) fn add(&mut self, server_time: Timestamp, spacing: SignedDuration) -> u32 {
+    pub(in super::super) fn add(&mut self, server_time: Timestamp, spacing: SignedDuration) -> u32 {
         let far_enough = self.last.is_none_or(|last| server_time.duration_since(last) >= spacing);
         if far_enough {
             self.count += 1;
@@ -26,12 +26,16 @@ impl Samples {
     }
 
     /// How long after `server_time` the next sample counts; zero before the first.
-    pub(super) fn next_in(&self, server_time: Timestamp, spacing: SignedDuration) -> SignedDuration {
+    pub(in super::super) fn next_in(
+        &self,
+        server_time: Timestamp,
+        spacing: SignedDuration,
+    ) -> SignedDuration {
         self.last.map_or(SignedDuration::ZERO, |last| spacing - server_time.duration_since(last))
     }
 
     /// Forgets: a sample did not agree.
-    pub(super) fn reset(&mut self) {
+    pub(in super::super) fn reset(&mut self) {
         *self = Self::default();
     }
 }
@@ -49,11 +53,11 @@ const SURE_RATE: u64 = 16 << 20;
 const FADING_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 
 /// So few replicas are the last of a drain, which the servers' scanner comes to late.
-pub(super) const LAST: u64 = 32;
+pub(in super::super) const LAST: u64 = 32;
 
 /// Replicas left over time, and when they are counted next.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct DrainWatch {
+pub(in super::super) struct DrainWatch {
     /// The highest count so far.
     most: u64,
     /// The fewest replicas left so far, and since when.
@@ -73,22 +77,22 @@ pub(super) struct DrainWatch {
 
 impl DrainWatch {
     /// Whether the meta ranges may be scanned again.
-    pub(super) fn scan_due(&self, at: Timestamp) -> bool {
+    pub(in super::super) fn scan_due(&self, at: Timestamp) -> bool {
         self.next_scan.is_none_or(|next| next <= at)
     }
 
     /// The next scan is due after `pause`.
-    pub(super) fn scanned(&mut self, at: Timestamp, pause: SignedDuration) {
+    pub(in super::super) fn scanned(&mut self, at: Timestamp, pause: SignedDuration) {
         self.next_scan = at.checked_add(pause).ok();
     }
 
     /// When that is.
-    pub(super) fn next_scan(&self) -> Option<Timestamp> {
+    pub(in super::super) fn next_scan(&self) -> Option<Timestamp> {
         self.next_scan
     }
 
     /// Takes a count in. A count that rose (a move was undone) does not reset the stall clock.
-    pub(super) fn counted(&mut self, at: Timestamp, left: u64) {
+    pub(in super::super) fn counted(&mut self, at: Timestamp, left: u64) {
         self.most = self.most.max(left);
         if self.lowest.is_none_or(|(lowest, _)| left < lowest) {
             self.lowest = Some((left, at));
@@ -112,7 +116,7 @@ impl DrainWatch {
     }
 
     /// Whether moving has fallen to less than half of what it was, or nothing moves.
-    pub(super) fn is_fading(&self, at: Timestamp) -> bool {
+    pub(in super::super) fn is_fading(&self, at: Timestamp) -> bool {
         self.lately(at).is_some_and(|lately| match self.best > 0.0 {
             true => lately < self.best / 2.0,
             // The mark has to reach the stores first.
@@ -122,7 +126,7 @@ impl DrainWatch {
 
     /// Whether it is worth looking more often: few are left, or at the pace of the last two counts all are gone within
     /// two more of `pause`.
-    pub(super) fn ends_soon(&self, pause: SignedDuration) -> bool {
+    pub(in super::super) fn ends_soon(&self, pause: SignedDuration) -> bool {
         let mut counts = self.history.iter().rev();
         let Some((t1, left)) = counts.next() else { return false };
         let soon = counts.next().is_some_and(|(t0, before)| {
@@ -136,27 +140,31 @@ impl DrainWatch {
     }
 
     /// Replicas left at the last count; as good as infinite before the first.
-    pub(super) fn left(&self) -> u64 {
+    pub(in super::super) fn left(&self) -> u64 {
         self.history.back().map_or(u64::MAX, |(_, left)| *left)
     }
 
     /// Returns the highest count so far. A count can rise, for example when ranges split.
-    pub(super) fn of(&self) -> u64 {
+    pub(in super::super) fn of(&self) -> u64 {
         self.most
     }
 
     /// Takes in the ranges that are left to move. A large one takes longer to copy than a stall may last.
-    pub(super) fn copying<'a>(&mut self, at: Timestamp, left: impl IntoIterator<Item = &'a RangeRow>) {
+    pub(in super::super) fn copying<'a>(
+        &mut self,
+        at: Timestamp,
+        left: impl IntoIterator<Item = &'a RangeRow>,
+    ) {
         self.copies.seen(at, left);
     }
 
     /// Like [`copying`](Self::copying), for a list that was cut off after the ranges with a learner.
-    pub(super) fn copying_some(&mut self, at: Timestamp, some: &[RangeRow]) {
+    pub(in super::super) fn copying_some(&mut self, at: Timestamp, some: &[RangeRow]) {
         self.copies.seen_some(at, some);
     }
 
     /// Takes in the bytes that are left, and KWDB's rate limit. Returns the most that were ever left, if the number has changed.
-    pub(super) fn sized(&mut self, at: Timestamp, left: u64, limit: u64) -> Option<u64> {
+    pub(in super::super) fn sized(&mut self, at: Timestamp, left: u64, limit: u64) -> Option<u64> {
         let has_changed = self.bytes.back().is_none_or(|(_, before)| *before != left);
         self.bytes.push_back((at, left));
         while self.bytes.front().is_some_and(|(t, _)| at.duration_since(*t) > BYTES_WINDOW) {
@@ -176,27 +184,27 @@ impl DrainWatch {
     }
 
     /// What is being copied, and what KWDB gave up.
-    pub(super) fn copies(&self) -> &Copies {
+    pub(in super::super) fn copies(&self) -> &Copies {
         &self.copies
     }
 
     /// When the count last fell, or a copy was last seen that may come to its end; `None` before the first count.
-    pub(super) fn moved_at(&self) -> Option<Timestamp> {
+    pub(in super::super) fn moved_at(&self) -> Option<Timestamp> {
         self.lowest.map(|(_, since)| self.copies.last_good().map_or(since, |copied| copied.max(since)))
     }
 
     /// How long nothing has moved.
-    pub(super) fn idle(&self, at: Timestamp) -> SignedDuration {
+    pub(in super::super) fn idle(&self, at: Timestamp) -> SignedDuration {
         self.moved_at().map_or(SignedDuration::ZERO, |since| at.duration_since(since))
     }
 
     /// How long the count has not fallen, whatever is being copied.
-    pub(super) fn unchanged(&self, at: Timestamp) -> SignedDuration {
+    pub(in super::super) fn unchanged(&self, at: Timestamp) -> SignedDuration {
         self.lowest.map_or(SignedDuration::ZERO, |(_, since)| at.duration_since(since))
     }
 
     /// Replicas moved per minute lately, and an estimate of the time left.
-    pub(super) fn pace(&self) -> (f64, Option<SignedDuration>) {
+    pub(in super::super) fn pace(&self) -> (f64, Option<SignedDuration>) {
         let (Some((t0, n0)), Some((t1, n1))) = (self.history.front(), self.history.back()) else {
             return (0.0, None);
         };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::event::{Look, Looked};
+use super::super::event::{Look, Looked};
 use super::nudge::LISTED;
 use super::requests::{DEADLINE, Sender};
 use crate::fact::Fact;
@@ -22,14 +22,14 @@ const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
 
 /// A range to request.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Wanted {
+pub(in super::super) struct Wanted {
     pub range: RangeId,
     pub kind: RangeKind,
     pub voters: Vec<StoreId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Urgent {
+pub(in super::super) struct Urgent {
     /// Ranges whose lease holders the next poll looks up.
     to_list: Vec<RangeId>,
     /// The result of the last lookup, and its time.
@@ -43,7 +43,7 @@ pub(super) struct Urgent {
 
 impl Urgent {
     /// Adds the lookup of lease holders to a poll.
-    pub(super) fn ask(&self, via: &Gateway, look: &mut Look) {
+    pub(in super::super) fn ask(&self, via: &Gateway, look: &mut Look) {
         if !self.to_list.is_empty() {
             look.add(&via.sql_address, Query::Stores);
             look.add(&via.sql_address, Query::LeasesOf(self.to_list.clone()));
@@ -51,7 +51,7 @@ impl Urgent {
     }
 
     /// Takes in the result of a poll, and sends the requests that are due. Time-series ranges are left to the servers.
-    pub(super) fn judge(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
+    pub(in super::super) fn judge(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
         let (at, obs) = (sender.at, sender.obs);
         if !sender.requests.are_possible(sender.looked) {
             return self.pause();
@@ -99,13 +99,13 @@ impl Urgent {
     }
 
     /// Sends nothing further.
-    pub(super) fn pause(&mut self) {
+    pub(in super::super) fn pause(&mut self) {
         self.to_list.clear();
         self.to_ask.clear();
     }
 
     /// Returns `true` if the next poll should not wait.
-    pub(super) fn has_work(&self) -> bool {
+    pub(in super::super) fn has_work(&self) -> bool {
         !self.to_list.is_empty()
     }
 }

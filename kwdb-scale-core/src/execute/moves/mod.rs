@@ -1,0 +1,8 @@
+//! Replicas that KWDB is moving, and our requests to move them sooner.
+
+mod copies;
+pub(super) mod nudge;
+mod receivers;
+pub(super) mod requests;
+pub(super) mod urgent;
+pub(super) mod watch;
