@@ -14,13 +14,12 @@ use kwdb_scale_core::topology::Address;
 use kwdb_scale_local::FileJournals;
 use kwdb_scale_sql::Secure;
 
-use crate::access::Access;
+use crate::access::{Access, Hosts};
 use crate::cluster::{Cluster, Extras, Inner};
 use crate::error::Error;
 use crate::hooks::{Hooks, Runner};
 use crate::operation::Last;
 use crate::spec::{self, ClusterSpec, Resolved, Source, SpecError};
-use crate::transport::Hosts;
 
 /// Builds a [`Cluster`] from a configuration, with custom ports, journals and checks.
 #[must_use]

@@ -92,28 +92,17 @@ mod builder;
 mod change;
 mod cluster;
 mod cure;
-mod described;
 mod draft;
 mod error;
-mod event;
-mod forecast;
 mod history;
 mod hooks;
-mod legacy;
-mod live;
-mod lock;
 mod operation;
-mod outlook;
-mod patience;
 mod plan;
-mod repair;
-mod run;
+mod progress;
+mod review;
 mod spec;
 mod status;
-mod suspend;
 mod text;
-mod transport;
-mod trial;
 
 pub use kwdb_scale_core as core;
 /// Simulated clusters in memory, on a virtual clock. Start with [`World`](sim::World).
@@ -132,8 +121,7 @@ pub use cluster::Cluster;
 pub use cure::Cure;
 pub use draft::Draft;
 pub use error::{Error, Refusal};
-pub use event::{Event, Events, Snapshot};
-pub use history::{Damaged, History, Overlap, Past, PastStep, Resumption, Why};
+pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
 pub use hooks::{HookResult, Hooks};
 pub use kwdb_scale_core::assess::{Finding, Severity};
 pub use kwdb_scale_core::execute::{End, Progress, StopReason};
@@ -145,10 +133,9 @@ pub use kwdb_scale_core::request::{
 };
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 pub use kwdb_scale_core::words::in_words;
-pub use operation::{Operation, Proof, Stopped};
-pub use outlook::{Obstacle, Outlook};
+pub use operation::{Leftover, Operation, Proof, Stopped, Unfinished};
 pub use plan::{Plan, Start};
-pub use run::{Leftover, Unfinished};
+pub use progress::{Event, Events, Snapshot};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
     SqlSpec, SshSpec, Sudo, Transport,

@@ -3,7 +3,10 @@
 use std::fmt;
 use std::ops::Deref;
 
-use kwdb_scale_core::plan::{Plan as CorePlan, PlanError};
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::plan::{Plan as CorePlan, PlanError, check as check_plan};
+
+use crate::error::Error;
 
 /// A fully planned membership change that has not been started.
 ///
@@ -74,4 +77,13 @@ impl From<Plan> for Start {
     fn from(plan: Plan) -> Self {
         Self { plan: plan.0, consent: None, by: None }
     }
+}
+
+/// Has a plan judged by the checker, which trusts no planner.
+pub(crate) fn sound(plan: &CorePlan, observation: Option<&Observation>) -> Result<(), Error> {
+    let violations = check_plan(plan, observation);
+    if violations.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Unsound { plan: plan.id.clone(), violations })
 }

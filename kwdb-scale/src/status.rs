@@ -15,8 +15,8 @@ use serde::Serialize;
 
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::event::Snapshot;
 use crate::history::{Past, Why};
+use crate::progress::Snapshot;
 
 /// The state of a cluster and of its operations, as `kwscale status` prints it.
 ///

@@ -17,8 +17,8 @@ use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 use toml::Table;
 
 use crate::builder::ClusterBuilder;
-use crate::described::resolve;
 use crate::error::Error;
+use crate::review::resolve;
 use crate::spec::{CertificatesSpec, ClusterSpec, HostSpec, Sudo, Transport};
 use host::Found;
 

@@ -15,7 +15,7 @@ use kwdb_scale_core::execute::Progress;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use crate::event::{Event, Events, Snapshot};
+use super::event::{Event, Events, Snapshot};
 
 /// Its name does not end like a journal's.
 const FILE_NAME: &str = "operation.events";

@@ -9,9 +9,8 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
 
+use super::{Damaged, History, Overlap, Past, Why, legacy};
 use crate::cure::{Cure, name_dead};
-use crate::history::{Damaged, History, Overlap, Past, Why};
-use crate::legacy;
 
 /// The state of an operation, and the actions that are possible now.
 #[derive(Clone, Debug, Default)]

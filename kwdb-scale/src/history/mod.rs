@@ -1,5 +1,9 @@
 //! The operations that the journals record.
 
+mod legacy;
+mod outlook;
+mod read;
+
 use std::fmt;
 
 use jiff::civil::DateTime;
@@ -12,7 +16,10 @@ use kwdb_scale_core::topology::ClusterId;
 
 use serde::{Serialize, Serializer};
 
-use crate::event::Snapshot;
+pub use outlook::{Obstacle, Outlook};
+pub(crate) use read::damaged;
+
+use crate::progress::Snapshot;
 use crate::text;
 
 /// No longer name is kept.

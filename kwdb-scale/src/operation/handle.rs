@@ -18,14 +18,12 @@ use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
+use super::pause::{self, may_suspend};
 use crate::cluster::{Cluster, OPTIONAL};
 use crate::cure::Cure;
 use crate::error::Error;
-use crate::event::{Event, Events, Snapshot};
-use crate::history::Why;
-use crate::live;
-use crate::outlook::Outlook;
-use crate::suspend::{self, may_suspend};
+use crate::history::{Outlook, Why};
+use crate::progress::{self, Event, Events, Snapshot};
 
 /// How long core works at a time before others of the runtime have their turn.
 const SLICE: Duration = Duration::from_millis(200);
@@ -264,8 +262,8 @@ impl Operation {
         let recording = cluster.journal_directory().map(|directory| {
             let (sender, events) = mpsc::unbounded_channel();
             recorder = Some(sender);
-            suspend::forget(directory);
-            tokio::spawn(live::record(directory.to_owned(), snapshot.clone(), events))
+            pause::forget(directory);
+            tokio::spawn(progress::record(directory.to_owned(), snapshot.clone(), events))
         });
         let (end, ended) = watch::channel(None);
         let shared = Arc::new(Shared {
@@ -524,7 +522,7 @@ async fn drive(
     }
     let mut events = operation.events();
     let mut budget = SLICE;
-    let mut listening = pin!(suspend::listen(shared.cluster.journal_directory(), &shared.canceller));
+    let mut listening = pin!(pause::listen(shared.cluster.journal_directory(), &shared.canceller));
     let end = loop {
         let advance = {
             let mut advancing = pin!(operation.advance(budget));

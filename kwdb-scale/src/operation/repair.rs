@@ -9,10 +9,10 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::topology::NodeClass;
 use kwdb_scale_local::operator;
 
+use super::lock::HeldLock;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
-use crate::lock::HeldLock;
 
 /// A repair waits this long for an older operation to be undone.
 const GIVING_WAY: Duration = Duration::from_secs(180);

@@ -1,5 +1,7 @@
 //! The ports of a cluster: over SQL, the admin RPC and its hosts, or over a simulation.
 
+mod transport;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,9 +18,10 @@ use kwdb_scale_core::topology::{Address, HostName};
 use kwdb_scale_local::{FileLock, SystemClock};
 use kwdb_scale_sql::{Secure, SqlSource};
 
+pub(crate) use transport::Hosts;
+
 use crate::error::Error;
 use crate::spec::{Resolved, Sql};
-use crate::transport::Hosts;
 
 /// How long a log-in may take after the connection was made.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);

@@ -13,11 +13,11 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use super::handle::Operation;
+use super::resume::TakeUp;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
-use crate::operation::Operation;
-use crate::run::TakeUp;
 
 const FILE_NAME: &str = "pause.request";
 const POLL: Duration = Duration::from_millis(200);

@@ -1,0 +1,58 @@
+//! Reads the journals of a cluster.
+
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::topology::ClusterId;
+
+use super::{Damaged, History};
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::progress::Reader;
+
+impl Cluster {
+    /// Reads all journals without contacting the cluster. If clusters share a journal location, the result includes the operations of all
+    /// of them.
+    ///
+    /// # Errors
+    /// Returns [`Error::Port`] if the journals cannot be listed.
+    pub async fn journalled(&self) -> Result<History, Error> {
+        Ok(self.with_running(self.read_history(None).await?).await)
+    }
+
+    /// Reads the operations of this cluster.
+    ///
+    /// # Errors
+    /// Returns [`Error::Unreadable`] if the cluster's id cannot be read, and [`Error::Port`] if the journals cannot be listed.
+    pub async fn history(&self) -> Result<History, Error> {
+        Ok(self.with_running(self.history_of(&self.id().await?).await?).await)
+    }
+
+    /// Marks the running operation, whose journal looks like that of an interrupted one.
+    pub(crate) async fn with_running(&self, history: History) -> History {
+        if history.operations().all(|past| past.ledger().ended.is_some()) {
+            return history;
+        }
+        if let Ok(Some(running)) = self.running() {
+            return history.with_running(|past| past.id() == running.id);
+        }
+        // The label of the lock contains the id of the plan.
+        let holder = self.ports().lock.holder().await.ok().flatten().unwrap_or_default();
+        history.with_running(|past| holder.contains(&past.ledger().plan.id))
+    }
+
+    pub(crate) async fn history_of(&self, cluster: &ClusterId) -> Result<History, Error> {
+        self.read_history(Some(cluster)).await
+    }
+
+    async fn read_history(&self, cluster: Option<&ClusterId>) -> Result<History, Error> {
+        let history = History::read(&*self.0.journals, cluster).await;
+        // It tells more exactly when an operation was cut off. Nothing depends on it.
+        let last = self.journal_directory().and_then(|dir| Reader::last_seen(dir).ok().flatten());
+        history.map(|history| history.seen(last)).map_err(|e| Error::port("the journals", e))
+    }
+}
+
+pub(crate) fn damaged(journal: &Damaged) -> Error {
+    const CURE: &str = "check by hand what its operation has changed, then move the journal elsewhere";
+    let error = PortError::new(PortErrorKind::Malformed, format!("{}; {CURE}", journal.why));
+    Error::port(format!("the journal {}", journal.id), error)
+}

@@ -1,0 +1,76 @@
+//! Removes the certificate files that interrupted operations left on hosts.
+
+use std::fmt;
+
+use kwdb_scale_core::execute::{Remains, clean_certificates};
+use kwdb_scale_core::topology::HostName;
+
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::history::{History, Past};
+
+impl Cluster {
+    /// Removes the certificates and private keys that interrupted operations left on reachable hosts. [`start`](Self::start) also does
+    /// this.
+    ///
+    /// # Errors
+    /// Returns [`Error::Busy`] while an operation runs.
+    pub async fn tidy(&self) -> Result<Vec<Leftover>, Error> {
+        let history = self.history().await?;
+        if history.left().iter().all(|past| past.ledger().certified.is_empty()) {
+            return Ok(Vec::new());
+        }
+        let _held = self.lock("what older operations have left").await?;
+        // Once more under the lock: until now another process may have been at it.
+        let history = self.history_of(&self.id().await?).await?;
+        Ok(self.clean(&history).await)
+    }
+
+    pub(super) async fn clean(&self, history: &History) -> Vec<Leftover> {
+        let ports = self.ports();
+        let mut found = Vec::new();
+        let Some(certificates) = &ports.certificates else { return found };
+        for past in history.left().into_iter().filter(|past| !past.ledger().certified.is_empty()) {
+            for (host, remains) in clean_certificates(past.ledger(), &**certificates, ports.clock.now()).await
+            {
+                let (what, why) = match remains {
+                    Remains::Removed(what) => (what, None),
+                    Remains::Left { what, why } => (what, Some(why)),
+                    _ => continue,
+                };
+                found.push(Leftover { by: past.clone(), host, what, why });
+            }
+        }
+        found
+    }
+}
+
+/// Certificate files that an interrupted operation left on a host.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Leftover {
+    /// The operation.
+    pub by: Past,
+    /// The host that the certificates are for.
+    pub host: HostName,
+    /// The paths and their hosts. Empty if they are unknown.
+    pub what: Vec<String>,
+    /// The reason why the files remain. `None` if they were removed.
+    pub why: Option<String>,
+}
+
+impl fmt::Display for Leftover {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (plan, host) = (&self.by.ledger().plan.id, &self.host);
+        let what = if self.what.is_empty() { "unknown files".to_owned() } else { self.what.join(", ") };
+        match &self.why {
+            None => {
+                write!(f, "removed what plan {plan} had left for the certificates of host {host}: {what}")
+            }
+            Some(why) => write!(
+                f,
+                "warning: of the certificates that plan {plan} made for host {host}, {what} is left, with private keys: {why}"
+            ),
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Resumes and undoes operations.
+
+use std::sync::Arc;
+
+use kwdb_scale_core::execute::Operation as CoreOperation;
+use kwdb_scale_core::execute::Purpose;
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::plan::gateways;
+use kwdb_scale_core::ports::{PortError, PortErrorKind, Ports};
+use kwdb_scale_local::operator;
+
+use super::handle::{Operation, Run};
+use super::lock::HeldLock;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::history;
+use crate::history::{Past, Why};
+
+impl Cluster {
+    /// Resumes an operation as a task. If an undo has begun, continues the undo.
+    ///
+    /// # Errors
+    /// Returns [`Error::Busy`] while another operation runs, and [`Error::Ended`] if this one has ended.
+    pub async fn resume(&self, past: &Past) -> Result<Operation, Error> {
+        self.take_up(past, TakeUp::Resume).await
+    }
+
+    /// Like [`resume`](Self::resume), and records the initiator, such as a user of your service.
+    ///
+    /// # Errors
+    /// See [`resume`](Self::resume).
+    pub async fn resume_by(&self, past: &Past, by: impl Into<String>) -> Result<Operation, Error> {
+        self.take_up_by(past, TakeUp::Resume, by.into()).await
+    }
+
+    /// Like [`resume`](Self::resume), but enabled streams no longer stop the operation. Their targets will miss rows.
+    ///
+    /// # Errors
+    /// See [`resume`](Self::resume).
+    pub async fn resume_ignoring_streams(&self, past: &Past) -> Result<Operation, Error> {
+        self.take_up(past, TakeUp::IgnoreStreams).await
+    }
+
+    /// Undoes an operation as a task. [`Operation::wait`] reports what was restored.
+    ///
+    /// The journal records the request before this returns. After a crash, resuming the operation continues the undo.
+    ///
+    /// # Errors
+    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Port`] if the undo would revert changes of a newer operation.
+    pub async fn undo(&self, past: &Past) -> Result<Operation, Error> {
+        let history = self.history_of(&past.ledger().plan.cluster_id).await?;
+        let refuse = |why: String| {
+            let error = PortError::new(PortErrorKind::Denied, why);
+            Error::port(format!("operation {} is not undone", past.id()), error)
+        };
+        let overlaps = history.undo_overlaps(past).map_err(|damaged| {
+            refuse(format!("the changes of a newer operation are unknown: {}", damaged.why))
+        })?;
+        if let Some(overlap) = overlaps.first() {
+            let changed: Vec<String> = overlap.changed.iter().map(ToString::to_string).collect();
+            return Err(refuse(format!(
+                "operation {} has changed {} since, and an undo would revert that; undo the newer one first",
+                overlap.by.id(),
+                changed.join(", ")
+            )));
+        }
+        self.take_up(past, TakeUp::To(Purpose::Undo)).await
+    }
+
+    pub(crate) async fn take_up(&self, past: &Past, how: TakeUp) -> Result<Operation, Error> {
+        self.take_up_by(past, how, operator()).await
+    }
+
+    async fn take_up_by(&self, past: &Past, how: TakeUp, by: String) -> Result<Operation, Error> {
+        let ledger = past.ledger();
+        self.must_be(&ledger.plan.cluster_id).await?;
+        let purpose = if let TakeUp::To(purpose) = how { Some(purpose) } else { None };
+        if let (Some(Why::Suspended), None, Some(request)) = (past.why(), purpose, ledger.next_removal()) {
+            self.check_again(&request, &[], true).await?;
+        }
+        let Reopened { mut operation, ports, lock, observation } =
+            self.reopen(past, purpose, &by, None).await?;
+        if let Some(observation) = &observation {
+            self.displace_for(&mut operation, past.id(), observation, lock).await;
+        }
+        if let Some(hooks) = self.0.extras.hooks.clone() {
+            operation.set_hooks(Arc::new(hooks));
+        }
+        if how == TakeUp::IgnoreStreams {
+            operation.ignore_streams();
+        }
+        let (id, began, progressed) = (past.id().to_owned(), past.began(), past.last_progress());
+        let (clock, means) = (ports.clock, ports.control.means());
+        Ok(self.run(Run { id, operation, clock, means, began, progressed, by, notes: Vec::new() }))
+    }
+
+    /// Takes the lock unless the caller holds it, and records that an operation is resumed.
+    pub(crate) async fn reopen(
+        &self,
+        past: &Past,
+        purpose: Option<Purpose>,
+        by: &str,
+        lock: Option<Arc<HeldLock>>,
+    ) -> Result<Reopened, Error> {
+        let (ledger, journal) = (past.ledger(), self.journal(past.id()).await?);
+        // Other operations may have changed the members since the plan was made.
+        let observation = self.observe_briefly().await;
+        let leaving = ledger.plan.change.remove.iter().copied().collect();
+        let members = observation.as_ref().map(|now| gateways(now, &ledger.plan.request, &leaving));
+        let members =
+            members.filter(|members| !members.is_empty()).unwrap_or_else(|| ledger.gateways.clone());
+        let ports = self.acting(&members, journal).await?;
+        let lock = match lock {
+            Some(lock) => lock,
+            None => self.lock(&CoreOperation::lock_label(&ledger.plan)).await?,
+        };
+        let (held, by) = (Ports { lock: lock.clone(), ..ports.clone() }, history::name(by));
+        let seen = Some(past.last_seen()).filter(|seen| *seen > past.last_record());
+        let operation = match purpose {
+            Some(purpose) => CoreOperation::resume_to(purpose, held, by, seen).await,
+            None => CoreOperation::resume_by(held, by, seen).await,
+        };
+        let mut operation = operation.map_err(|e| self.of_execution(e))?;
+        if let Some(observation) = &observation {
+            operation.see_members(observation);
+        }
+        Ok(Reopened { operation, ports, lock, observation })
+    }
+}
+
+/// An operation that has been resumed, and has not run yet.
+pub(crate) struct Reopened {
+    pub(crate) operation: CoreOperation,
+    ports: Ports,
+    lock: Arc<HeldLock>,
+    observation: Option<Observation>,
+}
+
+/// How a stopped operation continues.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum TakeUp {
+    Resume,
+    IgnoreStreams,
+    To(Purpose),
+}

@@ -1,0 +1,191 @@
+//! Starts a plan, and shuts the running operation down.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use kwdb_scale_core::assess::{Finding, Severity};
+use kwdb_scale_core::execute::Operation as CoreOperation;
+use kwdb_scale_core::plan::Step;
+use kwdb_scale_core::ports::{Journal, Ports, SettingsControl};
+use kwdb_scale_core::request::Request;
+use kwdb_scale_core::topology::ClusterId;
+use kwdb_scale_local::operator;
+
+use super::handle::{Operation, Run};
+use super::lock::HeldLock;
+use crate::cluster::Cluster;
+use crate::cure::Cure;
+use crate::error::{Error, Refusal};
+use crate::history;
+use crate::history::{Past, damaged};
+use crate::plan::{Start, sound};
+
+impl Cluster {
+    /// Starts a plan as a task. An empty plan completes immediately.
+    ///
+    /// A plan that clears old data must be [approved](crate::Plan::approve) first. The task compares the cluster with the plan before it
+    /// changes anything. If they differ, [`Operation::wait`] returns
+    /// [`StopReason::Refused`](kwdb_scale_core::execute::StopReason::Refused).
+    ///
+    /// # Errors
+    /// Returns [`Error::Busy`] while another operation runs, [`Error::Consent`], [`Error::Unfinished`] or [`Error::OtherCluster`]. Returns
+    /// [`Error::Refused`] if a check of the configuration or a [custom check](crate::ClusterBuilder::check) refuses; both run again here.
+    /// A plan is also refused if it was made with other [hooks](crate::Hooks) than are configured now.
+    pub async fn start(&self, order: impl Into<Start>) -> Result<Operation, Error> {
+        let order = order.into();
+        if order.plan.is_empty() {
+            sound(&order.plan, None)?;
+            return Ok(Operation::nothing(order.plan, Timestamp::now(), self));
+        }
+        let (lock, notes) = self.prepare(&order, true).await?;
+        let Start { plan, consent, by } = order;
+        let began = self.ports().clock.now();
+        let by = by.unwrap_or_else(operator);
+        let older = self.0.journals.list().await.map_err(|e| Error::port("the journals", e))?;
+        let id = history::id(&plan, began, &by, &older);
+        let journal = self.journal(&id).await?;
+        let ports = Ports { lock: lock.clone(), ..self.acting(&plan.gateways, journal).await? };
+        let (clock, means) = (ports.clock.clone(), ports.control.means());
+        let operation = CoreOperation::begin_with_consent(plan, ports, consent.as_deref()).await;
+        let mut operation = operation.map_err(|e| self.of_execution(e))?;
+        if let Some(hooks) = self.0.extras.hooks.clone() {
+            operation.set_hooks(Arc::new(hooks));
+        }
+        if operation.ledger().plan.request.operation.is_gone() {
+            self.displace_for(&mut operation, &id, &self.observe().await?, lock).await;
+        }
+        let run = Run { id, operation, clock, means, began, progressed: began, by, notes };
+        Ok(self.run(run))
+    }
+
+    pub(super) fn run(&self, run: Run) -> Operation {
+        let operation = Operation::run(run, self);
+        self.0.last.set(&operation);
+        operation
+    }
+
+    /// Checks whether a plan could be started now. Use it before you ask a person for confirmation. [`start`](Self::start) checks again.
+    ///
+    /// # Errors
+    /// See [`start`](Self::start).
+    pub async fn may_start(&self, order: &Start) -> Result<(), Error> {
+        self.prepare(order, false).await.map(drop)
+    }
+
+    /// Checks that a plan may start, and takes the lock. With `clean`, removes and reports the files that older operations left.
+    async fn prepare(&self, order: &Start, clean: bool) -> Result<(Arc<HeldLock>, Vec<String>), Error> {
+        let Start { plan, consent, .. } = order;
+        sound(plan, None)?;
+        self.must_be(&plan.cluster_id).await?;
+        if let Some(wanted) = plan.consent().filter(|wanted| consent.as_ref() != Some(wanted)) {
+            return Err(Error::Consent { plan: plan.id.clone(), wanted });
+        }
+        self.must_have_hooks(&plan.request)?;
+        let certified = plan.steps.iter().filter_map(|step| match step {
+            Step::Certify { host, .. } => Some(host),
+            _ => None,
+        });
+        self.0.access.may_certify(certified)?;
+        self.check_again(&plan.request, &plan.findings, clean).await?;
+        // An operation that runs has a journal like one that was cut off, so the lock is held while they are read.
+        let lock = self.lock(&CoreOperation::lock_label(plan)).await?;
+        let history = self.history_of(&plan.cluster_id).await?;
+        if let Some(past) =
+            history.newest_unfinished().map_err(damaged)?.filter(|_| !plan.request.operation.is_gone())
+        {
+            self.nothing_to_restore(past, &*self.ports().settings).await?;
+        }
+        let left = if clean { self.clean(&history).await } else { Vec::new() };
+        Ok((lock, left.iter().map(ToString::to_string).collect()))
+    }
+
+    /// Refuses a plan that was made with other hooks.
+    fn must_have_hooks(&self, request: &Request) -> Result<(), Error> {
+        let (planned, configured) = (request.operation.extra_options().hooks, self.hooks());
+        if planned == configured {
+            return Ok(());
+        }
+        let [planned, configured] = [planned, configured].map(|hooks| match hooks.is_empty() {
+            true => "none".to_owned(),
+            false => hooks.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+        });
+        let message = format!("the plan's hooks ({planned}) differ from the configured ones ({configured})");
+        let cure = "make the plan again, or configure its hooks";
+        let finding = Finding::new("hooks", Severity::Refuse, message).cure(cure);
+        Err(Error::Refused(Refusal::new(vec![finding], |_| vec![Cure::Person(cure.to_owned())])))
+    }
+
+    /// Repeats the checks that the preflight cannot run: the caller's own and, with `configuration`, those of the configuration.
+    pub(super) async fn check_again(
+        &self,
+        request: &Request,
+        planned: &[Finding],
+        configuration: bool,
+    ) -> Result<(), Error> {
+        let (observation, mut findings) =
+            if !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty() {
+                let observation = self.look(Some(request)).await?;
+                let findings = [planned.to_vec(), self.findings(&observation, request).await].concat();
+                (observation, findings)
+            } else if configuration
+                && self.0.access.real().is_some()
+                && let Ok(observation) = self.observe().await
+            {
+                (observation, Vec::new())
+            } else {
+                // The preflight refuses a cluster that cannot be read.
+                return Ok(());
+            };
+        findings.extend(self.described(&observation, Some(request)).await);
+        self.refuse_warnings(&mut findings);
+        if findings.iter().any(|f| f.severity == Severity::Refuse) {
+            return Err(Error::Refused(Refusal::new(findings, |finding| {
+                Cure::of(finding, &observation, request)
+            })));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn must_be(&self, wanted: &ClusterId) -> Result<(), Error> {
+        let found = self.id().await?;
+        if found == *wanted {
+            return Ok(());
+        }
+        Err(Error::OtherCluster { wanted: wanted.clone(), found, description: self.0.access.name() })
+    }
+
+    pub(super) async fn journal(&self, id: &str) -> Result<Arc<dyn Journal>, Error> {
+        self.0.journals.open(id).await.map_err(|e| Error::port(format!("the journal {id}"), e))
+    }
+
+    /// An operation that was stopped and would put a setting back is not silently forgotten for another one.
+    async fn nothing_to_restore(&self, past: &Past, settings: &dyn SettingsControl) -> Result<(), Error> {
+        let mut left = Vec::new();
+        for (name, saved) in past.ledger().restorable() {
+            let mut now = None;
+            for gateway in &past.ledger().gateways {
+                if let Ok(value) = settings.get(&gateway.sql_address, &name).await {
+                    now = Some(value);
+                    break;
+                }
+            }
+            // Somebody may have put it back by hand. What is not known is not taken for that.
+            if now.is_none_or(|now| now.as_deref() == Some(saved.ours.as_str())) {
+                let old = saved.old.as_deref().unwrap_or("what it was");
+                left.push(format!("{name} is {} and must be restored to {old}", saved.ours));
+            }
+        }
+        if left.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Unfinished { id: past.id().to_owned(), settings: left })
+    }
+
+    /// Calls [`Operation::shutdown`] on the operation that this handle or one of its clones runs. Returns at once if there is none.
+    pub async fn shutdown(&self) {
+        if let Some(operation) = self.0.last.running() {
+            // The journal has the result.
+            let _ = operation.shutdown().await;
+        }
+    }
+}

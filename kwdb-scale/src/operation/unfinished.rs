@@ -1,0 +1,107 @@
+//! Lists the operations that were interrupted or have stopped.
+
+use std::fmt;
+
+use super::handle::Operation;
+use crate::cluster::Cluster;
+use crate::cure::Cure;
+use crate::error::Error;
+use crate::history::{Past, Why, damaged};
+
+impl Cluster {
+    /// Lists the interrupted and stopped operations, newest first. Call it when your service starts.
+    ///
+    /// [Running](Self::running) and refused operations are not listed. Use [`Unfinished::why`] to distinguish an operation that a person
+    /// paused from one that was interrupted.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
+    /// use kwdb_scale::Why;
+    ///
+    /// for operation in cluster.unfinished().await? {
+    ///     if operation.why() == Why::Interrupted {
+    ///         operation.resume().await?;
+    ///         break;                                  // one at a time
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the cluster or a journal cannot be read.
+    pub async fn unfinished(&self) -> Result<Vec<Unfinished>, Error> {
+        let history = self.history().await?;
+        if let Some(journal) = history.damaged().next() {
+            return Err(damaged(journal));
+        }
+        let mut list = history.unfinished();
+        list.retain(|past| past.why() != Some(Why::Running));
+        let observation = if list.is_empty() { None } else { self.observe_briefly().await };
+        let unfinished = |past: &Past| {
+            let outlook = history.outlook(past, observation.as_ref());
+            Some(Unfinished {
+                why: outlook.why?,
+                cures: outlook.cures,
+                past: past.clone(),
+                cluster: self.clone(),
+            })
+        };
+        Ok(list.into_iter().filter_map(unfinished).collect())
+    }
+}
+
+/// An operation that was interrupted or has stopped.
+#[derive(Clone)]
+pub struct Unfinished {
+    past: Past,
+    why: Why,
+    cures: Vec<Cure>,
+    cluster: Cluster,
+}
+
+impl fmt::Debug for Unfinished {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Unfinished").field("past", &self.past).field("why", &self.why).finish_non_exhaustive()
+    }
+}
+
+impl Unfinished {
+    /// Returns the reason why it has not ended.
+    pub fn why(&self) -> Why {
+        self.why
+    }
+
+    /// Returns the possible actions, as [`History::outlook`] lists them.
+    pub fn cures(&self) -> &[Cure] {
+        &self.cures
+    }
+
+    /// Returns its record from the journal.
+    pub fn past(&self) -> &Past {
+        &self.past
+    }
+
+    /// Resumes it as a task.
+    ///
+    /// # Errors
+    /// See [`Cluster::resume`].
+    pub async fn resume(self) -> Result<Operation, Error> {
+        self.cluster.resume(&self.past).await
+    }
+
+    /// Like [`resume`](Self::resume), and records the initiator.
+    ///
+    /// # Errors
+    /// See [`Cluster::resume`].
+    pub async fn resume_by(self, by: impl Into<String>) -> Result<Operation, Error> {
+        self.cluster.resume_by(&self.past, by).await
+    }
+
+    /// Undoes it as a task. [`Operation::wait`] reports what was restored.
+    ///
+    /// # Errors
+    /// See [`Cluster::undo`].
+    pub async fn undo(self) -> Result<Operation, Error> {
+        self.cluster.undo(&self.past).await
+    }
+}

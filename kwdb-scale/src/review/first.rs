@@ -1,0 +1,68 @@
+//! Finds what must happen before any other change.
+
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::request::Request;
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
+
+use crate::cluster::Cluster;
+use crate::cure::Cure;
+use crate::error::{Error, Refusal};
+use crate::history::Why;
+
+impl Cluster {
+    /// Why a change is refused. While an operation runs, its marks are not to be taken back; one that was cut off can be resumed.
+    pub(crate) async fn refusal(
+        &self,
+        mut refusal: Refusal,
+        observation: &Observation,
+        request: &Request,
+    ) -> Error {
+        let is_back = |cure: &Cure| matches!(cure, Cure::Recommission(_));
+        let takes_back = refusal.cures.iter().any(is_back);
+        match self.first_cure(observation).await {
+            Some((wait @ Cure::Wait(_), _)) if takes_back => {
+                refusal.cures.retain(|cure| !is_back(cure));
+                refusal.cures.push(wait);
+            }
+            Some((first @ (Cure::Resume(_) | Cure::Undo(_)), starting)) => {
+                let joins = starting.iter().any(|host| request.operation.joining().contains(host));
+                if joins {
+                    // The files or the process that a person would be told to remove belong to that operation.
+                    refusal.cures.retain(|cure| !matches!(cure, Cure::Person(_)));
+                }
+                if joins || takes_back {
+                    refusal.cures.insert(0, first);
+                }
+            }
+            _ => {}
+        }
+        Error::Refused(refusal)
+    }
+
+    /// Returns what must happen before any other change, if anything.
+    ///
+    /// That is to [wait](Cure::Wait) for a running operation, or to [resume](Cure::Resume) the newest one if its nodes are still marked or it
+    /// was starting a node. If that one cannot be resumed, it is to [undo](Cure::Undo) it.
+    pub async fn comes_first(&self, observation: &Observation) -> Option<Cure> {
+        self.first_cure(observation).await.map(|(cure, _)| cure)
+    }
+
+    /// Also returns the hosts on which that operation may have started a node that has not joined.
+    async fn first_cure(&self, observation: &Observation) -> Option<(Cure, Vec<HostName>)> {
+        if matches!(self.running(), Ok(Some(_))) {
+            return Some((Cure::WHILE_ONE_RUNS, Vec::new()));
+        }
+        let history = self.with_running(self.history_of(observation.cluster_id.known()?).await.ok()?).await;
+        let past = history.newest_unfinished().ok()??;
+        let ledger = past.ledger();
+        let is_leaving =
+            |id: &NodeId| observation.nodes.get(id).is_some_and(|n| n.class == NodeClass::Leaving);
+        let starting: Vec<HostName> =
+            ledger.started.iter().filter(|host| !ledger.joined.contains_key(*host)).cloned().collect();
+        if past.why() != Some(Why::Running) && starting.is_empty() && !ledger.marked.iter().any(is_leaving) {
+            return None;
+        }
+        let mut cures = history.outlook(past, Some(observation)).cures.into_iter();
+        Some((cures.find(|cure| matches!(cure, Cure::Wait(_) | Cure::Resume(_) | Cure::Undo(_)))?, starting))
+    }
+}
