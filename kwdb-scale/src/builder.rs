@@ -18,7 +18,7 @@ use crate::access::{Access, Hosts};
 use crate::cluster::{Cluster, Extras, Inner};
 use crate::error::Error;
 use crate::hooks::{Hooks, Runner};
-use crate::operation::Last;
+use crate::progress::Last;
 use crate::spec::{self, ClusterSpec, Resolved, Source, SpecError};
 
 /// Builds a [`Cluster`] from a configuration, with custom ports, journals and checks.
@@ -82,7 +82,7 @@ impl Cluster {
     /// Ends the running operation as a crash of your service would: at once, and without a record. For tests.
     #[cfg(feature = "sim")]
     pub async fn simulate_crash(&self) {
-        if let Some(operation) = self.0.last.running() {
+        if let Some(operation) = self.running_here() {
             operation.abort().await;
         }
     }

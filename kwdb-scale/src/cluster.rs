@@ -24,7 +24,7 @@ use kwdb_scale_core::topology::ClusterId;
 use crate::access::{Access, no_journal};
 use crate::error::Error;
 use crate::hooks::Runner;
-use crate::operation::Last;
+use crate::progress::Last;
 use crate::text;
 
 /// The deadline for a read that only improves advice.

@@ -15,5 +15,6 @@ pub(crate) mod recommission;
 pub(crate) mod safety;
 pub(crate) mod status;
 pub(crate) mod unfinished;
+mod until;
 mod unwatched;
 pub(crate) mod watch;

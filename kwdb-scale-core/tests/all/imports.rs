@@ -1,4 +1,4 @@
-//! Reads the imports of core, and keeps them free of circles.
+//! Reads the imports of core, `kwdb-scale` and `kwscale`, and keeps them free of circles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,8 +12,11 @@ fn modules(dir: &Path, path: &[String], found: &mut Vec<(Vec<String>, String)>) 
         if name == "tests" || name.ends_with("_tests") {
             continue;
         }
-        let own =
-            if ["mod", "lib"].contains(&name.as_str()) { path.to_vec() } else { [path, &[name]].concat() };
+        let own = if ["mod", "lib", "main"].contains(&name.as_str()) {
+            path.to_vec()
+        } else {
+            [path, &[name]].concat()
+        };
         if entry.is_dir() {
             modules(&entry, &own, found);
         } else if entry.extension().is_some_and(|kind| kind == "rs") {
@@ -80,10 +83,22 @@ fn circle(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     left.into_keys().collect()
 }
 
+fn modules_of(name: &str) -> Vec<(Vec<String>, String)> {
+    let mut all = Vec::new();
+    modules(&PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"), &[], &mut all);
+    all
+}
+
 #[test]
 fn no_module_imports_one_that_imports_it() {
-    let mut all = Vec::new();
-    modules(&PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src"), &[], &mut all);
+    ["kwdb-scale-core", "kwdb-scale", "kwscale"].into_iter().for_each(assert_no_circle);
+    let hosts =
+        imports(&modules_of("kwdb-scale-core"), &[]).into_iter().filter(|(_, to)| to.contains("hosts"));
+    assert_eq!(hosts.count(), 0, "no other module imports hosts");
+}
+
+fn assert_no_circle(name: &str) {
+    let all = modules_of(name);
     let parents: BTreeSet<&[String]> =
         all.iter().flat_map(|(path, _)| (0..path.len()).filter_map(|depth| path.get(..depth))).collect();
     assert!(imports(&all, &[]).values().any(|to| !to.is_empty()), "no import was found");
@@ -91,10 +106,12 @@ fn no_module_imports_one_that_imports_it() {
         let edges = imports(&all, parent);
         let found = circle(&edges);
         let told = found.iter().map(|m| format!("{m} imports {:?}", edges[m])).collect::<Vec<_>>();
-        assert!(found.is_empty(), "these modules of {parent:?} import each other:\n{}", told.join("\n"));
+        assert!(
+            found.is_empty(),
+            "these modules of {name} {parent:?} import each other:\n{}",
+            told.join("\n")
+        );
     }
-    let hosts = imports(&all, &[]).into_iter().filter(|(_, to)| to.contains("hosts"));
-    assert_eq!(hosts.count(), 0, "no other module imports hosts");
 }
 
 #[test]

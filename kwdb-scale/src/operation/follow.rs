@@ -17,7 +17,7 @@ impl Cluster {
     pub fn running(&self) -> Result<Option<Snapshot>, Error> {
         match self.reader()? {
             Some(mut reader) => reader.snapshot().map_err(|e| self.unreadable(&e)),
-            None => Ok(self.0.last.running().map(|operation| operation.snapshot())),
+            None => Ok(self.running_here().map(|operation| operation.snapshot())),
         }
     }
 

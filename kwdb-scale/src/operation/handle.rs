@@ -1,8 +1,9 @@
 //! A running operation and its result.
 
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -18,12 +19,12 @@ use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
-use super::pause::{self, may_suspend};
+use super::pause_request::{self, may_suspend};
 use crate::cluster::{Cluster, OPTIONAL};
 use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::{Outlook, Why};
-use crate::progress::{self, Event, Events, Snapshot};
+use crate::progress::{self, Backlog, Event, Events, Live, Shared, Snapshot};
 
 /// How long core works at a time before others of the runtime have their turn.
 const SLICE: Duration = Duration::from_millis(200);
@@ -143,87 +144,27 @@ impl std::error::Error for Stopped {
     }
 }
 
-struct Live {
-    snapshot: Snapshot,
-    ledger: Arc<Ledger>,
-    listeners: Vec<mpsc::UnboundedSender<Event>>,
-    /// Writes everything down for other processes.
-    recorder: Option<mpsc::UnboundedSender<Event>>,
-    /// Everything since the beginning, for the first subscriber.
-    backlog: Option<Backlog>,
-}
-
-/// An operation without a subscriber keeps so many events.
-const LONGEST_BACKLOG: usize = 1000;
-
-struct Backlog {
-    beginning: Snapshot,
-    events: Vec<Event>,
-}
-
-struct Shared {
-    cluster: Cluster,
-    live: Mutex<Live>,
-    canceller: Canceller,
-    means: Option<Means>,
-    ended: watch::Receiver<Option<End>>,
-    outlook: OnceCell<Arc<Outlook>>,
-    task: Mutex<Option<JoinHandle<()>>>,
-    /// It was taken up to be undone.
-    is_undo: bool,
-}
-
 /// A handle of an operation that runs as a task. Clones refer to the same operation, and dropping them does not stop it.
 ///
 /// Call [`shutdown`](Self::shutdown) before your process exits. [`Cluster::unfinished`](crate::Cluster::unfinished) lists the operation at
 /// the next start, and does so after a crash too.
 #[derive(Clone)]
-pub struct Operation(Arc<Shared>);
+pub struct Operation {
+    shared: Arc<Shared>,
+    cluster: Cluster,
+    outlook: Arc<OnceCell<Arc<Outlook>>>,
+}
 
-/// The operation that a cluster's handles have started last, as long as somebody has it.
-#[derive(Default)]
-pub(crate) struct Last(Mutex<Weak<Shared>>);
-
-impl Last {
-    pub(crate) fn set(&self, operation: &Operation) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&operation.0);
-    }
-
-    /// It, if it runs.
-    pub(crate) fn running(&self) -> Option<Operation> {
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade()?;
-        // The sender is its task's, and goes with that.
-        let runs = last.ended.has_changed().is_ok() && last.live().snapshot.end.is_none();
-        runs.then_some(Operation(last))
+impl Cluster {
+    /// Returns the operation that this handle or one of its clones runs.
+    pub(crate) fn running_here(&self) -> Option<Operation> {
+        self.0.last.running().map(|shared| Operation::new(shared, self))
     }
 }
 
 impl fmt::Debug for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Operation").field(&self.snapshot()).finish()
-    }
-}
-
-impl Shared {
-    fn live(&self) -> MutexGuard<'_, Live> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Takes in what happened, and tells everybody, in one go: no subscriber misses an event or sees one twice.
-    fn tell(&self, at: Timestamp, progress: Progress) {
-        let mut live = self.live();
-        live.snapshot.take(at, &progress);
-        let event = Event::Progress { at, progress };
-        if let Some(backlog) = &mut live.backlog {
-            backlog.events.push(event.clone());
-            if backlog.events.len() > LONGEST_BACKLOG {
-                live.backlog = None;
-            }
-        }
-        live.listeners.retain(|listener| listener.send(event.clone()).is_ok());
-        if let Some(recorder) = &live.recorder {
-            let _ = recorder.send(event);
-        }
     }
 }
 
@@ -244,6 +185,10 @@ pub(crate) struct Run {
 }
 
 impl Operation {
+    fn new(shared: Arc<Shared>, cluster: &Cluster) -> Self {
+        Self { shared, cluster: cluster.clone(), outlook: Arc::default() }
+    }
+
     /// Runs it as a task. Other processes can follow it by a file beside the journals.
     pub(crate) fn run(run: Run, cluster: &Cluster) -> Self {
         let Run { id, operation, clock, means, began, progressed, by, notes } = run;
@@ -262,12 +207,11 @@ impl Operation {
         let recording = cluster.journal_directory().map(|directory| {
             let (sender, events) = mpsc::unbounded_channel();
             recorder = Some(sender);
-            pause::forget(directory);
+            pause_request::forget(directory);
             tokio::spawn(progress::record(directory.to_owned(), snapshot.clone(), events))
         });
         let (end, ended) = watch::channel(None);
         let shared = Arc::new(Shared {
-            cluster: cluster.clone(),
             live: Mutex::new(Live {
                 backlog: Some(Backlog { beginning: snapshot.clone(), events: Vec::new() }),
                 snapshot,
@@ -278,25 +222,27 @@ impl Operation {
             canceller: operation.canceller(),
             means,
             ended,
-            outlook: OnceCell::new(),
             task: Mutex::default(),
             is_undo,
         });
-        let task =
-            tokio::spawn(drive(operation, clock, shared.clone(), end, notes, recording).instrument(span));
+        let directory = cluster.journal_directory().map(Path::to_owned);
+        let task = tokio::spawn(
+            drive(operation, clock, shared.clone(), directory, end, notes, recording).instrument(span),
+        );
         *shared.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
-        Self(shared)
+        cluster.0.last.set(&shared);
+        Self::new(shared, cluster)
     }
 
     /// Aborts the task, and waits until it has released the lock.
     #[cfg(feature = "sim")]
     pub(crate) async fn abort(&self) {
-        let task = self.0.task.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let task = self.shared.task.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(task) = task {
             task.abort();
             let _ = task.await;
         }
-        self.0.live().listeners.clear();
+        self.shared.live().listeners.clear();
     }
 
     /// One that has nothing to do, and is done.
@@ -314,42 +260,41 @@ impl Operation {
             recorder: None,
             backlog: None,
         });
-        Self(Arc::new(Shared {
-            cluster: cluster.clone(),
+        let shared = Arc::new(Shared {
             live,
             canceller: Canceller::default(),
             means: None,
             ended,
-            outlook: OnceCell::new(),
             task: Mutex::default(),
             is_undo: false,
-        }))
+        });
+        Self::new(shared, cluster)
     }
 
     /// Returns the id of its journal.
     pub fn id(&self) -> String {
-        self.0.live().snapshot.id.clone()
+        self.shared.live().snapshot.id.clone()
     }
 
     /// Returns its current progress.
     pub fn snapshot(&self) -> Snapshot {
-        self.0.live().snapshot.clone()
+        self.shared.live().snapshot.clone()
     }
 
     /// Returns the state that the journal records: marked nodes, joined hosts and changed settings.
     pub fn ledger(&self) -> Arc<Ledger> {
-        self.0.live().ledger.clone()
+        self.shared.live().ledger.clone()
     }
 
     /// Returns how nodes are decommissioned and stopped, and why. Returns `None` for an empty plan.
     pub fn means(&self) -> Option<&Means> {
-        self.0.means.as_ref()
+        self.shared.means.as_ref()
     }
 
     /// Subscribes to its events. The first event is a [snapshot](Event::Snapshot) of the current progress.
     pub fn events(&self) -> Events {
         let (sender, rest) = mpsc::unbounded_channel();
-        let mut live = self.0.live();
+        let mut live = self.shared.live();
         let first = match live.backlog.take() {
             None => live.snapshot.clone(),
             Some(backlog) => {
@@ -370,7 +315,7 @@ impl Operation {
     pub async fn wait(&self) -> Result<Proof, Stopped> {
         match self.ended().await {
             End::Done(lines) => Ok(Proof { lines, is_undo: false }),
-            End::Undone(lines) if self.0.is_undo => Ok(Proof { lines, is_undo: true }),
+            End::Undone(lines) if self.shared.is_undo => Ok(Proof { lines, is_undo: true }),
             end => Err(self.stopped(end).await),
         }
     }
@@ -386,7 +331,7 @@ impl Operation {
     /// # Errors
     /// Returns [`Stopped`] unless the operation completed first.
     pub async fn stop(&self) -> Result<Proof, Stopped> {
-        self.0.canceller.cancel(Cancel::Leave);
+        self.shared.canceller.cancel(Cancel::Leave);
         self.wait().await
     }
 
@@ -399,7 +344,7 @@ impl Operation {
     /// # Errors
     /// Returns [`Stopped`] with [`StopReason::Shutdown`] unless the operation ended first.
     pub async fn shutdown(&self) -> Result<Proof, Stopped> {
-        self.0.canceller.shutdown();
+        self.shared.canceller.shutdown();
         self.wait().await
     }
 
@@ -425,7 +370,7 @@ impl Operation {
     /// See [`suspend`](Self::suspend).
     pub fn suspend_at(&self, when: Timestamp) -> Result<(), Error> {
         may_suspend(&self.ledger())?;
-        self.0.canceller.suspend_at(when);
+        self.shared.canceller.suspend_at(when);
         Ok(())
     }
 
@@ -454,7 +399,7 @@ impl Operation {
 
     /// Asks the task to undo. Returns `false` if the operation has ended.
     fn ask_to_undo(&self) -> bool {
-        let mut live = self.0.live();
+        let mut live = self.shared.live();
         if live.snapshot.end.is_some() {
             return false;
         }
@@ -462,21 +407,21 @@ impl Operation {
         if let Some(recorder) = &live.recorder {
             let _ = recorder.send(Event::Snapshot(live.snapshot.clone()));
         }
-        self.0.canceller.cancel(Cancel::Undo);
+        self.shared.canceller.cancel(Cancel::Undo);
         true
     }
 
     async fn take_up_to_undo(&self) -> Result<Self, Error> {
-        let (history, id) = (self.0.cluster.journalled().await?, self.id());
+        let (history, id) = (self.cluster.journalled().await?, self.id());
         let past = history.get(&id).ok_or_else(|| {
             Error::Ended(format!("the journal {id} is gone or damaged; recommission its nodes"))
         })?;
-        self.0.cluster.undo(past).await
+        self.cluster.undo(past).await
     }
 
     async fn stopped(&self, end: End) -> Stopped {
-        let (id, cluster) = (self.id(), &self.0.cluster);
-        let outlook = self.0.outlook.get_or_init(|| async {
+        let (id, cluster) = (self.id(), &self.cluster);
+        let outlook = self.outlook.get_or_init(|| async {
             let mut ledger = Ledger::clone(&self.ledger());
             ledger.ended = Some(end.clone());
             let why = Why::of(&ledger);
@@ -496,7 +441,7 @@ impl Operation {
     }
 
     async fn ended(&self) -> End {
-        let mut ended = self.0.ended.clone();
+        let mut ended = self.shared.ended.clone();
         let end = ended.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
         end.unwrap_or_else(|| {
             End::Stopped(CoreStopped {
@@ -513,6 +458,7 @@ async fn drive(
     mut operation: CoreOperation,
     clock: Arc<dyn Clock>,
     shared: Arc<Shared>,
+    directory: Option<PathBuf>,
     ended: watch::Sender<Option<End>>,
     notes: Vec<String>,
     recording: Option<JoinHandle<()>>,
@@ -522,7 +468,7 @@ async fn drive(
     }
     let mut events = operation.events();
     let mut budget = SLICE;
-    let mut listening = pin!(pause::listen(shared.cluster.journal_directory(), &shared.canceller));
+    let mut listening = pin!(pause_request::listen(directory.as_deref(), &shared.canceller));
     let end = loop {
         let advance = {
             let mut advancing = pin!(operation.advance(budget));

@@ -5,13 +5,13 @@ mod handle;
 mod leftovers;
 mod lock;
 mod pause;
+mod pause_request;
 mod recommission;
 mod repair;
 mod resume;
 mod start;
 mod unfinished;
 
-pub(crate) use handle::Last;
 pub use handle::{Operation, Proof, Stopped};
 pub use leftovers::Leftover;
 pub use unfinished::Unfinished;

@@ -1,57 +1,20 @@
 //! Suspends operations that run elsewhere or have stopped.
-//!
-//! Another process asks for a suspension by creating a file beside the operation lock. The operation confirms by removing it.
 
-use std::convert::Infallible;
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
-use jiff::Timestamp;
-use kwdb_scale_core::execute::{Cancel, Canceller, Ledger, Purpose};
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
-use tokio::task::spawn_blocking;
+use kwdb_scale_core::execute::Purpose;
 use tokio::time::{sleep, timeout};
 
 use super::handle::Operation;
+use super::pause_request::{FILE_NAME, POLL, forget, may_suspend, refuse};
 use super::resume::TakeUp;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
 
-const FILE_NAME: &str = "pause.request";
-const POLL: Duration = Duration::from_millis(200);
 /// The time that a running operation has to confirm a request.
 const CONFIRMATION: Duration = Duration::from_secs(10);
-
-fn refuse(why: impl Into<String>) -> Error {
-    Error::port("the operation cannot be paused", PortError::new(PortErrorKind::Denied, why))
-}
-
-pub(crate) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
-    match (ledger.plan.gone().is_empty(), ledger.cancel) {
-        (false, _) => Err(refuse("it removes dead nodes, and a repair must not wait; let it finish")),
-        (_, Some(Cancel::Undo)) => Err(refuse("it is being undone; let the undo finish")),
-        _ => Ok(()),
-    }
-}
-
-/// Removes a request that was meant for an earlier run. Returns `true` if there was one.
-pub(crate) fn forget(directory: &Path) -> bool {
-    fs::remove_file(directory.join(FILE_NAME)).is_ok()
-}
-
-/// Passes requests of other processes on to an operation.
-pub(crate) async fn listen(directory: Option<&Path>, canceller: &Canceller) -> Infallible {
-    let Some(directory) = directory else { return std::future::pending().await };
-    loop {
-        sleep(POLL).await;
-        let directory = directory.to_owned();
-        if spawn_blocking(move || forget(&directory)).await.unwrap_or(false) {
-            canceller.suspend_at(Timestamp::MIN);
-        }
-    }
-}
 
 impl Cluster {
     /// [Suspends](Operation::suspend) an operation that was stopped or interrupted, as a task. This runs no hook, drain or stop.
@@ -72,13 +35,13 @@ impl Cluster {
     /// Returns [`Error::Port`] if it removes dead nodes, is being undone, does not react, or is interrupted before it records the request.
     pub async fn suspend_running(&self, past: &Past) -> Result<(), Error> {
         may_suspend(past.ledger())?;
-        match self.0.last.running() {
+        match self.running_here() {
             Some(operation) => operation.suspend()?,
             None => self.ask_other_process().await?,
         }
         // Each action of the operation has a deadline.
         loop {
-            let is_running = self.0.last.running().is_some() || matches!(self.running(), Ok(Some(_)));
+            let is_running = self.running_here().is_some() || matches!(self.running(), Ok(Some(_)));
             let now =
                 Past::read(&*self.0.journals, past.id()).await.map_err(|e| Error::port("the journals", e))?;
             let has_ended = |now: &Past| now.ledger().ended.is_some() && now.why() != Some(Why::Interrupted);

@@ -91,7 +91,10 @@ impl Cluster {
         }
         let (id, began, progressed) = (past.id().to_owned(), past.began(), past.last_progress());
         let (clock, means) = (ports.clock, ports.control.means());
-        Ok(self.run(Run { id, operation, clock, means, began, progressed, by, notes: Vec::new() }))
+        Ok(Operation::run(
+            Run { id, operation, clock, means, began, progressed, by, notes: Vec::new() },
+            self,
+        ))
     }
 
     /// Takes the lock unless the caller holds it, and records that an operation is resumed.

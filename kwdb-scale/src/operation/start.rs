@@ -55,13 +55,7 @@ impl Cluster {
             self.displace_for(&mut operation, &id, &self.observe().await?, lock).await;
         }
         let run = Run { id, operation, clock, means, began, progressed: began, by, notes };
-        Ok(self.run(run))
-    }
-
-    pub(super) fn run(&self, run: Run) -> Operation {
-        let operation = Operation::run(run, self);
-        self.0.last.set(&operation);
-        operation
+        Ok(Operation::run(run, self))
     }
 
     /// Checks whether a plan could be started now. Use it before you ask a person for confirmation. [`start`](Self::start) checks again.
@@ -183,7 +177,7 @@ impl Cluster {
 
     /// Calls [`Operation::shutdown`] on the operation that this handle or one of its clones runs. Returns at once if there is none.
     pub async fn shutdown(&self) {
-        if let Some(operation) = self.0.last.running() {
+        if let Some(operation) = self.running_here() {
             // The journal has the result.
             let _ = operation.shutdown().await;
         }

@@ -2,6 +2,8 @@
 
 mod event;
 mod log;
+mod running;
 
 pub use event::{Event, Events, Snapshot};
 pub(crate) use log::{Reader, record};
+pub(crate) use running::{Backlog, Last, Live, Shared};

@@ -12,9 +12,9 @@ use kwdb_scale_local::{FileJournal, FileJournals, FileLock};
 
 use super::detach::{detach, leave_terminal};
 use super::history;
-use super::pause;
 use super::plan::{after_drift, confirmed, gives_way, read_plan, shown_again};
 use super::unfinished::{self, Survey};
+use super::until;
 use super::watch;
 use crate::advice::{command, command_in};
 use crate::cli::{ApplyArgs, EventsArg, Global, ResumeArgs, RunArgs};
@@ -43,7 +43,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         cluster.start(plan.clone()).await?;
         return nothing_to_do(ui, &plan);
     }
-    pause::announce(ui, &plan, args.run)?;
+    until::announce(ui, &plan, args.run)?;
     let order = match &args.consent {
         Some(consent) => plan.clone().approve(consent),
         None => plan.clone().into(),
@@ -241,7 +241,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
             "--until: the operation is being undone, and an undo cannot be paused; leave it out",
         ));
     }
-    pause::announce(ui, plan, args.run)?;
+    until::announce(ui, plan, args.run)?;
     if (args.undo || is_undone)
         && let Some(why) = survey.bars_undo(&past)
     {

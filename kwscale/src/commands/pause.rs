@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use kwdb_scale::Why;
 use kwdb_scale_core::execute::{End, StopReason};
-use kwdb_scale_core::plan::Plan;
 
 use super::apply;
 use super::history::Record;
-use crate::cli::{Global, PauseArgs, RunArgs};
+use super::until::must_be_pausable;
+use crate::cli::{Global, PauseArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{directory_of, journal_dir, open_with};
 use crate::ui::Ui;
-use crate::when::clock;
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -80,24 +79,4 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
         Some(end) => crate::outcome::exit_of(end),
         None => Exit::Stopped,
     })
-}
-
-fn must_be_pausable(plan: &Plan) -> Result<(), Failure> {
-    match plan.gone().is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(
-            Exit::Refused,
-            "the removal of dead nodes (--gone) cannot be paused, because a repair must not wait; let it finish",
-        )),
-    }
-}
-
-/// Checks `--until`, and says what it will do.
-pub(crate) fn announce(ui: &Ui, plan: &Plan, args: RunArgs) -> Result<(), Failure> {
-    let Some(until) = args.until else { return Ok(()) };
-    must_be_pausable(plan)
-        .map_err(|failure| Failure { message: format!("--until: {}", failure.message), ..failure })?;
-    let regrowth = plan.regrowth().map(|warning| format!("; {warning}")).unwrap_or_default();
-    ui.say(format_args!("pauses at {} unless it is done by then{regrowth}", clock(until)));
-    Ok(())
 }

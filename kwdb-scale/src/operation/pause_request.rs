@@ -1,0 +1,49 @@
+//! Requests to suspend a running operation.
+//!
+//! Another process asks by creating a file beside the operation lock. The operation confirms by removing it.
+
+use std::convert::Infallible;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kwdb_scale_core::execute::{Cancel, Canceller, Ledger};
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::error::Error;
+
+pub(super) const FILE_NAME: &str = "pause.request";
+
+pub(super) const POLL: Duration = Duration::from_millis(200);
+
+pub(super) fn refuse(why: impl Into<String>) -> Error {
+    Error::port("the operation cannot be paused", PortError::new(PortErrorKind::Denied, why))
+}
+
+pub(super) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
+    match (ledger.plan.gone().is_empty(), ledger.cancel) {
+        (false, _) => Err(refuse("it removes dead nodes, and a repair must not wait; let it finish")),
+        (_, Some(Cancel::Undo)) => Err(refuse("it is being undone; let the undo finish")),
+        _ => Ok(()),
+    }
+}
+
+/// Removes a request that was meant for an earlier run. Returns `true` if there was one.
+pub(super) fn forget(directory: &Path) -> bool {
+    fs::remove_file(directory.join(FILE_NAME)).is_ok()
+}
+
+/// Passes requests of other processes on to an operation.
+pub(super) async fn listen(directory: Option<&Path>, canceller: &Canceller) -> Infallible {
+    let Some(directory) = directory else { return std::future::pending().await };
+    loop {
+        sleep(POLL).await;
+        let directory = directory.to_owned();
+        if spawn_blocking(move || forget(&directory)).await.unwrap_or(false) {
+            canceller.suspend_at(Timestamp::MIN);
+        }
+    }
+}
