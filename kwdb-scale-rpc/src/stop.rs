@@ -112,8 +112,14 @@ fn drain_wait(deadline: Duration) -> Duration {
     deadline.saturating_sub(AFTER_DRAIN).max(deadline / 2)
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
+    /// Every method is forwarded here, and the lint reports one that is not.
+    fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
+        None
+    }
+
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
         self.inner.inspect(host).await
     }

@@ -1,6 +1,6 @@
 //! Calls that fail, come late, happen twice, or are answered falsely.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use kwdb_scale_core::ports::{
     AuthorityFacts, BegunMark, BegunWork, CertificateControl, CertificateFacts, CertifyHost, ClearData,
     Command, CommandOutput, DecommissionControl, DecommissionStatus, Detached, FactSource, Gateway,
     HostFacts, HostTransport, Means, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState,
-    SettingsControl, Spawned, StartNode, StartOutcome, StopNode,
+    Readiness, SettingsControl, Spawned, StartNode, StartOutcome, StopNode,
 };
 use kwdb_scale_core::rows::{Answer, Query};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
@@ -250,8 +250,22 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
+    /// Every method is forwarded here, and the lint reports one that is not.
+    fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
+        None
+    }
+
+    async fn readiness(&self, node: &Address, deadline: Duration) -> Result<Option<Readiness>, PortError> {
+        self.inner.readiness(node, deadline).await
+    }
+
+    fn owned(&self) -> BTreeSet<HostName> {
+        self.inner.owned()
+    }
+
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
         through!(self, Inspect, self.inner.inspect(host).await)
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -24,7 +25,7 @@ use crate::installation::{self, InstallHost};
 use crate::ports::{
     BegunMark, BegunWork, ClearData, Command, CommandEnd, DecommissionControl, DecommissionStatus, Detached,
     Gateway, HostFacts, HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState,
-    Spawned, StartNode, StartOutcome, StopNode,
+    Readiness, Spawned, StartNode, StartOutcome, StopNode,
 };
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
@@ -412,8 +413,18 @@ impl<H: HostTransport + ?Sized> DecommissionControl for DeployScript<H> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
+    /// Every method is forwarded here, and the lint reports one that is not.
+    fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
+        None
+    }
+
+    async fn readiness(&self, node: &Address, deadline: Duration) -> Result<Option<Readiness>, PortError> {
+        self.kwbase.readiness(node, deadline).await
+    }
+
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
         let Some(deploy) = self.hosts.get(host) else { return self.kwbase.inspect(host).await };
         let kwbase = self.kwbase.known(host)?;
