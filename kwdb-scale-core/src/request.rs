@@ -484,7 +484,7 @@ pub struct Options {
     /// If `true`, a decommissioned node is drained (`node drain`) in a separate step before it is stopped.
     pub drain: bool,
     /// Handling of a removed node's data on a joining host. Any value but `Refuse` requires the nodes to be
-    /// [`safe_to_wipe`](crate::safety::safe_to_wipe), and requires the caller's [consent](crate::plan::Plan::consent).
+    /// [safe to wipe](crate::safety::safe_to_wipe_with), and requires the caller's [consent](crate::plan::Plan::consent).
     #[serde(skip_serializing_if = "is_default")]
     pub old_data: OldData,
     /// Source of the certificates for joining hosts.

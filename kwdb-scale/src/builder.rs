@@ -290,8 +290,8 @@ impl ClusterBuilder {
 /// The names of checks of the caller's own are not known. One that is nearly that of another check is a slip, which would switch off a
 /// safety rule.
 fn is_check(name: &str) -> Result<(), Error> {
-    let names = || catalogue().iter().map(|check| check.name);
-    match spec::meant(name, names()).filter(|_| !names().any(|known| known == name)) {
+    let names = || catalogue().iter().filter(|check| !check.is_run_by_caller()).map(|check| check.name);
+    match spec::meant(name, names()).filter(|_| catalogue().iter().all(|check| check.name != name)) {
         None => Ok(()),
         Some(near) => {
             let what = format!("ClusterBuilder::refuse: there is no check {name}; did you mean {near}?");

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use kwdb_scale_core::assess::{Assessment, Finding, Remedy, Retry, Severity, assess};
+use kwdb_scale_core::assess::{Assessment, Finding, Remedy, Retry, Severity, assess_with};
+use kwdb_scale_core::details::Details;
 use kwdb_scale_core::observation::{HostMap, Observation};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{NodeRef, Request};
@@ -40,7 +41,7 @@ impl Cure {
 
     /// Returns the cures for a finding. Runs the checks again, so prefer [`of_assessed`](Self::of_assessed).
     pub fn of(finding: &Finding, observation: &Observation, request: &Request) -> Vec<Self> {
-        let assessment = assess(observation, request, &Policy::default());
+        let assessment = assess_with(observation, &Details::default(), request, &Policy::default());
         let same = assessment
             .findings
             .iter()

@@ -1,6 +1,6 @@
 //! The catalogue of checks: what must hold, what should, and what is good to know before membership changes.
 //!
-//! [`resolve`] turns a request into a [`Change`] of membership, [`assess`] runs every [`Check`] of [`catalogue`] on
+//! [`resolve`] turns a request into a [`Change`] of membership, [`assess_with`] runs every [`Check`] of [`catalogue`] on
 //! it. Both are pure: the same observation, request and policy give the same findings in the same order.
 
 mod checks;
@@ -19,9 +19,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use checks::Subject;
 pub use checks::{Check, catalogue};
 pub(crate) use checks::{
-    FlagConflict, OldDataOf, SWITCH_STREAMS_OFF, enabled_streams, enables_unit, flag_conflicts,
+    FlagConflict, Input, OldDataOf, SWITCH_STREAMS_OFF, When, enabled_streams, enables_unit, flag_conflicts,
     ignores_streams, is_foreign, is_installed_by, models, switches_rebalance_off, switches_repair_on,
 };
 pub use choice::Choice;
@@ -36,7 +37,7 @@ pub(crate) use rounds::{Round, leaving_first, rounds};
 use crate::details::Details;
 use crate::observation::Observation;
 use crate::policy::Policy;
-use crate::request::{Goal, Options, Request};
+use crate::request::Request;
 use crate::topology::{HostName, NodeClass, NodeId};
 
 /// Whether nodes join, leave, or both.
@@ -148,73 +149,40 @@ impl Assessment {
 }
 
 /// Like [`assess_with`], but skips the checks that need [`Details`]. An operation still runs them before it changes anything.
+#[deprecated(note = "skips checks; use `assess_with`")]
+#[doc(hidden)]
 pub fn assess(obs: &Observation, request: &Request, policy: &Policy) -> Assessment {
-    run_checks(obs, None, request, policy)
+    run_checks(When::Plan, obs, None, request, policy)
 }
 
 /// Resolves the request, and runs every check that applies to the resulting change.
 pub fn assess_with(obs: &Observation, details: &Details, request: &Request, policy: &Policy) -> Assessment {
-    run_checks(obs, Some(details), request, policy)
+    run_checks(When::Plan, obs, Some(details), request, policy)
 }
 
-/// Runs only the checks that compare [`Details::configuration`] with the cluster. They need no facts about hosts.
+/// Runs only the checks that compare [`Details::configuration`] and the caller's journals with the cluster. They need no facts about hosts.
 pub fn check_configuration(obs: &Observation, details: &Details, request: &Request) -> Vec<Finding> {
-    let (change, policy) = (resolve(obs, request).0, Policy::default());
-    let context = Context::new(obs, Some(details), request, &policy, &change);
-    let checks = catalogue().iter().filter(|check| checks::CONFIGURATION.contains(&check.name));
-    checks.flat_map(|check| check.run(&context)).map(|(finding, _)| finding).collect()
+    run_checks(When::Status, obs, Some(details), request, &Policy::default()).findings
 }
 
-/// Runs the checks of a new host again, after it was installed and got its certificates. Returns the refusals, and the warnings
-/// that planning could not give.
-pub(crate) fn check_installed(
-    obs: &Observation,
-    details: &Details,
-    request: &Request,
-    policy: &Policy,
-    host: &HostName,
-) -> Vec<Finding> {
-    let operation = Goal::ScaleOut { hosts: vec![host.clone()] };
-    let request = Request { operation, inventory: request.inventory.clone(), options: Options::default() };
-    let change = Change::new(vec![host.clone()], Vec::new());
-    let context = Context::new(obs, Some(details), &request, policy, &change);
-    let checks =
-        catalogue().iter().filter(|check| check.name.starts_with("host-") || check.name == "process-owner");
-    let findings = checks.flat_map(|check| check.run(&context)).map(|(finding, _)| finding);
-    findings
-        .filter(|finding| {
-            finding.severity == Severity::Refuse
-                || ["host-limits", "host-raft-store"].contains(&finding.check.as_str())
-        })
-        .collect()
-}
-
-/// Returns the refusals of the checks that a resumed operation repeats before it sets a mark.
-pub(crate) fn check_before_mark(
-    obs: &Observation,
-    details: &Details,
-    request: &Request,
-    policy: &Policy,
-) -> Vec<Finding> {
-    let repeated = ["batch-too-large", "disk-full", "disk-projected", "ts-disk-full"];
-    let is_repeated = |name: &str| repeated.contains(&name) || checks::COUNT_MEMBERS.contains(&name);
-    assess_with(obs, details, request, policy)
-        .refusals()
-        .filter(|found| is_repeated(&found.check))
-        .cloned()
-        .collect()
-}
-
-fn run_checks(
+/// Runs the checks of one moment.
+pub(crate) fn run_checks(
+    when: When,
     obs: &Observation,
     details: Option<&Details>,
     request: &Request,
     policy: &Policy,
 ) -> Assessment {
     let request = &*for_observation(request, obs);
-    let (change, mut all) = resolve::with_remedies(obs, request);
+    let (change, mut all) = match when {
+        // The host may have the address of a dead node that the operation replaces.
+        When::Installed => (Change::new(request.operation.joining().to_vec(), Vec::new()), Vec::new()),
+        _ => resolve::with_remedies(obs, request),
+    };
+    let due = || catalogue().iter().filter(|check| check.runs(when));
+    all.retain(|(finding, _)| due().any(|check| check.name == finding.check));
     let context = Context::new(obs, details, request, policy, &change);
-    for check in catalogue() {
+    for check in due() {
         let mut found = check.run(&context);
         if !found.is_empty() && passes_with_all_members(check, &context) {
             for (finding, remedies) in &mut found {
@@ -237,7 +205,7 @@ fn passes_with_all_members(check: &Check, cx: &Context<'_>) -> bool {
     let mut down =
         cx.obs.of_class(NodeClass::Dead).filter(|node| !cx.change.remove.contains(&node.id)).peekable();
     // After a loss of machines, the other dead nodes may be lost as well.
-    if cx.is_gone() || !checks::COUNT_MEMBERS.contains(&check.name) || down.peek().is_none() {
+    if cx.is_gone() || !check.is_about(Subject::Members) || down.peek().is_none() {
         return false;
     }
     let mut whole = Context::new(cx.obs, cx.details, cx.request, cx.policy, cx.change);

@@ -1,7 +1,7 @@
 //! May a node be stopped, and may its disks be wiped? Two questions that are often taken for one, each answered with evidence.
 //!
 //! [`ok_to_stop`]: would every range keep a quorum if these nodes stopped now? It says nothing of their data, which
-//! may be needed again. [`safe_to_wipe`]: are these nodes proven removed, so that nothing of the cluster lives on
+//! may be needed again. [`safe_to_wipe_with`]: are these nodes proven removed, so that nothing of the cluster lives on
 //! their disks? It says nothing of what runs there now, which only their hosts can tell: ask them too, with
 //! [`Answer::with_process`] and [`Answer::with_directories`]. What is not known is a no.
 
@@ -29,7 +29,7 @@ const NAMED: usize = 10;
 pub enum Question {
     /// [`ok_to_stop`].
     OkToStop,
-    /// [`safe_to_wipe`].
+    /// [`safe_to_wipe_with`].
     SafeToWipe,
 }
 
@@ -250,6 +250,8 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
 }
 
 /// Like [`safe_to_wipe_with`], where no node is known to have been stopped gracefully.
+#[deprecated(note = "use `safe_to_wipe_with`")]
+#[doc(hidden)]
 pub fn safe_to_wipe(obs: &Observation, nodes: &[NodeId]) -> Answer {
     safe_to_wipe_with(obs, &Details::default(), nodes)
 }
@@ -294,7 +296,7 @@ pub(crate) fn last_copies(obs: &Observation, details: Option<&Details>, nodes: &
     obs.of_class(NodeClass::Removed).filter(died).map(message).collect()
 }
 
-/// The part of [`safe_to_wipe`] that must hold even if the data is only moved aside.
+/// The part of [`safe_to_wipe_with`] that must hold even if the data is only moved aside.
 pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     let mut answer = Answer::new(Question::SafeToWipe, nodes);
     for node in answer.known(obs) {

@@ -15,14 +15,16 @@ use jiff::{SignedDuration, Timestamp};
 use tracing::{Instrument as _, Span};
 
 use super::canceller::Canceller;
-use super::event::{ACT_MARGIN, Effect, Event, Order, Progress};
+use super::event::{ACT_MARGIN, Effect, Event, Look, Looked, Order, Progress};
 use super::hooks::RunningHook;
+use super::inputs::{Caller, check_in_poll};
 use super::journal::JournalRecord;
-use super::machine::{hook_ended, step_on, stop};
+use super::machine::{hook_ended, observation, step_on, stop};
 use super::moves::requests::Running;
 use super::perform::{perform_act, perform_look};
 use super::state::{Stage, State};
 use super::steps::guard;
+use crate::assess::Assessment;
 use crate::journal::{Act, ActResult, Cancel, End, Ledger, OutOfOrder, Purpose, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step, Violation, check};
@@ -122,6 +124,7 @@ pub struct Operation {
     requests: Running,
     runner: Option<Arc<dyn HookRunner>>,
     hook: RunningHook,
+    caller: Option<Arc<dyn Caller>>,
     /// Undoes the displaced operations, and returns notes about them. The mutex only makes the future `Sync`.
     make_way: Mutex<Option<BoxFuture<'static, Vec<String>>>>,
     /// A record is being written.
@@ -251,6 +254,7 @@ impl Operation {
             requests: Running::default(),
             runner: None,
             hook: RunningHook::default(),
+            caller: None,
             make_way: Mutex::default(),
             is_appending: false,
             span: None,
@@ -270,6 +274,12 @@ impl Operation {
     #[doc(hidden)]
     pub fn see_members(&mut self, observation: &Observation) {
         self.state.roster.update(&self.state.ledger, observation);
+    }
+
+    /// Sets the source of the inputs of checks that only the caller has.
+    #[doc(hidden)]
+    pub fn set_caller(&mut self, caller: Arc<dyn Caller>) {
+        self.caller = Some(caller);
     }
 
     /// Sets what runs the hooks of the plan. Without it, every hook fails.
@@ -514,9 +524,20 @@ impl Operation {
                 if !look.nudges.is_empty() {
                     self.sleep(later(self.ports.clock.now(), FIRST_ANSWER)).await;
                 }
-                let looking = pin!(self.requests.beside(perform_look(&self.ports, &look)));
-                if let Either::Right((looked, _)) = select(pin!(self.canceller.asked()), looking).await {
-                    self.event = Some(Event::Looked(looked));
+                let polled = {
+                    let polling = pin!(self.requests.beside(poll(
+                        &self.ports,
+                        &self.state,
+                        self.caller.as_deref(),
+                        look
+                    )));
+                    match select(pin!(self.canceller.asked()), polling).await {
+                        Either::Right((polled, _)) => Some(polled),
+                        Either::Left(_) => None,
+                    }
+                };
+                if let Some((looked, checked)) = polled {
+                    (self.event, self.state.run.checked) = (Some(Event::Looked(looked)), checked);
                 }
             }
             Effect::Act(order) => {
@@ -564,6 +585,23 @@ impl Operation {
         };
         result.unwrap_or_else(|e| ActResult::Failed { kind: e.kind(), message: e.chain() })
     }
+}
+
+/// Performs a look. If checks judge it, also gathers their inputs and runs them.
+async fn poll(
+    ports: &Ports,
+    state: &State,
+    caller: Option<&dyn Caller>,
+    mut look: Look,
+) -> (Looked, Option<Box<(Observation, Assessment)>>) {
+    let Some(checks) = look.checks.take() else { return (perform_look(ports, &look).await, None) };
+    (look.hosts, look.authority) = (Vec::new(), None);
+    let mut looked = perform_look(ports, &look).await;
+    let mut observation = observation(state, &looked);
+    let assessment =
+        check_in_poll(ports, &mut observation, &looked.replies, &checks, state.policy(), caller).await;
+    looked.hosts.clone_from(&observation.hosts);
+    (looked, Some(Box::new((observation, assessment))))
 }
 
 fn list(violations: &[Violation]) -> String {

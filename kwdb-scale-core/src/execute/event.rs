@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::assess::When;
 use crate::canonical;
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, Cancel, End, Record};
@@ -13,6 +14,7 @@ use crate::ports::{
     AuthorityFacts, BegunMark, BegunWork, CertificateFacts, CertifyHost, DecommissionStatus, Enqueued,
     Gateway, HostFacts, Means, PortErrorKind, ProcessState, Readiness, StopNode,
 };
+use crate::request::Request;
 use crate::rows::Query;
 use crate::schema::{self, ReadError};
 use crate::topology::{Address, HostName, NodeId, RangeId};
@@ -107,6 +109,17 @@ pub struct Look {
     pub(crate) longest_scan: SignedDuration,
     /// Those of `hosts` whose node's log is read too.
     pub(crate) logs: Vec<HostName>,
+    /// The checks that judge this poll. Our driver gathers all their inputs, which replace `hosts` and `authority`.
+    pub(crate) checks: Option<Box<Checks>>,
+}
+
+/// A run of the checks of one moment.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Checks {
+    pub when: When,
+    pub request: Request,
+    /// The nodes that were stopped gracefully, according to the plan.
+    pub stopped: BTreeSet<NodeId>,
 }
 
 impl Look {

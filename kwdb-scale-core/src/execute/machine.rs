@@ -201,6 +201,21 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
     effects.push(Effect::Look(look));
 }
 
+/// Builds the observation of a poll.
+pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
+    let primary = answered(looked)
+        .or_else(|| looked.replies.first().map(|r| r.gateway.clone()))
+        .unwrap_or_else(|| Address::new("(no gateway)"));
+    let mut obs = Observation::build(&primary, &looked.replies, looked.hosts.clone());
+    obs.authority.clone_from(&looked.authority);
+    obs.means.clone_from(&looked.means);
+    obs.owned.clone_from(&looked.owned);
+    if state.stage == Stage::Preflight {
+        state.run.displaced.iter().for_each(|other| other.assume_gave_way(&mut obs));
+    }
+    obs
+}
+
 fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Effect>) {
     note_gateways(state, at, looked);
     state.pacing.scan_took = looked.scan_took;
@@ -213,23 +228,24 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
         Sight::AskOthers => return look(state, at, effects),
         Sight::Blind(stopped) => return stop(state, stopped, effects),
     }
-    let primary = answered(looked)
-        .or_else(|| looked.replies.first().map(|r| r.gateway.clone()))
-        .unwrap_or_else(|| Address::new("(no gateway)"));
-    let mut obs = Observation::build(&primary, &looked.replies, looked.hosts.clone());
-    obs.authority.clone_from(&looked.authority);
-    obs.means.clone_from(&looked.means);
-    obs.owned.clone_from(&looked.owned);
-    if state.stage == Stage::Preflight {
-        state.run.displaced.iter().for_each(|other| other.assume_gave_way(&mut obs));
-    }
+    let (obs, assessment) = match state.run.checked.take() {
+        Some(checked) => (checked.0, Some(checked.1)),
+        None => (observation(state, looked), None),
+    };
     state.roster.update(&state.ledger, &obs);
     state.run.requests.expire(at, &obs);
     let (mut notify, mut records) = (Vec::new(), Vec::new());
     let mut work = std::mem::take(&mut state.work);
     let verdict = {
-        let mut ctx =
-            Ctx { at, state: &mut *state, looked, obs: &obs, notify: &mut notify, records: &mut records };
+        let mut ctx = Ctx {
+            at,
+            state: &mut *state,
+            looked,
+            obs: &obs,
+            assessment,
+            notify: &mut notify,
+            records: &mut records,
+        };
         steps::begun::judge(&mut ctx).unwrap_or_else(|| steps::judge(&mut ctx, &mut work))
     };
     state.work = work;

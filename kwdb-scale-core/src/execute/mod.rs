@@ -9,6 +9,7 @@ mod canceller;
 mod driver;
 mod event;
 mod hooks;
+mod inputs;
 mod machine;
 mod moves;
 mod observe;
@@ -36,6 +37,7 @@ pub use driver::{Advance, EventStream, ExecuteError, Operation};
 pub use event::{
     Begun, EVENT_SCHEMA, Effect, Event, Look, Looked, Nudge, Nudged, Order, Progress, Statuses, WaitReason,
 };
+pub use inputs::{Caller, check_for_plan};
 pub use machine::step;
 pub use observe::{ObserveError, ObserveOptions, observe, observe_details};
 pub use overlap::Changed;

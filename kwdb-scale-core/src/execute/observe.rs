@@ -13,7 +13,7 @@ use crate::details::Details;
 use crate::fact::Fact;
 use crate::observation::{HostMap, Observation, Reply, full_survey, view_survey};
 use crate::ports::{
-    CertificateControl, FactSource, HostFacts, NodeLifecycle, PortError, PortErrorKind, Ports,
+    CertificateControl, Clock, FactSource, HostFacts, NodeLifecycle, PortError, PortErrorKind, Ports,
 };
 use crate::request::{NodeRef, Request};
 use crate::rows::{Query, Rows};
@@ -202,15 +202,30 @@ pub async fn observe(
         // With the first gateway's time before and after the others' theirs can be judged.
         replies.push(ask(facts, &primary, Query::Cluster).await);
     }
+    let mut observation = Observation::build(&primary, &replies, BTreeMap::new());
+    observe_hosts(&mut observation, lifecycle, options, None).await;
+    Ok(observation)
+}
+
+/// Adds what SQL does not show to an observation: the hosts, the connections between them, the CA, and what to install.
+///
+/// With a clock, reading the CA has a deadline.
+pub(super) async fn observe_hosts(
+    observation: &mut Observation,
+    lifecycle: Option<&dyn NodeLifecycle>,
+    options: &ObserveOptions,
+    clock: Option<&dyn Clock>,
+) {
+    let (first, request) = (&*observation, options.request.as_ref());
     let machines = async {
         let (Some(lifecycle), Some(request)) = (lifecycle, request) else {
             return (BTreeMap::new(), Vec::new());
         };
-        let of_interest = hosts_of_interest(&first, request);
+        let of_interest = hosts_of_interest(first, request);
         let names: Vec<HostName> = of_interest.joining.union(&of_interest.others).cloned().collect();
         let (mut hosts, reached) = join(
             inspect(lifecycle, &names, &options.awaited),
-            reach(lifecycle, &first, request, &of_interest.joining, &options.awaited),
+            reach(lifecycle, first, request, &of_interest.joining, &options.awaited),
         )
         .await;
         for host in &of_interest.others {
@@ -222,26 +237,26 @@ pub async fn observe(
     };
     let authority = async {
         let request = request.filter(|request| request.concerns_authority())?;
-        let map = HostMap::new(&first, &request.inventory);
+        let avoid_ids = avoided(request).0;
+        let map = HostMap::new(first, &request.inventory);
         let members: Vec<HostName> = first
             .of_class(NodeClass::Member)
             .filter(|n| !avoid_ids.contains(&n.id))
             .filter_map(|n| map.host_of(n).cloned())
             .take(MEMBER_HOSTS)
             .collect();
-        look_at_authority(options.certificates.as_deref(), &members).await
+        look_at_authority(options.certificates.as_deref(), &members, clock).await
     };
     let ((hosts, reached), authority) = join(machines, authority).await;
-    let mut observation = Observation::build(&primary, &replies, hosts);
+    observation.hosts = hosts;
     observation.reach = reached;
     observation.owned = lifecycle.map(NodeLifecycle::owned).unwrap_or_default();
     observation.authority = authority;
     if let Some((lifecycle, request)) =
         lifecycle.zip(request).filter(|(_, request)| request.operation.extra_options().install.is_some())
     {
-        plan_installations(lifecycle, request, &mut observation).await;
+        plan_installations(lifecycle, request, observation).await;
     }
-    Ok(observation)
 }
 
 /// Adds to the facts of each bare host what has to be installed there. If no model can be copied, the first one's error counts.

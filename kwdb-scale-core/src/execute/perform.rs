@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::{Either, join_all, select};
 use jiff::SignedDuration;
 
@@ -18,8 +17,8 @@ use crate::journal::{Act, ActResult, Ledger};
 use crate::observation::Reply;
 use crate::plan::Step;
 use crate::ports::{
-    AuthorityFacts, CertificateControl, ClearData, DecommissionStatus, PortError, PortErrorKind, Ports,
-    ProcessState, StartNode, StartOutcome,
+    AuthorityFacts, CertificateControl, ClearData, Clock, DecommissionStatus, PortError, PortErrorKind,
+    Ports, ProcessState, StartNode, StartOutcome,
 };
 use crate::rows::{Answer, Query};
 use crate::time::later;
@@ -203,7 +202,7 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
     looked.ready = join_all(ready).await.into_iter().collect();
     let certificates = look.certificates.iter().map(|job| async move {
         let facts = match &ports.certificates {
-            Some(port) => in_time(ports, port.look(job)).await,
+            Some(port) => in_time(&*ports.clock, port.look(job)).await,
             None => Err(no_certificates()),
         };
         (job.host.clone(), facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
@@ -218,20 +217,19 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
     });
     looked.begun = join_all(begun).await;
     if let Some(members) = &look.authority {
-        let looking = look_at_authority(ports.certificates.as_deref(), members);
         looked.authority =
-            in_time(ports, looking.map(Ok)).await.unwrap_or_else(|e| Some(Fact::Unknown(e.chain())));
+            look_at_authority(ports.certificates.as_deref(), members, Some(&*ports.clock)).await;
     }
     looked
 }
 
 /// What a port says of certificates, if it says something in time.
 async fn in_time<T>(
-    ports: &Ports,
+    clock: &dyn Clock,
     looking: impl Future<Output = Result<T, PortError>>,
 ) -> Result<T, PortError> {
-    let limit = later(ports.clock.now(), CERTIFICATES_DEADLINE);
-    match select(pin!(looking), ports.clock.await_deadline(limit)).await {
+    let limit = later(clock.now(), CERTIFICATES_DEADLINE);
+    match select(pin!(looking), clock.await_deadline(limit)).await {
         Either::Left((found, _)) => found,
         Either::Right(_) => {
             let text = format!("the certificate check did not finish within {CERTIFICATES_DEADLINE:#}");
@@ -250,8 +248,13 @@ fn no_certificates() -> PortError {
 pub(super) async fn look_at_authority(
     port: Option<&dyn CertificateControl>,
     members: &[HostName],
+    clock: Option<&dyn Clock>,
 ) -> Option<Fact<AuthorityFacts>> {
-    let facts = port.filter(|port| port.issues())?.authority(members).await;
+    let reading = port.filter(|port| port.issues())?.authority(members);
+    let facts = match clock {
+        Some(clock) => in_time(clock, reading).await,
+        None => reading.await,
+    };
     Some(facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
 }
 

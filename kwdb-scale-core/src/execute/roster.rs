@@ -65,6 +65,10 @@ impl Roster {
             .collect();
     }
 
+    pub(super) fn is_marked(&self, node: NodeId) -> bool {
+        self.marked.contains_key(&node)
+    }
+
     /// Returns `true` for a marked node that is up.
     pub(super) fn is_leaving(&self, node: NodeId) -> bool {
         self.marked.get(&node) == Some(&true)
@@ -85,7 +89,7 @@ impl Roster {
         let (leaving, others): (Vec<_>, Vec<_>) =
             others.partition(|gateway| ledger.plan.leaving(gateway.node).is_some());
         let (marked, mut list): (Vec<_>, Vec<_>) =
-            ledger.gateways.iter().chain(others).partition(|gateway| self.marked.contains_key(&gateway.node));
+            ledger.gateways.iter().chain(others).partition(|gateway| self.is_marked(gateway.node));
         if list.len() < 2 {
             // In an undo, nodes that were never marked stay. A marked node still answers while it runs.
             let stays = |gateway: &&Gateway| {

@@ -8,8 +8,10 @@ use super::event::{Effect, WaitReason};
 use super::moves::requests::Requests;
 use super::roster::Roster;
 use super::work::{Undoing, Work};
+use crate::assess::Assessment;
 use crate::hook::Hook;
 use crate::journal::{Act, Cancel, End, HookRun, Ledger, Record, StopReason, Stopped};
+use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::ports::{Gateway, StopNode};
@@ -75,6 +77,8 @@ pub(super) struct Run {
     pub unfit_since: Option<Timestamp>,
     /// The operations that are undone once this repair is admitted. The preflight assumes that they are.
     pub displaced: Vec<Ledger>,
+    /// The observation and the findings of the last poll, if the driver has gathered the inputs of checks for it.
+    pub checked: Option<Box<(Observation, Assessment)>>,
     /// The preflight has passed in an earlier run.
     pub is_resumed: bool,
     /// The checks for the next mark have passed.

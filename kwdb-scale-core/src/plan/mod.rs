@@ -1,7 +1,7 @@
 //! Plans: every choice made, nothing yet done.
 //!
 //! A [`Plan`] is immutable and serialisable. It says *what* is to be done, never with which command line, so that
-//! any implementation of the ports can carry it out. [`plan`] makes one from an observation; [`check`] judges any
+//! any implementation of the ports can carry it out. [`plan_with`] makes one from an observation; [`check`] judges any
 //! plan, hand-edited ones too, without sharing a line with the planner.
 
 mod check;
@@ -21,7 +21,9 @@ use serde::{Deserialize, Serialize};
 pub use check::{Rule, Violation, check, rules};
 pub use diff::diff;
 pub use fingerprint::{Drift, Fingerprint, NodePrint, ZonePrint};
-pub use planner::{Refusal, gateways, plan, plan_assessed, plan_with};
+#[expect(deprecated, reason = "released API")]
+pub use planner::plan;
+pub use planner::{Refusal, gateways, plan_assessed, plan_with};
 
 use crate::assess::{Change, Finding, OperationKind};
 use crate::canonical;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::assess::{
-    Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, assess, assess_with,
-    enables_unit, for_observation, is_foreign, is_installed_by, leaving_first, rounds,
+    Assessment, Change, Finding, OldDataOf, OperationKind, Retry, Round, Severity, When, assess_with,
+    enables_unit, for_observation, is_foreign, is_installed_by, leaving_first, rounds, run_checks,
     switches_rebalance_off, switches_repair_on,
 };
 use crate::details::Details;
@@ -62,8 +62,10 @@ impl std::error::Error for Refusal {}
 ///
 /// # Errors
 /// As [`plan_with`].
+#[deprecated(note = "skips checks; use `plan_with`")]
+#[doc(hidden)]
 pub fn plan(observation: &Observation, request: &Request, policy: &Policy) -> Result<Plan, Refusal> {
-    plan_assessed(observation, assess(observation, request, policy), request, policy)
+    plan_assessed(observation, run_checks(When::Plan, observation, None, request, policy), request, policy)
 }
 
 /// Makes a plan, or says why there can be none.

@@ -224,7 +224,10 @@ fn need(factor: u32, members: u32) -> u32 {
 }
 
 /// Checks whose findings the generated clusters cannot bring about, or that the request alone decides.
-const OTHERS: [&str; 45] = [
+const OTHERS: &[&str] = &[
+    "plan-facts",
+    "hooks",
+    "custom-check",
     "take-over",
     "rate-lowered",
     "targets-known",

@@ -1,5 +1,6 @@
 //! All tests of the public API, in one program.
 
+#![allow(deprecated, reason = "released functions must keep working")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history;
 use crate::history::{Past, Why};
+use crate::review::OwnInputs;
 
 impl Cluster {
     /// Resumes an operation as a task. If an undo has begun, continues the undo.
@@ -86,6 +87,7 @@ impl Cluster {
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
         }
+        operation.set_caller(Arc::new(OwnInputs { cluster: self.clone(), runs_checks: !ledger.admitted }));
         if how == TakeUp::IgnoreStreams {
             operation.ignore_streams();
         }

@@ -19,6 +19,7 @@ use crate::error::{Error, Refusal};
 use crate::history;
 use crate::history::{Past, damaged};
 use crate::plan::{Start, sound};
+use crate::review::OwnInputs;
 
 impl Cluster {
     /// Starts a plan as a task. An empty plan completes immediately.
@@ -51,6 +52,7 @@ impl Cluster {
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
         }
+        operation.set_caller(Arc::new(OwnInputs { cluster: self.clone(), runs_checks: false }));
         if operation.ledger().plan.request.operation.is_gone() {
             self.displace_for(&mut operation, &id, &self.observe().await?, lock).await;
         }
@@ -109,7 +111,8 @@ impl Cluster {
         Err(Error::Refused(Refusal::new(vec![finding], |_| vec![Cure::Person(cure.to_owned())])))
     }
 
-    /// Repeats the checks that the preflight cannot run: the caller's own and, with `configuration`, those of the configuration.
+    /// Runs the checks that refuse with an error instead of in the preflight: the caller's own and, with `configuration`, those of the
+    /// configuration.
     pub(super) async fn check_again(
         &self,
         request: &Request,

@@ -3,7 +3,7 @@
 mod configuration;
 mod first;
 mod forecast;
-mod stop_trial;
+mod inputs;
 mod waiting;
 
 use std::cmp::Reverse;
@@ -26,6 +26,7 @@ use crate::history::Past;
 use crate::plan::{Plan, sound};
 
 pub(crate) use configuration::resolve;
+pub(crate) use inputs::OwnInputs;
 
 impl Cluster {
     /// Plans a change without modifying the cluster.
@@ -84,30 +85,6 @@ impl Cluster {
         self.look(Some(&for_observation(request, &self.observe().await?))).await
     }
 
-    /// Reads the facts that an observation has no fields for. A query that fails gives an unknown fact.
-    pub async fn details(&self, observation: &Observation) -> Details {
-        let mut details = observe_details(&*self.ports().facts, observation).await;
-        self.add_own_details(observation, &mut details).await;
-        details
-    }
-
-    /// Adds the details that come from the configuration and the journals.
-    pub(crate) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
-        details.configuration = self.configuration(observation).await;
-        let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
-        let threshold = observation.setting(REBALANCE_THRESHOLD).known().copied().flatten();
-        let may_be_paused = threshold.is_some_and(|value| !is_default(REBALANCE_THRESHOLD, value, None));
-        // Without its journal a node counts as one that died, which is the safe side.
-        if let Some(cluster) = observation.cluster_id.known().filter(|_| has_removed || may_be_paused)
-            && let Ok(history) = self.history_of(cluster).await
-        {
-            details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
-            let is_paused = |past: &&Past| past.ledger().restorable().contains_key(REBALANCE_THRESHOLD);
-            details.paused_by =
-                history.unfinished().into_iter().find(is_paused).map(|past| past.id().to_owned());
-        }
-    }
-
     /// Plans a request from its observation and the current [`details`](Self::details).
     ///
     /// # Errors
@@ -135,47 +112,11 @@ impl Cluster {
             }
         }
     }
+}
 
+impl Cluster {
     /// Runs all checks for a request, including your [custom checks](crate::ClusterBuilder::check).
     pub async fn assess_for(&self, observation: &Observation, request: &Request) -> Assessment {
-        let request = &*for_observation(request, observation);
-        let mut details = self.details(observation).await;
-        let mut assessment = assess_with(observation, &details, request, self.policy());
-        if !assessment.refused() {
-            details.stop_errors = self.try_stops(observation, request, &assessment.change.remove).await;
-            if !details.stop_errors.is_empty() {
-                assessment = assess_with(observation, &details, request, self.policy());
-            }
-        }
-        assessment.findings.extend(self.findings(observation, request).await);
-        self.refuse_warnings(&mut assessment.findings);
-        assessment.findings.sort_by_key(|finding| Reverse(finding.severity));
-        assessment
-    }
-
-    /// Runs the caller's checks.
-    pub(crate) async fn findings(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
-        let (mut findings, deadline) = (Vec::new(), self.0.access.observe_deadline());
-        let late = || {
-            vec![Finding::new(
-                "custom-check",
-                Severity::Refuse,
-                format!("a check of this program did not finish within {deadline:?}"),
-            )]
-        };
-        for check in &self.0.extras.checks {
-            findings.extend(
-                tokio::time::timeout(deadline, check(observation, request)).await.unwrap_or_else(|_| late()),
-            );
-        }
-        findings
-    }
-
-    pub(crate) fn refuse_warnings(&self, findings: &mut [Finding]) {
-        for finding in findings {
-            if finding.severity == Severity::Warn && self.0.extras.refuse.contains(&finding.check) {
-                finding.severity = Severity::Refuse;
-            }
-        }
+        self.assess(observation, request).await
     }
 }

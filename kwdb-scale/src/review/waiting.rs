@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::assess::{Finding, assess};
+use kwdb_scale_core::assess::{Finding, assess_with};
+use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::{ObserveOptions, observe};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::request::Request;
@@ -60,6 +61,10 @@ impl Cluster {
         let Ok(Ok(observation)) = observing.await else { return Vec::new() };
         let stands =
             |now: &&Finding| now.may_pass() && refusals.iter().any(|before| before.check == now.check);
-        assess(&observation, request, self.policy()).refusals().filter(stands).cloned().collect()
+        assess_with(&observation, &Details::default(), request, self.policy())
+            .refusals()
+            .filter(stands)
+            .cloned()
+            .collect()
     }
 }

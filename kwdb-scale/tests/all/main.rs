@@ -1,5 +1,6 @@
 //! What a service does with a cluster, on simulated ones.
 
+#![allow(deprecated, reason = "released functions must keep working")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
 mod cluster;
@@ -11,6 +12,7 @@ mod joins;
 mod large;
 mod lock;
 mod meetings;
+mod preflight;
 mod service;
 mod settings;
 mod streams;

@@ -8,7 +8,7 @@ use kwdb_scale_core::execute::journal::decode;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::safety::{ok_to_stop, safe_to_wipe};
+use kwdb_scale_core::safety::{ok_to_stop, safe_to_wipe_with};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
 use super::*;
@@ -191,8 +191,8 @@ fn answers() {
     for (name, given) in [
         ("ok_to_stop_yes", ok_to_stop(&observation, &of(&[4]))),
         ("ok_to_stop_no", ok_to_stop(&observation, &of(&[3, 4]))),
-        ("safe_to_wipe_yes", safe_to_wipe(&after, &of(&[5]))),
-        ("safe_to_wipe_no", safe_to_wipe(&observation, &of(&[4]))),
+        ("safe_to_wipe_yes", safe_to_wipe_with(&after, &Default::default(), &of(&[5]))),
+        ("safe_to_wipe_no", safe_to_wipe_with(&observation, &Default::default(), &of(&[4]))),
     ] {
         keep(name, |_| answer(&given, &names));
     }

@@ -54,10 +54,70 @@ pub struct Check {
     /// Where the rule comes from.
     pub source: &'static str,
     severities: [Option<Severity>; 4],
+    inputs: &'static [Input],
+    when: &'static [When],
+    subject: Option<Subject>,
     run: fn(&Context<'_>) -> Vec<Problem>,
 }
 
+/// Something that checks need. `execute/inputs.rs` gathers these.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Input {
+    /// The SQL part of an observation.
+    Cluster,
+    /// The rest of an observation: hosts, the connections between them, and the CA.
+    Hosts,
+    /// The queries of [`Details`](crate::details::Details).
+    Queries,
+    /// The caller's configuration.
+    Configuration,
+    /// The caller's journals of other operations.
+    Journals,
+    /// The results of [`check_stop`](crate::ports::NodeLifecycle::check_stop).
+    StopTrial,
+    /// The findings of the caller's own checks.
+    Caller,
+}
+
+/// A moment at which checks run.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum When {
+    /// A change is planned.
+    Plan,
+    /// An operation starts, or ends a pause before it marks nodes.
+    Start,
+    /// A host was installed, and its node has not been started.
+    Installed,
+    /// A resumed operation is about to set a new mark.
+    Mark,
+    /// The status of the cluster is read, without a request.
+    Status,
+}
+
+/// A kind of check whose refusals may clear without a change to the request.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Subject {
+    /// The cluster's health, which a repair or a restart restores.
+    Health,
+    /// The number of remaining members, which may suffice once those that are down return.
+    Members,
+}
+
 impl Check {
+    /// Returns `true` if the caller reports the findings of this check.
+    #[doc(hidden)]
+    pub fn is_run_by_caller(&self) -> bool {
+        self.inputs.contains(&Input::Caller)
+    }
+
+    pub(super) fn runs(&self, when: When) -> bool {
+        self.when.contains(&when)
+    }
+
+    pub(super) fn is_about(&self, subject: Subject) -> bool {
+        self.subject == Some(subject)
+    }
+
     /// How much a finding of this check weighs for a kind of change; `None` where it does not apply.
     pub fn severity(&self, kind: OperationKind) -> Option<Severity> {
         let [out, scale_in, replace, nothing] = self.severities;
@@ -158,349 +218,336 @@ const WARN: Option<Severity> = Some(Severity::Warn);
 const REFUSE: Option<Severity> = Some(Severity::Refuse);
 
 macro_rules! table {
-    ($($name:expr, [$out:ident $in:ident $replace:ident $nothing:ident], $run:expr, $what:expr, $source:expr;)*) => {
+    (@subject) => { None };
+    (@subject $subject:ident) => { Some(Subject::$subject) };
+    ($(
+        $name:expr, [$out:ident $in:ident $replace:ident $nothing:ident], [$($input:ident)+], [$($when:ident)+] $($subject:ident)?,
+        $run:expr, $what:expr, $source:expr;
+    )*) => {
         &[$(Check {
             name: $name,
             what: $what,
             source: $source,
             severities: [$out, $in, $replace, $nothing],
+            inputs: &[$(Input::$input),+],
+            when: &[$(When::$when),+],
+            subject: table!(@subject $($subject)?),
             run: $run,
         }),*]
     };
 }
 
-/// Findings of these come from [`resolve`](super::resolve).
-fn by_resolve(_: &Context<'_>) -> Vec<Problem> {
+/// Stands for checks whose findings come from [`resolve`](super::resolve), the planner or the caller.
+fn elsewhere(_: &Context<'_>) -> Vec<Problem> {
     Vec::new()
 }
 
 const PAGE: &str = "KWDB page \"Cluster Scaling\"";
 
-/// Every check, in the order in which findings are listed. The severities are of scale-out, scale-in, replace and
-/// of a request that is fulfilled already.
+/// Every check, in the order in which findings are listed.
+///
+/// A row has the name; the severities for a scale-out, a scale-in, a replacement and a request that is fulfilled already; the [`Input`]s;
+/// [`When`] it runs, and its [`Subject`] if it has one; the function; what must hold; and the source of the rule.
 static CATALOGUE: &[Check] = table! {
     // The request.
-    "take-over", [NO REFUSE NO NO], take_over::possible,
+    "take-over", [NO REFUSE NO NO], [Cluster], [Plan Start], take_over::possible,
         "with `--take-over`: the nodes are marked and up, and so is every member", "while a member is down, KWDB drops live replicas (allocator.go)";
-    "take-over-settings", [NO WARN NO NO], take_over::settings,
+    "take-over-settings", [NO WARN NO NO], [Cluster], [Plan Start], take_over::settings,
         "with `--take-over`: the settings have their defaults", "the journal that would restore them may be lost";
-    TARGETS, [REFUSE REFUSE REFUSE REFUSE], by_resolve,
+    TARGETS, [REFUSE REFUSE REFUSE REFUSE], [Cluster], [Plan Start], elsewhere,
         "the leaving nodes exist, each named once", PAGE;
-    HOSTS, [REFUSE REFUSE REFUSE REFUSE], by_resolve,
+    HOSTS, [REFUSE REFUSE REFUSE REFUSE], [Cluster], [Plan Start], elsewhere,
         "the new hosts are configured, each named once, and their addresses are free", "two liveness rows may share one address (observed)";
-    ALREADY, [INFO INFO INFO INFO], by_resolve,
+    ALREADY, [INFO INFO INFO INFO], [Cluster], [Plan Start], elsewhere,
         "parts of the request that are done already", "requests are idempotent";
+    "plan-facts", [REFUSE REFUSE REFUSE REFUSE], [Cluster Hosts], [Plan Start] Health, elsewhere,
+        "every fact that the steps of the plan need is known", "unknown is never a pass";
+    "hooks", [REFUSE REFUSE REFUSE NO], [Caller], [Start], elsewhere,
+        "the same [hooks](cluster-toml.md#hooks) are configured as when the plan was made", "a plan lists its hooks as steps";
+    "custom-check", [REFUSE REFUSE REFUSE REFUSE], [Caller], [Plan Start], elsewhere,
+        "each check of your own program finishes within `observe_deadline`", "unknown is never a pass";
     // The cluster.
-    "cluster-readable", [REFUSE REFUSE REFUSE WARN], cluster::readable,
+    "cluster-readable", [REFUSE REFUSE REFUSE WARN], [Cluster], [Plan Start] Health, cluster::readable,
         "the cluster answers, is initialised, and reports its id", PAGE;
-    "admin-role", [REFUSE REFUSE REFUSE WARN], cluster::admin,
+    "admin-role", [REFUSE REFUSE REFUSE WARN], [Cluster], [Plan Start], cluster::admin,
         "the user has the admin role", "kwdb_internal tables need it (sql/authorization.go)";
-    "gateways-agree", [REFUSE REFUSE REFUSE WARN], cluster::agree,
+    "gateways-agree", [REFUSE REFUSE REFUSE WARN], [Cluster], [Plan Start] Health, cluster::agree,
         "all gateways belong to one cluster and see the same members", "liveness is read from each gateway's own gossip";
-    "two-gateways", [WARN REFUSE REFUSE NO], cluster::two_gateways,
+    "two-gateways", [WARN REFUSE REFUSE NO], [Cluster], [Plan Start] Health, cluster::two_gateways,
         "two remaining members have answered", "one gateway's gossip may lag or miss nodes (kwdb_internal.go)";
-    "clock-skew", [WARN WARN WARN NO], cluster::skew,
+    "clock-skew", [WARN WARN WARN NO], [Cluster], [Plan Start], cluster::skew,
         "the clocks of the gateways agree", "nodes end themselves at 80 % of --max-offset (500 ms)";
     // The members.
-    "members-known", [REFUSE REFUSE REFUSE WARN], members::known,
+    "members-known", [REFUSE REFUSE REFUSE WARN], [Cluster], [Plan Start] Health, members::known,
         "the membership of every node is known", "unknown is never a pass";
-    "members-described", [REFUSE REFUSE REFUSE NO], members::described,
+    "members-described", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start] Health, members::described,
         "address, locality, start mode and release of every live node are known", "gossip may lack a descriptor (kwdb_internal.go)";
-    "members-alive", [WARN REFUSE REFUSE REFUSE], members::alive,
+    "members-alive", [WARN REFUSE REFUSE REFUSE], [Cluster], [Plan Start] Health, members::alive,
         "every member is alive (`is_available` and `is_live`); with nothing to do, only `reach` is refused", PAGE;
-    "target-alive", [NO REFUSE REFUSE NO], members::target_alive,
+    "target-alive", [NO REFUSE REFUSE NO], [Cluster], [Plan Start] Health, members::target_alive,
         "no leaving node is down, unless `--gone` says that its machine is lost", "a dead node that comes back has copies that nothing else brings back";
-    "gone-down", [NO REFUSE REFUSE NO], gone::down,
+    "gone-down", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start] Health, gone::down,
         "nodes of lost machines are down for every member, and no host shows their process", "liveness records expire 9 to 15 s after a death; a node that is cut off comes back";
-    "gone-unheard", [NO WARN WARN NO], gone::unheard,
+    "gone-unheard", [NO WARN WARN NO], [Cluster], [Plan Start], gone::unheard,
         "before dead nodes are removed, every remaining member has reported its view of liveness", "the allocator counts members by each store's own cache (node_liveness.go)";
-    "gone-known", [NO INFO INFO NO], gone::known,
+    "gone-known", [NO INFO INFO NO], [Cluster], [Plan Start], gone::known,
         "every remaining member knows that the stores of dead nodes are dead; one that started later learns it after `server.time_until_store_dead`", "getStoreDetailLocked (store_pool.go)";
-    "gone-last-copy", [NO WARN WARN NO], gone::last_copy,
+    "gone-last-copy", [NO WARN WARN NO], [Cluster], [Plan Start], gone::last_copy,
         "no dead node may hold the only copy of time-series rows", "ts.raft_log.sync_period (replica_raft.go, V3.2.1)";
-    "none-draining", [WARN REFUSE REFUSE NO], members::draining,
+    "none-draining", [WARN REFUSE REFUSE NO], [Cluster], [Plan Start] Health, members::draining,
         "no node is draining", "replicas on draining nodes are not counted for quorum (store_pool.go)";
-    "none-upgrading", [REFUSE REFUSE REFUSE NO], members::upgrading,
+    "none-upgrading", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start] Health, members::upgrading,
         "no node is being upgraded", "the server refuses to decommission then (server.go)";
-    "none-leaving", [REFUSE REFUSE REFUSE WARN], members::leaving,
+    "none-leaving", [REFUSE REFUSE REFUSE WARN], [Cluster], [Plan Start] Health, members::leaving,
         "no other decommission is in progress", "separate decommissions at once may not converge (cockroach#35156)";
-    "drained-still-running", [WARN WARN WARN WARN], members::drained,
+    "drained-still-running", [WARN WARN WARN WARN], [Cluster], [Plan Start], members::drained,
         "no emptied or removed node still runs", "a removed node restarted on its old store is live again (observed)";
     // Modes and releases.
-    "start-mode", [REFUSE REFUSE REFUSE NO], members::start_mode,
+    "start-mode", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start], members::start_mode,
         "all nodes run in one start mode, and it can scale", "kwbase start, start-single-replica; start-single-node never grows";
-    "single-replica-scale-in", [NO REFUSE REFUSE NO], members::single_replica,
+    "single-replica-scale-in", [NO REFUSE REFUSE NO], [Cluster], [Plan Start], members::single_replica,
         "a single-replica cluster is not scaled in", PAGE;
-    "version-supported", [REFUSE REFUSE REFUSE NO], members::version_supported,
+    "version-supported", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start], members::version_supported,
         "every node runs V2.2.1 or newer", "older open-source builds cannot join or decommission (cli/node.go)";
-    "version-uniform", [REFUSE REFUSE REFUSE NO], members::version_uniform,
+    "version-uniform", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start], members::version_uniform,
         "every node runs the same release", "membership does not change during an upgrade";
-    "version-known", [WARN WARN WARN NO], members::version_known,
+    "version-known", [WARN WARN WARN NO], [Cluster], [Plan Start], members::version_known,
         "the release is one that was tested", "release table";
     // How many remain.
-    "members-remain", [NO REFUSE REFUSE NO], members::remain,
+    "members-remain", [NO REFUSE REFUSE NO], [Cluster], [Plan Start Mark] Members, members::remain,
         "at least 3 live members remain", PAGE;
-    "zone-need", [NO REFUSE REFUSE NO], zones::need,
+    "zone-need", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark] Members, zones::need,
         "enough members remain for the replicas of every zone", "GetNeededReplicas (allocator.go)";
-    "batch-too-large", [NO REFUSE REFUSE NO], zones::batch,
+    "batch-too-large", [NO REFUSE REFUSE NO], [Cluster], [Plan Start Mark], zones::batch,
         "the nodes that leave together cannot hold all replicas of a range that will have fewer", "removeDecommissioning (replicate_queue.go)";
-    "factor-shrinks", [NO INFO INFO NO], zones::shrinks,
+    "factor-shrinks", [NO INFO INFO NO], [Cluster Hosts], [Plan Start], zones::shrinks,
         "zones whose ranges will have fewer replicas", "GetNeededReplicas (allocator.go)";
-    "factor-grows", [INFO NO INFO NO], zones::grows,
+    "factor-grows", [INFO NO INFO NO], [Cluster], [Plan Start], zones::grows,
         "zones whose ranges will have more replicas", "GetNeededReplicas (allocator.go)";
     // Ranges.
-    "ranges-available", [REFUSE REFUSE REFUSE NO], ranges::available,
+    "ranges-available", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start] Health, ranges::available,
         "every range has a live quorum", PAGE;
-    "ranges-replicated", [WARN REFUSE REFUSE NO], ranges::replicated,
+    "ranges-replicated", [WARN REFUSE REFUSE NO], [Cluster], [Plan Start] Health, ranges::replicated,
         "every range has the live replicas that it needs", PAGE;
-    "ranges-mapped", [WARN REFUSE REFUSE NO], ranges::mapped,
+    "ranges-mapped", [WARN REFUSE REFUSE NO], [Cluster], [Plan Start] Health, ranges::mapped,
         "every replica is on a store of a known node", "unknown is never a pass";
-    "ranges-unclear", [WARN WARN WARN NO], ranges::unclear,
+    "ranges-unclear", [WARN WARN WARN NO], [Cluster], [Plan Start], ranges::unclear,
         "the zone of every range is clear; else the greatest possible number of replicas counts", "descriptors do not name partitions";
-    "moves-under-way", [WARN WARN WARN NO], ranges::learners,
+    "moves-under-way", [WARN WARN WARN NO], [Cluster], [Plan Start], ranges::learners,
         "no replica is being moved", "a learner is a copy being made";
-    "page-query", [WARN REFUSE REFUSE NO], ranges::page,
+    "page-query", [WARN REFUSE REFUSE NO], [Cluster], [Plan Start] Health, ranges::page,
         "the query of the KWDB page finds no unavailable and no under-replicated range", PAGE;
-    "status-fresh", [WARN REFUSE REFUSE NO], ranges::fresh,
+    "status-fresh", [WARN REFUSE REFUSE NO], [Cluster], [Plan Start] Health, ranges::fresh,
         "every live node has written its status lately", "rows of kv_store_status are never deleted (observed)";
-    "purgatory", [WARN WARN WARN NO], ranges::purgatory,
+    "purgatory", [WARN WARN WARN NO], [Cluster], [Plan Start], ranges::purgatory,
         "the allocator finds a place for every replica", "gauge queue.replicate.purgatory";
     // Zones and jobs.
-    "constraints-block", [NO REFUSE REFUSE NO], zones::blocking,
+    "constraints-block", [NO REFUSE REFUSE NO], [Cluster Queries Hosts], [Plan Start Mark] Members, zones::blocking,
         "no zone constraint keeps replicas on a leaving node", PAGE;
-    "constraints-name", [NO WARN WARN NO], zones::naming,
+    "constraints-name", [NO WARN WARN NO], [Cluster], [Plan Start], zones::naming,
         "no zone constraint names a leaving node's locality", PAGE;
-    "lease-preferences", [NO WARN WARN NO], zones::leases,
+    "lease-preferences", [NO WARN WARN NO], [Cluster], [Plan Start], zones::leases,
         "no lease preference names a leaving node's locality", PAGE;
-    "jobs", [WARN REFUSE REFUSE NO], settings::jobs,
+    "jobs", [WARN REFUSE REFUSE NO], [Cluster], [Plan Start] Health, settings::jobs,
         "no schema change, import, export, backup or restore is running; only a warning with `--gone`. An export counts unless every node reports that its statement has ended", "KWDB upgrade page (SHOW JOBS)";
-    "streams", [REFUSE REFUSE REFUSE NO], streams::refused,
+    "streams", [REFUSE REFUSE REFUSE NO], [Cluster Queries], [Plan Start], streams::refused,
         "no stream is enabled", "a stream pins the nodes that run when it is switched on (sql/stream_job.go)";
-    "streams-ignored", [WARN WARN WARN NO], streams::ignored,
+    "streams-ignored", [WARN WARN WARN NO], [Cluster Queries], [Plan Start], streams::ignored,
         "the same with `--streams ignore` or `--gone`, or if streams are not reported", "a repair must not wait";
     // New hosts.
-    "host-facts", [REFUSE NO REFUSE NO], hosts::facts,
+    "host-facts", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::facts,
         "every new host could be inspected", "unknown is never a pass";
-    "hosts-of-members", [WARN WARN WARN NO], hosts::others,
+    "hosts-of-members", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], hosts::others,
         "every host of a member and the `control_host` could be inspected", "unknown is never a pass";
-    "install", [REFUSE NO REFUSE NO], install::possible,
+    "install", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start], install::possible,
         "with `--install`: a member [can be copied](install.md) to each bare host", "what KWDB's installers leave on a host";
-    "host-store-empty", [REFUSE NO REFUSE NO], stores::store_empty,
+    "host-store-empty", [REFUSE NO REFUSE NO], [Cluster Hosts Journals], [Plan Start Installed], stores::store_empty,
         "the store of a new host is absent or empty", PAGE;
-    "old-data", [WARN NO WARN NO], stores::old_data,
+    "old-data", [WARN NO WARN NO], [Cluster Hosts Journals], [Plan Start], stores::old_data,
         "what a removed node left on a new host and the plan clears", PAGE;
-    "host-version", [REFUSE NO REFUSE NO], hosts::version,
+    "host-version", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::version,
         "a new host has the cluster's release", "mixed releases are refused";
-    "host-flags", [REFUSE NO REFUSE NO], flags::agree,
+    "host-flags", [REFUSE NO REFUSE NO], [Cluster Hosts Queries], [Plan Start Installed], flags::agree,
         "a new node starts with the members' `--max-offset` and `--cluster-name`", "Ping (rpc/heartbeat.go), runHeartbeat (rpc/context.go)";
-    "host-flags-unreported", [WARN NO WARN NO], flags::unreported,
+    "host-flags-unreported", [WARN NO WARN NO], [Cluster Hosts Queries], [Plan Start], flags::unreported,
         "the caller's own ports report the start flags", "unknown is never a pass";
-    "host-raft-store", [WARN NO WARN NO], flags::raft_store,
+    "host-raft-store", [WARN NO WARN NO], [Cluster Hosts Queries], [Plan Start Installed], flags::raft_store,
         "a new node starts with `--use-raft-store` if and only if the members do", "UseRaftStore (server/server.go)";
-    "host-ports-free", [REFUSE NO REFUSE NO], hosts::ports,
+    "host-ports-free", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::ports,
         "nothing listens at a new host's addresses", PAGE;
-    "host-secure", [REFUSE NO REFUSE NO], hosts::secure,
+    "host-secure", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::secure,
         "new hosts and members are all secure or all insecure", PAGE;
-    "host-credentials", [WARN NO WARN NO], hosts::credentials,
+    "host-credentials", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], hosts::credentials,
         "commands on a new host can authenticate as root", PAGE;
-    "certificates-authority", [REFUSE NO REFUSE NO], authority::authority,
+    "certificates-authority", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start], authority::authority,
         "requested certificates can be made, by the cluster's own CA", PAGE;
-    "certificates-key-travels", [WARN NO WARN NO], authority::key_travels,
+    "certificates-key-travels", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], authority::key_travels,
         "the CA's private key stays where it is", PAGE;
-    "host-advertised", [REFUSE NO REFUSE NO], hosts::advertised,
+    "host-advertised", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::advertised,
         "a new host does not advertise an address such as 0.0.0.0", "--advertise-addr, --advertise-sql-addr";
-    "host-address", [WARN NO WARN NO], hosts::address,
+    "host-address", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], hosts::address,
         "the other nodes can connect to a new host's address", "--advertise-addr";
-    "host-listen-address", [REFUSE NO REFUSE NO], hosts::listen_address,
+    "host-listen-address", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], hosts::listen_address,
         "a new host has the addresses at which its node is to listen", "a node that cannot listen ends at its start (bind: cannot assign requested address)";
-    "host-mode", [REFUSE NO REFUSE NO], machine::mode,
+    "host-mode", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], machine::mode,
         "KWDB is installed on a new host for the cluster's start mode and security", "/etc/kaiwudb/info/MODE, lines 2 and 8 (kaiwudb_install.sh)";
-    "host-not-running", [REFUSE NO REFUSE NO], machine::running,
+    "host-not-running", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], machine::running,
         "no node, `kaiwudb` service or KWDB container runs on a new host", PAGE;
-    "host-disk-full", [REFUSE NO REFUSE NO], machine::disk_full,
+    "host-disk-full", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], machine::disk_full,
         "a new host has 640 MiB free for each store", "MinimumStoreSize (base/store_spec.go)";
-    "host-certificates", [REFUSE NO REFUSE NO], certificates::usable,
+    "host-certificates", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], certificates::usable,
         "a new host has a valid node certificate of the cluster's CA for its addresses, and a private key that only the node's user can read", "certificate_loader.go (keys up to 0700)";
-    "host-certificates-replaced", [INFO NO INFO NO], certificates::replaced,
+    "host-certificates-replaced", [INFO NO INFO NO], [Cluster Hosts], [Plan Start], certificates::replaced,
         "damaged certificates of a new host that are replaced", "certificates that are asked for replace what is there";
-    "members-startable", [WARN WARN WARN NO], stores::startable,
+    "members-startable", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], stores::startable,
         "no member lacks `kwbase.start_mode`, without which KWDB does not start it again", "CheckClusterStartMode (server.go); left out at the address of a removed node (gossip.go)";
-    "certificates-of-members", [WARN WARN WARN NO], certificates::of_members,
+    "certificates-of-members", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], certificates::of_members,
         "no certificate or key on the hosts of members is damaged", "certificate_loader.go";
-    "host-open-files", [REFUSE NO REFUSE NO], machine::open_files,
+    "host-open-files", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], machine::open_files,
         "a new host allows enough open files: 1700 for each store, and 256", "server/config_unix.go";
-    "host-clock-far", [REFUSE NO REFUSE NO], machine::clock_far,
+    "host-clock-far", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], machine::clock_far,
         "a new host's clock is within `max_clock_skew` of the members'", "nodes end themselves at 80 % of --max-offset (500 ms)";
-    "host-reach", [REFUSE NO REFUSE NO], network::reach,
+    "host-reach", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], network::reach,
         "new hosts and members reach each other on the RPC and SQL ports", "--advertise-addr; nodes dial each other";
-    "host-reach-untested", [WARN NO WARN NO], network::untested,
+    "host-reach-untested", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], network::untested,
         "the connections from a new host could be tested", "unknown is never a pass";
-    "host-reach-brpc", [WARN NO WARN NO], network::brpc,
+    "host-reach-brpc", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], network::brpc,
         "new hosts and members reach each other on the brpc port", "--brpc-addr; its addresses are the inventory's";
-    "host-writable", [REFUSE NO REFUSE NO], machine::writable,
+    "host-writable", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], machine::writable,
         "the node's user can write in the store directories and in that of `output_file`", "a node makes its store at the first start";
-    "host-owner", [REFUSE NO REFUSE NO], service::owner,
+    "host-owner", [REFUSE NO REFUSE NO], [Cluster Hosts Configuration], [Plan Start Installed], service::owner,
         "if units run the members, a new host has an `owner`; only a warning with `owner = \"quit\"`", "a node without a unit does not survive a reboot";
-    "host-logout", [REFUSE NO REFUSE NO], service::logout,
+    "host-logout", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], service::logout,
         "a node that no service manager starts outlives the login", "KillUserProcesses (logind.conf)";
-    "host-sudo", [REFUSE NO REFUSE NO], service::may_mount,
+    "host-sudo", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], service::may_mount,
         "before V3.0.0: the login that starts a node can use sudo without a password; only a warning without time-series data", "mount (kwdbts2/mmap/src/utils/compress_utils.cpp, V2.2)";
-    "host-store-owner", [REFUSE NO REFUSE NO], service::store_owner,
+    "host-store-owner", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], service::store_owner,
         "a node does not run as root on a store that another user owns", "its unit could not start it afterwards (observed)";
-    "host-unit-broken", [REFUSE NO REFUSE NO], service::broken_unit,
+    "host-unit-broken", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], service::broken_unit,
         "the unit of a new host has the program that sets `vm.max_map_count`", "create_service (kaiwudb_install.sh) on Debian";
-    "host-installed", [WARN NO WARN NO], machine::installed,
+    "host-installed", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], machine::installed,
         "commands run the way KWDB is installed on a new host: bare or in a container", "/etc/kaiwudb/info/MODE, line 1 (kaiwudb_install.sh)";
-    "host-unit-disabled", [WARN NO WARN NO], service::unit_disabled,
+    "host-unit-disabled", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], service::unit_disabled,
         "the cluster survives a reboot: a member's unit is enabled, and so a new one will be", "KWDB's installer enables no unit";
-    "host-disk-small", [WARN NO WARN NO], machine::disk_small,
+    "host-disk-small", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], machine::disk_small,
         "a new host's disk is not much smaller than the members' (`min_disk_percent`)", "the allocator counts replicas, not bytes";
-    "host-limits", [WARN NO WARN NO], machine::limits,
+    "host-limits", [WARN NO WARN NO], [Cluster Hosts], [Plan Start Installed], machine::limits,
         "open files, locked memory and `vm.max_map_count` are as in KWDB's service", "server/config_unix.go; kaiwudb.service (kaiwudb_install.sh)";
-    "host-clock", [WARN NO WARN NO], machine::clock,
+    "host-clock", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], machine::clock,
         "a new host's clock agrees with those of the members' hosts", "nodes end themselves at 80 % of --max-offset (500 ms)";
-    "host-certificates-end", [WARN NO WARN NO], certificates::ending,
+    "host-certificates-end", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], certificates::ending,
         "no certificate of a new host expires within 30 days", "a node does not start with one that has ended";
-    "join-lists", [NO WARN WARN NO], service::join_lists,
+    "join-lists", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], service::join_lists,
         "the `--join` of every remaining unit still names a member", "the installer names only its own node";
-    "exports", [NO WARN WARN NO], stores::exports,
+    "exports", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], stores::exports,
         "no leaving host holds exports, in `extern` of a store or in `--external-io-dir`", "nodelocal:// files exist on one node only (cli/start.go)";
-    "ca-key-last", [NO REFUSE REFUSE NO], holders::last_holder,
+    "ca-key-last", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start], holders::last_holder,
         "no leaving host may hold the only copy of the CA's private key, or of the installer's `NODE` file", "only the initial deployment node has them (KWDB deployment pages)";
-    "ca-key-unseen", [NO WARN WARN NO], holders::unseen_dead,
+    "ca-key-unseen", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], holders::unseen_dead,
         "no dead node's host, which cannot be inspected, may hold the only copy of the CA's private key", "unknown is never a pass; a dead machine may be gone for good";
-    "ca-key-open", [WARN WARN WARN NO], certificates::open_keys,
+    "ca-key-open", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], certificates::open_keys,
         "not every user of a host can read the CA's private key", "KWDB page tells to chmod it for the transfer";
-    "host-leftovers", [WARN WARN WARN NO], machine::leftovers,
+    "host-leftovers", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], machine::leftovers,
         "no host has leftover private keys or temporary certificates", "/tmp/kaiwudb_certs, kaiwudb_certs.tar.gz (KWDB pages); <certs_dir>.new-*, .gone-*, kwdb-scale-* (ours)";
-    "host-untold", [INFO NO INFO NO], machine::untold,
+    "host-untold", [INFO NO INFO NO], [Cluster Hosts], [Plan Start], machine::untold,
         "what could not be read on a new host", "unknown is never a pass";
-    "address-reused", [INFO NO INFO NO], hosts::reused,
+    "address-reused", [INFO NO INFO NO], [Cluster Hosts], [Plan Start], hosts::reused,
         "new hosts that take the address of a removed node", "two liveness rows may share one address (observed)";
-    "marking-host", [NO REFUSE REFUSE NO], means::marking,
+    "marking-host", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start], means::marking,
         "without the admin RPC: a remaining host has `kwbase` and the certificate of root", "decommission is an RPC as root (server/admin.go)";
-    "script-join", [REFUSE NO REFUSE NO], script::join,
+    "script-join", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start], script::join,
         "`deploy.sh` can add the node: its installation fits, and the archive of the cluster's CA is there or will be", "deploy.sh, kaiwudb_install.sh (V2.0.4 to V3.2.1)";
-    "script-mark", [NO REFUSE REFUSE NO], script::mark,
+    "script-mark", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start], script::mark,
         "`deploy.sh` can decommission the leaving node, and no other node with it", "deploy.sh decommission marks every node of the host's address";
-    "stopping-host", [NO REFUSE REFUSE NO], means::stopping,
+    "stopping-host", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start], means::stopping,
         "if a unit or a container keeps a leaving node: its host has `kwbase` and the certificate of root", "the stop asks a member that stays at the last moment, from there";
-    "stop-works", [NO REFUSE REFUSE NO], means::stop_errors,
+    "stop-works", [NO REFUSE REFUSE NO], [Cluster StopTrial], [Plan Start], means::stop_errors,
         "the read-only commands of each stop succeed; tried when no other check refuses", "a stop that fails comes after all data has moved";
-    "process-owner", [REFUSE REFUSE REFUSE NO], owner::owners,
+    "process-owner", [REFUSE REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Installed], owner::owners,
         "the unit or container of a node is configured and exists; that of a new node starts it as configured and joins a member; \
          nothing starts a leaving node again", "systemd, or the engine, starts and stops it by that name";
-    "process-owner-unreported", [NO WARN WARN NO], owner::unreported,
+    "process-owner-unreported", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], owner::unreported,
         "the caller's own ports report the unit or container of a leaving node", "unknown is never a pass";
-    "means", [INFO INFO INFO NO], means::said,
+    "means", [INFO INFO INFO NO], [Cluster Hosts], [Plan Start], means::said,
         "how nodes are decommissioned and stopped, and why so", "the caller's configuration";
     // Disks.
-    "disk-full", [NO REFUSE REFUSE NO], capacity::full,
+    "disk-full", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], capacity::full,
         "every disk that remains is less than 95 % full; only a warning with `--gone`", "maxFractionUsedThreshold (allocator_scorer.go)";
-    "disk-projected", [NO REFUSE REFUSE NO], capacity::projected,
+    "disk-projected", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], capacity::projected,
         "the data that moves [fits into the stores](#disk-space) that can take it", "maxFractionUsedThreshold (allocator_scorer.go)";
-    "disk-unknown", [NO WARN WARN NO], capacity::unknown,
+    "disk-unknown", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], capacity::unknown,
         "how full the disks are is known", "unknown is never zero";
-    "ts-disk-full", [REFUSE REFUSE REFUSE NO], series_disks::full,
+    "ts-disk-full", [REFUSE REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], series_disks::full,
         "the time-series disks of remaining members and new hosts have room for their share", "KWDB guards no such disk outside a store (storage/mvcc.go)";
-    "ts-disk-unknown", [NO WARN WARN NO], series_disks::unknown,
+    "ts-disk-unknown", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], series_disks::unknown,
         "how full the disks for time-series data are is known", "unknown is never zero";
     // Time-series settings.
-    "settings-known", [WARN WARN WARN NO], settings::known,
+    "settings-known", [WARN WARN WARN NO], [Cluster], [Plan Start], settings::known,
         "the cluster settings could be read", "unknown is never a pass";
-    "settings-writable", [REFUSE REFUSE REFUSE NO], settings::writable,
+    "settings-writable", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start], settings::writable,
         "the cluster is not read-only if the plan changes a setting", "checkPlanNodeType (sql/conn_executor_exec.go)";
-    "rate-lowered", [NO REFUSE REFUSE NO], rate::lowered,
+    "rate-lowered", [NO REFUSE REFUSE NO], [Cluster], [Plan Start], rate::lowered,
         "the rate of copies is not lowered for a repair", "a repair never waits";
-    "rate-restored", [INFO INFO INFO NO], rate::restored,
+    "rate-restored", [INFO INFO INFO NO], [Cluster Queries], [Plan Start], rate::restored,
         "with `--rate`: the values that are restored at the end", "the current settings";
-    "rate-not-default", [WARN WARN WARN NO], rate::not_default,
+    "rate-not-default", [WARN WARN WARN NO], [Cluster Queries], [Plan Start], rate::not_default,
         "with `--rate`: those values are KWDB's defaults", "an operation on another machine may have raised them";
-    "balancing-off", [WARN WARN WARN WARN], settings::balancing_off,
+    "balancing-off", [WARN WARN WARN WARN], [Cluster Journals], [Plan Start Status], settings::balancing_off,
         "the settings do not have the values of a [pause](much-data.md)", "its journal may be lost, or on another machine";
-    "ts-rebalance-off", [WARN NO WARN NO], settings::ts_rebalance,
+    "ts-rebalance-off", [WARN NO WARN NO], [Cluster], [Plan Start], settings::ts_rebalance,
         "time-series ranges may move to the new node", "kv.allocator.ts_consider_rebalance.enabled";
-    "ts-dead-rebalance-off", [INFO INFO INFO NO], settings::ts_dead_rebalance,
+    "ts-dead-rebalance-off", [INFO INFO INFO NO], [Cluster], [Plan Start], settings::ts_dead_rebalance,
         "time-series ranges on dead nodes are repaired", "kv.allocator.ts_store_dead_rebalance.enabled";
-    "replica-moves", [NO INFO INFO NO], notes::moves,
+    "replica-moves", [NO INFO INFO NO], [Cluster], [Plan Start], notes::moves,
         "how many replicas will move, together or in batches",
         "measured on a real V3.2.1 (docs/performance.md)";
     // The configuration.
-    "host-other-port", [WARN NO WARN NO], configuration::other_port,
+    "host-other-port", [WARN NO WARN NO], [Cluster Configuration], [Plan Start], configuration::other_port,
         "a new node listens on the port that it advertises", "seen on a real V3.2.1: the node joins all the same";
-    "host-alias", [REFUSE REFUSE REFUSE REFUSE], addresses::alias,
+    "host-alias", [REFUSE REFUSE REFUSE REFUSE], [Cluster Configuration], [Plan Start Installed Status], addresses::alias,
         "no host's address is [another name](cluster-toml.md#addresses) of a member's; only a warning if neither is part of the change", "hosts and nodes are matched by the advertised address";
-    "host-ts-store", [REFUSE NO REFUSE NO], configuration::series_stores,
+    "host-ts-store", [REFUSE NO REFUSE NO], [Cluster Configuration], [Plan Start Installed Status], configuration::series_stores,
         "a new host has one `ts_store` for each store, or none", "server/config.go";
-    "host-undescribed", [NO WARN WARN NO], configuration::missing_hosts,
+    "host-undescribed", [NO WARN WARN NO], [Cluster], [Plan Start Status], configuration::missing_hosts,
         "a host is configured for every leaving node", "a service may start a stopped node again";
-    "ts-store-undescribed", [NO WARN WARN NO], configuration::unseen_series_disks,
+    "ts-store-undescribed", [NO WARN WARN NO], [Cluster Queries Configuration Hosts], [Plan Start Status], configuration::unseen_series_disks,
         "members keep their time-series data where the configuration says", "kv_node_status.args";
-    "seeds", [WARN WARN WARN WARN], addresses::seeds,
+    "seeds", [WARN WARN WARN WARN], [Cluster Configuration], [Plan Start Status], addresses::seeds,
         "every seed is a member", "the caller's configuration";
-    "hook-programs", [WARN WARN WARN NO], configuration::missing_hooks,
+    "hook-programs", [WARN WARN WARN NO], [Cluster Configuration], [Plan Start], configuration::missing_hooks,
         "the programs in `[hooks]` exist", "a hook may first run after hours";
-    "client-certificate-end", [WARN WARN WARN NO], certificates::own_ending,
+    "client-certificate-end", [WARN WARN WARN NO], [Cluster Configuration], [Plan Start], certificates::own_ending,
         "your own client certificates do not expire within 7 days", "new connections fail with an expired certificate (observed)";
-    "locality-tiers", [WARN NO WARN NO], configuration::other_tiers,
+    "locality-tiers", [WARN NO WARN NO], [Cluster Configuration Hosts], [Plan Start Status], configuration::other_tiers,
         "a new host has the same locality tiers as most members, in the same order", "DiversityScore (roachpb/metadata.go)";
     // The notes of the page.
-    "note-queries", [INFO INFO INFO NO], notes::queries, "queries may be incomplete meanwhile, by release", PAGE;
-    "note-ts-ddl", [INFO INFO INFO NO], notes::ts_ddl, "DDL of time-series indexes may time out meanwhile", PAGE;
-    "note-disk", [INFO INFO INFO NO], notes::disk, "disk usage may rise meanwhile", PAGE;
-    "note-off-peak", [INFO INFO INFO NO], notes::off_peak, "scale during off-peak hours", PAGE;
-    "note-alter", [INFO NO INFO NO], notes::alter, "avoid frequent ALTER during redistribution", PAGE;
-    "note-redistribution", [INFO NO INFO NO], notes::redistribution,
+    "note-queries", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::queries, "queries may be incomplete meanwhile, by release", PAGE;
+    "note-ts-ddl", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::ts_ddl, "DDL of time-series indexes may time out meanwhile", PAGE;
+    "note-disk", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::disk, "disk usage may rise meanwhile", PAGE;
+    "note-off-peak", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::off_peak, "scale during off-peak hours", PAGE;
+    "note-alter", [INFO NO INFO NO], [Cluster], [Plan Start], notes::alter, "avoid frequent ALTER during redistribution", PAGE;
+    "note-redistribution", [INFO NO INFO NO], [Cluster], [Plan Start], notes::redistribution,
         "what the redistribution setting stops and what it does not", PAGE;
-    "note-single-replica", [INFO NO NO NO], notes::single_replica,
+    "note-single-replica", [INFO NO NO NO], [Cluster], [Plan Start], notes::single_replica,
         "existing data of a single-replica cluster stays where it is", PAGE;
-    "note-clients", [NO INFO INFO NO], notes::clients, "clients must leave a node before it stops", PAGE;
-    "drained-schedules", [NO WARN WARN NO], notes::schedules,
+    "note-clients", [NO INFO INFO NO], [Cluster], [Plan Start], notes::clients, "clients must leave a node before it stops", PAGE;
+    "drained-schedules", [NO WARN WARN NO], [Cluster], [Plan Start], notes::schedules,
         "no node is drained and then left running", "such a node fires SQL schedules and cannot run them (observed)";
-    "note-rebalance", [NO INFO INFO NO], notes::rebalance,
+    "note-rebalance", [NO INFO INFO NO], [Cluster], [Plan Start], notes::rebalance,
         "`CONFIGURE ZONE USING REBALANCE` is refused for a while after a removal", "observed on V3.2.1";
-    "note-rejoin", [NO INFO INFO NO], notes::rejoin, "a removed node comes back only as a new one", PAGE;
+    "note-rejoin", [NO INFO INFO NO], [Cluster], [Plan Start], notes::rejoin, "a removed node comes back only as a new one", PAGE;
 };
 
-/// Checks of the cluster's health. Others refuse until somebody changes the request, a host or the configuration.
-const HEALTH: [&str; 18] = [
-    "cluster-readable",
-    "gateways-agree",
-    "two-gateways",
-    "members-known",
-    "members-described",
-    "members-alive",
-    "target-alive",
-    "gone-down",
-    "none-draining",
-    "none-upgrading",
-    "none-leaving",
-    "ranges-available",
-    "ranges-replicated",
-    "ranges-mapped",
-    "page-query",
-    "status-fresh",
-    "jobs",
-    "plan-facts",
-];
-
-/// Checks that compare the caller's configuration with the cluster.
-pub(super) const CONFIGURATION: [&str; 7] = [
-    "host-alias",
-    "host-ts-store",
-    "host-undescribed",
-    "ts-store-undescribed",
-    "seeds",
-    "locality-tiers",
-    "balancing-off",
-];
-
-/// Checks that refuse when too few live members remain.
-pub(super) const COUNT_MEMBERS: [&str; 3] = ["members-remain", "zone-need", "constraints-block"];
-
-/// Returns `true` if a check is about the cluster's health.
+/// Returns `true` if a check is about the cluster's health. Others refuse until the request, a host or the configuration changes.
 pub(super) fn is_health(name: &str) -> bool {
-    HEALTH.contains(&name)
+    CATALOGUE.iter().any(|check| check.name == name && check.is_about(Subject::Health))
+}
+
+impl Input {
+    /// Returns `true` if a check that runs at this moment needs this input.
+    pub(crate) fn is_needed(self, when: When) -> bool {
+        CATALOGUE.iter().any(|check| check.runs(when) && check.inputs.contains(&self))
+    }
 }
 
 /// Every check.
@@ -533,9 +580,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listed_checks_are_in_the_catalogue() {
-        for name in HEALTH.into_iter().chain(COUNT_MEMBERS).chain(CONFIGURATION) {
-            assert!(CATALOGUE.iter().any(|c| c.name == name) || name == "plan-facts", "{name}");
+    fn whatever_refuses_a_plan_runs_at_the_start_with_its_inputs() {
+        for check in
+            CATALOGUE.iter().filter(|check| check.runs(When::Plan) && check.severities.contains(&REFUSE))
+        {
+            assert!(check.runs(When::Start), "{} does not run at the start", check.name);
+            for input in check.inputs {
+                assert!(input.is_needed(When::Start), "{} lacks {input:?} at the start", check.name);
+            }
         }
+    }
+
+    #[test]
+    fn a_resumed_mark_is_not_refused_for_the_stop_or_by_the_caller() {
+        assert!(!Input::StopTrial.is_needed(When::Mark) && !Input::Caller.is_needed(When::Mark));
     }
 }

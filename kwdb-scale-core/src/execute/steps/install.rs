@@ -1,9 +1,13 @@
 //! Installs KWDB on a bare host, checks the result before the first start, and removes it in an undo.
 
+use std::collections::BTreeSet;
+
+use super::super::event::Checks;
 use super::verdict::{self, Ctx, Verdict};
-use crate::assess::{Severity, check_installed};
+use crate::assess::{Severity, When};
 use crate::installation::{InstallAction, Installation};
 use crate::journal::{Act, ActResult, Ledger, StopReason};
+use crate::request::{Goal, Options, Request};
 use crate::topology::HostName;
 
 fn attempt(ctx: &Ctx<'_>, host: &HostName, action: InstallAction) -> Verdict {
@@ -27,14 +31,22 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installat
     }
 }
 
-/// Returns a stop if a check refuses a host that the operation has installed. Needs a full survey, and the facts of the host.
+/// Returns the checks for a host that the operation has installed, until its node is started.
+pub(super) fn checks(ledger: &Ledger, host: &HostName) -> Option<Checks> {
+    ledger.plan.installation(host).filter(|_| !ledger.attempted)?;
+    let (operation, inventory) =
+        (Goal::ScaleOut { hosts: vec![host.clone()] }, ledger.plan.request.inventory.clone());
+    let request = Request { operation, inventory, options: Options::default() };
+    Some(Checks { when: When::Installed, request, stopped: BTreeSet::new() })
+}
+
+/// Returns a stop if a check refuses a host that the operation has installed.
 pub(super) fn refusal(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verdict> {
     let plan = ctx.plan();
-    plan.installation(host).filter(|_| !ctx.state.ledger.attempted)?;
-    let findings = check_installed(ctx.obs, &ctx.details(), &plan.request, &plan.policy, host);
+    let findings = ctx.assess(&checks(&ctx.state.ledger, host)?).findings;
     let (refusals, warnings): (Vec<_>, Vec<_>) =
         findings.into_iter().partition(|finding| finding.severity == Severity::Refuse);
-    for warning in warnings {
+    for warning in warnings.iter().filter(|warning| !plan.findings.contains(warning)) {
         ctx.note(warning.to_string());
     }
     let message = format!("{}; the node was not started", refusals.first()?.message);

@@ -34,13 +34,15 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
     if work.reads_health {
         first.extend(health_queries().into_iter().filter(|q| !matches!(q, Query::Liveness | Query::Nodes)));
     }
+    let checks = install::checks(&state.ledger, host).filter(|_| work.inspects_host);
     if work.inspects_host {
         first.extend(Details::QUERIES);
-        if state.ledger.plan.installation(host).is_some() && !state.ledger.attempted {
+        if checks.is_some() {
             first.extend(Vec::from_iter(full_survey().into_iter().filter(|query| !first.contains(query))));
         }
     }
     let mut look = ask(state, at, &first, &[Query::Liveness, Query::Nodes]);
+    look.checks = checks.map(Box::new);
     if work.reads_health
         && let Some(entry) = state.ledger.plan.request.inventory.hosts.get(host)
     {

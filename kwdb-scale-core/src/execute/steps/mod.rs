@@ -47,7 +47,8 @@ pub(super) fn look(state: &State, at: Timestamp) -> Look {
 
 fn look_for_step(state: &State, at: Timestamp) -> Look {
     match (state.step_at_hand(), &state.work) {
-        (_, Work::Preflight { .. } | Work::Recheck { .. }) => preflight::look(state, at),
+        (_, Work::Preflight { .. }) => preflight::look(state, preflight::checks(&state.ledger), at),
+        (_, Work::Recheck { .. }) => preflight::look(state, recheck::checks(state), at),
         (_, Work::Undo(work)) => undo::look(state, work, at),
         (_, Work::Suspend) => suspend::look(state, at),
         (_, Work::Continue { is_checked, .. }) => suspend::look_to_continue(state, *is_checked, at),

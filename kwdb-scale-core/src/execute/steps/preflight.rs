@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::super::event::Look;
+use super::super::event::{Checks, Look};
 use super::super::state::State;
 use super::clear::differs;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::seen;
-use crate::assess::{Change, Finding, assess_with};
+use crate::assess::{Change, Finding, When};
 use crate::details::Details;
 use crate::fact::Fact;
 use crate::host_facts::StoreContent;
-use crate::journal::StopReason;
+use crate::journal::{Ledger, StopReason};
 use crate::observation::{Observation, full_survey, view_survey};
 use crate::plan::{Drift, Fingerprint, OldDirectory, Plan, Step};
 use crate::request::Request;
@@ -37,11 +37,23 @@ pub(super) fn hosts(plan: &Plan) -> Vec<HostName> {
     hosts.into_iter().collect()
 }
 
-pub(super) fn look(state: &State, at: Timestamp) -> Look {
+pub(super) fn checks(ledger: &Ledger) -> Checks {
+    let request = Request { operation: ledger.goal.clone(), ..ledger.plan.request.clone() };
+    // The planner has read in the journals how these nodes ended, and that cannot change.
+    let cleared = ledger.plan.steps.iter().flat_map(|step| match step {
+        Step::ClearData { nodes, .. } => nodes.as_slice(),
+        _ => &[],
+    });
+    Checks { when: When::Start, request, stopped: cleared.copied().collect() }
+}
+
+/// Returns a poll that reads the whole cluster for `checks`.
+pub(super) fn look(state: &State, checks: Checks, at: Timestamp) -> Look {
     let first = [full_survey(), Details::QUERIES.into()].concat();
     let mut look = super::view::ask(state, at, &first, &view_survey());
     let plan = &state.ledger.plan;
     look.hosts = hosts(plan);
+    look.checks = Some(Box::new(checks));
     if plan.request.operation.is_gone() {
         super::gone::ask_every_member(state, &mut look);
     }
@@ -58,15 +70,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
         return Verdict::Wait(format!("{} remaining members to answer", ctx.state.views_needed()));
     }
     let plan = ctx.plan();
-    let request = Request { operation: ctx.state.ledger.goal.clone(), ..plan.request.clone() };
-    let mut details = ctx.details();
-    // The planner has read in the journals how these nodes ended, and that cannot change.
-    for step in &plan.steps {
-        if let Step::ClearData { nodes, .. } = step {
-            details.stopped.extend(nodes);
-        }
-    }
-    let assessment = assess_with(ctx.obs, &details, &request, &plan.policy);
+    let assessment = ctx.assess(&checks(&ctx.state.ledger));
     let now = Fingerprint::of(ctx.obs, &[]);
     let mut drift = plan.fingerprint.drift(&now);
     drift.extend(restarted(&plan, ctx.obs));

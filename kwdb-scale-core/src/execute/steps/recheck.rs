@@ -2,13 +2,22 @@
 //!
 //! Other operations may have removed members, and disks may have filled, since the preflight.
 
+use std::collections::BTreeSet;
+
+use super::super::event::Checks;
+use super::super::state::State;
 use super::verdict::{Ctx, Verdict};
-use crate::assess::check_before_mark;
-use crate::fact::Fact;
+use crate::assess::When;
 use crate::journal::StopReason;
 
 /// The checks must refuse in this many polls, which span the time by which the nodes' gauges lag.
 pub(super) const POLLS: u32 = 8;
+
+pub(super) fn checks(state: &State) -> Checks {
+    let mut nodes = state.ledger.leaving_next();
+    nodes.retain(|node| !state.roster.is_marked(*node));
+    Checks { when: When::Mark, request: state.ledger.removal_of(nodes), stopped: BTreeSet::new() }
+}
 
 pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     let obs = ctx.obs;
@@ -16,10 +25,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     if let Some(why) = unknown.into_iter().flatten().next() {
         return Verdict::Wait(format!("the members, ranges and zones to be read: {why}"));
     }
-    let ledger = &ctx.state.ledger;
-    let mut nodes = ledger.leaving_next();
-    nodes.retain(|id| obs.nodes.get(id).is_some_and(|node| node.decommissioning == Fact::Known(false)));
-    let refusals = check_before_mark(obs, &ctx.details(), &ledger.removal_of(nodes), ctx.state.policy());
+    let assessment = ctx.assess(&checks(ctx.state));
+    let refusals = Vec::from_iter(assessment.refusals());
     let Some(first) = refusals.first() else {
         return Verdict::Done("the remaining members can still take over the data".to_owned());
     };

@@ -3,9 +3,11 @@
 //! Recommissioning alone is not enough, because KWDB would then balance replicas back onto the node. So balancing is switched off first.
 //! Nodes that are proven empty stay marked, because nothing of theirs moves any more.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 
-use super::super::event::Look;
+use super::super::event::{Checks, Look};
 use super::super::state::{Stage, State};
 use super::super::work::Work;
 use super::names::{names, verb};
@@ -14,7 +16,7 @@ use super::setting::{current, judge_restore, judge_set, queries, unless_done};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, seen};
 use super::{guard, preflight};
-use crate::assess::{Finding, assess_with};
+use crate::assess::{Finding, When};
 use crate::journal::{Act, ActResult, StopReason};
 use crate::plan::Step;
 use crate::policy::{BALANCING_OFF, RATE_SETTINGS};
@@ -117,9 +119,14 @@ fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     Some(verdict::attempt(ctx, Act::Recommission { nodes: marked }, &format!("recommissioning {list}")))
 }
 
+/// Returns the checks for the end of a suspension, if nodes are marked next.
+fn checks(state: &State) -> Option<Checks> {
+    Some(Checks { when: When::Start, request: state.ledger.next_removal()?, stopped: BTreeSet::new() })
+}
+
 pub(super) fn look_to_continue(state: &State, is_checked: bool, at: Timestamp) -> Look {
-    match state.ledger.next_removal().filter(|_| !is_checked) {
-        Some(_) => preflight::look(state, at),
+    match checks(state).filter(|_| !is_checked) {
+        Some(checks) => preflight::look(state, checks, at),
         None => look(state, at),
     }
 }
@@ -136,8 +143,8 @@ fn is_still_marked(ctx: &Ctx<'_>) -> bool {
 
 /// Repeats the checks if nodes will be marked, and then sets balancing and the rate as they were before the suspension.
 pub(super) fn judge_to_continue(ctx: &mut Ctx<'_>, polls: &mut u32, is_checked: &mut bool) -> Verdict {
-    if let Some(request) = ctx.state.ledger.next_removal().filter(|_| !*is_checked) {
-        let assessment = assess_with(ctx.obs, &ctx.details(), &request, ctx.state.policy());
+    if let Some(checks) = checks(ctx.state).filter(|_| !*is_checked) {
+        let assessment = ctx.assess(&checks);
         let Some(first) = assessment.refusals().next().filter(|_| !is_still_marked(ctx)) else {
             *is_checked = true;
             return Verdict::Again;

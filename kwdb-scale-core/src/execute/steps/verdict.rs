@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::{Looked, Progress, WaitReason};
+use super::super::event::{Checks, Looked, Progress, WaitReason};
 use super::super::moves::requests::Sender;
 use super::super::state::State;
 use super::names::{name, names, short, verb};
+use crate::assess::{Assessment, run_checks};
 use crate::details::Details;
 use crate::hook::Hook;
 use crate::journal::{Act, ActResult, Record, StopReason, Stopped};
@@ -68,6 +69,8 @@ pub(in super::super) struct Ctx<'a> {
     pub looked: &'a Looked,
     /// Facts by the first gateway that answered; the second is in `other_views`.
     pub obs: &'a Observation,
+    /// The findings of this poll's checks, if the driver has run them.
+    pub assessment: Option<Assessment>,
     pub notify: &'a mut Vec<Progress>,
     pub records: &'a mut Vec<Record>,
 }
@@ -80,6 +83,16 @@ impl Ctx<'_> {
     /// Returns the details that this poll has read.
     pub(in super::super) fn details(&self) -> Details {
         Details::build(self.obs, &self.looked.replies)
+    }
+
+    /// Returns the findings of the checks that this poll was made for.
+    ///
+    /// If the caller drives the machine itself, they are run on the inputs that a [`Look`](super::super::Look) can ask for.
+    pub(in super::super) fn assess(&mut self, checks: &Checks) -> Assessment {
+        self.assessment.take().unwrap_or_else(|| {
+            let details = Details { stopped: checks.stopped.clone(), ..self.details() };
+            run_checks(checks.when, self.obs, Some(&details), &checks.request, self.state.policy())
+        })
     }
 
     /// When the step at hand was entered, in this run.

@@ -165,7 +165,6 @@ pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
 pub(crate) fn every_check_keeps_its_name(_: &Case) {
     for name in samples("checks.txt").iter().flat_map(|(_, text)| text.lines()) {
         let is_listed = catalogue().iter().any(|check| check.name == name);
-        // The planner, not a check, reports `plan-facts`.
-        assert!(is_listed || name == "plan-facts", "no check is named {name}");
+        assert!(is_listed, "no check is named {name}");
     }
 }

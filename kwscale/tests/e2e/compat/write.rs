@@ -1,6 +1,8 @@
 //! Writes the samples of `memory`: operations on the twin in memory, with the code at hand.
 //! `tests/data/compat/README.md` says how.
 
+#![allow(deprecated, reason = "released functions must keep working")]
+
 use std::fs;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};

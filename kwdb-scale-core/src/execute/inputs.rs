@@ -1,0 +1,145 @@
+//! Gathers the inputs of checks. Planning and operations both use this, so that they judge the same facts.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::{Either, join_all, select};
+use jiff::SignedDuration;
+
+use super::event::Checks;
+use super::observe::{ObserveOptions, observe_details, observe_hosts};
+use crate::assess::{Assessment, Finding, Input, Severity, When, for_observation, run_checks};
+use crate::details::Details;
+use crate::fact::Fact;
+use crate::observation::{HostMap, Observation, Reply};
+use crate::plan::gateways;
+use crate::policy::Policy;
+use crate::ports::{PortErrorKind, Ports, StopNode};
+use crate::request::{Finish, Request};
+use crate::time::later;
+use crate::topology::NodeId;
+
+/// The deadline for each command of a stop's trial.
+const TRIAL_COMMAND: Duration = Duration::from_secs(30);
+/// The deadline for a whole trial.
+const TRIAL: SignedDuration = SignedDuration::from_secs(60);
+
+/// The inputs that only the caller has.
+#[doc(hidden)]
+#[async_trait]
+pub trait Caller: Send + Sync {
+    /// Adds the caller's configuration and journals.
+    async fn add_details(&self, observation: &Observation, details: &mut Details);
+
+    /// Runs the caller's own checks.
+    async fn check(&self, observation: &Observation, request: &Request) -> Vec<Finding>;
+
+    /// Returns `true` if a warning of this check refuses.
+    fn refuses(&self, check: &str) -> bool;
+}
+
+/// Gathers the remaining inputs for an observation that was made for `request`, and runs the checks of planning.
+#[doc(hidden)]
+pub async fn check_for_plan(
+    ports: &Ports,
+    observation: &Observation,
+    request: &Request,
+    policy: &Policy,
+    caller: &dyn Caller,
+) -> Assessment {
+    let request = for_observation(request, observation).into_owned();
+    let checks = Checks { when: When::Plan, request, stopped: BTreeSet::new() };
+    let details = observe_details(&*ports.facts, observation).await;
+    gather(ports, observation, details, &checks, policy, Some(caller)).await
+}
+
+/// Completes the SQL observation of a poll as planning does, and runs the checks. `replies` include the queries of [`Details`].
+pub(super) async fn check_in_poll(
+    ports: &Ports,
+    observation: &mut Observation,
+    replies: &[Reply],
+    checks: &Checks,
+    policy: &Policy,
+    caller: Option<&dyn Caller>,
+) -> Assessment {
+    if Input::Hosts.is_needed(checks.when) {
+        let (request, certificates) = (Some(checks.request.clone()), ports.certificates.clone());
+        let options = ObserveOptions { request, certificates, ..ObserveOptions::default() };
+        observe_hosts(observation, Some(&*ports.lifecycle), &options, Some(&*ports.clock)).await;
+    }
+    gather(ports, observation, Details::build(observation, replies), checks, policy, caller).await
+}
+
+async fn gather(
+    ports: &Ports,
+    observation: &Observation,
+    mut details: Details,
+    checks: &Checks,
+    policy: &Policy,
+    caller: Option<&dyn Caller>,
+) -> Assessment {
+    let (when, request) = (checks.when, &checks.request);
+    details.stopped.clone_from(&checks.stopped);
+    if let Some(caller) =
+        caller.filter(|_| Input::Configuration.is_needed(when) || Input::Journals.is_needed(when))
+    {
+        caller.add_details(observation, &mut details).await;
+    }
+    let mut assessment = run_checks(when, observation, Some(&details), request, policy);
+    // A trial runs commands on hosts, and its errors would only repeat other refusals.
+    if Input::StopTrial.is_needed(when) && !assessment.refused() {
+        details.stop_errors = try_stops(ports, observation, request, &assessment.change.remove).await;
+        if !details.stop_errors.is_empty() {
+            assessment = run_checks(when, observation, Some(&details), request, policy);
+        }
+    }
+    let Some(caller) = caller else { return assessment };
+    if Input::Caller.is_needed(when) {
+        assessment.findings.extend(caller.check(observation, request).await);
+    }
+    for finding in &mut assessment.findings {
+        if finding.severity == Severity::Warn && caller.refuses(&finding.check) {
+            finding.severity = Severity::Refuse;
+        }
+    }
+    assessment.findings.sort_by_key(|finding| Reverse(finding.severity));
+    assessment
+}
+
+/// Runs the read-only part of the stop of each live node in `leaving`, and returns the errors.
+async fn try_stops(
+    ports: &Ports,
+    observation: &Observation,
+    request: &Request,
+    leaving: &[NodeId],
+) -> BTreeMap<NodeId, (PortErrorKind, String)> {
+    if request.operation.is_gone() || request.options.finish != Finish::Stop {
+        return BTreeMap::new();
+    }
+    let gateways = gateways(observation, request, &leaving.iter().copied().collect());
+    let hosts = HostMap::new(observation, &request.inventory);
+    let target = |id: &NodeId| {
+        let node = observation.nodes.get(id).filter(|node| node.is_live == Fact::Known(true))?;
+        Some(StopNode {
+            node: *id,
+            address: node.address.known()?.clone(),
+            host: hosts.host_of(node).cloned(),
+            via: gateways.iter().find(|gateway| gateway.node != *id)?.clone(),
+            deadline: TRIAL_COMMAND,
+        })
+    };
+    let targets: Vec<StopNode> = leaving.iter().filter_map(target).collect();
+    let limit = later(ports.clock.now(), TRIAL);
+    let trials = targets.iter().map(|stop| async move {
+        let error =
+            match select(pin!(ports.lifecycle.check_stop(stop)), ports.clock.await_deadline(limit)).await {
+                Either::Left((result, _)) => result.err().map(|e| (e.kind(), e.chain()))?,
+                Either::Right(_) => (PortErrorKind::Deadline, format!("no answer within {TRIAL:#}")),
+            };
+        Some((stop.node, error))
+    });
+    join_all(trials).await.into_iter().flatten().collect()
+}

@@ -1,0 +1,104 @@
+//! The inputs of checks that come from the configuration, the journals and the caller.
+
+use async_trait::async_trait;
+use kwdb_scale_core::assess::resolve;
+use kwdb_scale_core::assess::{Assessment, Finding, Severity};
+use kwdb_scale_core::details::Details;
+use kwdb_scale_core::execute::check_for_plan;
+use kwdb_scale_core::execute::{Caller, observe_details};
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::plan::gateways;
+use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, is_default};
+use kwdb_scale_core::request::Request;
+use kwdb_scale_core::topology::NodeClass;
+
+use crate::access::no_journal;
+use crate::cluster::Cluster;
+use crate::history::Past;
+
+/// Supplies these inputs to core.
+pub(crate) struct OwnInputs {
+    pub(crate) cluster: Cluster,
+    /// `false` if the caller's checks have just run. They may refuse while an operation is running, so they are not repeated within it.
+    pub(crate) runs_checks: bool,
+}
+
+#[async_trait]
+impl Caller for OwnInputs {
+    async fn add_details(&self, observation: &Observation, details: &mut Details) {
+        self.cluster.add_own_details(observation, details).await;
+    }
+
+    async fn check(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
+        if self.runs_checks { self.cluster.findings(observation, request).await } else { Vec::new() }
+    }
+
+    fn refuses(&self, check: &str) -> bool {
+        self.cluster.0.extras.refuse.iter().any(|name| name == check)
+    }
+}
+
+impl Cluster {
+    /// Runs all checks of planning on an observation that was made for the request.
+    pub(crate) async fn assess(&self, observation: &Observation, request: &Request) -> Assessment {
+        let leaving = resolve(observation, request).0.remove.into_iter().collect();
+        let gateways = gateways(observation, request, &leaving);
+        // Stops are tried through the ports that an operation would use. The observation has reported their error already.
+        let ports = match leaving.is_empty() || gateways.is_empty() || request.operation.is_gone() {
+            true => self.ports(),
+            false => self.acting(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports()),
+        };
+        let caller = OwnInputs { cluster: self.clone(), runs_checks: true };
+        check_for_plan(&ports, observation, request, self.policy(), &caller).await
+    }
+
+    /// Reads the facts that an observation has no fields for. A query that fails gives an unknown fact.
+    pub async fn details(&self, observation: &Observation) -> Details {
+        let mut details = observe_details(&*self.ports().facts, observation).await;
+        self.add_own_details(observation, &mut details).await;
+        details
+    }
+
+    /// Adds the details that come from the configuration and the journals.
+    pub(crate) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
+        details.configuration = self.configuration(observation).await;
+        let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
+        let threshold = observation.setting(REBALANCE_THRESHOLD).known().copied().flatten();
+        let may_be_paused = threshold.is_some_and(|value| !is_default(REBALANCE_THRESHOLD, value, None));
+        // Without its journal a node counts as one that died, which is the safe side.
+        if let Some(cluster) = observation.cluster_id.known().filter(|_| has_removed || may_be_paused)
+            && let Ok(history) = self.history_of(cluster).await
+        {
+            details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
+            let is_paused = |past: &&Past| past.ledger().restorable().contains_key(REBALANCE_THRESHOLD);
+            details.paused_by =
+                history.unfinished().into_iter().find(is_paused).map(|past| past.id().to_owned());
+        }
+    }
+
+    /// Runs the caller's checks.
+    pub(crate) async fn findings(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
+        let (mut findings, deadline) = (Vec::new(), self.0.access.observe_deadline());
+        let late = || {
+            vec![Finding::new(
+                "custom-check",
+                Severity::Refuse,
+                format!("a check of this program did not finish within {deadline:?}"),
+            )]
+        };
+        for check in &self.0.extras.checks {
+            findings.extend(
+                tokio::time::timeout(deadline, check(observation, request)).await.unwrap_or_else(|_| late()),
+            );
+        }
+        findings
+    }
+
+    pub(crate) fn refuse_warnings(&self, findings: &mut [Finding]) {
+        for finding in findings {
+            if finding.severity == Severity::Warn && self.0.extras.refuse.contains(&finding.check) {
+                finding.severity = Severity::Refuse;
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Whatever refuses a plan also refuses its operation.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kwdb_scale::core::fact::Fact;
+use kwdb_scale::core::ports::{
+    FactSource, HostFacts, NodeLifecycle, PortError, PortErrorKind, PortState, Ports, ProcessState,
+    StartNode, StartOutcome, StopNode,
+};
+use kwdb_scale::core::rows::{Answer, Query};
+use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, HostName, StopReason, async_trait};
+
+use crate::large::PATIENCE;
+
+#[derive(Debug, Default)]
+struct Reads {
+    /// Every distinct read so far.
+    seen: Mutex<BTreeSet<String>>,
+    stop_fails: AtomicBool,
+    firewall_drops: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Watched(Ports, Arc<Reads>);
+
+impl Watched {
+    fn see(&self, read: String) {
+        self.1.seen.lock().unwrap().insert(read);
+    }
+}
+
+#[async_trait]
+impl FactSource for Watched {
+    fn seeds(&self) -> Vec<Address> {
+        self.0.facts.seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        self.see(format!("{query:?}"));
+        self.0.facts.fetch(gateway, query).await
+    }
+}
+
+#[async_trait]
+impl NodeLifecycle for Watched {
+    fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
+        Some(self.0.lifecycle.clone())
+    }
+
+    async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
+        self.see(format!("inspect {host}"));
+        self.0.lifecycle.inspect(host).await
+    }
+
+    async fn reach(
+        &self,
+        host: &HostName,
+        to: &[Address],
+        deadline: Duration,
+    ) -> Result<Vec<Fact<PortState>>, PortError> {
+        self.see(format!("reach {host} {to:?}"));
+        match self.1.firewall_drops.load(Ordering::Relaxed) {
+            true => Ok(vec![Fact::Known(PortState::NoAnswer); to.len()]),
+            false => self.0.lifecycle.reach(host, to, deadline).await,
+        }
+    }
+
+    async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.see(format!("check_stop {}", node.node));
+        match self.1.stop_fails.load(Ordering::Relaxed) {
+            true => Err(PortError::new(PortErrorKind::CommandFailed, "kwbase is broken")),
+            false => Ok(()),
+        }
+    }
+
+    async fn start(&self, _node: &StartNode) -> Result<StartOutcome, PortError> {
+        Ok(StartOutcome::Failed("the test ends here".to_owned()))
+    }
+
+    async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
+        self.0.lifecycle.drain(node).await
+    }
+
+    async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.0.lifecycle.stop(node).await
+    }
+
+    async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
+        self.0.lifecycle.process(node).await
+    }
+}
+
+async fn watched() -> (Cluster, Arc<Reads>) {
+    let (world, reads) = (World::started(4), Arc::new(Reads::default()));
+    world.add_host(SimHost::numbered(5));
+    let shared = reads.clone();
+    let wrap = move |ports: Ports| {
+        let watched = Arc::new(Watched(ports.clone(), shared.clone()));
+        Ports { facts: watched.clone(), lifecycle: watched, ..ports }
+    };
+    (ClusterBuilder::simulated(&world).ports(wrap).build().await.unwrap(), reads)
+}
+
+fn replace() -> Change {
+    Change::replace(["n4"], ["n5"])
+}
+
+#[tokio::test]
+async fn an_operation_reads_everything_that_planning_has_read_before_it_acts() {
+    let (cluster, reads) = watched().await;
+    let plan = cluster.plan_within(replace(), PATIENCE).await.unwrap();
+    let planned = std::mem::take(&mut *reads.seen.lock().unwrap());
+    assert!(planned.contains("check_stop node 4"), "{planned:?}");
+    let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+    assert_eq!(stopped.reason(), Some(StopReason::ActFailed));
+    assert_eq!(&planned - &reads.seen.lock().unwrap(), BTreeSet::new());
+}
+
+#[tokio::test]
+async fn a_stop_or_a_connection_that_fails_after_planning_refuses_the_operation() {
+    for check in ["stop-works", "host-reach"] {
+        let (cluster, reads) = watched().await;
+        let plan = cluster.plan_within(replace(), PATIENCE).await.unwrap();
+        if check == "stop-works" { &reads.stop_fails } else { &reads.firewall_drops }
+            .store(true, Ordering::Relaxed);
+        let refused = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+        assert_eq!(refused.reason(), Some(StopReason::Refused));
+        assert!(refused.evidence().iter().any(|line| line.contains(check)), "{:?}", refused.evidence());
+    }
+}
