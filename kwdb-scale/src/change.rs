@@ -142,7 +142,12 @@ impl Change {
         &self.goal
     }
 
-    /// Sets the options that KWDB's manual leaves to the operator.
+    /// Returns the options that are not part of the [`goal`](Self::goal).
+    pub fn chosen_options(&self) -> Options {
+        self.options
+    }
+
+    /// Replaces all [`Options`] at once.
     pub fn options(mut self, options: Options) -> Self {
         self.options = options;
         self

@@ -88,6 +88,10 @@ impl Refusal {
         }
         Self { refusal, cures }
     }
+
+    pub(crate) fn with_cures(findings: Vec<Finding>, cures: Vec<Cure>) -> Self {
+        Self { refusal: CoreRefusal::from(findings), cures }
+    }
 }
 
 impl Deref for Refusal {

@@ -24,7 +24,8 @@
 //!
 //! 1. [`Cluster::open`] reads a `cluster.toml`, and [`Cluster::builder`] takes the same [`ClusterSpec`] from code. Neither connects.
 //! 2. [`Cluster::plan`] observes the cluster and its hosts, and checks the [`Change`]. It returns a [`Plan`] to review, or an [`Error`]
-//!    with all reasons for the refusal and their remedies ([`Error::cures`]).
+//!    with all reasons for the refusal and their remedies ([`Error::cures`]). [`Cluster::review`] also returns the findings,
+//!    the forecast and what must happen first.
 //! 3. [`Cluster::start`] runs the plan as a task and returns an [`Operation`]. Use this handle to read the progress and events, to `stop`
 //!    or `undo` the operation, and to `wait` for the [`Proof`].
 //! 4. Every action is recorded before it runs. When your service starts, [`Cluster::unfinished`] lists the interrupted operations.
@@ -91,6 +92,7 @@ mod access;
 mod builder;
 mod change;
 mod cluster;
+mod compat;
 mod cure;
 mod draft;
 mod error;
@@ -136,6 +138,7 @@ pub use kwdb_scale_core::words::in_words;
 pub use operation::{Leftover, Operation, Proof, Stopped, Unfinished};
 pub use plan::{Plan, Start};
 pub use progress::{Event, Events, Snapshot};
+pub use review::{Review, ReviewRequest};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
     SqlSpec, SshSpec, Sudo, Transport,

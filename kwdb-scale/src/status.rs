@@ -162,7 +162,7 @@ impl Cluster {
             None => status.last.as_ref().filter(|past| past.why().is_some()).map(Past::last_progress),
         };
         status.running = running;
-        status.findings = self.described(observation, None).await;
+        status.findings = self.check_spec(observation, None).await;
         let ranges = shrinking(observation).known().map_or(0, |found| found.ranges.len());
         // An error is no proof that an operation holds the lock.
         if ranges > 0 && !matches!(self.ports().lock.holder().await, Ok(Some(_))) {

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 use futures_util::future::join_all;
-use kwdb_scale::{Change, Cluster, Cure, Error};
+use kwdb_scale::{Change, Cluster, Cure};
 use kwdb_scale_core::assess::{Assessment, Choice, Finding, Remedy, Retry, Severity};
 use kwdb_scale_core::kwbase::quote::quote;
 use kwdb_scale_core::observation::Observation;
@@ -102,20 +102,16 @@ pub(crate) async fn plan(
 /// Plans a change, and adds the options that its refusals ask for. Returns its words, or `None` if it stays refused.
 async fn tried(cluster: &Cluster, change: Change) -> Option<String> {
     let goal = change.goal().clone();
-    let mut options = fitting(cluster.request(change).ok()?.options, &goal);
+    let mut options = fitting(change.chosen_options(), &goal);
     loop {
-        let request = cluster.request(Change::from(goal.clone()).options(options)).ok()?;
-        let observation = cluster.observe_for(&request).await.ok()?;
-        let assessment = cluster.assess_for(&observation, &request).await;
-        let refusal = match cluster.plan_assessed(&observation, &request, &assessment).await {
-            Ok(_) => return Some(change_line(&goal, options)),
-            Err(Error::Refused(refusal)) => refusal,
-            Err(_) => return None,
-        };
-        if refusal.reasons().all(|f| matches!(f.retry, Some(Retry::After(_)))) {
+        let review = cluster.review(Change::from(goal.clone()).options(options)).await.ok()?;
+        if review.plan.is_some() {
+            return Some(change_line(&goal, options));
+        }
+        if review.assessment.refusals().all(|f| matches!(f.retry, Some(Retry::After(_)))) {
             return Some(change_line(&goal, options) + WAIT);
         }
-        options = with_required_options(options, &assessment)?;
+        options = with_required_options(options, &review.assessment)?;
     }
 }
 

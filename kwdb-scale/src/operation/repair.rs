@@ -20,11 +20,6 @@ const GIVING_WAY: Duration = Duration::from_secs(180);
 const HOOKS: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    /// Returns the newest of the stopped or suspended operations that are undone before dead nodes are removed, if there is one.
-    pub async fn gives_way_to_repair(&self, observation: &Observation) -> Option<Past> {
-        self.hindering(observation).await.into_iter().next()
-    }
-
     /// Returns the operations that hinder a repair and are not running, newest first.
     pub(crate) async fn hindering(&self, observation: &Observation) -> Vec<Past> {
         let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };

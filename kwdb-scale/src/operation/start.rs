@@ -133,7 +133,7 @@ impl Cluster {
                 // The preflight refuses a cluster that cannot be read.
                 return Ok(());
             };
-        findings.extend(self.described(&observation, Some(request)).await);
+        findings.extend(self.check_spec(&observation, Some(request)).await);
         self.refuse_warnings(&mut findings);
         if findings.iter().any(|f| f.severity == Severity::Refuse) {
             return Err(Error::Refused(Refusal::new(findings, |finding| {

@@ -18,11 +18,15 @@ use crate::spec::Reach;
 const RESOLVE: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Compares the configuration with the cluster. [`assess_for`](Self::assess_for) and [`plan`](Self::plan) include these checks.
+    /// Compares the configuration with the cluster. A review includes these checks.
     ///
     /// Finds hosts whose address is another name of a member's, and seeds that are not members. With a request, also checks the localities
     /// and stores of the hosts that it concerns.
-    pub async fn described(&self, observation: &Observation, request: Option<&Request>) -> Vec<Finding> {
+    pub(crate) async fn check_spec(
+        &self,
+        observation: &Observation,
+        request: Option<&Request>,
+    ) -> Vec<Finding> {
         if let Some(request) = request {
             return check_configuration(observation, &self.details(observation).await, request);
         }
@@ -116,7 +120,7 @@ mod tests {
         if let Some(locality) = of_members {
             observation.nodes.values_mut().for_each(|node| node.locality = Fact::Known(locality.into()));
         }
-        let request = cluster.request(Change::add(["n4"])).unwrap();
+        let request = cluster.request_for(Change::add(["n4"])).unwrap();
         let mut details = Details::default();
         details.configuration = cluster.configuration(&observation).await;
         let found = check_configuration(&observation, &details, &request);

@@ -39,16 +39,8 @@ impl Cluster {
         Error::Refused(refusal)
     }
 
-    /// Returns what must happen before any other change, if anything.
-    ///
-    /// That is to [wait](Cure::Wait) for a running operation, or to [resume](Cure::Resume) the newest one if its nodes are still marked or it
-    /// was starting a node. If that one cannot be resumed, it is to [undo](Cure::Undo) it.
-    pub async fn comes_first(&self, observation: &Observation) -> Option<Cure> {
-        self.first_cure(observation).await.map(|(cure, _)| cure)
-    }
-
-    /// Also returns the hosts on which that operation may have started a node that has not joined.
-    async fn first_cure(&self, observation: &Observation) -> Option<(Cure, Vec<HostName>)> {
+    /// Returns [`Review::first`](super::Review::first), and the hosts on which that operation may have started a node that has not joined.
+    pub(crate) async fn first_cure(&self, observation: &Observation) -> Option<(Cure, Vec<HostName>)> {
         if matches!(self.running(), Ok(Some(_))) {
             return Some((Cure::WHILE_ONE_RUNS, Vec::new()));
         }

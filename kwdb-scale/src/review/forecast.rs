@@ -18,22 +18,8 @@ const APART: SignedDuration = SignedDuration::from_secs(10);
 const BETWEEN: SignedDuration = SignedDuration::from_millis(300);
 
 impl Cluster {
-    /// Estimates the cost of a plan: the bytes to move, the duration, and the usage of the fullest disk afterwards.
-    ///
-    /// `observation` must be the one that the plan was based on, or a newer one. The duration is estimated from recent node removals if
-    /// their journals are readable, and otherwise from the servers' settings. [`Forecast::basis`] reports which was used.
-    ///
-    /// ```no_run
-    /// # use kwdb_scale::{Change, Cluster};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = Cluster::open("cluster.toml").await?;
-    /// let request = cluster.request(Change::remove(["n5"]))?;
-    /// let observation = cluster.observe_for(&request).await?;
-    /// let plan = cluster.plan_for(&observation, &request).await?;
-    /// println!("{plan}{}", cluster.forecast(&observation, &plan).await);
-    /// # Ok(()) }
-    /// ```
-    pub async fn forecast(&self, observation: &Observation, plan: &Plan) -> Forecast {
+    /// Estimates the cost of a plan. `observation` must be the one that the plan was based on, or a newer one.
+    pub(crate) async fn estimate(&self, observation: &Observation, plan: &Plan) -> Forecast {
         let mut measured = Measured::by(self.removals(&plan.cluster_id).await);
         if let Ok(Rows::Sizes(sizes)) =
             self.ports().facts.fetch(&observation.gateway, &Query::Sizes).await.map(|answer| answer.rows)

@@ -4,19 +4,16 @@ mod configuration;
 mod first;
 mod forecast;
 mod inputs;
+mod request;
 mod waiting;
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
-use kwdb_scale_core::assess::{Assessment, Finding, Severity, assess_with, for_observation};
-use kwdb_scale_core::details::Details;
-use kwdb_scale_core::execute::observe_details;
+use kwdb_scale_core::assess::{Assessment, Finding, for_observation};
+use kwdb_scale_core::forecast::Forecast;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::plan_assessed;
-use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, is_default};
 use kwdb_scale_core::request::Request;
-use kwdb_scale_core::topology::NodeClass;
 
 use crate::change::Change;
 use crate::cluster::Cluster;
@@ -27,18 +24,92 @@ use crate::plan::{Plan, sound};
 
 pub(crate) use configuration::resolve;
 pub(crate) use inputs::OwnInputs;
+pub use request::ReviewRequest;
+
+/// Everything that is known about a change before it starts. Returned by [`Cluster::review`].
+#[derive(Clone, Debug)]
+#[must_use = "the checks may have refused the change"]
+#[non_exhaustive]
+pub struct Review {
+    /// The change, with the configured hosts and hooks.
+    pub request: Request,
+    /// The state of the cluster and its hosts. For the removal of dead nodes, it assumes that [`gives_way`](Self::gives_way) are undone.
+    pub observation: Observation,
+    /// The nodes that join and leave, and the [findings](Self::findings) with their remedies.
+    pub assessment: Assessment,
+    /// The cures for the refusals. Empty if there is a plan.
+    pub cures: Vec<Cure>,
+    /// What must happen before any other change: to [wait](Cure::Wait) for a running operation, or to [resume](Cure::Resume) or
+    /// [undo](Cure::Undo) one that left a node marked or half started.
+    pub first: Option<Cure>,
+    /// The unfinished operations that the removal of dead nodes undoes before it begins, newest first.
+    pub gives_way: Vec<Past>,
+    /// The plan. `None` if a check refuses the change.
+    pub plan: Option<Plan>,
+    /// The bytes to move, the duration, and the disk usage afterwards. `None` if there is no plan, or it is empty.
+    ///
+    /// The duration comes from recent removals if their journals are readable, and otherwise from the servers' settings.
+    pub forecast: Option<Forecast>,
+}
+
+impl Review {
+    /// Returns the refusals, warnings and notes of all checks.
+    pub fn findings(&self) -> &[Finding] {
+        &self.assessment.findings
+    }
+
+    /// Returns the plan.
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with all reasons and their cures.
+    pub fn into_plan(self) -> Result<Plan, Error> {
+        self.plan.ok_or_else(|| Error::Refused(Refusal::with_cures(self.assessment.findings, self.cures)))
+    }
+}
 
 impl Cluster {
-    /// Plans a change without modifying the cluster.
+    /// Checks and plans a change, and estimates its cost, without modifying the cluster.
+    ///
+    /// Takes a [`Change`], or a [`ReviewRequest`] to wait for temporary refusals to clear. A refusal is part of the result, not an error.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
+    /// let review = cluster.review(kwdb_scale::Change::remove(["n5"])).await?;
+    /// for finding in review.findings() {
+    ///     println!("{finding}");
+    /// }
+    /// if let Some(forecast) = &review.forecast {
+    ///     println!("{forecast}");
+    /// }
+    /// let operation = cluster.start(review.into_plan()?).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Unreadable`] if the cluster cannot be [observed](Self::observe), and [`Error::Spec`] if certificates are requested
+    /// but the configuration does not allow making them.
+    pub async fn review<'a>(&self, change: impl Into<ReviewRequest<'a>>) -> Result<Review, Error> {
+        let ReviewRequest { change, patience, on_wait } = change.into();
+        let mut review = self.review_within(&self.request_for(change)?, patience, on_wait).await?;
+        if let Some(plan) = review.plan.as_ref().filter(|plan| !plan.is_empty()) {
+            review.forecast = Some(self.estimate(&review.observation, plan).await);
+            if !plan.gone().is_empty() {
+                // The observation of the review no longer shows their marks.
+                review.gives_way = self.hindering(&self.observe().await?).await;
+            }
+        }
+        review.first = self.first_cure(&review.observation).await.map(|(cure, _)| cure);
+        Ok(review)
+    }
+
+    /// Plans a change without modifying the cluster. This is the short form of [`review`](Self::review).
     ///
     /// Right after another change, use [`plan_within`](Self::plan_within), which waits for the cluster to settle.
     ///
     /// # Errors
-    /// Returns [`Error::Refused`] with all reasons and their cures.
+    /// Returns [`Error::Refused`] with all reasons and their cures. See also [`review`](Self::review).
     pub async fn plan(&self, change: impl Into<Change>) -> Result<Plan, Error> {
-        let request = self.request(change)?;
-        let observation = self.observe_for(&request).await?;
-        self.plan_for(&observation, &request).await
+        self.plan_within(change, Duration::ZERO).await
     }
 
     /// Plans a change, and retries for up to `patience` while all refusals are temporary.
@@ -48,20 +119,12 @@ impl Cluster {
     /// # Errors
     /// See [`plan`](Self::plan).
     pub async fn plan_within(&self, change: impl Into<Change>, patience: Duration) -> Result<Plan, Error> {
-        let request = self.request(change)?;
-        let observation = self.observe_within(&request, patience, |_| {}).await?;
-        self.plan_for(&observation, &request).await
+        self.review_within(&self.request_for(change.into())?, patience, |_| {}).await?.into_plan()
     }
 
-    /// Builds the request for a change from this cluster's configuration.
-    ///
-    /// [`plan`](Self::plan) is this, [`observe_for`](Self::observe_for) and [`plan_for`](Self::plan_for). Call them separately if you also
-    /// need the observation.
-    ///
-    /// # Errors
-    /// Returns [`Error::Spec`] if certificates are requested but the configuration does not allow making them.
-    pub fn request(&self, change: impl Into<Change>) -> Result<Request, Error> {
-        let Change { goal, options } = change.into();
+    /// Adds the configuration to a change.
+    pub(crate) fn request_for(&self, change: Change) -> Result<Request, Error> {
+        let Change { goal, options } = change;
         let mut extra = goal.extra_options();
         extra.hooks = self.hooks();
         let request = Request { operation: goal.with(extra), inventory: self.inventory(), options };
@@ -71,13 +134,8 @@ impl Cluster {
         Ok(request)
     }
 
-    /// Observes the cluster for a request, including the hosts that will join and the means of decommissioning.
-    ///
-    /// For the removal of dead nodes, the result assumes that the operations which [give way](Self::gives_way_to_repair) are undone.
-    ///
-    /// # Errors
-    /// See [`observe`](Self::observe).
-    pub async fn observe_for(&self, request: &Request) -> Result<Observation, Error> {
+    /// Observes the cluster, the hosts that will join, and the means of decommissioning.
+    pub(crate) async fn observe_request(&self, request: &Request) -> Result<Observation, Error> {
         if !request.operation.extra_options().unlisted_gone {
             return self.look(Some(request)).await;
         }
@@ -85,19 +143,34 @@ impl Cluster {
         self.look(Some(&for_observation(request, &self.observe().await?))).await
     }
 
-    /// Plans a request from its observation and the current [`details`](Self::details).
-    ///
-    /// # Errors
-    /// Returns [`Error::Refused`] with all reasons and their cures.
-    pub async fn plan_for(&self, observation: &Observation, request: &Request) -> Result<Plan, Error> {
-        self.plan_assessed(observation, request, &self.assess_for(observation, request).await).await
+    /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need.
+    async fn review_once(&self, request: &Request) -> Result<Review, Error> {
+        let observation = self.observe_request(request).await?;
+        let mut assessment = self.assess(&observation, request).await;
+        let (plan, cures) = match self.plan_of(&observation, request, &assessment).await {
+            Ok(plan) => (Some(plan), Vec::new()),
+            Err(Error::Refused(refusal)) => {
+                // The planner can add a refusal of its own.
+                assessment.findings.clone_from(&refusal.findings);
+                (None, refusal.cures)
+            }
+            Err(error) => return Err(error),
+        };
+        let request = request.clone();
+        Ok(Review {
+            request,
+            observation,
+            assessment,
+            cures,
+            first: None,
+            gives_way: Vec::new(),
+            plan,
+            forecast: None,
+        })
     }
 
-    /// Like [`plan_for`](Self::plan_for), but reuses the result of [`assess_for`](Self::assess_for).
-    ///
-    /// # Errors
-    /// See [`plan_for`](Self::plan_for).
-    pub async fn plan_assessed(
+    /// Turns the result of the checks into a plan or a refusal.
+    pub(crate) async fn plan_of(
         &self,
         observation: &Observation,
         request: &Request,
@@ -111,12 +184,5 @@ impl Cluster {
                 Err(self.refusal(Refusal::new(refusal.findings, cures), observation, request).await)
             }
         }
-    }
-}
-
-impl Cluster {
-    /// Runs all checks for a request, including your [custom checks](crate::ClusterBuilder::check).
-    pub async fn assess_for(&self, observation: &Observation, request: &Request) -> Assessment {
-        self.assess(observation, request).await
     }
 }

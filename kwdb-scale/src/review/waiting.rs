@@ -6,9 +6,9 @@ use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::assess::{Finding, assess_with};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::{ObserveOptions, observe};
-use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::request::Request;
 
+use super::Review;
 use crate::cluster::Cluster;
 use crate::error::Error;
 
@@ -16,34 +16,22 @@ use crate::error::Error;
 const LEAST_PAUSE: SignedDuration = SignedDuration::from_millis(100);
 
 impl Cluster {
-    /// Observes the cluster for a request, and waits up to `patience` while all refusals are temporary. Calls `waiting` with the refusals
-    /// before each pause.
-    ///
-    /// No command runs on a host while SQL alone shows a refusal. The result is always a full, fresh observation, which the checks may
-    /// still refuse.
-    ///
-    /// # Errors
-    /// See [`observe`](Self::observe).
-    pub async fn observe_within(
+    /// Repeats a review for up to `patience` while all refusals are temporary. Calls `waiting` with the refusals before each pause.
+    pub(crate) async fn review_within(
         &self,
         request: &Request,
         patience: Duration,
         mut waiting: impl FnMut(&[Finding]),
-    ) -> Result<Observation, Error> {
+    ) -> Result<Review, Error> {
         let clock = self.ports().clock;
         let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
         let pause = self.policy().poll.max(LEAST_PAUSE);
         loop {
-            let observation = self.observe_for(request).await?;
-            if clock.now() >= until {
-                return Ok(observation);
+            let review = self.review_once(request).await?;
+            let mut refusals: Vec<Finding> = review.assessment.refusals().cloned().collect();
+            if refusals.is_empty() || !refusals.iter().all(Finding::may_pass) || clock.now() >= until {
+                return Ok(review);
             }
-            let mut refusals: Vec<Finding> = match self.plan_for(&observation, request).await {
-                Err(Error::Refused(refusal)) if refusal.reasons().all(Finding::may_pass) => {
-                    refusal.reasons().cloned().collect()
-                }
-                _ => return Ok(observation),
-            };
             while !refusals.is_empty() && clock.now() < until {
                 waiting(&refusals);
                 clock.sleep_until(clock.now().checked_add(pause).unwrap_or(until).min(until)).await;

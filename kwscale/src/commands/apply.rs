@@ -12,7 +12,7 @@ use kwdb_scale_local::{FileJournal, FileJournals, FileLock};
 
 use super::detach::{detach, leave_terminal};
 use super::history;
-use super::plan::{after_drift, confirmed, gives_way, read_plan, shown_again};
+use super::plan::{after_drift, change_of, confirmed, gives_way, read_plan, shown_again};
 use super::unfinished::{self, Survey};
 use super::until;
 use super::watch;
@@ -59,8 +59,10 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         });
     }
     let survey = Survey::read(global, &cluster, journals).await?;
-    match gives_way(&cluster, &plan).await {
-        Some(line) => ui.say(line),
+    let may_end_others = !plan.gone().is_empty() && !survey.history.unfinished().is_empty();
+    let review = if may_end_others { cluster.review(change_of(&plan)).await.ok() } else { None };
+    match review.filter(|review| !review.gives_way.is_empty()) {
+        Some(review) => gives_way(&review).for_each(|line| ui.say(line)),
         None => survey.warn(ui),
     }
     if !args.yes && !confirmed(ui, &cluster, &plan, &args.plan).await? {

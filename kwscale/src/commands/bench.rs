@@ -505,9 +505,10 @@ async fn ours(args: &ScaleInArgs, info: &LabInfo, cluster: &Cluster) -> Result<W
     let (id, plan) = (NODES.to_string(), plan_file(info).display().to_string());
     let change =
         Change::remove([id.as_str()]).options(Options { pace: args.pace.into(), ..Options::default() });
-    let request = cluster.request(args.rate.into_iter().fold(change, Change::rate))?;
-    let observation = cluster.observe_for(&request).await?;
-    let forecast = cluster.forecast(&observation, &*cluster.plan_for(&observation, &request).await?).await;
+    let review = cluster.review(args.rate.into_iter().fold(change, Change::rate)).await?;
+    let (request, forecast) = (review.request.clone(), review.forecast.clone());
+    drop(review.into_plan()?);
+    let forecast = forecast.ok_or_else(|| Failure::other("the scale-in has nothing to do"))?;
     let work = async {
         let line = change_line(&request.operation, request.options);
         kwscale(info, &Vec::from_iter(["plan", "-o", &plan].into_iter().chain(line.split(' ')))).await?;

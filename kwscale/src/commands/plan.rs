@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
-use kwdb_scale::{Change, Cluster, Cure, Error, Forecast, Plan};
-use kwdb_scale_core::assess::{Assessment, Change as Resolved, Finding, OperationKind, Severity};
+use kwdb_scale::{Change, Cluster, Cure, Error, Forecast, Plan, Review, ReviewRequest};
+use kwdb_scale_core::assess::{Change as Resolved, Finding, OperationKind};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan as CorePlan, PlanError};
-use kwdb_scale_core::request::Request;
 use kwdb_scale_core::schema::ReadError;
 use kwdb_scale_core::topology::HostName;
 use kwdb_scale_local::read_text;
@@ -46,18 +45,14 @@ pub(crate) async fn check(
     if options.output.is_some() {
         return Err(Failure::usage("check writes no plan: leave -o out, or use plan"));
     }
-    let (cluster, request, observation, assessment) = look(ui, global, options, change).await?;
-    let forecast = match cluster.plan_assessed(&observation, &request, &assessment).await {
-        Ok(plan) if !plan.is_empty() => Some(cluster.forecast(&observation, &plan).await),
-        _ => None,
-    };
-    let commands = what_helps(global, &cluster, &observation, &request, &assessment, None).await;
-    report(ui, &observation, &request, &assessment, &assessment.findings, &commands, forecast.as_ref())?;
-    if forecast.is_some() && !ui.json() {
-        let plan = format!("plan {} -o plan.json", change_line(&request.operation, request.options));
+    let (cluster, review) = review(ui, global, options, change).await?;
+    report(ui, &review, &what_helps(global, &cluster, &review, None).await)?;
+    if review.forecast.is_some() && !ui.json() {
+        let plan =
+            format!("plan {} -o plan.json", change_line(&review.request.operation, review.request.options));
         ui.say(format_args!("plan it with: {}", command(global, plan)));
     }
-    Ok(if assessment.refused() { Exit::Refused } else { Exit::Done })
+    Ok(if review.plan.is_some() { Exit::Done } else { Exit::Refused })
 }
 
 pub(crate) async fn plan(
@@ -87,16 +82,10 @@ async fn make(
     change: &ChangeCommand,
 ) -> Result<Exit, Failure> {
     options.output.as_deref().map(must_have_directory).transpose()?;
-    let (cluster, request, observation, assessment) = look(ui, global, options, change).await?;
-    let plan = match cluster.plan_assessed(&observation, &request, &assessment).await {
-        Err(Error::Refused(refusal)) => {
-            let commands =
-                what_helps(global, &cluster, &observation, &request, &assessment, options.output.as_deref())
-                    .await;
-            report(ui, &observation, &request, &assessment, &refusal.findings, &commands, None)?;
-            return Ok(Exit::Refused);
-        }
-        plan => plan?,
+    let (cluster, review) = review(ui, global, options, change).await?;
+    let Some(plan) = &review.plan else {
+        report(ui, &review, &what_helps(global, &cluster, &review, options.output.as_deref()).await)?;
+        return Ok(Exit::Refused);
     };
     let json = plan.to_json().map_err(|e| Failure::other(e.to_string()))?;
     if let Some(file) = &options.output {
@@ -105,28 +94,20 @@ async fn make(
     if ui.json() {
         ui.print(json);
     } else {
+        let mut forecast = Vec::from_iter(
+            review.forecast.iter().flat_map(|cost| [lines(cost), screen::disks(&cost.disks)].concat()),
+        );
+        forecast.extend(gives_way(&review));
         // The command that carries it out follows.
-        let forecast = match plan.is_empty() {
-            true => Vec::new(),
-            false => {
-                let forecast = cluster.forecast(&observation, &plan).await;
-                [
-                    lines(&forecast),
-                    screen::disks(&forecast.disks),
-                    Vec::from_iter(gives_way(&cluster, &plan).await),
-                ]
-                .concat()
-            }
-        };
         let taken = if options.output.is_some() { 4 } else { 1 };
         let shown =
-            CorePlan { findings: with_options(&plan.findings, &assessment), ..CorePlan::clone(&plan) };
+            CorePlan { findings: with_options(&plan.findings, &review.assessment), ..CorePlan::clone(plan) };
         print(ui, &shown, &called(Some(cluster.label())), &forecast, taken);
     }
     if let (Some(file), true) = (&options.output, plan.is_empty()) {
         ui.say(format_args!("plan {}, which has no steps, written to {}", plan.id, file.display()));
     } else if let Some(file) = &options.output {
-        if let Some(why) = barred(global, &cluster, &observation, &plan).await {
+        if let Some(why) = barred(global, &cluster, &review.observation, plan).await {
             ui.say(format_args!("plan {} written to {}, but cannot begin: {why}", plan.id, file.display()));
             return Ok(Exit::Done);
         }
@@ -138,14 +119,19 @@ async fn make(
     Ok(Exit::Done)
 }
 
-/// Names the unfinished operation that the removal of dead nodes ends.
-pub(crate) async fn gives_way(cluster: &Cluster, plan: &Plan) -> Option<String> {
-    plan.gone().first()?;
-    let past = cluster.gives_way_to_repair(&cluster.observe().await.ok()?).await?;
-    Some(format!(
-        "the unfinished {} is ended first: its settings are restored, and its live nodes recommissioned",
-        past.goal()
-    ))
+/// Names the unfinished operations that the removal of dead nodes ends.
+pub(crate) fn gives_way(review: &Review) -> impl Iterator<Item = String> {
+    review.gives_way.iter().map(|past| {
+        format!(
+            "the unfinished {} is ended first: its settings are restored, and its live nodes recommissioned",
+            past.goal()
+        )
+    })
+}
+
+/// Returns the change that a plan was made for.
+pub(crate) fn change_of(plan: &Plan) -> Change {
+    Change::from(plan.request.operation.clone()).options(plan.request.options)
 }
 
 /// Returns why `apply` would not begin a plan: a stopped operation has settings to put back.
@@ -166,12 +152,10 @@ async fn barred(
 
 /// Returns the commands that help after `apply` has refused the plan of a file.
 pub(crate) async fn after_drift(global: &Global, cluster: &Cluster, plan: &Plan, file: &Path) -> Vec<String> {
-    let change = Change::from(plan.request.operation.clone()).options(plan.request.options);
-    let Ok(request) = cluster.request(change.clone()) else { return Vec::new() };
-    let Ok(observation) = cluster.observe_for(&request).await else { return Vec::new() };
-    let assessment = cluster.assess_for(&observation, &request).await;
-    if assessment.refused() {
-        let cures = what_helps(global, cluster, &observation, &request, &assessment, Some(file)).await;
+    let change = change_of(plan);
+    let Ok(review) = cluster.review(change.clone()).await else { return Vec::new() };
+    if review.plan.is_none() {
+        let cures = what_helps(global, cluster, &review, Some(file)).await;
         if !cures.is_empty() {
             return cures;
         }
@@ -201,11 +185,11 @@ fn lines(forecast: &Forecast) -> Vec<String> {
 
 /// Says what the plan of a file will do and what that costs now, and asks whether to do it.
 pub(crate) async fn confirmed(ui: &Ui, cluster: &Cluster, plan: &Plan, file: &Path) -> Result<bool, Failure> {
-    let forecast = match cluster.observe_for(&plan.request).await {
-        Ok(observation) => lines(&cluster.forecast(&observation, plan).await),
-        // The operation looks again, and says what is the matter.
-        Err(_) => Vec::new(),
-    };
+    let mut forecast = Vec::new();
+    // If the review fails, so does the preflight, which says why.
+    if let Ok(review) = cluster.review(change_of(plan)).await {
+        forecast.extend(review.forecast.iter().flat_map(lines));
+    }
     let called = called(Some(cluster.label()));
     let (text, question) = screen::question(plan, file, &called, &forecast, ui.verbose, ui.talk_page());
     ui.say(text.trim_end());
@@ -235,16 +219,16 @@ pub(crate) fn read_plan(file: &Path) -> Result<Plan, Failure> {
     })
 }
 
-/// Observes and assesses, again and again while what refuses passes by itself and there is time for it.
-async fn look(
+/// Reviews the change of a command line, and waits for temporary refusals as `--wait-healthy` allows.
+async fn review(
     ui: &Ui,
     global: &Global,
     options: &RequestOptions,
     change: &ChangeCommand,
-) -> Result<(Cluster, Request, Observation, Assessment), Failure> {
+) -> Result<(Cluster, Review), Failure> {
     options.must_fit(change)?;
     let cluster = open(global).await?;
-    let request = cluster.request(Change::from(options.goal(change)).options(options.options()))?;
+    let change = Change::from(options.goal(change)).options(options.options());
     let patience = options.wait_healthy.and_then(|wait| wait.try_into().ok()).unwrap_or_default();
     if let Ok(Some(snapshot)) = cluster.running() {
         let watch = command(global, "watch");
@@ -258,8 +242,8 @@ async fn look(
             said = reason;
         }
     };
-    let observation = cluster.observe_within(&request, patience, waiting).await?;
-    let assessment = cluster.assess_for(&observation, &request).await;
+    let review = cluster.review(ReviewRequest::new(change).patience(patience).on_wait(waiting)).await?;
+    let Review { request, assessment, .. } = &review;
     let after_install = std::env::args_os().skip_while(|word| word != "--install").nth(1);
     let is_model = |host: &&HostName| {
         after_install.as_ref().is_some_and(|word| word == host.as_str())
@@ -276,41 +260,31 @@ async fn look(
             "--install {host} names {host} as a host to add, but it is a member; to copy it, write --install={host}"
         )));
     }
-    Ok((cluster, request, observation, assessment))
+    Ok((cluster, review))
 }
 
 /// The commands that help with findings. An operation that runs, or has not ended, comes before any other change.
 async fn what_helps(
     global: &Global,
     cluster: &Cluster,
-    observation: &Observation,
-    request: &Request,
-    assessment: &Assessment,
+    review: &Review,
     output: Option<&Path>,
 ) -> Vec<String> {
-    if assessment.refused()
-        && let Some(first) = cluster.comes_first(observation).await
-    {
+    let Review { request, observation, assessment, .. } = review;
+    if let (None, Some(first)) = (&review.plan, &review.first) {
         let (Cure::Resume(id) | Cure::Undo(id)) = first else { return vec![command(global, "watch")] };
         let Ok(mut record) = Record::read(global, None, cluster).await else { return Vec::new() };
         record.survey.see(observation);
-        return record.survey.history.get(&id).map(|past| record.ways(past).commands()).unwrap_or_default();
+        return record.survey.history.get(id).map(|past| record.ways(past).commands()).unwrap_or_default();
     }
     commands(global, cluster, observation, request, assessment, output).await
 }
 
 /// Says what the checks found.
-fn report(
-    ui: &Ui,
-    observation: &Observation,
-    request: &Request,
-    assessment: &Assessment,
-    findings: &[Finding],
-    commands: &[String],
-    forecast: Option<&Forecast>,
-) -> Result<(), Failure> {
-    let change = &assessment.change;
-    let refused = findings.iter().any(|f| f.severity == Severity::Refuse);
+fn report(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), Failure> {
+    let Review { request, observation, assessment, .. } = review;
+    let (change, findings, forecast) = (&assessment.change, review.findings(), review.forecast.as_ref());
+    let refused = review.plan.is_none();
     if ui.json() {
         let schema = "kwscale.check/v1";
         return ui.print_json(&Report { schema, refused, change, findings, commands, forecast });

@@ -154,7 +154,10 @@ async fn an_operation_that_another_process_runs_is_not_interrupted() {
     let held = lock.acquire(&format!("scale-in plan {}", plan.id)).await.unwrap();
     assert_eq!(why().await, Some(Why::Running));
     assert!(cluster.unfinished().await.unwrap().is_empty());
-    assert!(matches!(cluster.comes_first(&cluster.observe().await.unwrap()).await, Some(Cure::Wait(_))));
+    assert!(matches!(
+        cluster.review(kwdb_scale::Change::remove(["n1"])).await.unwrap().first,
+        Some(Cure::Wait(_))
+    ));
     drop(held);
     assert_eq!(why().await, Some(Why::Interrupted));
 }

@@ -1,0 +1,101 @@
+//! The deprecated methods of earlier releases.
+
+use std::time::Duration;
+
+use kwdb_scale_core::assess::{Assessment, Finding};
+use kwdb_scale_core::forecast::Forecast;
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::plan::Plan as CorePlan;
+use kwdb_scale_core::request::Request;
+
+use crate::change::Change;
+use crate::cluster::Cluster;
+use crate::cure::Cure;
+use crate::error::Error;
+use crate::history::Past;
+use crate::plan::Plan;
+
+impl Cluster {
+    /// Builds the request for a change.
+    #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
+    #[doc(hidden)]
+    pub fn request(&self, change: impl Into<Change>) -> Result<Request, Error> {
+        self.request_for(change.into())
+    }
+
+    /// Observes the cluster for a request.
+    #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
+    #[doc(hidden)]
+    pub async fn observe_for(&self, request: &Request) -> Result<Observation, Error> {
+        self.observe_request(request).await
+    }
+
+    /// Observes the cluster for a request, and waits up to `patience` while all refusals are temporary.
+    #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
+    #[doc(hidden)]
+    pub async fn observe_within(
+        &self,
+        request: &Request,
+        patience: Duration,
+        waiting: impl FnMut(&[Finding]),
+    ) -> Result<Observation, Error> {
+        if patience.is_zero() {
+            return self.observe_request(request).await;
+        }
+        Ok(self.review_within(request, patience, waiting).await?.observation)
+    }
+
+    /// Runs all checks for a request.
+    #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
+    #[doc(hidden)]
+    pub async fn assess_for(&self, observation: &Observation, request: &Request) -> Assessment {
+        self.assess(observation, request).await
+    }
+
+    /// Plans a request from its observation.
+    #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
+    #[doc(hidden)]
+    pub async fn plan_for(&self, observation: &Observation, request: &Request) -> Result<Plan, Error> {
+        self.plan_of(observation, request, &self.assess(observation, request).await).await
+    }
+
+    /// Plans a request from the result of its checks.
+    #[deprecated(since = "0.1.1", note = "use `Cluster::review`")]
+    #[doc(hidden)]
+    pub async fn plan_assessed(
+        &self,
+        observation: &Observation,
+        request: &Request,
+        assessment: &Assessment,
+    ) -> Result<Plan, Error> {
+        self.plan_of(observation, request, assessment).await
+    }
+
+    /// Compares the configuration with the cluster.
+    #[deprecated(since = "0.1.1", note = "use `Cluster::review` or `Cluster::status`")]
+    #[doc(hidden)]
+    pub async fn described(&self, observation: &Observation, request: Option<&Request>) -> Vec<Finding> {
+        self.check_spec(observation, request).await
+    }
+
+    /// Returns what must happen before any other change.
+    #[deprecated(since = "0.1.1", note = "use `Review::first`")]
+    #[doc(hidden)]
+    pub async fn comes_first(&self, observation: &Observation) -> Option<Cure> {
+        self.first_cure(observation).await.map(|(cure, _)| cure)
+    }
+
+    /// Returns the newest operation that is undone before dead nodes are removed.
+    #[deprecated(since = "0.1.1", note = "use `Review::gives_way`")]
+    #[doc(hidden)]
+    pub async fn gives_way_to_repair(&self, observation: &Observation) -> Option<Past> {
+        self.hindering(observation).await.into_iter().next()
+    }
+
+    /// Estimates the cost of a plan.
+    #[deprecated(since = "0.1.1", note = "use `Review::forecast`")]
+    #[doc(hidden)]
+    pub async fn forecast(&self, observation: &Observation, plan: &CorePlan) -> Forecast {
+        self.estimate(observation, plan).await
+    }
+}
