@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::Past;
+use crate::operation::{Operation, ResumeOptions, Unfinished};
 use crate::plan::Plan;
 
 impl Cluster {
@@ -97,5 +98,28 @@ impl Cluster {
     #[doc(hidden)]
     pub async fn forecast(&self, observation: &Observation, plan: &CorePlan) -> Forecast {
         self.estimate(observation, plan).await
+    }
+
+    /// Resumes an operation, and records the initiator.
+    #[deprecated(since = "0.1.1", note = "use `resume_with`")]
+    #[doc(hidden)]
+    pub async fn resume_by(&self, past: &Past, by: impl Into<String>) -> Result<Operation, Error> {
+        self.resume_with(past, ResumeOptions::default().by(by)).await
+    }
+
+    /// Resumes an operation although streams are enabled.
+    #[deprecated(since = "0.1.1", note = "use `resume_with`")]
+    #[doc(hidden)]
+    pub async fn resume_ignoring_streams(&self, past: &Past) -> Result<Operation, Error> {
+        self.resume_with(past, ResumeOptions::default().ignore_streams()).await
+    }
+}
+
+impl Unfinished {
+    /// Resumes it, and records the initiator.
+    #[deprecated(since = "0.1.1", note = "use `resume_with`")]
+    #[doc(hidden)]
+    pub async fn resume_by(self, by: impl Into<String>) -> Result<Operation, Error> {
+        self.resume_with(ResumeOptions::default().by(by)).await
     }
 }

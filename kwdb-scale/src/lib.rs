@@ -135,7 +135,7 @@ pub use kwdb_scale_core::request::{
 };
 pub use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 pub use kwdb_scale_core::words::in_words;
-pub use operation::{Leftover, Operation, Proof, Stopped, Unfinished};
+pub use operation::{Leftover, Operation, Proof, ResumeOptions, Stopped, Unfinished};
 pub use plan::{Plan, Start};
 pub use progress::{Event, Events, Snapshot};
 pub use review::{Review, ReviewRequest};

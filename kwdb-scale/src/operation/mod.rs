@@ -14,4 +14,5 @@ mod unfinished;
 
 pub use handle::{Operation, Proof, Stopped};
 pub use leftovers::Leftover;
+pub use resume::ResumeOptions;
 pub use unfinished::Unfinished;

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::handle::Operation;
 use super::pause_request::{FILE_NAME, POLL, forget, may_suspend, refuse};
-use super::resume::TakeUp;
+use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
@@ -25,7 +25,7 @@ impl Cluster {
     /// Returns [`Error::Port`] if it removes dead nodes or is being undone. See also [`resume`](Self::resume).
     pub async fn suspend(&self, past: &Past) -> Result<Operation, Error> {
         may_suspend(past.ledger())?;
-        self.take_up(past, TakeUp::To(Purpose::Suspend)).await
+        self.take_up(past, Some(Purpose::Suspend), ResumeOptions::default()).await
     }
 
     /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever process of this machine it runs.

@@ -17,29 +17,41 @@ use crate::history;
 use crate::history::{Past, Why};
 use crate::review::OwnInputs;
 
+/// The options of [`Cluster::resume_with`]. The default resumes the operation as it was planned.
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct ResumeOptions {
+    by: Option<String>,
+    ignore_streams: bool,
+}
+
+impl ResumeOptions {
+    /// Records the initiator, such as a user of your service. The default is the user and machine that run this process.
+    pub fn by(self, who: impl Into<String>) -> Self {
+        Self { by: Some(who.into()), ..self }
+    }
+
+    /// Lets the operation continue while streams are enabled. Their targets will miss rows.
+    pub fn ignore_streams(self) -> Self {
+        Self { ignore_streams: true, ..self }
+    }
+}
+
 impl Cluster {
-    /// Resumes an operation as a task. If an undo has begun, continues the undo.
+    /// Resumes an operation as a task. If an undo or a suspension has begun, completes that instead.
     ///
     /// # Errors
     /// Returns [`Error::Busy`] while another operation runs, and [`Error::Ended`] if this one has ended.
     pub async fn resume(&self, past: &Past) -> Result<Operation, Error> {
-        self.take_up(past, TakeUp::Resume).await
+        self.resume_with(past, ResumeOptions::default()).await
     }
 
-    /// Like [`resume`](Self::resume), and records the initiator, such as a user of your service.
+    /// Like [`resume`](Self::resume), with options.
     ///
     /// # Errors
     /// See [`resume`](Self::resume).
-    pub async fn resume_by(&self, past: &Past, by: impl Into<String>) -> Result<Operation, Error> {
-        self.take_up_by(past, TakeUp::Resume, by.into()).await
-    }
-
-    /// Like [`resume`](Self::resume), but enabled streams no longer stop the operation. Their targets will miss rows.
-    ///
-    /// # Errors
-    /// See [`resume`](Self::resume).
-    pub async fn resume_ignoring_streams(&self, past: &Past) -> Result<Operation, Error> {
-        self.take_up(past, TakeUp::IgnoreStreams).await
+    pub async fn resume_with(&self, past: &Past, options: ResumeOptions) -> Result<Operation, Error> {
+        self.take_up(past, None, options).await
     }
 
     /// Undoes an operation as a task. [`Operation::wait`] reports what was restored.
@@ -65,17 +77,19 @@ impl Cluster {
                 changed.join(", ")
             )));
         }
-        self.take_up(past, TakeUp::To(Purpose::Undo)).await
+        self.take_up(past, Some(Purpose::Undo), ResumeOptions::default()).await
     }
 
-    pub(crate) async fn take_up(&self, past: &Past, how: TakeUp) -> Result<Operation, Error> {
-        self.take_up_by(past, how, operator()).await
-    }
-
-    async fn take_up_by(&self, past: &Past, how: TakeUp, by: String) -> Result<Operation, Error> {
+    /// Runs a stopped operation as a task: to its end, or only for `purpose`.
+    pub(super) async fn take_up(
+        &self,
+        past: &Past,
+        purpose: Option<Purpose>,
+        options: ResumeOptions,
+    ) -> Result<Operation, Error> {
+        let by = options.by.unwrap_or_else(operator);
         let ledger = past.ledger();
         self.must_be(&ledger.plan.cluster_id).await?;
-        let purpose = if let TakeUp::To(purpose) = how { Some(purpose) } else { None };
         if let (Some(Why::Suspended), None, Some(request)) = (past.why(), purpose, ledger.next_removal()) {
             self.check_again(&request, &[], true).await?;
         }
@@ -88,7 +102,7 @@ impl Cluster {
             operation.set_hooks(Arc::new(hooks));
         }
         operation.set_caller(Arc::new(OwnInputs { cluster: self.clone(), runs_checks: !ledger.admitted }));
-        if how == TakeUp::IgnoreStreams {
+        if options.ignore_streams {
             operation.ignore_streams();
         }
         let (id, began, progressed) = (past.id().to_owned(), past.began(), past.last_progress());
@@ -139,12 +153,4 @@ pub(crate) struct Reopened {
     ports: Ports,
     lock: Arc<HeldLock>,
     observation: Option<Observation>,
-}
-
-/// How a stopped operation continues.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum TakeUp {
-    Resume,
-    IgnoreStreams,
-    To(Purpose),
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::handle::Operation;
+use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::Error;
@@ -89,12 +90,12 @@ impl Unfinished {
         self.cluster.resume(&self.past).await
     }
 
-    /// Like [`resume`](Self::resume), and records the initiator.
+    /// Like [`resume`](Self::resume), with options.
     ///
     /// # Errors
     /// See [`Cluster::resume`].
-    pub async fn resume_by(self, by: impl Into<String>) -> Result<Operation, Error> {
-        self.cluster.resume_by(&self.past, by).await
+    pub async fn resume_with(self, options: ResumeOptions) -> Result<Operation, Error> {
+        self.cluster.resume_with(&self.past, options).await
     }
 
     /// Undoes it as a task. [`Operation::wait`] reports what was restored.

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use jiff::Timestamp;
-use kwdb_scale::{Cluster, Error, History, Operation, Outlook, Past, Plan};
+use kwdb_scale::{Cluster, Error, History, Operation, Outlook, Past, Plan, ResumeOptions};
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::plan::Plan as CorePlan;
 use kwdb_scale_core::ports::{Journal as _, Journals as _, Means};
@@ -288,7 +288,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     }
     let operation = match (args.undo, &args.streams) {
         (true, _) => cluster.undo(&past).await?,
-        (false, Some(_)) => cluster.resume_ignoring_streams(&past).await?,
+        (false, Some(_)) => cluster.resume_with(&past, ResumeOptions::default().ignore_streams()).await?,
         (false, None) => cluster.resume(&past).await?,
     };
     let exit = drive(ui, global, &survey.journals, operation, args.journal.as_deref(), args.run).await?;
