@@ -1,6 +1,11 @@
 //! Requested membership changes.
 
-use kwdb_scale_core::request::{ExtraOptions, Goal, Install, NodeRef, Options, Rate, Streams};
+use std::num::NonZeroU32;
+
+use kwdb_scale_core::request::{
+    Certificates, ExtraOptions, Finish, Goal, Install, NodeRef, OldData, Options, Pace, Rate, Redistribution,
+    Streams,
+};
 use kwdb_scale_core::topology::HostName;
 use serde::{Deserialize, Serialize};
 
@@ -82,7 +87,7 @@ impl Change {
 
     /// Alternates between adding a node and removing one, so that one spare machine is enough to replace all nodes.
     ///
-    /// The cluster never grows by more than one node, or by more than [`Options::batch`] if that is set. Has no effect on a change that
+    /// The cluster never grows by more than one node, or by more than [`batch`](Self::batch) if that is set. Has no effect on a change that
     /// only adds or only removes nodes, or that removes [`gone`](Self::gone) machines.
     ///
     /// ```
@@ -102,12 +107,16 @@ impl Change {
     }
 
     /// Sets what to do while a stream is enabled. By default the change is refused.
+    ///
+    /// Applies to all changes. The removal of [`gone`](Self::gone) machines only warns.
     pub fn streams(self, streams: Streams) -> Self {
         let options = self.goal.extra_options().streams(streams);
         self.extra_options(options)
     }
 
     /// Installs KWDB on joining hosts that do not have it, by copying a member. These hosts need `owner = "systemd"` and root.
+    ///
+    /// Applies to changes that add nodes.
     ///
     /// ```
     /// use kwdb_scale::{Change, Install};
@@ -122,6 +131,8 @@ impl Change {
 
     /// Sets KWDB's rate limits for copies of relational ranges during the operation, and restores them afterwards.
     ///
+    /// Applies to all changes.
+    ///
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let shrink = kwdb_scale::Change::remove(["db4"]).rate("128MiB".parse()?);
@@ -130,6 +141,71 @@ impl Change {
     pub fn rate(self, rate: Rate) -> Self {
         let options = self.goal.extra_options().rate(Some(rate));
         self.extra_options(options)
+    }
+
+    /// Sets whether KWDB may rebalance time-series ranges. By default its setting is left unchanged.
+    ///
+    /// Applies to all changes.
+    pub fn redistribution(mut self, redistribution: Redistribution) -> Self {
+        self.options.redistribution = redistribution;
+        self
+    }
+
+    /// Sets whether decommissioned nodes are stopped, which is the default, or left running.
+    ///
+    /// Applies to changes that remove live nodes.
+    pub fn finish(mut self, finish: Finish) -> Self {
+        self.options.finish = finish;
+        self
+    }
+
+    /// Sets whether a decommissioned node is drained in a separate step before it is stopped.
+    ///
+    /// Applies to changes that remove live nodes.
+    pub fn drain(mut self, drain: bool) -> Self {
+        self.options.drain = drain;
+        self
+    }
+
+    /// Removes at most this many nodes at a time. By default all leave together, which takes fewer moves.
+    ///
+    /// Applies to changes that remove live nodes, except with [`take_over`](Self::take_over).
+    pub fn batch(mut self, batch: NonZeroU32) -> Self {
+        self.options.batch = Some(batch);
+        self
+    }
+
+    /// Sets the pace at which servers process the ranges of leaving nodes.
+    ///
+    /// Applies to changes that remove nodes.
+    pub fn pace(mut self, pace: Pace) -> Self {
+        self.options.pace = pace;
+        self
+    }
+
+    /// Sets whether the operation waits at its end until ranges and leases are balanced. By default it does.
+    ///
+    /// Applies to changes that add nodes.
+    pub fn await_balance(mut self, await_balance: bool) -> Self {
+        self.options.await_balance = await_balance;
+        self
+    }
+
+    /// Sets what to do with a removed node's data on a joining host. By default the change is refused. A plan that clears data must be
+    /// [approved](crate::Plan::approve).
+    ///
+    /// Applies to changes that add nodes.
+    pub fn old_data(mut self, old_data: OldData) -> Self {
+        self.options.old_data = old_data;
+        self
+    }
+
+    /// Sets the source of the certificates for joining hosts. By default they must be present.
+    ///
+    /// Applies to changes that add nodes to a secure cluster.
+    pub fn certificates(mut self, certificates: Certificates) -> Self {
+        self.options.certificates = certificates;
+        self
     }
 
     pub(crate) fn extra_options(mut self, options: ExtraOptions) -> Self {

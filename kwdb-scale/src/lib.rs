@@ -34,7 +34,7 @@
 //! At most one operation runs on a cluster at a time. Any process on the machine can find it with [`Cluster::running`] and follow it with
 //! [`Cluster::follow`]. [`Cluster::history`] lists past operations with their initiator, start time, duration and outcome.
 //!
-//! The [options](Change::options) of a [`Change`] control the handling of a removed node's data on a host that rejoins, the source of
+//! The methods of [`Change`] control the handling of a removed node's data on a host that rejoins, the source of
 //! certificates, and the pace at which replicas move. A plan that clears data starts only after a person [approves](Plan::approve) it.
 //!
 //! # In a long-running service

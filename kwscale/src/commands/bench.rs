@@ -16,7 +16,6 @@ use kwdb_scale_core::execute::Progress;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::range_health;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::request::Options;
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{Address, NodeClass, StoreId};
 use kwdb_scale_core::words::size;
@@ -503,8 +502,7 @@ async fn fit(info: &LabInfo) -> Result<(), Failure> {
 /// `kwscale plan` and `kwscale apply`.
 async fn ours(args: &ScaleInArgs, info: &LabInfo, cluster: &Cluster) -> Result<Way, Failure> {
     let (id, plan) = (NODES.to_string(), plan_file(info).display().to_string());
-    let change =
-        Change::remove([id.as_str()]).options(Options { pace: args.pace.into(), ..Options::default() });
+    let change = Change::remove([id.as_str()]).pace(args.pace.into());
     let review = cluster.review(args.rate.into_iter().fold(change, Change::rate)).await?;
     let (request, forecast) = (review.request.clone(), review.forecast.clone());
     drop(review.into_plan()?);
