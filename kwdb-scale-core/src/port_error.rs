@@ -1,5 +1,6 @@
 //! The error type shared by all ports.
 
+use std::any::Any;
 use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
@@ -67,12 +68,13 @@ pub struct PortError {
     kind: PortErrorKind,
     message: String,
     source: Option<Arc<dyn Error + Send + Sync>>,
+    tag: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl PortError {
     /// Creates an error. `message` is one line that gives the input, the reason and, if known, the remedy.
     pub fn new(kind: PortErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), source: None }
+        Self { kind, message: message.into(), source: None, tag: None }
     }
 
     /// Sets the cause.
@@ -80,6 +82,19 @@ impl PortError {
     pub fn with_source(mut self, source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         self.source = Some(Arc::from(source.into()));
         self
+    }
+
+    /// Attaches a value that is not printed. For `kwdb-scale`, whose released error variants cannot gain a field.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_tag(self, tag: impl Any + Send + Sync) -> Self {
+        Self { tag: Some(Arc::new(tag)), ..self }
+    }
+
+    /// Returns the attached value if it is a `T`.
+    #[doc(hidden)]
+    pub fn tag<T: Any>(&self) -> Option<&T> {
+        self.tag.as_deref()?.downcast_ref()
     }
 
     /// Returns the kind of this error.

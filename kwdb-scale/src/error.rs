@@ -57,13 +57,25 @@ pub enum Error {
     },
     /// The operation has ended and cannot be resumed.
     Ended(String),
-    /// Another error from a port.
+    /// Another error, usually from a port. [`Error::reason`] identifies those that callers handle separately.
     Port {
         /// The action that failed.
         what: String,
         /// The error of the port.
         error: PortError,
     },
+}
+
+/// The reason for an [`Error::Port`] that is not a failure of a port. Returned by [`Error::reason`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum ErrorReason {
+    /// The operation cannot be paused: it is a repair, it is being undone, or its process does not react.
+    CannotPause,
+    /// An undo would revert the changes of a newer operation.
+    UndoRefused,
+    /// A journal that the call depends on cannot be read. [`History::damaged`](crate::History::damaged) lists these.
+    JournalDamaged,
 }
 
 /// All findings of the checks, of which at least one is a refusal.
@@ -119,6 +131,25 @@ impl Error {
             Self::Busy(_) => vec![Cure::WHILE_ONE_RUNS],
             Self::Unfinished { id, .. } => vec![Cure::Resume(id.clone()), Cure::Undo(id.clone())],
             _ => Vec::new(),
+        }
+    }
+
+    /// Returns the reason for an [`Error::Port`], if it is one that callers handle separately.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster, past: kwdb_scale::Past) -> Result<(), kwdb_scale::Error> {
+    /// use kwdb_scale::ErrorReason;
+    ///
+    /// match cluster.suspend(&past).await {
+    ///     Err(error) if error.reason() == Some(ErrorReason::CannotPause) => println!("letting it finish: {error}"),
+    ///     other => drop(other?),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn reason(&self) -> Option<ErrorReason> {
+        match self {
+            Self::Port { error, .. } => error.tag().copied(),
+            _ => None,
         }
     }
 

@@ -122,7 +122,7 @@ pub use change::Change;
 pub use cluster::Cluster;
 pub use cure::Cure;
 pub use draft::Draft;
-pub use error::{Error, Refusal};
+pub use error::{Error, ErrorReason, Refusal};
 pub use history::{Damaged, History, Obstacle, Outlook, Overlap, Past, PastStep, Resumption, Why};
 pub use hooks::{HookResult, Hooks};
 pub use kwdb_scale_core::assess::{Finding, Severity};

@@ -5,7 +5,7 @@ use kwdb_scale_core::topology::ClusterId;
 
 use super::{Damaged, History};
 use crate::cluster::Cluster;
-use crate::error::Error;
+use crate::error::{Error, ErrorReason};
 use crate::progress::Reader;
 
 impl Cluster {
@@ -54,5 +54,5 @@ impl Cluster {
 pub(crate) fn damaged(journal: &Damaged) -> Error {
     const CURE: &str = "check by hand what its operation has changed, then move the journal elsewhere";
     let error = PortError::new(PortErrorKind::Malformed, format!("{}; {CURE}", journal.why));
-    Error::port(format!("the journal {}", journal.id), error)
+    Error::port(format!("the journal {}", journal.id), error.with_tag(ErrorReason::JournalDamaged))
 }

@@ -359,7 +359,8 @@ impl Operation {
     /// journal has it.
     ///
     /// # Errors
-    /// Returns [`Error::Port`] if the operation is being undone, or removes dead nodes: a repair never waits.
+    /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
+    /// if the operation is being undone, or removes dead nodes: a repair never waits.
     pub fn suspend(&self) -> Result<(), Error> {
         self.suspend_at(Timestamp::MIN)
     }

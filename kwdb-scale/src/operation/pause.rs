@@ -22,7 +22,8 @@ impl Cluster {
     /// The journal records the request before this returns. After a crash, resuming the operation completes the suspension.
     ///
     /// # Errors
-    /// Returns [`Error::Port`] if it removes dead nodes or is being undone. See also [`resume`](Self::resume).
+    /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
+    /// if it removes dead nodes or is being undone. See also [`resume`](Self::resume).
     pub async fn suspend(&self, past: &Past) -> Result<Operation, Error> {
         may_suspend(past.ledger())?;
         self.take_up(past, Some(Purpose::Suspend), ResumeOptions::default()).await
@@ -32,7 +33,8 @@ impl Cluster {
     /// Returns when its journal has the request, which is after its current action, or when it has ended.
     ///
     /// # Errors
-    /// Returns [`Error::Port`] if it removes dead nodes, is being undone, does not react, or is interrupted before it records the request.
+    /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
+    /// if it removes dead nodes, is being undone, does not react, or is interrupted before it records the request.
     pub async fn suspend_running(&self, past: &Past) -> Result<(), Error> {
         may_suspend(past.ledger())?;
         match self.running_here() {

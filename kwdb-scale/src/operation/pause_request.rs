@@ -13,14 +13,17 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::error::Error;
+use crate::error::{Error, ErrorReason};
 
 pub(super) const FILE_NAME: &str = "pause.request";
 
 pub(super) const POLL: Duration = Duration::from_millis(200);
 
 pub(super) fn refuse(why: impl Into<String>) -> Error {
-    Error::port("the operation cannot be paused", PortError::new(PortErrorKind::Denied, why))
+    Error::port(
+        "the operation cannot be paused",
+        PortError::new(PortErrorKind::Denied, why).with_tag(ErrorReason::CannotPause),
+    )
 }
 
 pub(super) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {

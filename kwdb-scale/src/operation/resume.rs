@@ -12,7 +12,7 @@ use kwdb_scale_local::operator;
 use super::handle::{Operation, Run};
 use super::lock::HeldLock;
 use crate::cluster::Cluster;
-use crate::error::Error;
+use crate::error::{Error, ErrorReason};
 use crate::history;
 use crate::history::{Past, Why};
 use crate::review::OwnInputs;
@@ -59,23 +59,30 @@ impl Cluster {
     /// The journal records the request before this returns. After a crash, resuming the operation continues the undo.
     ///
     /// # Errors
-    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Port`] if the undo would revert changes of a newer operation.
+    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Port`] with [`ErrorReason::UndoRefused`] if the undo would
+    /// revert changes of a newer operation, or with [`ErrorReason::JournalDamaged`] if those are unknown.
     pub async fn undo(&self, past: &Past) -> Result<Operation, Error> {
         let history = self.history_of(&past.ledger().plan.cluster_id).await?;
-        let refuse = |why: String| {
-            let error = PortError::new(PortErrorKind::Denied, why);
+        let refuse = |reason: ErrorReason, why: String| {
+            let error = PortError::new(PortErrorKind::Denied, why).with_tag(reason);
             Error::port(format!("operation {} is not undone", past.id()), error)
         };
         let overlaps = history.undo_overlaps(past).map_err(|damaged| {
-            refuse(format!("the changes of a newer operation are unknown: {}", damaged.why))
+            refuse(
+                ErrorReason::JournalDamaged,
+                format!("the changes of a newer operation are unknown: {}", damaged.why),
+            )
         })?;
         if let Some(overlap) = overlaps.first() {
             let changed: Vec<String> = overlap.changed.iter().map(ToString::to_string).collect();
-            return Err(refuse(format!(
-                "operation {} has changed {} since, and an undo would revert that; undo the newer one first",
-                overlap.by.id(),
-                changed.join(", ")
-            )));
+            return Err(refuse(
+                ErrorReason::UndoRefused,
+                format!(
+                    "operation {} has changed {} since, and an undo would revert that; undo the newer one first",
+                    overlap.by.id(),
+                    changed.join(", ")
+                ),
+            ));
         }
         self.take_up(past, Some(Purpose::Undo), ResumeOptions::default()).await
     }

@@ -29,7 +29,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Fails if the cluster or a journal cannot be read.
+    /// Fails if the cluster cannot be read, and with [`JournalDamaged`](crate::ErrorReason::JournalDamaged) if a journal cannot.
     pub async fn unfinished(&self) -> Result<Vec<Unfinished>, Error> {
         let history = self.history().await?;
         if let Some(journal) = history.damaged().next() {
