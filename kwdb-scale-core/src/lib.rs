@@ -77,6 +77,8 @@
 //! A mock panics on any call without an expectation, even if the trait has a default for that method. For example, a mock of
 //! [`HostTransport`](ports::HostTransport) must expect [`connect`](ports::HostTransport::connect) before it runs a command.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 pub mod assess;
 pub mod canonical;
 pub mod certificate;

@@ -80,6 +80,15 @@ impl Cluster {
     }
 
     /// Ends the running operation as a crash of your service would: at once, and without a record. For tests.
+    ///
+    /// If the future is dropped after its first poll, the operation still ends, but may hold the lock for a moment longer.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
+    /// cluster.simulate_crash().await;
+    /// assert_eq!(cluster.unfinished().await?[0].why(), kwdb_scale::Why::Interrupted);
+    /// # Ok(()) }
+    /// ```
     #[cfg(feature = "sim")]
     pub async fn simulate_crash(&self) {
         if let Some(operation) = self.running_here() {

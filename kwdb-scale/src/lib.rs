@@ -88,6 +88,8 @@
 //! | `rpc` | yes | decommissioning, replica counts, draining and stopping over KWDB's admin RPC, which is faster than `kwbase` on hosts |
 //! | `sim` | no | `Cluster::simulated`, and the simulated KWDB in the `sim` module |
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 mod access;
 mod builder;
 mod change;

@@ -33,7 +33,8 @@ pub enum Why {
     /// Its process [shut down](crate::Operation::shutdown), exited or was killed. Resume it. If it was being undone or suspended,
     /// resuming completes that.
     Interrupted,
-    /// A person asked it to stop, and decides when it continues.
+    /// A person asked it to stop, and decides when it continues. **Data keeps moving**: its nodes stay marked, and KWDB empties them
+    /// without the guard. To stop that too, [suspend](crate::Cluster::suspend) the operation.
     Paused,
     /// It stopped by itself. Check the reason before you resume it.
     Stopped(StopReason),

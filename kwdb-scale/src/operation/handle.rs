@@ -308,7 +308,7 @@ impl Operation {
         Events { first: Some(Event::Snapshot(first)), rest }
     }
 
-    /// Waits for the operation to end.
+    /// Waits for the operation to end. Dropping the future has no effect on the operation.
     ///
     /// # Errors
     /// Returns [`Stopped`] if it stopped early, or was undone although it was not started as an undo.
@@ -328,6 +328,16 @@ impl Operation {
     /// [`Why::Paused`](crate::Why::Paused), so that a restarted service knows not to resume it. A service that exits calls
     /// [`shutdown`](Self::shutdown) instead.
     ///
+    /// If the future is dropped after its first poll, the operation still stops.
+    ///
+    /// ```no_run
+    /// # async fn example(operation: kwdb_scale::Operation) -> Result<(), Box<dyn std::error::Error>> {
+    /// if let Err(stopped) = operation.stop().await {
+    ///     println!("{stopped}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// Returns [`Stopped`] unless the operation completed first.
     pub async fn stop(&self) -> Result<Proof, Stopped> {
@@ -340,6 +350,17 @@ impl Operation {
     ///
     /// Exiting without this loses no record, but it leaves ranges unguarded while they drop replicas. A running hook is cancelled, and is
     /// repeated when the operation is resumed.
+    ///
+    /// If the future is dropped after its first poll, the operation still stops.
+    ///
+    /// ```no_run
+    /// # async fn example(operation: kwdb_scale::Operation) -> Result<(), Box<dyn std::error::Error>> {
+    /// // On SIGTERM:
+    /// if let Err(stopped) = operation.shutdown().await {
+    ///     println!("{} will be resumed at the next start", stopped.id());
+    /// }
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// Returns [`Stopped`] with [`StopReason::Shutdown`] unless the operation ended first.
@@ -358,6 +379,17 @@ impl Operation {
     /// The request is not durable: it is lost if the process ends during the current action. [`Cluster::suspend_running`] waits until the
     /// journal has it.
     ///
+    /// This does not wait, and the request stands if the handle is dropped.
+    ///
+    /// ```no_run
+    /// # async fn example(operation: kwdb_scale::Operation) -> Result<(), Box<dyn std::error::Error>> {
+    /// operation.suspend()?;
+    /// if let Err(stopped) = operation.wait().await {
+    ///     println!("{stopped}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
     /// if the operation is being undone, or removes dead nodes: a repair never waits.
@@ -366,6 +398,14 @@ impl Operation {
     }
 
     /// Like [`suspend`](Self::suspend), at a later time. The request is not durable: until it is due, it ends with this process.
+    ///
+    /// The request stands if the handle is dropped.
+    ///
+    /// ```no_run
+    /// # async fn example(operation: kwdb_scale::Operation) -> Result<(), Box<dyn std::error::Error>> {
+    /// operation.suspend_at("2030-01-01T06:00:00Z".parse()?)?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// See [`suspend`](Self::suspend).
@@ -379,6 +419,15 @@ impl Operation {
     /// stopped.
     ///
     /// If the operation has already stopped, this works like [`Cluster::undo`], and the snapshot of this handle keeps showing the stop.
+    ///
+    /// If the future is dropped after its first poll, a running operation is still undone. If it had stopped, see [`Cluster::undo`].
+    ///
+    /// ```no_run
+    /// # async fn example(operation: kwdb_scale::Operation) -> Result<(), Box<dyn std::error::Error>> {
+    /// let restored = operation.undo().await?;
+    /// println!("{restored}");
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// Returns [`Stopped`] if the operation had completed, or if the undo could not start or finish.

@@ -13,6 +13,16 @@ impl Cluster {
     /// Removes the certificates and private keys that interrupted operations left on reachable hosts. [`start`](Self::start) also does
     /// this.
     ///
+    /// If the future is dropped, the remaining files stay until the next call.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
+    /// for leftover in cluster.tidy().await? {
+    ///     println!("{leftover}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// Returns [`Error::Busy`] while an operation runs.
     pub async fn tidy(&self) -> Result<Vec<Leftover>, Error> {

@@ -21,6 +21,17 @@ impl Cluster {
     ///
     /// The journal records the request before this returns. After a crash, resuming the operation completes the suspension.
     ///
+    /// If the future is dropped, the task does not start and the lock is released. If the journal already has the request, the operation is
+    /// listed as [interrupted](Why::Interrupted).
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster, past: kwdb_scale::Past) -> Result<(), Box<dyn std::error::Error>> {
+    /// if let Err(stopped) = cluster.suspend(&past).await?.wait().await {
+    ///     assert_eq!(stopped.reason(), Some(kwdb_scale::StopReason::Suspended));
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
     /// if it removes dead nodes or is being undone. See also [`resume`](Self::resume).
@@ -31,6 +42,17 @@ impl Cluster {
 
     /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever process of this machine it runs.
     /// Returns when its journal has the request, which is after its current action, or when it has ended.
+    ///
+    /// If the future is dropped after its first poll, the request stands, but it may not be in the journal yet.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
+    /// let history = cluster.history().await?;
+    /// if let Some(past) = history.operations().find(|past| past.why() == Some(kwdb_scale::Why::Running)) {
+    ///     cluster.suspend_running(past).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)

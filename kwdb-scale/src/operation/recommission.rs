@@ -16,8 +16,16 @@ use crate::error::Error;
 impl Cluster {
     /// Recommissions nodes, waits until the cluster confirms it, and runs the [`joined`](crate::Hooks::joined) hook for each.
     ///
-    /// If an operation decommissioned the nodes, [undo](Unfinished::undo) it instead. Otherwise it keeps its changed settings and cannot be
+    /// If an operation decommissioned the nodes, [undo](Self::undo) it instead. Otherwise it keeps its changed settings and cannot be
     /// resumed.
+    ///
+    /// This is not journalled. If the future is dropped, some marks may be cleared and some hooks not run. It is safe to call again.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
+    /// cluster.recommission(&[kwdb_scale::NodeId(5)]).await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// Returns [`Error::Busy`] while an operation runs. Returns [`Error::Port`] if a node is unknown, or is still decommissioning at the

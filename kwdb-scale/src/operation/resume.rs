@@ -40,6 +40,17 @@ impl ResumeOptions {
 impl Cluster {
     /// Resumes an operation as a task. If an undo or a suspension has begun, completes that instead.
     ///
+    /// If the future is dropped, the task does not start and the lock is released. If the journal already has the request, the operation is
+    /// listed as [interrupted](Why::Interrupted), even if it was paused before.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
+    /// if let Some(unfinished) = cluster.unfinished().await?.first() {
+    ///     cluster.resume(unfinished.past()).await?.wait().await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// Returns [`Error::Busy`] while another operation runs, and [`Error::Ended`] if this one has ended.
     pub async fn resume(&self, past: &Past) -> Result<Operation, Error> {
@@ -47,6 +58,15 @@ impl Cluster {
     }
 
     /// Like [`resume`](Self::resume), with options.
+    ///
+    /// Dropping the future has the same effect as for `resume`.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster, past: kwdb_scale::Past) -> Result<(), Box<dyn std::error::Error>> {
+    /// let options = kwdb_scale::ResumeOptions::default().by("autoscaler").ignore_streams();
+    /// cluster.resume_with(&past, options).await?.wait().await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// See [`resume`](Self::resume).
@@ -57,6 +77,16 @@ impl Cluster {
     /// Undoes an operation as a task. [`Operation::wait`] reports what was restored.
     ///
     /// The journal records the request before this returns. After a crash, resuming the operation continues the undo.
+    ///
+    /// If the future is dropped, the task does not start and the lock is released. If the journal already has the request, the operation is
+    /// listed as [interrupted](Why::Interrupted).
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster, past: kwdb_scale::Past) -> Result<(), Box<dyn std::error::Error>> {
+    /// let restored = cluster.undo(&past).await?.wait().await?;
+    /// println!("{restored}");
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// Returns [`Error::Busy`] while an operation runs, and [`Error::Port`] with [`ErrorReason::UndoRefused`] if the undo would

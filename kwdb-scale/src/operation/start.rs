@@ -28,6 +28,17 @@ impl Cluster {
     /// changes anything. If they differ, [`Operation::wait`] returns
     /// [`StopReason::Refused`](kwdb_scale_core::execute::StopReason::Refused).
     ///
+    /// If the future is dropped, the task does not start and the lock is released. If the journal was already written, the operation is
+    /// listed as [interrupted](crate::Why::Interrupted). Once this returns, dropping the [`Operation`] does not stop it.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
+    /// let plan = cluster.plan(kwdb_scale::Change::add(["n5"])).await?;
+    /// let operation = cluster.start(plan.by("autoscaler")).await?;
+    /// println!("{}", operation.wait().await?);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// Returns [`Error::Busy`] while another operation runs, [`Error::Consent`], [`Error::Unfinished`] or [`Error::OtherCluster`]. Returns
     /// [`Error::Refused`] if a check of the configuration or a [custom check](crate::ClusterBuilder::check) refuses; both run again here.
@@ -179,6 +190,15 @@ impl Cluster {
     }
 
     /// Calls [`Operation::shutdown`] on the operation that this handle or one of its clones runs. Returns at once if there is none.
+    ///
+    /// If the future is dropped after its first poll, the operation still stops, but may not have by the time your process exits.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
+    /// // On SIGTERM:
+    /// cluster.shutdown().await;
+    /// # Ok(()) }
+    /// ```
     pub async fn shutdown(&self) {
         if let Some(operation) = self.running_here() {
             // The journal has the result.

@@ -72,7 +72,7 @@ impl Unfinished {
         self.why
     }
 
-    /// Returns the possible actions, as [`History::outlook`] lists them.
+    /// Returns the possible actions, as [`History::outlook`](crate::History::outlook) lists them.
     pub fn cures(&self) -> &[Cure] {
         &self.cures
     }
