@@ -69,6 +69,7 @@ mod clock;
 mod detached;
 mod error;
 mod files;
+mod hook;
 mod journal;
 mod journals;
 mod launch;
@@ -80,6 +81,8 @@ mod text;
 mod transport;
 
 pub use clock::SystemClock;
+#[doc(hidden)]
+pub use hook::run_hook;
 pub use journal::FileJournal;
 pub use journals::FileJournals;
 pub use lock::FileLock;

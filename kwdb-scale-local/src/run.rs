@@ -3,10 +3,10 @@
 use std::future::pending;
 use std::io;
 use std::pin::pin;
-use std::process::Stdio;
+use std::process::{Command as StdCommand, Stdio};
 use std::time::Duration;
 
-use kwdb_scale_core::ports::{Command, CommandOutput, PortError, PortErrorKind};
+use kwdb_scale_core::ports::{Command, CommandEnd, CommandOutput, PortError, PortErrorKind};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin};
@@ -23,12 +23,46 @@ const KILL_GRACE: Duration = Duration::from_secs(5);
 /// For the pipes to reach their end once the command itself has ended.
 const PIPE_GRACE: Duration = Duration::from_secs(2);
 
+/// The part of an output that is kept if it exceeds [`Command::output_cap`].
+#[derive(Clone, Copy)]
+pub(crate) enum Keep {
+    Start,
+    End,
+}
+
+/// A command that has ended or was terminated, with its output.
+pub(crate) struct Finished {
+    /// `None` if it was terminated at its deadline.
+    pub(crate) end: Option<CommandEnd>,
+    pub(crate) stdout: Capture,
+    pub(crate) stderr: Capture,
+}
+
 /// Runs a command, and keeps `running` until the command has ended.
 pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Result<CommandOutput, PortError> {
-    let group = Group(launch(command).await?);
+    let Finished { end, stdout, stderr } =
+        run_prepared(command, prepare(command)?, Keep::Start, Some(running)).await?;
+    let Some(end) = end else {
+        let (program, deadline) = (program(command)?, command.deadline);
+        let message =
+            format!("'{program}' had not returned after {deadline:?}; its process group was terminated");
+        return Err(PortError::new(PortErrorKind::Deadline, message));
+    };
+    let truncated = stdout.incomplete() || stderr.incomplete();
+    Ok(CommandOutput { end, stdout: stdout.text(), stderr: stderr.text(), truncated })
+}
+
+/// Runs `prepared` with the input and the limits of `command`.
+pub(crate) async fn run_prepared(
+    command: &Command,
+    prepared: StdCommand,
+    keep: Keep,
+    running: Option<watch::Receiver<()>>,
+) -> Result<Finished, PortError> {
+    let group = Group(launch(command, prepared).await?);
     // A task of its own ends the group politely even when this future is dropped: then `caller` is, too.
     let (caller, gone) = oneshot::channel();
-    let task = tokio::spawn(supervise(group, command.clone(), gone, running));
+    let task = tokio::spawn(supervise(group, command.clone(), keep, gone, running));
     let result = task.await;
     drop(caller);
     result.unwrap_or_else(|e| {
@@ -37,15 +71,15 @@ pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Resu
     })
 }
 
-async fn launch(command: &Command) -> Result<Child, PortError> {
+async fn launch(command: &Command, prepared: StdCommand) -> Result<Child, PortError> {
+    let mut tokio_command = tokio::process::Command::from(prepared);
+    tokio_command
+        .stdin(if command.stdin.is_some() { Stdio::piped() } else { Stdio::null() })
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .process_group(0);
     let mut tries = 0;
     loop {
-        let mut tokio_command = tokio::process::Command::from(prepare(command)?);
-        tokio_command
-            .stdin(if command.stdin.is_some() { Stdio::piped() } else { Stdio::null() })
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0);
         match tokio_command.spawn() {
             Ok(child) => return Ok(child),
             Err(e) if is_busy(&e) && tries < BUSY_TRIES => tries += 1,
@@ -64,12 +98,13 @@ enum Why {
 async fn supervise(
     mut group: Group,
     command: Command,
+    keep: Keep,
     mut gone: oneshot::Receiver<()>,
-    _running: watch::Receiver<()>,
-) -> Result<CommandOutput, PortError> {
+    _running: Option<watch::Receiver<()>>,
+) -> Result<Finished, PortError> {
     let program = program(&command)?;
     let mut deadline = pin!(sleep(command.deadline));
-    let (mut out, mut err) = (Capture::new(command.output_cap), Capture::new(command.output_cap));
+    let (mut out, mut err) = (Capture::new(command.output_cap, keep), Capture::new(command.output_cap, keep));
     let (out_pipe, err_pipe, in_pipe) = (group.0.stdout.take(), group.0.stderr.take(), group.0.stdin.take());
     let why = {
         let mut read = pin!(async { tokio::join!(out.fill(out_pipe), err.fill(err_pipe)) });
@@ -108,8 +143,7 @@ async fn supervise(
         Why::Ended(Ok(status)) => {
             let end = end_of(status);
             tracing::debug!(program, %end, "command ended");
-            let truncated = out.incomplete() || err.incomplete();
-            Ok(CommandOutput { end, stdout: out.text(), stderr: err.text(), truncated })
+            Ok(Finished { end: Some(end), stdout: out, stderr: err })
         }
         Why::Ended(Err(e)) => {
             Err(PortError::new(PortErrorKind::Other, format!("the exit status of '{program}' is unknown"))
@@ -117,13 +151,7 @@ async fn supervise(
         }
         Why::Deadline => {
             tracing::debug!(program, deadline = ?command.deadline, "command ended at its deadline");
-            Err(PortError::new(
-                PortErrorKind::Deadline,
-                format!(
-                    "'{program}' had not returned after {:?}; its process group was terminated",
-                    command.deadline
-                ),
-            ))
+            Ok(Finished { end: None, stdout: out, stderr: err })
         }
         Why::Dropped => {
             tracing::debug!(program, "command ended because its caller went away");
@@ -173,19 +201,20 @@ impl Drop for Group {
 }
 
 /// What is kept of one output.
-struct Capture {
+pub(crate) struct Capture {
     kept: Vec<u8>,
     cap: usize,
+    keep: Keep,
     cut: bool,
     ended: bool,
 }
 
 impl Capture {
-    fn new(cap: usize) -> Self {
-        Self { kept: Vec::new(), cap, cut: false, ended: false }
+    fn new(cap: usize, keep: Keep) -> Self {
+        Self { kept: Vec::new(), cap, keep, cut: false, ended: false }
     }
 
-    /// Reads to the end, keeps the first bytes and drops the rest, so that the command is never blocked.
+    /// Reads to the end, and drops what exceeds the limit, so that the command is never blocked.
     async fn fill(&mut self, pipe: Option<impl AsyncRead + Unpin>) {
         let Some(mut pipe) = pipe else { return };
         let mut buffer = vec![0; 16 << 10];
@@ -193,10 +222,13 @@ impl Capture {
             match pipe.read(&mut buffer).await {
                 Ok(0) => self.ended = true,
                 Ok(n) => {
-                    let fresh = buffer.get(..n).unwrap_or_default();
-                    let keep = fresh.len().min(self.cap.saturating_sub(self.kept.len()));
-                    self.kept.extend_from_slice(fresh.get(..keep).unwrap_or_default());
-                    self.cut |= keep < fresh.len();
+                    self.kept.extend_from_slice(buffer.get(..n).unwrap_or_default());
+                    let excess = self.kept.len().saturating_sub(self.cap);
+                    self.cut |= excess > 0;
+                    match self.keep {
+                        Keep::Start => self.kept.truncate(self.cap),
+                        Keep::End => drop(self.kept.drain(..excess)),
+                    }
                     continue;
                 }
                 Err(e) => tracing::debug!(error = %e, "an output could not be read to its end"),
@@ -210,7 +242,7 @@ impl Capture {
         self.cut || !self.ended
     }
 
-    fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         String::from_utf8(self.kept).unwrap_or_else(|e| String::from_utf8_lossy(e.as_bytes()).into_owned())
     }
 }

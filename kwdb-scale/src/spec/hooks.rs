@@ -9,15 +9,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::SignedDuration;
 use kwdb_scale_core::hook::{Hook, HookNode};
-use kwdb_scale_core::ports::{Command, HostTransport as _};
-use kwdb_scale_local::LocalTransport;
+use kwdb_scale_core::ports::Command;
+use kwdb_scale_local::run_hook;
 use serde::{Deserialize, Serialize};
 
 use super::policy::LONGEST;
 use crate::hooks::{DEADLINE, HookResult, Hooks};
 
-/// The number of characters of a failed command's output that its error includes.
-const SHOWN: usize = 600;
+/// The time that a command may take to end after its deadline.
+const TERMINATION: Duration = Duration::from_secs(10);
 
 /// Commands that run on this machine, without a shell, as the [`Hooks`] of a cluster: `[hooks]` in `cluster.toml`.
 ///
@@ -50,7 +50,7 @@ impl fmt::Debug for HooksSpec {
 
 impl HooksSpec {
     /// Validates the commands. A program with a relative directory is resolved against `base`. Returns `None` if there is no command.
-    pub(super) fn resolve(&self, base: &Path) -> Result<Option<Commands>, String> {
+    pub(super) fn resolve(&self, base: &Path, secrets: Vec<String>) -> Result<Option<Commands>, String> {
         let mut commands = BTreeMap::new();
         for (hook, words) in
             [(Hook::Joined, &self.joined), (Hook::Leaving, &self.leaving), (Hook::Removed, &self.removed)]
@@ -80,7 +80,7 @@ impl HooksSpec {
                 ));
             }
         };
-        Ok((!commands.is_empty()).then_some(Commands { commands, deadline }))
+        Ok((!commands.is_empty()).then_some(Commands { commands, deadline, secrets }))
     }
 }
 
@@ -89,6 +89,8 @@ impl HooksSpec {
 pub(crate) struct Commands {
     commands: BTreeMap<Hook, Vec<String>>,
     deadline: Duration,
+    /// The environment variables that hold passwords.
+    secrets: Vec<String>,
 }
 
 impl fmt::Debug for Commands {
@@ -115,8 +117,7 @@ impl Commands {
 
     async fn run(&self, hook: Hook, node: &HookNode) -> HookResult {
         let words = self.commands.get(&hook).ok_or("it is not configured")?;
-        // The runner drops this future at the real deadline, which terminates the command.
-        let mut command = Command::new(words).deadline(self.deadline.saturating_mul(2));
+        let mut command = Command::new(words).deadline(self.deadline);
         let variables = [
             ("KWSCALE_HOOK", hook.to_string()),
             ("KWSCALE_HOST", node.host.as_ref().map(ToString::to_string).unwrap_or_default()),
@@ -126,16 +127,7 @@ impl Commands {
             ("KWSCALE_GONE", node.is_gone.to_string()),
         ];
         command.env.extend(variables.map(|(name, value)| (name.to_owned(), value)));
-        let output = LocalTransport::any_host().run(&"localhost".into(), &command).await?;
-        if output.end.success() {
-            return Ok(());
-        }
-        let said = [output.stderr.trim(), output.stdout.trim()]
-            .into_iter()
-            .find(|text| !text.is_empty())
-            .unwrap_or("no output");
-        let end: String = said.chars().skip(said.chars().count().saturating_sub(SHOWN)).collect();
-        Err(format!("{}: {}{end}", output.end, if end.len() < said.len() { "..." } else { "" }).into())
+        Ok(run_hook(command, &self.secrets).await?)
     }
 }
 
@@ -158,6 +150,6 @@ impl Hooks for Commands {
     }
 
     fn deadline(&self) -> Duration {
-        self.deadline
+        self.deadline.saturating_add(TERMINATION)
     }
 }

@@ -135,7 +135,13 @@ impl Resolved {
             ssh_config,
             sudo_password,
             certificates,
-            hooks: spec.hooks.resolve(base).map_err(Wrong::at(Place::Hooks))?,
+            hooks: spec
+                .hooks
+                .resolve(
+                    base,
+                    Vec::from_iter(spec.sql.password_env.iter().chain(&spec.ssh.sudo_password_env).cloned()),
+                )
+                .map_err(Wrong::at(Place::Hooks))?,
         })
     }
 

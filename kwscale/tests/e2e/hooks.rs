@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::support::{Case, run};
+use crate::support::{Case, KWSCALE, run};
 
 const PAGE: &str = include_str!("../../../docs/operations.md");
 
@@ -31,13 +31,14 @@ fn script(path: &Path, text: &str) {
 }
 
 pub(crate) fn commands_fail_and_are_interrupted(case: &Case) {
-    let lab = case.lab(4, 40, &[]);
+    let lab = case.lab(4, 40, &["--secure"]);
     let plain = lab.edited("plain.toml", |text| text + "\n");
     let (log, mode) = (lab.inside("hooks.log"), lab.inside("mode"));
     script(
         &lab.inside("hook"),
         r#"#!/bin/sh
 cd "${0%/*}" && echo "$KWSCALE_HOOK $KWSCALE_HOST $KWSCALE_NODE_ID $KWSCALE_ADDRESS $KWSCALE_GONE $1" >>hooks.log
+echo "$LC_ALL $KWBASE_OWN ${DB_PASSWORD-unset}" >environment
 grep -q fail mode && echo 'no route to the balancer' >&2 && exit 7
 while grep -q block mode; do sleep 0.1; done
 "#,
@@ -76,7 +77,13 @@ while grep -q block mode; do sleep 0.1; done
     running.end(case);
     assert_eq!(lab.status().node(4).unwrap()["live"], true);
     fs::write(&mode, "").unwrap();
-    lab.kwscale(&["resume", "--yes"]).exit(0);
+    let with_password = lab.edited("password.toml", |text| {
+        text.replace("[sql]\n", "[sql]\nclient_certificate = true\npassword_env = \"DB_PASSWORD\"\n")
+    });
+    let variables = ["LC_ALL=C.UTF-8", "KWBASE_OWN=1", "DB_PASSWORD=hunter2"];
+    let resume = [KWSCALE, "--cluster", &with_password, "resume", "--yes"];
+    case.run(Path::new("env"), &[&variables[..], &resume].concat()).exit(0);
+    assert_eq!(fs::read_to_string(lab.inside("environment")).unwrap(), "C.UTF-8 1 unset\n");
     let line = |hook| format!("{hook} n4 4 {} false $(hunter2); *\n", lab.listen_addr("n4"));
     assert_eq!(fs::read_to_string(log).unwrap(), line("leaving").repeat(4) + &line("removed"));
 }
