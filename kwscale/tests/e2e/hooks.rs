@@ -112,10 +112,13 @@ pub(crate) fn haproxy_clients_see_no_error(case: &Case) {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let (socket, hook, config) = (lab.path("admin.sock"), lab.path("kwdb-haproxy"), lab.path("haproxy.cfg"));
     let here = |first| {
-        block(first).replace("/run/haproxy/admin.sock", &socket).replace("/usr/local/bin/kwdb-haproxy", &hook)
+        block(first).replace("/run/haproxy.sock", &socket).replace("/usr/local/bin/kwdb-haproxy", &hook)
     };
-    let server =
-        |text: String, n| text.replace(&format!("10.0.0.{n}:26257"), &lab.listen_addr(&format!("n{n}")));
+    let server = |text: String, n| {
+        let (sql, http) = (lab.listen_addr(&format!("n{n}")), lab.host_key(&format!("n{n}"), "http_addr"));
+        let http_port = http.rsplit(':').next().unwrap();
+        text.replace(&format!("10.0.0.{n}:26257 check port 8080"), &format!("{sql} check port {http_port}"))
+    };
     fs::write(
         &config,
         (1..=4).fold(here("global"), server).replace("bind :26257", &format!("bind 127.0.0.1:{port}")),
@@ -156,4 +159,5 @@ pub(crate) fn haproxy_clients_see_no_error(case: &Case) {
         (row[7] != "0", row[17])
     };
     assert_eq!((of("n3"), of("n4")), ((true, "MAINT"), (true, "UP")));
+    assert!(stats.contains("L7OK"), "{stats}");
 }

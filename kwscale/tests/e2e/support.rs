@@ -411,9 +411,14 @@ impl TestLab<'_> {
 
     /// The address of a host, as the file has it.
     pub(crate) fn listen_addr(&self, name: &str) -> String {
+        self.host_key(name, "listen_addr")
+    }
+
+    /// Returns a string from the table of a host.
+    pub(crate) fn host_key(&self, name: &str, key: &str) -> String {
         let text = fs::read_to_string(self.cluster_file()).unwrap();
         let host = text.split(&format!("name = \"{name}\"")).nth(1).unwrap();
-        host.split("listen_addr = \"").nth(1).unwrap().split('"').next().unwrap().to_owned()
+        host.split(&format!("{key} = \"")).nth(1).unwrap().split('"').next().unwrap().to_owned()
     }
 
     /// The program that the hosts run as kwbase.
