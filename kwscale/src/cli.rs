@@ -108,6 +108,9 @@ pub(crate) enum Command {
         /// Node ids or host names.
         #[arg(required = true, value_name = "NODE", value_delimiter = ',')]
         nodes: Vec<String>,
+        /// Answer yes although a stream is enabled. Its target will miss rows.
+        #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
+        streams: Option<String>,
     },
     /// Check that the data of removed nodes can be deleted (exit code 0 for yes, 3 for no).
     SafeToWipe {

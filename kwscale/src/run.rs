@@ -87,8 +87,12 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::Check { options, change } => commands::plan::check(ui, global, options, change).await,
         Command::Plan { options, change } => commands::plan::plan(ui, global, options, change).await,
         Command::Show { plan } => commands::plan::show(ui, plan),
-        Command::OkToStop { nodes } => commands::safety::ask(ui, global, Question::OkToStop, nodes).await,
-        Command::SafeToWipe { nodes } => commands::safety::ask(ui, global, Question::SafeToWipe, nodes).await,
+        Command::OkToStop { nodes, streams } => {
+            commands::safety::ask(ui, global, Question::OkToStop, nodes, streams.is_some()).await
+        }
+        Command::SafeToWipe { nodes } => {
+            commands::safety::ask(ui, global, Question::SafeToWipe, nodes, false).await
+        }
         Command::Apply(args) => commands::apply::apply(ui, global, args).await,
         Command::Pause(args) => commands::pause::pause(ui, global, args).await,
         Command::Resume(args) => commands::apply::resume(ui, global, args).await,

@@ -13,6 +13,7 @@ mod remedy;
 mod resolve;
 mod rounds;
 pub mod safety;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::fmt;

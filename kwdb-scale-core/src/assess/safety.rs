@@ -10,6 +10,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::streams::{enabled_streams, refused_stream_cure};
 use super::{Finding, Retry, Severity};
 use crate::details::Details;
 use crate::fact::Fact;
@@ -170,7 +171,7 @@ impl fmt::Display for Answer {
 /// Whether every range would keep a live quorum if all of `nodes` stopped now, together.
 ///
 /// A replica on a draining node counts as gone, for that node is about to stop. The answer holds for the moment of the
-/// observation.
+/// observation. It ignores streams: see [`ok_to_stop_with`].
 ///
 /// ```
 /// use kwdb_scale_core::observation::Observation;
@@ -246,6 +247,26 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
         ranges.len() - lost.len(),
         ranges.len(),
     ));
+    answer
+}
+
+/// Like [`ok_to_stop`], but also answers no while a stream is enabled, because the stop of any node ends its capture.
+pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Answer {
+    let mut answer = ok_to_stop(obs, nodes);
+    let is_down =
+        |id| obs.nodes.get(id).is_none_or(|node| matches!(node.class, NodeClass::Removed | NodeClass::Dead));
+    match &details.streams {
+        _ if nodes.iter().all(is_down) => {}
+        None => {
+            answer.evidence.push("streams were not checked: the FactSource does not report them".to_owned())
+        }
+        Some(Fact::Unknown(why)) => answer.unknown("whether a stream is enabled", why),
+        Some(Fact::Known(streams)) => {
+            if let Some(message) = enabled_streams(streams) {
+                answer.object(message, &refused_stream_cure(), Retry::NeedsPerson);
+            }
+        }
+    }
     answer
 }
 

@@ -12,7 +12,7 @@ use kwdb_scale_core::observation::{HostMap, Node, Observation};
 use kwdb_scale_core::ports::{ProcessState, StopNode};
 use kwdb_scale_core::request::{Inventory, NodeRef};
 use kwdb_scale_core::rows::Query;
-use kwdb_scale_core::safety::{Answer, Question, ok_to_stop, safe_to_wipe_with};
+use kwdb_scale_core::safety::{Answer, Question, ok_to_stop, ok_to_stop_with, safe_to_wipe_with};
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 use serde::Serialize;
 
@@ -36,6 +36,7 @@ pub(crate) async fn ask(
     global: &Global,
     question: Question,
     names: &[String],
+    ignores_streams: bool,
 ) -> Result<Exit, Failure> {
     let cluster = open(global).await?;
     let observation = cluster.observe().await?;
@@ -52,7 +53,10 @@ pub(crate) async fn ask(
     }
     let answer = match question {
         Question::OkToStop => {
-            let answer = ok_to_stop(&observation, &nodes);
+            let answer = match ignores_streams {
+                true => ok_to_stop(&observation, &nodes),
+                false => ok_to_stop_with(&observation, &cluster.details(&observation).await, &nodes),
+            };
             if answer.is_yes() { asked_of_members(&cluster, &observation, answer).await } else { answer }
         }
         Question::SafeToWipe => {

@@ -10,6 +10,8 @@ pub(crate) fn refused_then_ignored(case: &Case) {
     lab.kwscale(&["plan", "scale-in", "n4"]).exit(3).says(&["stream s is enabled", "--streams ignore"]);
     let check = ["check", "scale-in", "n4", "--streams", "ignore", "--wait-healthy", "90s"];
     lab.kwscale(&check).exit(0).says(&["streams-ignored"]);
+    lab.kwscale(&["ok-to-stop", "n4"]).exit(3).says(&["stream s is enabled", "--streams ignore"]);
+    lab.kwscale(&["ok-to-stop", "n4", "--streams", "ignore"]).exit(0);
 
     lab.sql(&["ALTER STREAM s SET enable='off'"]);
     let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);

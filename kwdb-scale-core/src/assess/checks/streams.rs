@@ -2,27 +2,15 @@
 
 use super::Problem;
 use crate::assess::Context;
+use crate::assess::streams::refused_stream_cure;
+pub(crate) use crate::assess::streams::{SWITCH_STREAMS_OFF, enabled_streams};
 use crate::fact::Fact;
 use crate::request::{Goal, Streams};
-use crate::rows::{StreamRow, stream_name};
-
-/// How to change a cluster without losing rows of a stream.
-pub(crate) const SWITCH_STREAMS_OFF: &str = "switch each stream off with ALTER STREAM … SET enable='off', and fill its target \
-     after the change (\"Streams\" in docs/operations.md)";
+use crate::rows::StreamRow;
 
 /// Returns `true` if enabled streams only cause a warning.
 pub(crate) fn ignores_streams(goal: &Goal) -> bool {
     goal.is_gone() || goal.extra_options().streams == Streams::Ignore
-}
-
-/// Returns a sentence that names the enabled streams, or `None` if there is none.
-pub(crate) fn enabled_streams(streams: &[StreamRow]) -> Option<String> {
-    let names: Vec<String> = streams.iter().filter(|s| s.is_enabled).map(|s| stream_name(&s.name)).collect();
-    match names.as_slice() {
-        [] => None,
-        [name] => Some(format!("stream {name} is enabled, and its target would miss rows")),
-        _ => Some(format!("streams {} are enabled, and their targets would miss rows", names.join(", "))),
-    }
 }
 
 fn problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
@@ -39,8 +27,7 @@ fn problem(streams: &Fact<Vec<StreamRow>>) -> Option<Problem> {
 pub(super) fn refused(cx: &Context<'_>) -> Vec<Problem> {
     let streams =
         cx.details.and_then(|d| d.streams.as_ref()).filter(|_| !ignores_streams(&cx.request.operation));
-    let cure = format!("{SWITCH_STREAMS_OFF}; or accept missing rows with --streams ignore");
-    Vec::from_iter(streams.and_then(problem).map(|problem| problem.cure(cure)))
+    Vec::from_iter(streams.and_then(problem).map(|problem| problem.cure(refused_stream_cure())))
 }
 
 pub(super) fn ignored(cx: &Context<'_>) -> Vec<Problem> {
