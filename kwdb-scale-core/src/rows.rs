@@ -76,7 +76,8 @@ pub enum Query {
     },
     /// The uncompressed size of the data in every store, from `kwdb_internal.kv_store_status`.
     Sizes,
-    /// The copies whose learner a replicate queue has removed as abandoned in the last minute, from `system.rangelog`.
+    /// The copies whose learner a replicate queue has removed as abandoned in the last minute, from the newest 2,000 rows of
+    /// `system.rangelog`.
     Abandoned,
     /// For each node that runs a statement or did not answer, a summary of `kwdb_internal.cluster_queries`. The gateway calls every node,
     /// so this is asked only while [`Jobs`](Self::Jobs) lists an export.

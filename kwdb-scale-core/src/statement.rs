@@ -309,9 +309,11 @@ pub fn sql(query: &Query) -> String {
                 "r.range_id",
             )
         }
-        // A replaced replica is logged for the same reason, but is not the newest one of its range.
+        // A replaced replica is logged for the same reason, but is not the newest one of its range. KWDB does not fold now() into a
+        // constraint on the index, so the limit keeps it from scanning the whole log. It is far above the events between two polls.
         Query::Abandoned => (
-            "SELECT true AS present, \"rangeID\" AS range_id, timestamp AS removed_at FROM system.rangelog \
+            "SELECT true AS present, \"rangeID\" AS range_id, timestamp AS removed_at \
+             FROM (SELECT \"rangeID\", timestamp, info FROM system.rangelog ORDER BY timestamp DESC LIMIT 2000) \
              WHERE timestamp > timezone('UTC', now() - INTERVAL '1m') AND info LIKE '%abandoned learner%' \
              AND (info::JSONB->'RemovedReplica'->>'replica_id')::INT8 + 1 = (info::JSONB->'UpdatedDesc'->>'next_replica_id')::INT8"
                 .to_owned(),
