@@ -373,7 +373,7 @@ impl Operation {
     /// [`StopReason::Suspended`].
     ///
     /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores the rate. KWDB still repairs
-    /// ranges, and moves them for constraints or full disks. Before that it waits for ranges that are dropping replicas, and lets a node
+    /// ranges, and moves relational ones for constraints, localities or full disks. Before that it waits for ranges that are dropping replicas, and lets a node
     /// finish whose drain or stop has begun.
     ///
     /// The request is not durable: it is lost if the process ends during the current action. [`Cluster::suspend_running`] waits until the

@@ -82,7 +82,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     if let Some(verdict) = RATE_SETTINGS.iter().rev().find_map(|name| unless_done(judge_restore(ctx, name))) {
         return verdict;
     }
-    let message = "paused; balancing is off, but KWDB still repairs ranges, and moves them for constraints or full disks";
+    let message = "paused; balancing is off, but KWDB still repairs ranges, and moves relational ones for constraints, localities or full disks";
     Verdict::stop(StopReason::Suspended, message)
 }
 
