@@ -4,6 +4,7 @@ use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
 use crate::version::{Capabilities, Version};
+use crate::words::parse_size;
 
 /// Minimum number of remaining nodes. KWDB's manual requires "a minimum of 3 nodes", but the server does not enforce it.
 pub const MIN_MEMBERS: usize = 3;
@@ -43,16 +44,20 @@ pub const SETTINGS: [&str; 6] =
 
 /// Returns `true` if one of the observed settings has its default value in this release of KWDB.
 pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
+    let release = Capabilities::of(version);
+    let lasts = |secs: u32| {
+        value.parse::<SignedDuration>().is_ok_and(|value| value == SignedDuration::from_secs(secs.into()))
+    };
     match name {
         TS_REBALANCE | TS_DEAD_REBALANCE => value == "true",
         READ_ONLY => value == "false",
-        TIME_UNTIL_DEAD => value == "30m0s",
-        SYNC_PERIOD => value == "0s",
-        TIME_BUDGET => value == "5m0s",
+        TIME_UNTIL_DEAD => lasts(30 * 60),
+        SYNC_PERIOD => lasts(release.sync_period_secs),
+        TIME_BUDGET => lasts(release.time_budget_secs),
         LOAD_BASED => ["leases and replicas", "2"].contains(&value),
-        REBALANCE_THRESHOLD => value == "0.05",
+        REBALANCE_THRESHOLD => value.parse() == Ok(0.05),
         RECOVERY_RATE | REBALANCE_RATE => {
-            value == format!("{} MiB", Capabilities::of(version).snapshot_mib_per_s)
+            parse_size(value) == Some(u64::from(release.snapshot_mib_per_s) << 20)
         }
         _ => false,
     }
@@ -143,4 +148,21 @@ impl Default for Policy {
 /// Left out of the JSON form, which is older than the field.
 fn is_default_disk_percent(percent: &u32) -> bool {
     *percent == MIN_DISK_PERCENT
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_are_compared_by_value_and_release() {
+        let (old, new) = (Some(Version::new(3, 1, 0)), Some(Version::new(3, 2, 0)));
+        for (name, before, since) in
+            [(RECOVERY_RATE, "8.0 MiB", "16 MiB"), (TIME_BUDGET, "1m0s", "5m0s"), (SYNC_PERIOD, "10s", "0s")]
+        {
+            assert!(is_default(name, before, old) && is_default(name, since, new), "{name}");
+            assert!(!is_default(name, since, old) && !is_default(name, before, new), "{name}");
+        }
+        assert!(is_default(TIME_UNTIL_DEAD, "30m0s", old) && !is_default(TIME_UNTIL_DEAD, "soon", old));
+    }
 }
