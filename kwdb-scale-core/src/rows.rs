@@ -405,6 +405,11 @@ impl JobRow {
         HINDERING.contains(&self.job_type.as_str()) && !upkeep
     }
 
+    /// Returns `true` for an import or an export that is not paused.
+    pub(crate) fn is_live_transfer(&self) -> bool {
+        (self.is_export() || self.job_type == "IMPORT") && self.status != "paused"
+    }
+
     /// Returns `true` for an export. Its statement does the work and updates the row (sql/conn_executor_exec.go), so the row says
     /// `running` for ever if the statement is interrupted, and `CANCEL JOB` fails.
     pub(crate) fn is_export(&self) -> bool {

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use kwdb_scale::sim::World;
-use kwdb_scale::{Change, Cluster, Error, Severity};
+use kwdb_scale::core::execute::StopReason;
+use kwdb_scale::core::request::Options;
+use kwdb_scale::core::rows::{Query, Rows};
+use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::{Change, Cluster, Error, Operation, Severity};
 
 use crate::large::PATIENCE;
 
@@ -43,4 +46,59 @@ async fn a_repair_only_warns_of_jobs() {
     let plan = cluster.plan(Change::remove(["n4"]).gone()).await.unwrap();
     assert!(plan.findings.iter().any(|it| it.check == "jobs" && it.severity == Severity::Warn), "{plan}");
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
+
+/// Starts a change, and an export as soon as a node is marked.
+async fn start_with_export(world: &World, cluster: &Cluster, change: Change) -> Operation {
+    let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
+    world.when(
+        |model| {
+            let liveness = model.rows(&SimHost::numbered(1).address, &Query::Liveness).unwrap().rows;
+            matches!(liveness, Rows::Liveness(rows) if rows.iter().any(|row| row.decommissioning == Some(true)))
+        },
+        |model| {
+            model.add_job("EXPORT", "running", "export");
+        },
+    );
+    cluster.start(plan).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_drain_and_a_stop_wait_for_an_export() {
+    for drain in [false, true] {
+        let world = World::started(4);
+        let cluster = Cluster::simulated(&world);
+        let change = Change::remove(["n4"]).options(Options { drain, ..Options::default() });
+        let stopped = start_with_export(&world, &cluster, change).await.wait().await.unwrap_err();
+        assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
+        assert!(stopped.to_string().contains("while waiting for EXPORT"), "{stopped}");
+        assert!(world.cluster().gateway(&SimHost::numbered(4).address).is_ok(), "n4 still serves clients");
+
+        let job = cluster
+            .observe()
+            .await
+            .unwrap()
+            .jobs
+            .known()
+            .unwrap()
+            .iter()
+            .find(|job| job.hinders())
+            .unwrap()
+            .job_id;
+        world.at(world.now() + Duration::from_secs(120), move |model| model.interrupt_export(job));
+        let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
+        cluster.resume(paused.past()).await.unwrap().wait().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_wait_for_an_export_ends_when_a_member_is_down() {
+    let world = World::started(6);
+    let cluster = Cluster::simulated(&world);
+    world.at(world.now() + Duration::from_secs(900), |model| {
+        model.kill_node(&SimHost::numbered(3).address);
+    });
+    let stopped = start_with_export(&world, &cluster, Change::remove(["n6"])).await.wait().await.unwrap_err();
+    let text = stopped.to_string();
+    assert!(text.contains("stopped waiting for EXPORT") && text.contains("n3 (node 3) is down"), "{text}");
 }

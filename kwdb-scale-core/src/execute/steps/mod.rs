@@ -11,6 +11,7 @@ mod gone;
 pub(super) mod guard;
 pub(super) mod hook;
 mod install;
+mod jobs;
 mod join;
 mod leave;
 pub(super) mod limits;

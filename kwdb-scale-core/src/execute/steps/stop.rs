@@ -47,7 +47,7 @@ pub(super) fn look_at_gate(state: &State, gate: &Gate, at: Timestamp, nodes: &[N
     let mut first = vec![Query::Liveness, Query::Nodes, count.clone()];
     if gate.reads_health {
         first = health_queries().to_vec();
-        first.extend([count.clone(), Query::Streams]);
+        first.extend([count.clone(), Query::Streams, Query::Jobs]);
     }
     ask(state, at, &first, &[Query::Liveness, count])
 }
@@ -291,7 +291,16 @@ fn closed_gate(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdi
         gate.reads_health = true;
         return Some(Verdict::Again);
     }
+    if let Some(verdict) = super::jobs::await_transfers(ctx) {
+        return Some(verdict);
+    }
     let mut why = unfit(ctx, &marked_so_far(ctx), ctx.obs.counted_members());
     why.extend(not_there(ctx, node));
+    why.extend(
+        ctx.obs
+            .jobs
+            .why_unknown()
+            .map(|why| format!("whether an import or an export is running is unknown: {why}")),
+    );
     if why.is_empty() { super::streams::closed_gate(ctx) } else { Some(verdict::gate(ctx, why)) }
 }

@@ -1,0 +1,40 @@
+//! Waits for imports and exports before a drain or a stop. They may use any node, and fail if it stops.
+
+use super::names::name;
+use super::verdict::{Ctx, Verdict};
+use super::view::remaining;
+use crate::fact::Fact;
+use crate::journal::StopReason;
+use crate::rows::JobRow;
+
+/// Returns what to do while an import or an export is running, or `None` if none is known to be.
+///
+/// The wait ends at once if a member is down, because a repair needs the lock that this operation holds.
+pub(super) fn await_transfers(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+    let obs = ctx.obs;
+    let jobs: Vec<&JobRow> = obs.jobs.known()?.iter().filter(|job| job.is_live_transfer()).collect();
+    if jobs.is_empty() {
+        return None;
+    }
+    let list =
+        jobs.iter().map(|job| format!("{} {}", job.job_type, job.job_id)).collect::<Vec<_>>().join(", ");
+    let limit = ctx.state.policy().stall_after;
+    let down = remaining(ctx).find(|node| node.is_healthy() == Fact::Known(false)).map(|node| node.id);
+    let (message, next) = match down.map(|node| name(&ctx.state.ledger, node)) {
+        Some(name) => (
+            format!("stopped waiting for {list}, because {name} is down"),
+            format!("restart {name} and resume the operation; if its machine is lost, remove it with --gone"),
+        ),
+        None if ctx.gate_open_for() >= limit => (
+            format!("timed out after {limit:#} while waiting for {list} to end"),
+            "resume the operation when no import or export is running".to_owned(),
+        ),
+        None => {
+            ctx.note(format!(
+                "waiting for {list} to end, because the stop of a node can fail an import or an export"
+            ));
+            return Some(Verdict::Wait(format!("{list} to end")));
+        }
+    };
+    Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![next]))
+}
