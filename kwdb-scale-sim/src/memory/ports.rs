@@ -322,6 +322,7 @@ impl NodeLifecycle for SimLifecycle {
         facts.stores = stores.collect();
         facts.listening = Fact::Known(listening);
         facts.users = Fact::Known(users);
+        facts.placement.get_or_insert_default().locality = host.locality.clone().unwrap_or_default();
         facts.start_flags = Some(Fact::Known(cluster.start_flags(&host.address)));
         facts.can_authenticate = Fact::Known(!secure || host.root_certificate);
         Ok(facts)

@@ -271,7 +271,7 @@ impl Cluster {
             return false;
         }
         let nodes: BTreeSet<NodeId> =
-            self.places(range, None).into_iter().filter_map(|s| self.node_of(s)).collect();
+            self.candidates(range, None).into_iter().filter_map(|(_, s)| self.node_of(s)).collect();
         nodes.len() < 2
     }
 
@@ -305,20 +305,24 @@ impl Cluster {
 
     /// The best places, all of the same worth.
     pub(crate) fn places(&self, range: usize, old: Option<StoreId>) -> Vec<StoreId> {
+        let open = self.candidates(range, old);
+        let best = open.iter().map(|(diversity, _)| *diversity).max();
+        open.into_iter().filter(|(diversity, _)| Some(*diversity) == best).map(|(_, s)| s).collect()
+    }
+
+    /// Returns every store that can take a replica, with its diversity.
+    fn candidates(&self, range: usize, old: Option<StoreId>) -> Vec<(u64, StoreId)> {
         let Some(r) = self.ranges.get(range) else { return Vec::new() };
         let stay: Vec<StoreId> = r.voters.iter().copied().filter(|s| Some(*s) != old).collect();
         let taken: Vec<NodeId> =
             r.voters.iter().chain(&r.learners).filter_map(|s| self.node_of(*s)).collect();
-        let open = self
-            .stores
+        self.stores
             .iter()
             .filter(|s| !taken.contains(&s.node) && self.is_open(s.id, FULL_FOR_REPAIR))
             .filter(|s| s.throttled_until <= self.now)
             .filter(|s| self.meets_constraints(range, s.id, &stay))
-            .map(|s| (self.diversity(s.id, &stay), s.id));
-        let open: Vec<(u64, StoreId)> = open.collect();
-        let best = open.iter().map(|(diversity, _)| *diversity).max();
-        open.into_iter().filter(|(diversity, _)| Some(*diversity) == best).map(|(_, s)| s).collect()
+            .map(|s| (self.diversity(s.id, &stay), s.id))
+            .collect()
     }
 
     /// Whether a replica may go there, given those that stay.
@@ -343,20 +347,24 @@ impl Cluster {
         open.is_empty() || open.iter().any(|c| fits(c, store))
     }
 
-    /// How different a store's locality is from those of the others, in thousandths.
+    /// How different a store's locality is from those of the others, in thousandths (`DiversityScore`, roachpb/metadata.go).
     fn diversity(&self, store: StoreId, others: &[StoreId]) -> u64 {
         let Some(own) = self.owner(store) else { return 0 };
         let mut total = 0;
         for other in others.iter().filter_map(|s| self.owner(*s)) {
             let (a, b) = (own.locality.tiers(), other.locality.tiers());
-            let longest = a.len().max(b.len()).max(1) as u64;
-            let same = a.iter().zip(b).take_while(|(x, y)| x == y).count() as u64;
-            total += 1000 - 1000 * same / longest;
+            let shortest = a.len().min(b.len()) as u64;
+            let same = a.iter().zip(b).take_while(|(x, y)| x.1 == y.1).count() as u64;
+            if same < shortest {
+                total += 1000 * (shortest - same) / shortest;
+            } else if a.len() != b.len() {
+                total += 1000 / (shortest + 1);
+            }
         }
         total / (others.len() as u64).max(1)
     }
 
-    /// A move that would balance replica counts: from which store, and to any of which.
+    /// A move that would make a range more diverse, or balance replica counts: from which store, and to any of which.
     fn rebalance_targets(&self, range: usize) -> Option<(StoreId, Vec<StoreId>)> {
         let r = self.ranges.get(range)?;
         // The live replicas must be a quorum of one more.
@@ -373,24 +381,49 @@ impl Cluster {
         if let Some(found) = self.conforming_move(range, &open) {
             return Some((found.0, vec![found.1]));
         }
-        let mean = open.iter().map(|s| self.count(*s)).sum::<usize>() as f64 / open.len() as f64;
-        let slack = (mean * self.rebalance_threshold()).max(2.0);
         let taken: Vec<NodeId> =
             r.voters.iter().chain(&r.learners).filter_map(|s| self.node_of(*s)).collect();
-        let from = r.voters.iter().copied().max_by_key(|s| (self.count(*s), *s))?;
-        let stay: Vec<StoreId> = r.voters.iter().copied().filter(|s| *s != from).collect();
-        let held = self.diversity(from, &stay);
-        let high = self.count(from) as f64;
-        // The limits are whole numbers (`shouldRebalance`, allocator_scorer.go).
-        let (most, least) = ((mean + slack).ceil(), (mean - slack).floor());
-        let worth = |low: f64| (high > most && low + 1.0 <= mean) || (low < least && high > mean);
-        let to: Vec<StoreId> = open
-            .into_iter()
-            .filter(|s| self.node_of(*s).is_some_and(|n| !taken.contains(&n)))
-            .filter(|s| self.meets_constraints(range, *s, &stay) && self.diversity(*s, &stay) >= held)
-            .filter(|s| worth(self.count(*s) as f64))
-            .collect();
-        (!to.is_empty()).then_some((from, to))
+        let mut voters = r.voters.clone();
+        voters.sort_by_key(|s| std::cmp::Reverse((self.count(*s), *s)));
+        let mut for_balance = None;
+        // Each replica is compared only with the most diverse stores that could replace it (`rebalanceCandidates`, allocator_scorer.go).
+        for from in voters {
+            let stay: Vec<StoreId> = r.voters.iter().copied().filter(|s| *s != from).collect();
+            let is_free = |s: StoreId| {
+                self.node_of(s).is_some_and(|n| !taken.contains(&n))
+                    && self.meets_constraints(range, s, &stay)
+            };
+            let score = |s: StoreId| {
+                let others: Vec<StoreId> =
+                    stay.iter().copied().filter(|o| self.node_of(*o) != self.node_of(s)).collect();
+                (self.diversity(s, &others), s)
+            };
+            let scores: Vec<(u64, StoreId)> = open.iter().copied().map(score).collect();
+            let held = self.diversity(from, &stay);
+            let best =
+                scores.iter().filter(|(_, s)| is_free(*s)).map(|(score, _)| *score).fold(held, u64::max);
+            let comparable: Vec<StoreId> =
+                scores.iter().filter(|(score, _)| *score == best).map(|(_, s)| *s).collect();
+            let free = comparable.iter().copied().filter(|s| is_free(*s));
+            if best > held {
+                return Some((from, free.collect()));
+            }
+            let has_zones = comparable.len() < open.len();
+            let counted = comparable.iter().filter(|s| !has_zones || !stay.contains(s));
+            let mean =
+                counted.clone().map(|s| self.count(*s)).sum::<usize>() as f64 / counted.count().max(1) as f64;
+            let slack = (mean * self.rebalance_threshold()).max(2.0);
+            let high = self.count(from) as f64;
+            // The limits are whole numbers (`shouldRebalance`, allocator_scorer.go).
+            let (most, least) = ((mean + slack).ceil(), (mean - slack).floor());
+            let worth = |low: f64| (high > most && low + 1.0 <= mean) || (low < least && high > mean);
+            let to: Vec<StoreId> = free.filter(|s| worth(self.count(*s) as f64)).collect();
+            for_balance = for_balance.or((!to.is_empty()).then_some((from, to)));
+            if !has_zones {
+                break;
+            }
+        }
+        for_balance
     }
 
     /// A move of a replica from where the constraints forbid it to where they allow it.

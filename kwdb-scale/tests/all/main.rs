@@ -19,3 +19,4 @@ mod streams;
 mod suspend;
 mod take_over;
 mod wipe;
+mod zones;
