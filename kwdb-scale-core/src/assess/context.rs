@@ -1,7 +1,7 @@
 //! What the checks look at, worked out once.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::details::{Configuration, Details};
 use crate::fact::Fact;
@@ -10,10 +10,11 @@ use crate::health::{RangeHealth, range_health};
 use crate::observation::{HostMap, Node, Observation};
 use crate::policy::Policy;
 use crate::request::Request;
-use crate::topology::{Locality, NodeClass, NodeId, StartMode, StoreId};
+use crate::topology::{HostName, Locality, NodeClass, NodeId, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
-use super::flow::{Flow, Members};
+use super::flow::{Flow, Members, table_factors};
+use super::layout::{Layout, Member};
 use super::{Change, Disks, leaving_first};
 
 /// The input of a [`Check`](super::Check).
@@ -46,6 +47,8 @@ pub(crate) struct Context<'a> {
     /// Live Members that can be asked when the change begins: where nodes are replaced one by one, also those that leave later.
     pub(crate) at_first: Vec<&'a Node>,
     flow: OnceCell<Flow>,
+    /// The replicas of tables on each member of a settled cluster, before and after the change.
+    settled: OnceCell<[BTreeMap<Member, f64>; 2]>,
 }
 
 impl<'a> Context<'a> {
@@ -74,6 +77,7 @@ impl<'a> Context<'a> {
             staying: obs.of_class(NodeClass::Member).filter(|n| !leaves(n)).collect(),
             at_first: obs.of_class(NodeClass::Member).filter(|n| !first.contains(&n.id)).collect(),
             flow: OnceCell::new(),
+            settled: OnceCell::new(),
         }
     }
 
@@ -149,13 +153,41 @@ impl<'a> Context<'a> {
             let (Fact::Known(ranges), Fact::Known(zones)) = (&self.obs.ranges, &self.zones) else {
                 return Flow::default();
             };
-            let (joining, counted) = (self.change.add.len(), self.counted_after());
+            let (layout, counted) = (self.layout_after(), self.counted_after());
             Flow::new(
                 ranges,
                 zones,
-                &Members { leaving: &self.leaving, staying: &self.staying, joining, counted },
+                Members { leaving: &self.leaving, staying: &self.staying, layout, counted },
             )
         })
+    }
+
+    /// Returns the remaining and the leaving nodes.
+    pub(super) fn members_before(&self) -> impl Iterator<Item = &'a Node> {
+        self.staying.iter().chain(&self.leaving).copied()
+    }
+
+    pub(super) fn layout_before(&self) -> Layout {
+        Layout::new(self.obs, self.members_before(), &[])
+    }
+
+    pub(super) fn layout_after(&self) -> Layout {
+        Layout::new(self.obs, self.staying.iter().copied(), &self.change.add)
+    }
+
+    /// Estimates the bytes with which a new host ends, from the `bytes` that `peers` have together now.
+    pub(super) fn bytes_on_new_host(&self, host: &HostName, peers: &[&Node], bytes: u64) -> Option<u64> {
+        let [before, after] = self.settled.get_or_init(|| {
+            let known = self.obs.ranges.known().zip(self.zones.known());
+            let factors = known.map(|(ranges, zones)| table_factors(ranges, zones)).unwrap_or_default();
+            [
+                self.layout_before().settled(&factors, self.counted_before()),
+                self.layout_after().settled(&factors, self.counted_after()),
+            ]
+        });
+        let theirs: f64 = peers.iter().filter_map(|peer| before.get(&Member::Node(peer.id))).sum();
+        let own = after.get(&Member::Host(host.clone()))?;
+        (theirs > 0.0).then(|| (bytes as f64 * own / theirs).round() as u64)
     }
 
     /// The disks of the nodes.

@@ -1,10 +1,12 @@
 //! Estimates where the data of leaving nodes goes.
 //!
-//! A replica gets a new place only if its range still needs it, and only on a node that has no replica of that range. The sizes of ranges
-//! are not read, so a node's bytes are divided evenly among its replicas.
+//! A replica gets a new place only if its range still needs it, and only on a node that has no replica of that range. Among these, the
+//! [`Layout`] chooses. The sizes of ranges are not read, so a node's bytes are divided evenly among its replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use super::layout::{Factors, Layout, Member};
 use crate::health::needed;
 use crate::observation::Node;
 use crate::rows::{RangeKind, RangeRow};
@@ -41,65 +43,90 @@ pub(crate) struct Load {
 pub(crate) struct Members<'a> {
     pub(crate) leaving: &'a [&'a Node],
     pub(crate) staying: &'a [&'a Node],
-    /// Number of new nodes.
-    pub(crate) joining: usize,
+    /// The remaining and the new nodes.
+    pub(crate) layout: Layout,
     /// Number of nodes that the allocator counts afterwards.
     pub(crate) counted: usize,
 }
 
 /// The replicas of each leaving node, and where they can go.
 #[derive(Debug, Default)]
-pub(crate) struct Flow(BTreeMap<NodeId, Vec<Replica>>);
+pub(crate) struct Flow {
+    replicas: BTreeMap<NodeId, Vec<Replica>>,
+    layout: Layout,
+}
 
 #[derive(Debug)]
 struct Replica {
     data: Data,
     /// The probability that it gets a new place instead of being dropped.
     placed: f64,
-    /// Number of nodes that can take it.
-    takers: usize,
-    /// `true` if every such node must take a replica of its range.
-    is_forced: bool,
-    /// The remaining nodes that cannot take it.
-    holders: Vec<NodeId>,
+    /// The number of nodes that can take it, if each of them must take a replica of its range.
+    forced_takers: Option<usize>,
+    /// For each group of the layout, the probability that a node that can take it does.
+    chances: Arc<[f64]>,
+    /// The remaining nodes that cannot take it, with their groups.
+    holders: Vec<(NodeId, usize)>,
 }
 
 impl Flow {
-    pub(crate) fn new(ranges: &[RangeRow], zones: &ZoneSet, members: &Members<'_>) -> Self {
+    pub(crate) fn new(ranges: &[RangeRow], zones: &ZoneSet, members: Members<'_>) -> Self {
         let owners = |nodes: &[&Node]| -> BTreeMap<StoreId, NodeId> {
             nodes.iter().flat_map(|node| node.stores.keys().map(|store| (*store, node.id))).collect()
         };
-        let (leaving, staying) = (owners(members.leaving), owners(members.staying));
-        let mut flow = Self::default();
+        let (leaving, staying, layout) = (owners(members.leaving), owners(members.staying), members.layout);
+        let mut replicas: BTreeMap<NodeId, Vec<Replica>> = BTreeMap::new();
+        let mut cache: BTreeMap<(Vec<usize>, usize), Arc<[f64]>> = BTreeMap::new();
         for range in ranges.iter().filter(|range| range.replicas.iter().any(|s| leaving.contains_key(s))) {
             let on = |nodes: &BTreeMap<StoreId, NodeId>| -> Vec<NodeId> {
                 range.replicas.iter().filter_map(|store| nodes.get(store).copied()).collect()
             };
-            let (sources, holders) = (on(&leaving), on(&staying));
+            let with_group = |node| Some((node, layout.group_of(&Member::Node(node))?));
+            let sources = on(&leaving);
+            let holders: Vec<(NodeId, usize)> = on(&staying).into_iter().filter_map(with_group).collect();
             let need = zones.candidates(range).known().map(|zone| needed(zone.max, members.counted) as usize);
             let kept = range.replicas.len() - sources.len();
-            let takers = (members.staying.len() + members.joining).saturating_sub(holders.len());
+            let takers = layout.len().saturating_sub(holders.len());
             let placed =
                 need.map_or(sources.len(), |need| need.saturating_sub(kept)).min(sources.len()).min(takers);
+            let mut groups: Vec<usize> = holders.iter().map(|(_, group)| *group).collect();
+            groups.sort_unstable();
+            let chances = cache.entry((groups, placed)).or_insert_with_key(|(groups, _)| {
+                layout
+                    .chances(groups, placed)
+                    .into_iter()
+                    .map(|chance| chance / placed.max(1) as f64)
+                    .collect()
+            });
             for source in &sources {
-                flow.0.entry(*source).or_default().push(Replica {
+                replicas.entry(*source).or_default().push(Replica {
                     data: Data::of(range),
                     placed: placed as f64 / sources.len() as f64,
-                    takers,
-                    is_forced: placed == takers,
+                    forced_takers: (placed == takers).then_some(takers),
+                    chances: Arc::clone(chances),
                     holders: holders.clone(),
                 });
             }
         }
-        flow
+        Self { replicas, layout }
+    }
+
+    pub(crate) fn layout(&self) -> &Layout {
+        &self.layout
     }
 
     /// Distributes `loads` among the nodes that can take them.
-    pub(crate) fn inflow(&self, loads: impl IntoIterator<Item = Load>) -> Inflow {
-        let mut inflow = Inflow::default();
+    pub(crate) fn inflow(&self, loads: impl IntoIterator<Item = Load>) -> Inflow<'_> {
+        let most = vec![Sum::default(); self.layout.group_count()];
+        let mut inflow = Inflow { layout: &self.layout, total: 0.0, most, excluded: BTreeMap::new() };
         for load in loads {
             let of = |data: &[Data]| -> Vec<&Replica> {
-                self.0.get(&load.node).into_iter().flatten().filter(|r| data.contains(&r.data)).collect()
+                self.replicas
+                    .get(&load.node)
+                    .into_iter()
+                    .flatten()
+                    .filter(|r| data.contains(&r.data))
+                    .collect()
             };
             let mut replicas = of(load.data);
             if replicas.is_empty() && load.data.contains(&Data::Relational) {
@@ -114,6 +141,22 @@ impl Flow {
     }
 }
 
+/// Counts the ranges of tables by their replication factor, or all ranges if there is no table.
+pub(crate) fn table_factors(ranges: &[RangeRow], zones: &ZoneSet) -> Factors {
+    let has_tables = ranges.iter().any(|range| Data::of(range) != Data::System);
+    count_factors(ranges.iter().filter(|range| !has_tables || Data::of(range) != Data::System), zones)
+}
+
+/// Counts ranges by their replication factor. Where that is unknown, it is taken to be the number of replicas.
+pub(crate) fn count_factors<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>, zones: &ZoneSet) -> Factors {
+    let mut factors = Factors::new();
+    for range in ranges {
+        let factor = zones.candidates(range).known().map_or(range.replicas.len() as u32, |zone| zone.max);
+        *factors.entry(factor).or_default() += 1;
+    }
+    factors
+}
+
 /// Counts the time-series replicas of some nodes.
 pub(crate) fn series_replicas(ranges: &[RangeRow], nodes: &[&Node]) -> u64 {
     let stores: BTreeSet<&StoreId> = nodes.iter().flat_map(|node| node.stores.keys()).collect();
@@ -122,11 +165,11 @@ pub(crate) fn series_replicas(ranges: &[RangeRow], nodes: &[&Node]) -> u64 {
 }
 
 /// The bytes that arrive on the remaining and the new nodes.
-#[derive(Default)]
-pub(crate) struct Inflow {
+pub(crate) struct Inflow<'a> {
+    layout: &'a Layout,
     total: f64,
-    /// The share of a node that can take every replica.
-    most: Sum,
+    /// For each group, the share of a node that can take every replica.
+    most: Vec<Sum>,
     /// The part of that share that each remaining node cannot take.
     excluded: BTreeMap<NodeId, Sum>,
 }
@@ -134,31 +177,36 @@ pub(crate) struct Inflow {
 #[derive(Clone, Copy, Default)]
 struct Sum {
     replicas: usize,
-    even: f64,
+    /// Those of the replicas for which no other node is more diverse.
+    preferred: usize,
+    expected: f64,
     forced: f64,
 }
 
 /// The bytes that arrive on one node.
 #[derive(Clone, Copy)]
 pub(crate) struct Share {
-    /// If the replicas of each range go evenly to the nodes that can take them.
-    pub(crate) even: u64,
+    /// The bytes if each replica goes to one of the most diverse nodes. `None` if this node gets replicas only when those are full.
+    pub(crate) expected: Option<u64>,
     /// The part that no other node can take.
     pub(crate) forced: u64,
 }
 
-impl Inflow {
+impl Inflow<'_> {
     fn add(&mut self, replica: &Replica, bytes: f64) {
-        let each = bytes / replica.takers as f64;
-        let add = |sum: &mut Sum| {
+        let add = |sum: &mut Sum, chance: f64| {
             sum.replicas += 1;
-            sum.even += each;
-            sum.forced += if replica.is_forced { each } else { 0.0 };
+            sum.preferred += usize::from(chance > 0.0);
+            sum.expected += bytes * chance;
+            sum.forced += replica.forced_takers.map_or(0.0, |takers| bytes / takers as f64);
         };
         self.total += bytes;
-        add(&mut self.most);
-        for holder in &replica.holders {
-            add(self.excluded.entry(*holder).or_default());
+        self.most.iter_mut().zip(replica.chances.iter()).for_each(|(sum, chance)| add(sum, *chance));
+        for (holder, group) in &replica.holders {
+            add(
+                self.excluded.entry(*holder).or_default(),
+                replica.chances.get(*group).copied().unwrap_or(0.0),
+            );
         }
     }
 
@@ -167,12 +215,17 @@ impl Inflow {
         self.total.round() as u64
     }
 
-    /// Returns the share of a remaining node, or of a new one for `None`. Returns `None` if the node can take no replica.
-    pub(crate) fn onto(&self, node: Option<NodeId>) -> Option<Share> {
-        let excluded = node.and_then(|node| self.excluded.get(&node).copied()).unwrap_or_default();
-        (self.most.replicas > excluded.replicas).then(|| Share {
-            even: (self.most.even - excluded.even).round() as u64,
-            forced: (self.most.forced - excluded.forced).round() as u64,
+    /// Returns the share of a remaining or a new node, or `None` if it can take no replica.
+    pub(crate) fn onto(&self, member: &Member) -> Option<Share> {
+        let most = self.most.get(self.layout.group_of(member)?)?;
+        let excluded = match member {
+            Member::Node(node) => self.excluded.get(node).copied().unwrap_or_default(),
+            Member::Host(_) => Sum::default(),
+        };
+        (most.replicas > excluded.replicas).then(|| Share {
+            expected: (most.preferred > excluded.preferred)
+                .then(|| (most.expected - excluded.expected).round() as u64),
+            forced: (most.forced - excluded.forced).round() as u64,
         })
     }
 }

@@ -1,14 +1,14 @@
 //! How much moves, and where to.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::assess::{Data, Disks, Flow, Load, Members};
+use crate::assess::{Data, Disks, Flow, Layout, Load, Member, Members, count_factors, table_factors};
 use crate::fact::Fact;
 use crate::health::needed;
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::{Plan, Step};
 use crate::rows::{RangeKind, RangeRow, SizeRow};
-use crate::topology::{NodeClass, NodeId, StartMode, StoreId};
+use crate::topology::{NodeClass, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
 /// Replicas that get another place in one step.
@@ -45,6 +45,19 @@ pub(super) struct Moves {
     evened: f64,
     /// The part of all members' data that is copied once more, because ranges need more replicas.
     pub added: f64,
+    /// The parts of each remaining and each new node.
+    pub parts: BTreeMap<Member, Parts>,
+}
+
+/// The parts of the data that one node gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Parts {
+    /// Of the data that leaves.
+    pub of_leaving: f64,
+    /// Of all data, when nothing moves any more.
+    pub of_data: f64,
+    /// Of all replicas at that time, including those of KWDB's own ranges.
+    of_replicas: f64,
 }
 
 /// A count for people and JSON.
@@ -64,6 +77,17 @@ struct Leaving {
     own_all: f64,
 }
 
+/// Replicas of the ranges that hold nearly all bytes: those of tables, if there are any.
+#[derive(Default)]
+struct DataReplicas {
+    before: f64,
+    after: f64,
+    /// Those that move off the leaving nodes.
+    placed: f64,
+    /// Those that ranges gain while the new nodes join.
+    added: f64,
+}
+
 impl Moves {
     pub(super) fn of(obs: &Observation, plan: &Plan) -> Fact<Self> {
         if obs.start_mode().known() == Some(&StartMode::SingleReplica) {
@@ -76,19 +100,19 @@ impl Moves {
         };
         let gone: BTreeSet<StoreId> =
             plan.leaving.iter().flat_map(|node| node.stores.iter().copied()).collect();
-        let factor = |range| zones.candidates(range).known().map(|zone| zone.max);
         let mut leaving = Leaving::default();
-        let (mut all, mut wanted) = (0.0, vec![0.0; plan.change.add.len()]);
+        let mut wanted = vec![0.0; plan.change.add.len()];
+        let has_tables = ranges.iter().any(|range| Data::of(range) != Data::System);
+        let mut sized = DataReplicas::default();
         for range in ranges {
             let here = range.replicas.iter().filter(|store| gone.contains(store)).count();
             let (voters, stay) = (range.replicas.len(), range.replicas.len() - here);
+            let factor = zones.candidates(range).known().map(|zone| zone.max);
             let need = |members: usize| {
-                factor(range)
-                    .map_or(voters, |factor| usize::try_from(needed(factor, members)).unwrap_or(voters))
+                factor.map_or(voters, |factor| usize::try_from(needed(factor, members)).unwrap_or(voters))
             };
             let placed = here.min(need(plan.members_after).saturating_sub(stay)) as f64;
             let is_own = range.database.as_deref().is_some_and(|name| !["", "system"].contains(&name));
-            all += voters as f64;
             leaving.all += here as f64;
             leaving.placed += placed;
             if range.kind == RangeKind::TimeSeries {
@@ -103,6 +127,13 @@ impl Moves {
                     need(plan.members_before + index + 1).saturating_sub(need(plan.members_before + index));
                 *wanted += more as f64;
             }
+            if !has_tables || Data::of(range) != Data::System {
+                sized.before += voters as f64;
+                sized.after += need(plan.members_after) as f64;
+                sized.placed += placed;
+                sized.added +=
+                    need(plan.members_before + wanted.len()).saturating_sub(need(plan.members_before)) as f64;
+            }
         }
         let kept = match leaving.own_all > 0.0 {
             true => leaving.own_placed / leaving.own_all,
@@ -110,41 +141,66 @@ impl Moves {
         };
         let count = |kind| ranges.iter().filter(|range| Data::of(range) == kind).count() as f64;
         let series = part(count(Data::Series), count(Data::Series) + count(Data::Relational));
-        let mut moves = Self { kept, series, leaving: leaving.all, ..Self::default() };
-        moves.walk(obs, plan, &leaving, &wanted, takers(obs, plan, ranges, &zones));
+        let parts = parts(obs, plan, ranges, &zones);
+        let mut moves = Self { kept, series, leaving: leaving.all, parts, ..Self::default() };
+        moves.walk(obs, plan, &leaving, &wanted);
         moves.times = part(moves.emptied.iter().map(|m| m.replicas).sum(), leaving.placed);
-        moves.added = part(wanted.iter().sum(), all);
-        moves.evened = part(moves.spread.replicas, all);
+        moves.added = part(sized.added, sized.before);
+        moves.evened = part(moves.balanced(plan, &sized), sized.before);
         Fact::Known(moves)
     }
 
-    /// Goes through the steps with the replicas of each node. What leaves a node is shared out evenly.
-    fn walk(&mut self, obs: &Observation, plan: &Plan, leaving: &Leaving, wanted: &[f64], takers: f64) {
+    /// Returns the parts of a node. One that leaves in a later batch has the average until then.
+    pub(super) fn parts_of(&self, member: &Member) -> Parts {
+        let average = Parts { of_leaving: part(1.0, self.parts.len() as f64), ..Parts::default() };
+        self.parts.get(member).copied().unwrap_or(average)
+    }
+
+    /// Counts the replicas that new nodes get by balancing, in addition to those that ranges gain and those that leave other nodes.
+    fn balanced(&self, plan: &Plan, sized: &DataReplicas) -> f64 {
+        let new: Vec<Parts> =
+            plan.change.add.iter().map(|host| self.parts_of(&Member::Host(host.clone()))).collect();
+        // The allocator draws two stores and takes the emptier one (`selectGood`, allocator_scorer.go), which doubles a new node's chance.
+        let taken = (2.0 * new.iter().map(|parts| parts.of_leaving).sum::<f64>()).min(1.0);
+        let settled = sized.after * new.iter().map(|parts| parts.of_data).sum::<f64>();
+        (settled - sized.added - sized.placed * taken).max(0.0)
+    }
+
+    /// Goes through the steps with the replicas of each node.
+    fn walk(&mut self, obs: &Observation, plan: &Plan, leaving: &Leaving, wanted: &[f64]) {
         let count = |node: &Node| node.replicas.known().map_or(0.0, |n| *n as f64);
-        let mut nodes: Vec<(Option<NodeId>, f64)> = obs
+        let mut nodes: Vec<(Member, f64)> = obs
             .nodes
             .values()
             .filter(|node| node.class == NodeClass::Member || plan.leaving(node.id).is_some())
-            .map(|node| (Some(node.id), count(node)))
+            .map(|node| (Member::Node(node.id), count(node)))
             .collect();
         let (placed, series) = (part(leaving.placed, leaving.all), part(leaving.series, leaving.placed));
+        let per_store = |node: &Node| {
+            Some(self.parts.get(&Member::Node(node.id))?.of_leaving / node.stores.len().max(1) as f64)
+        };
+        let takers = part(1.0, obs.nodes.values().filter_map(per_store).fold(0.0, f64::max)).max(1.0);
         let (mut joined, mut empty) = (wanted.iter(), 0.0);
         for step in &plan.steps {
             match step {
-                Step::Join { .. } => {
-                    let replicas = joined.next().copied().unwrap_or_default();
-                    nodes.push((None, replicas));
-                    empty += 1.0;
+                Step::Join { host, .. } => {
+                    let (member, replicas) =
+                        (Member::Host(host.clone()), joined.next().copied().unwrap_or_default());
+                    empty += self.parts_of(&member).of_leaving.ceil().min(1.0);
+                    nodes.push((member, replicas));
                     let on_each = mean(&nodes);
                     self.grown.push(Move { replicas, series: 0.0, takers: 1.0, on_each });
                 }
                 Step::AwaitEmpty { nodes: out } | Step::AwaitRepair { nodes: out } => {
-                    let leaves = |(id, _): &(Option<NodeId>, f64)| id.is_some_and(|id| out.contains(&id));
+                    let leaves =
+                        |(member, _): &(Member, f64)| matches!(member, Member::Node(id) if out.contains(id));
                     let replicas =
                         placed * nodes.iter().filter(|node| leaves(node)).map(|(_, n)| n).sum::<f64>();
                     nodes.retain(|node| !leaves(node));
-                    let each = replicas / nodes.len().max(1) as f64;
-                    nodes.iter_mut().for_each(|(_, n)| *n += each);
+                    let present: f64 = nodes.iter().map(|(member, _)| self.parts_of(member).of_leaving).sum();
+                    for (member, n) in &mut nodes {
+                        *n += replicas * part(self.parts_of(member).of_leaving, present);
+                    }
                     // The allocator prefers the emptiest stores.
                     let takers = Some(std::mem::take(&mut empty)).filter(|new| *new > 0.0).unwrap_or(takers);
                     let series = replicas * series;
@@ -153,10 +209,12 @@ impl Moves {
                 _ => {}
             }
         }
-        let even = mean(&nodes);
-        let new = nodes.iter().filter(|(id, _)| id.is_none());
-        let replicas = new.clone().map(|(_, n)| (even - n).max(0.0)).sum();
-        self.spread = Move { replicas, series: 0.0, takers: new.count().max(1) as f64, on_each: even };
+        let all: f64 = nodes.iter().map(|(_, n)| n).sum();
+        let new = nodes.iter().filter(|(member, _)| matches!(member, Member::Host(_)));
+        let lacking = new.map(|(member, n)| (all * self.parts_of(member).of_replicas - n).max(0.0));
+        let replicas = lacking.clone().sum();
+        let takers = part(replicas, lacking.fold(0.0, f64::max)).max(1.0);
+        self.spread = Move { replicas, series: 0.0, takers, on_each: mean(&nodes) };
     }
 
     pub(super) fn replicas(&self) -> f64 {
@@ -165,43 +223,44 @@ impl Moves {
     }
 }
 
-/// Returns where the data of the leaving nodes goes, and the nodes that stay.
-pub(super) fn flow<'a>(
-    obs: &'a Observation,
-    plan: &Plan,
-    ranges: &[RangeRow],
-    zones: &ZoneSet,
-) -> (Flow, Vec<&'a Node>) {
-    let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
-    let staying: Vec<&Node> =
-        obs.of_class(NodeClass::Member).filter(|n| plan.leaving(n.id).is_none()).collect();
-    let members = Members {
-        leaving: &leaving,
-        staying: &staying,
-        joining: plan.change.add.len(),
-        counted: plan.members_after,
-    };
-    (Flow::new(ranges, zones, &members), staying)
+/// Returns the members that stay.
+pub(super) fn staying<'a>(obs: &'a Observation, plan: &Plan) -> Vec<&'a Node> {
+    obs.of_class(NodeClass::Member).filter(|n| plan.leaving(n.id).is_none()).collect()
 }
 
-/// Returns all the data that moves, divided by the part of the store that takes the most. A node with a replica of a range takes no other.
-fn takers(obs: &Observation, plan: &Plan, ranges: &[RangeRow], zones: &ZoneSet) -> f64 {
-    let (flow, staying) = flow(obs, plan, ranges, zones);
-    let inflow = flow.inflow(plan.leaving.iter().map(|l| Load {
-        node: l.node,
-        bytes: 1 << 40,
+fn parts(obs: &Observation, plan: &Plan, ranges: &[RangeRow], zones: &ZoneSet) -> BTreeMap<Member, Parts> {
+    let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
+    let (staying, counted) = (staying(obs, plan), plan.members_after);
+    let layout = Layout::new(obs, staying.iter().copied(), &plan.change.add);
+    let flow = Flow::new(ranges, zones, Members { leaving: &leaving, staying: &staying, layout, counted });
+    // Only the proportions matter. A node of unknown size counts as small.
+    let bytes =
+        |node: &Node| stores(plan, node).known().copied().unwrap_or(0).saturating_add(apart(obs, plan, node));
+    let load = |node: &&Node| Load {
+        node: node.id,
+        bytes: bytes(node).max(1 << 20),
         data: &[Data::Relational, Data::Series],
-    }));
-    let per_store =
-        |node: &&Node| Some(inflow.onto(Some(node.id))?.even as f64 / node.stores.len().max(1) as f64);
-    part(inflow.total() as f64, staying.iter().filter_map(per_store).fold(0.0, f64::max)).max(1.0)
+    };
+    let inflow = flow.inflow(leaving.iter().map(load));
+    let data = flow.layout().settled(&table_factors(ranges, zones), counted);
+    let replicas = flow.layout().settled(&count_factors(ranges, zones), counted);
+    let (all_data, all_replicas) = (data.values().sum(), replicas.values().sum());
+    let of = |((member, data), replicas): ((Member, f64), f64)| {
+        let arriving = inflow.onto(&member).and_then(|share| share.expected).unwrap_or(0);
+        let of_leaving = part(arriving as f64, inflow.total() as f64);
+        (
+            member,
+            Parts { of_leaving, of_data: part(data, all_data), of_replicas: part(replicas, all_replicas) },
+        )
+    };
+    data.into_iter().zip(replicas.into_values()).map(of).collect()
 }
 
 fn part(of: f64, all: f64) -> f64 {
     if all > 0.0 { of / all } else { 0.0 }
 }
 
-fn mean(nodes: &[(Option<NodeId>, f64)]) -> f64 {
+fn mean(nodes: &[(Member, f64)]) -> f64 {
     nodes.iter().map(|(_, n)| n).sum::<f64>() / nodes.len().max(1) as f64
 }
 

@@ -4,14 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::data::{Moves, apart, flow, name, stores, total, whole};
-use crate::assess::{Data, Disk, Disks, Load};
+use super::data::{Moves, apart, name, staying, stores, total, whole};
+use crate::assess::{Disk, Disks, Member};
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryUse, Space};
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::Plan;
 use crate::topology::{HostName, NodeId};
-use crate::zone::ZoneSet;
 
 /// The fullest disk of the members that stay.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -84,35 +83,14 @@ pub(super) fn fullest(disks: &Fact<Vec<DiskUse>>) -> Fact<Fullest> {
 }
 
 pub(super) fn of(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fact<Vec<DiskUse>> {
-    match (moves, &obs.ranges, &obs.zones) {
-        (Fact::Unknown(why), ..) | (_, Fact::Unknown(why), _) | (.., Fact::Unknown(why)) => {
-            Fact::Unknown(why.clone())
-        }
-        (Fact::Known(moves), Fact::Known(ranges), Fact::Known(zones)) => {
-            let (flow, staying) = flow(obs, plan, ranges, &ZoneSet::build(zones));
-            let inflow = flow.inflow(plan.leaving.iter().map(|l| Load {
-                node: l.node,
-                bytes: 1 << 40,
-                data: &[Data::Relational, Data::Series],
-            }));
-            let share = |node: &Node| {
-                inflow
-                    .onto(Some(node.id))
-                    .map_or(0.0, |share| share.even as f64 / inflow.total().max(1) as f64)
-            };
-            uses(obs, plan, moves, &staying, share).map_or_else(Fact::Unknown, Fact::Known)
-        }
+    match moves {
+        Fact::Known(moves) => uses(obs, plan, moves).map_or_else(Fact::Unknown, Fact::Known),
+        Fact::Unknown(why) => Fact::Unknown(why.clone()),
     }
 }
 
-/// `share` returns the part of the leaving nodes' data that a node takes if no node joins.
-fn uses(
-    obs: &Observation,
-    plan: &Plan,
-    moves: &Moves,
-    staying: &[&Node],
-    share: impl Fn(&Node) -> f64,
-) -> Result<Vec<DiskUse>, String> {
+fn uses(obs: &Observation, plan: &Plan, moves: &Moves) -> Result<Vec<DiskUse>, String> {
+    let staying = &staying(obs, plan);
     let hosts = HostMap::new(obs, &plan.request.inventory);
     let disks = Disks::new(&hosts);
     if let Some(why) = disks.unknown_series(staying).into_iter().next() {
@@ -124,23 +102,21 @@ fn uses(
         Fact::Unknown(why) => Err(why),
     };
     let series = |nodes: &[&Node]| nodes.iter().map(|node| apart(obs, plan, node) as f64).sum::<f64>();
-    let (new, members) = (plan.change.add.len(), (staying.len() + plan.change.add.len()).max(1) as f64);
+    let new = plan.change.add.len();
     // The bytes in the stores and on separate time-series disks.
     let coming = [sum(&leaving)? * moves.kept, series(&leaving) * moves.kept];
     let held = if new > 0 { [sum(staying)?, series(staying)] } else { [0.0; 2] };
     // With new nodes, KWDB balances all the data.
-    let even = [
-        (held[0] + coming[0]) * (1.0 + moves.added) / members,
-        (held[1] + coming[1]) * (1.0 + moves.added) / members,
-    ];
+    let in_all = [(held[0] + coming[0]) * (1.0 + moves.added), (held[1] + coming[1]) * (1.0 + moves.added)];
     let mut found = Vec::new();
     for (node, role) in
         staying.iter().map(|node| (node, Role::Stays)).chain(leaving.iter().map(|node| (node, Role::Leaves)))
     {
-        let gain = |own: f64, coming: f64, even: f64| match role {
+        let parts = moves.parts_of(&Member::Node(node.id));
+        let gain = |own: f64, coming: f64, in_all: f64| match role {
             Role::Leaves => -own,
-            _ if new > 0 => even - own,
-            _ => coming * share(node),
+            _ if new > 0 && !moves.parts.is_empty() => in_all * parts.of_data - own,
+            _ => coming * parts.of_leaving,
         };
         let mut all = Vec::new();
         let mut by_df =
@@ -148,7 +124,9 @@ fn uses(
         for ((_, disk), store) in disks.of_stores(node).into_iter().zip(node.stores.values()) {
             let (count, own) = (node.stores.len() as f64, store.status.used.unwrap_or(0) as f64);
             match by_df.next().flatten().or(disk) {
-                Some(disk) => all.push((None, percents(disk, gain(own, coming[0] / count, even[0] / count)))),
+                Some(disk) => {
+                    all.push((None, percents(disk, gain(own, coming[0] / count, in_all[0] / count))))
+                }
                 None if role == Role::Leaves => {}
                 None => return Err(format!("{} does not report its disk usage", name(plan, node))),
             }
@@ -157,7 +135,7 @@ fn uses(
             && own.is_own
         {
             let sharing = disks.sharing(node, staying.iter().copied()) as f64;
-            let gain = gain(disks.series_bytes(node, &own) as f64, coming[1], even[1]);
+            let gain = gain(disks.series_bytes(node, &own) as f64, coming[1], in_all[1]);
             all.push((
                 Some(own.directory.to_owned()),
                 percents(as_df(obs, own.host, own.space), sharing * gain),
@@ -179,7 +157,8 @@ fn uses(
     let joining = |host: &HostName| {
         let spaces: Vec<Disk> = store_disks(obs, host).into_iter().flatten().collect();
         let has_own = disks.of_new_host(host).is_ok_and(|disk| disk.is_own);
-        let each = (even[0] + if has_own { 0.0 } else { even[1] }) / spaces.len() as f64;
+        let part = moves.parts_of(&Member::Host(host.clone())).of_data;
+        let each = (in_all[0] + if has_own { 0.0 } else { in_all[1] }) * part / spaces.len() as f64;
         let (now, after) = spaces.iter().map(|disk| percents(*disk, each)).max_by_key(|(_, after)| *after)?;
         Some(DiskUse { node: None, host: Some(host.clone()), role: Role::Joins, directory: None, now, after })
     };

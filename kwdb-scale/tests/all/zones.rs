@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use kwdb_scale::core::forecast::{Forecast, Role};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
-use kwdb_scale::{Change, Cluster};
+use kwdb_scale::{Change, Cluster, Plan};
 
 use crate::large::PATIENCE;
 
@@ -37,4 +38,40 @@ async fn a_node_in_a_third_zone_gets_a_replica_of_every_range() {
     world.advance(Duration::from_secs(3 * 3600));
     let ranges = world.cluster().range_count() as u64;
     assert_eq!(replicas(&world, "n5"), ranges);
+}
+
+async fn forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
+    let request = cluster.request(change).unwrap();
+    let observation = cluster.observe_within(&request, PATIENCE, |_| {}).await.unwrap();
+    let plan = cluster.plan_for(&observation, &request).await.unwrap();
+    let forecast = cluster.forecast(&observation, &plan).await;
+    (plan, forecast)
+}
+
+#[tokio::test]
+async fn the_forecast_follows_the_zones() {
+    for (members, spare, change) in [
+        ("abcabc", "", Change::remove(["n6"])),
+        ("abcabcab", "", Change::remove(["n7", "n8"])),
+        ("aabb", "c", Change::add(["n5"])),
+        ("abcabc", "a", Change::replace(["n6"], ["n7"])),
+    ] {
+        let world = world(members, spare);
+        let cluster = Cluster::simulated(&world);
+        let (plan, forecast) = forecast(&cluster, change).await;
+        cluster.start(plan).await.unwrap().wait().await.unwrap();
+        world.advance(Duration::from_secs(3 * 3600));
+        let after = cluster.observe().await.unwrap();
+        for disk in forecast.disks.iter().filter(|disk| disk.role == Role::Stays) {
+            let store = &after.nodes[&disk.node.unwrap()].stores.values().next().unwrap().status;
+            let percent = 100 - 100 * store.available.unwrap() / store.capacity.unwrap();
+            assert!(percent.abs_diff(disk.after.into()) <= 3, "{members}+{spare}: {percent} %, not {disk:?}");
+        }
+        if spare == "c" {
+            let host = format!("n{}", members.len() + 1);
+            let store = &after.nodes[&world.node_on(&host).unwrap()].stores.values().next().unwrap().status;
+            let ratio = *forecast.bytes.known().unwrap() as f64 / store.used.unwrap() as f64;
+            assert!((0.8..1.25).contains(&ratio), "{members}+{spare}: {ratio}");
+        }
+    }
 }

@@ -8,7 +8,7 @@ use super::stores::OldDataOf;
 use super::take_over::recommission_first;
 use crate::assess::disks::Disk;
 use crate::assess::flow::{Data, Load, Share};
-use crate::assess::{Context, Retry};
+use crate::assess::{Context, Member, Retry};
 use crate::fact::Fact;
 use crate::host_facts::DirectoryUse;
 use crate::observation::Node;
@@ -118,10 +118,14 @@ pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
     let members = cx.staying.iter().filter_map(|node| {
         let disks: Option<Vec<Disk>> = cx.disks().of_stores(node).into_iter().map(|(_, disk)| disk).collect();
         let disk = disks.and_then(|disks| disks.into_iter().reduce(Disk::and));
-        Some(Receiver { name: node.id.to_string(), disk, share: inflow.onto(Some(node.id))? })
+        Some(Receiver { name: node.id.to_string(), disk, share: inflow.onto(&Member::Node(node.id))? })
     });
     let new = cx.change.add.iter().filter_map(|host| {
-        Some(Receiver { name: format!("host {host}"), disk: new_disk(cx, host), share: inflow.onto(None)? })
+        Some(Receiver {
+            name: format!("host {host}"),
+            disk: new_disk(cx, host),
+            share: inflow.onto(&Member::Host(host.clone()))?,
+        })
     });
     let receivers: Vec<Receiver> = members.chain(new).collect();
     let cure = match cx.change.add.is_empty() {
@@ -151,7 +155,7 @@ pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
     let judge = |Receiver { name, disk, share }: &Receiver| {
         // `disk-full` reports a store that is full already.
         let disk = disk.filter(|disk| disk.fraction() < FULL)?;
-        let (now, then) = (percent(disk.fraction()), disk.with(share.even).fraction());
+        let (now, then) = (percent(disk.fraction()), disk.with(share.expected?).fraction());
         if share.forced > room(disk) {
             let message = format!(
                 "{name} is {now} full and has room for {} until it is {} full, but about {} can move to no other node",
@@ -168,6 +172,25 @@ pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
         (then > PROJECTED).then(|| problem(message, true))
     };
     receivers.iter().filter_map(judge).collect()
+}
+
+/// With zones, a new node can get far more than the average: a replica of every range if it is alone in one of three zones.
+pub(super) fn new_stores(cx: &Context<'_>) -> Vec<Problem> {
+    if cx.single_replica() || !cx.layout_after().has_zones() {
+        return Vec::new();
+    }
+    let bytes = cx.staying.iter().map(|node| stored(node)).fold(0, u64::saturating_add);
+    let problem = |host: &HostName| {
+        let (disk, share) = (new_disk(cx, host)?, cx.bytes_on_new_host(host, &cx.staying, bytes)?);
+        let message = format!(
+            "host {host} gets about {} because of its locality, but its stores have room for {}",
+            amount(share),
+            amount((disk.room as f64 * PROJECTED) as u64)
+        );
+        let cure = "add disk space there, or add more hosts with that locality";
+        (disk.with(share).fraction() > PROJECTED).then(|| Problem::new(message).cure(cure))
+    };
+    cx.change.add.iter().filter_map(problem).collect()
 }
 
 pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {

@@ -475,6 +475,8 @@ static CATALOGUE: &[Check] = table! {
         "every disk that remains is less than 95 % full; only a warning with `--gone`", "maxFractionUsedThreshold (allocator_scorer.go)";
     "disk-projected", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], capacity::projected,
         "the data that moves [fits into the stores](#disk-space) that can take it", "maxFractionUsedThreshold (allocator_scorer.go)";
+    "disk-of-new-host", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], capacity::new_stores,
+        "with [zones](#zones): the stores of a new host have room for its share", "diversity ranks above balance (allocator_scorer.go)";
     "disk-unknown", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], capacity::unknown,
         "how full the disks are is known", "unknown is never zero";
     "ts-disk-full", [REFUSE REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], series_disks::full,

@@ -6,7 +6,7 @@ use super::machine::amount;
 use super::stores::OldDataOf;
 use crate::assess::disks::Disk;
 use crate::assess::flow::{Data, Load, series_replicas};
-use crate::assess::{Context, Retry, SeriesDisk};
+use crate::assess::{Context, Member, Retry, SeriesDisk};
 use crate::observation::Node;
 use crate::policy::{MIN_MEMBERS, TS_REBALANCE};
 use crate::request::{OldData, Redistribution};
@@ -121,7 +121,10 @@ fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
         let inflow = if target.is_shared { &all } else { &series };
         // Without time-series ranges, it is unknown where such data would go.
         let may_receive = !cx.has_series && cx.change.add.is_empty() && !cx.is_gone();
-        let each = inflow.onto(Some(node.id)).map(|share| share.even).or(may_receive.then_some(0))?;
+        let each = inflow
+            .onto(&Member::Node(node.id))
+            .and_then(|share| share.expected)
+            .or(may_receive.then_some(0))?;
         let share = each.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
         let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);
         // Where it is too full as it is, fewer bytes that come are no help.
@@ -137,15 +140,14 @@ fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
     cx.staying.iter().filter_map(problem).collect()
 }
 
-/// A new node starts empty, so it takes far more than an even share of what leaves: it ends with as much as every other member.
+/// A new node starts empty, so it takes far more than an even share of what leaves: it ends with as much as the members of its zone.
 fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     let disks = cx.disks();
     let series = disks.of_new_host(host).ok()?;
-    let before = (cx.staying.len() + cx.leaving.len()).max(MIN_MEMBERS) as u64;
-    let after = (cx.staying.len() + cx.change.add.len()).max(MIN_MEMBERS) as u64;
+    let after = cx.live_after();
     let mut peers: Vec<&Node> = cx.leaving.iter().copied().filter(|node| !cx.states_gone(node)).collect();
     // KWDB guards the disk of a store. Other members take what it has no room for, unless every node needs every range.
-    if !series.is_own && (peers.is_empty() || after > MIN_MEMBERS as u64 || !cx.has_series) {
+    if !series.is_own && (peers.is_empty() || after > MIN_MEMBERS || !cx.has_series) {
         return None;
     }
     if cx.leaving.is_empty() && !balances_series(cx) {
@@ -161,7 +163,7 @@ fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
         _ => series_bytes(cx, node),
     };
     let bytes = peers.iter().map(of_peer).fold(0, u64::saturating_add);
-    let each = bytes.checked_div(peers.len() as u64)?.saturating_mul(before) / after;
+    let each = cx.bytes_on_new_host(host, &peers, bytes)?;
     let new_disks = cx.change.add.iter().filter_map(|host| disks.of_new_host(host).ok());
     let mut target = Target::of(&series);
     if series.is_own

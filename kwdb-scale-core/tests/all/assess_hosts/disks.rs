@@ -340,3 +340,60 @@ fn disks_and_rights() {
     scene.machine(NEW).writable[0].writable = Fact::Known(false);
     scene.refuses("host-writable", &[STORE, "kaiwudb"]);
 }
+
+/// Returns six members in the zones 1, 2, 0, 1, 2, 0, with a range on each set of three members from different zones.
+fn six_members(locality: impl Fn(u32) -> String) -> Scene {
+    let mut scene = Scene::new();
+    scene.cluster = Cluster::new(6);
+    scene.reach.clear();
+    for node in 1..=7 {
+        scene.cluster.host_mut(node).machine = Some(Box::new(machine(&format!("/data/n{node}"))));
+    }
+    (1..=6).for_each(|node| scene.cluster.node_row(node).locality = Some(locality(node).into()));
+    spread_evenly(&mut scene, RangeKind::TimeSeries);
+    let is_in = |range: &RangeRow, zone: u32| {
+        [zone, zone + 3].into_iter().any(|node| range.replicas.contains(&stores_of(node, 1)[0]))
+    };
+    scene.cluster.ranges.retain(|r| r.kind != RangeKind::TimeSeries || (1..=3).all(|zone| is_in(r, zone)));
+    (1..=6).for_each(|node| series(&mut scene, node, "/ts", 600));
+    scene
+}
+
+#[test]
+fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
+    let zoned: [fn(u32) -> String; 3] = [
+        |node| format!("zone={}", node % 3),
+        |node| format!("region=north,zone={}", node % 3),
+        |node| format!("zone={},host={node}", node % 3),
+    ];
+    for locality in zoned {
+        let [refusal] = refusals(&six_members(locality), scale_in(&[6])).try_into().unwrap();
+        assert!(
+            refusal.contains("(host h3, /ts)") && refusal.contains("(275.0 GiB) are missing"),
+            "{refusal}"
+        );
+    }
+    let plain: [fn(u32) -> String; 2] = [|node| format!("region=NODE{node}"), |_| "zone=a".to_owned()];
+    for locality in plain {
+        assert_eq!(refusals(&six_members(locality), scale_in(&[6])), [""; 0]);
+    }
+}
+
+#[test]
+fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
+    let joins = |zone: &str| {
+        let mut scene = six_members(|node| format!("zone={}", node % 2));
+        series(&mut scene, 7, "/ts", 0);
+        scene.cluster.host_mut(7).placement.get_or_insert_default().locality = zone.into();
+        (1..=6).for_each(|node| figures(&mut scene, node, 4000, 3000, 1000));
+        scene.machine(7).file_systems[0].space = Fact::Known(Space {
+            source: "/dev/sda".into(),
+            mount: "/".into(),
+            size: 1500 << 30,
+            free: 1500 << 30,
+        });
+        ["ts-disk-full", "disk-of-new-host"].map(|check| severity(&scene, scale_out(&[7]), check))
+    };
+    assert_eq!(joins("zone=2"), [Some(Severity::Refuse), Some(Severity::Warn)]);
+    assert_eq!(joins("zone=1"), [None, None]);
+}
