@@ -312,11 +312,12 @@ fn uncompressed(obs: &Observation, plan: &Plan, node: &Node, sizes: &[SizeRow]) 
     let of = |store: &StoreId| sizes.iter().find(|row| row.store_id == *store)?.logical_bytes;
     // KWDB reports zero until it has first counted.
     let logical = node.stores.keys().map(of).sum::<Option<u64>>().filter(|bytes| *bytes > 0)?;
-    if series(obs, plan, node) == Fact::Known(0) {
-        return Some(logical);
-    }
-    // The figure includes only an estimate of the time-series data.
-    Some(logical.saturating_sub(apart(obs, plan, node)).max(stores(plan, node).known().copied().unwrap_or(0)))
+    Some(match apart(obs, plan, node) {
+        // The files of a store include logs and preallocated space, which are not copied.
+        0 => logical,
+        // The figure includes only an estimate of the time-series data.
+        apart => logical.saturating_sub(apart).max(stores(plan, node).known().copied().unwrap_or(0)),
+    })
 }
 
 pub(super) fn total(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> {

@@ -10,9 +10,9 @@ use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::{Plan, plan};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{Goal, NodeRef, Options, Pace, Request};
-use kwdb_scale_core::rows::RangeKind;
+use kwdb_scale_core::rows::{Query, RangeKind, Rows};
 use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
-use kwdb_scale_sim::memory::World;
+use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::{Config, TableSpec};
 
 const MIB: u64 = 1 << 20;
@@ -247,4 +247,38 @@ async fn replicas_that_are_no_longer_needed_are_not_moved() {
     }
     let told = forecast(&observation, &plan, None);
     assert_eq!((told.replicas, told.bytes), (Fact::Known(0), Fact::Known(0)));
+}
+
+#[tokio::test]
+async fn only_the_bytes_that_are_copied_count() {
+    let world = world(Config::default(), 4, 0, 0);
+    let table = TableSpec {
+        kind: RangeKind::TimeSeries,
+        bytes_per_range: 8 * MIB,
+        ..TableSpec::new("tsdb", "t", 12)
+    };
+    world.cluster().create_table(table).unwrap();
+    world.add_host(SimHost::numbered(5));
+    world.advance(Duration::from_secs(4 * 3600));
+    let mut measured = Measured::default();
+    let Rows::Sizes(sizes) = world.cluster().rows(&SimHost::numbered(1).address, &Query::Sizes).unwrap().rows
+    else {
+        panic!()
+    };
+    let logical = sizes[3].logical_bytes.unwrap();
+    measured.sizes = sizes;
+    let nodes = vec![NodeRef::Id(NodeId(4))];
+    for operation in
+        [Goal::ScaleIn { nodes: nodes.clone() }, Goal::Replace { nodes, hosts: vec!["n5".into()] }]
+    {
+        let request = Request { operation, inventory: world.inventory(), options: Options::default() };
+        let mut observation = world.ports().observe(&request).await.unwrap();
+        // The stores also hold files that are not copied.
+        for store in observation.nodes.values_mut().flat_map(|node| node.stores.values_mut()) {
+            store.status.used = Some(3 * logical);
+        }
+        let plan = plan(&observation, &request, &Policy::default()).unwrap();
+        let bytes = *forecast(&observation, &plan, Some(&measured)).bytes.known().unwrap();
+        assert!((logical..=logical * 3 / 2).contains(&bytes), "{bytes} of {logical}");
+    }
 }
