@@ -77,6 +77,16 @@ pub(crate) fn common_tiers(a: &[Tier], b: &[Tier]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a.1 == b.1).count()
 }
 
+/// Returns the most leading tiers that a majority of the replicas at these localities share.
+pub(crate) fn majority_tiers(localities: &[&[Tier]]) -> usize {
+    let of = |own: &&[Tier]| {
+        let mut common: Vec<usize> = localities.iter().map(|other| common_tiers(own, other)).collect();
+        common.sort_unstable();
+        common.into_iter().nth_back(localities.len() / 2)
+    };
+    localities.iter().filter_map(of).max().unwrap_or(0)
+}
+
 impl Layout {
     /// Groups the nodes and the new hosts. An unknown locality counts as unique, unless all others form one group.
     pub(crate) fn new<'a>(
@@ -209,6 +219,19 @@ impl Layout {
             holders.extend(emptiest);
         }
         holders
+    }
+
+    /// Returns the highest diversity that a range with this many replicas can have, or `None` if there are fewer members.
+    pub(super) fn best_diversity(&self, replicas: u32) -> Option<u64> {
+        let holders = self.place(replicas, &[]);
+        let score = |(at, group): (usize, &usize)| self.score(*group, holders.get(..at).unwrap_or_default());
+        (holders.len() == replicas as usize).then(|| holders.iter().enumerate().map(score).sum())
+    }
+
+    /// Returns the most leading tiers that a majority of the replicas of such a range share.
+    pub(super) fn majority_tiers(&self, replicas: u32) -> usize {
+        let groups = self.place(replicas, &[]).into_iter().filter_map(|group| self.groups.get(group));
+        majority_tiers(&groups.map(|group| group.shared.as_slice()).collect::<Vec<_>>())
     }
 
     /// Returns the replicas of each member when KWDB has nothing left to move. `counted` is the number of nodes that the allocator counts.

@@ -12,9 +12,20 @@ use crate::topology::{NodeClass, NodeId};
 impl Plan {
     /// Returns a warning if suspending this plan's operation can make ranges grow again.
     pub fn regrowth(&self) -> Option<&'static str> {
-        let shrinks = self.findings.iter().any(|finding| finding.check == "factor-shrinks");
-        shrinks
-            .then_some("ranges that dropped replicas for the smaller cluster copy them back during the pause")
+        let has = |check: &str| self.findings.iter().any(|finding| finding.check == check);
+        match (has("factor-shrinks"), has("locality-moves")) {
+            (true, false) => {
+                Some("ranges that dropped replicas for the smaller cluster copy them back during the pause")
+            }
+            (false, true) => {
+                Some("KWDB keeps moving relational ranges during the pause, to spread them over more zones")
+            }
+            (true, true) => Some(
+                "ranges that dropped replicas for the smaller cluster copy them back during the pause, and KWDB keeps spreading relational \
+                 ranges over more zones",
+            ),
+            (false, false) => None,
+        }
     }
 }
 

@@ -75,3 +75,32 @@ async fn the_forecast_follows_the_zones() {
         }
     }
 }
+
+#[tokio::test]
+async fn the_plan_shows_the_zones_and_warns_of_a_new_majority() {
+    let (majority, moves) = ("locality-majority", "locality-moves");
+    for (members, spare, change, shown, others) in [
+        ("abcabc", "", Change::remove(["n6"]), Some("zone=c 2 → 1, zone=a 2 → 2, zone=b 2 → 2"), &[][..]),
+        (
+            "aaabbc",
+            "",
+            Change::remove(["n6"]),
+            Some("zone=c 1 → 0, zone=a 3 → 3, zone=b 2 → 2"),
+            &[majority, moves],
+        ),
+        ("aaabbb", "", Change::remove(["n6"]), Some("zone=b 3 → 2, zone=a 3 → 3"), &[]),
+        ("aabb", "c", Change::add(["n5"]), Some("zone=c 0 → 1, zone=a 2 → 2, zone=b 2 → 2"), &[moves]),
+        ("aaaa", "a", Change::add(["n5"]), None, &[]),
+        ("abcd", "e", Change::add(["n5"]), None, &[]),
+    ] {
+        let world = world(members, spare);
+        let plan = Cluster::simulated(&world).plan_within(change, PATIENCE).await.unwrap();
+        let message =
+            |check: &str| plan.findings.iter().find(|it| it.check == check).map(|it| it.message.clone());
+        assert_eq!(message("localities"), shown.map(|zones| format!("members of each zone: {zones}")));
+        for check in [majority, moves] {
+            assert_eq!(message(check).is_some(), others.contains(&check), "{members}+{spare}: {plan}");
+        }
+        assert_eq!(plan.regrowth().is_some(), others.contains(&moves));
+    }
+}

@@ -12,6 +12,7 @@ mod gone;
 mod holders;
 mod hosts;
 mod install;
+mod localities;
 mod machine;
 mod means;
 mod members;
@@ -324,6 +325,12 @@ static CATALOGUE: &[Check] = table! {
         "zones whose ranges will have fewer replicas", "GetNeededReplicas (allocator.go)";
     "factor-grows", [INFO NO INFO NO], [Cluster], [Plan Start], zones::grows,
         "zones whose ranges will have more replicas", "GetNeededReplicas (allocator.go)";
+    "localities", [INFO INFO INFO NO], localities::members,
+        "with [zones](#zones): the members of each zone before and after", "diversity ranks above balance (allocator_scorer.go)";
+    "locality-majority", [WARN WARN WARN NO], localities::majority,
+        "no range gets a majority of its replicas in one zone, unless it has one now", "diversity ranks above balance (allocator_scorer.go)";
+    "locality-moves", [INFO INFO INFO NO], localities::moves,
+        "replicas that move for diversity, which a pause does not stop", "diversity ranks above balance (allocator_scorer.go)";
     // Ranges.
     "ranges-available", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start] Health, ranges::available,
         "every range has a live quorum", PAGE;
