@@ -8,6 +8,7 @@ use super::event::Look;
 use super::moves::nudge::Nudges;
 use super::moves::urgent::Urgent;
 use super::moves::watch::{DrainWatch, Samples};
+use crate::assess::Factors;
 use crate::plan::Step;
 use crate::ports::Gateway;
 use crate::shrinking::Shrinking;
@@ -98,6 +99,8 @@ pub(super) struct Started {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Balancing {
     pub lists_ranges: bool,
+    /// The replication factors of the ranges. Empty until they were listed.
+    pub factors: Factors,
     pub samples: Samples,
     /// The least unevenness so far, and when it was reached.
     pub best: Option<(f64, Timestamp)>,

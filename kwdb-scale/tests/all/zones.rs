@@ -104,3 +104,15 @@ async fn the_plan_shows_the_zones_and_warns_of_a_new_majority() {
         assert_eq!(plan.regrowth().is_some(), others.contains(&moves));
     }
 }
+
+#[tokio::test]
+async fn the_wait_for_balance_expects_the_share_of_the_zone() {
+    for (members, host) in [("aabb", "n5"), ("aaabbbc", "n8")] {
+        let world = world(members, "c");
+        let cluster = Cluster::simulated(&world);
+        let plan = cluster.plan_within(Change::add([host]), PATIENCE).await.unwrap();
+        let ending = cluster.start(plan).await.unwrap().wait().await.unwrap();
+        let text = format!("{ending:?}");
+        assert!(text.contains("balanced") && !text.contains("uneven"), "{text}");
+    }
+}

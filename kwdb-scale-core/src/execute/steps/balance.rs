@@ -1,6 +1,6 @@
 //! Waiting for an even spread of ranges and leases.
 //!
-//! Even is what KWDB itself leaves as it is: the counts of every store within the threshold of the mean, or within 2 ranges and 5 leases,
+//! Even is what KWDB itself leaves as it is: the counts of every store within the threshold of its target, or within 2 ranges and 5 leases,
 //! rounded as the allocator does; in several samples. When the spread becomes no more even for the policy's time, and nothing is being
 //! copied, the cluster has settled, uneven, and the figures are told; likewise when the time for it is over. Neither is a failure: the
 //! node has joined, and KWDB goes on.
@@ -11,6 +11,7 @@ use super::super::event::{Look, Progress, WaitReason};
 use super::super::state::State;
 use super::super::work::Balancing;
 use super::names::name;
+use super::targets::{factors, need_factors, targets};
 use super::verdict::{Ctx, Verdict};
 use super::view::ask;
 use crate::fact::Fact;
@@ -60,6 +61,10 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
                 .is_some_and(|node| ctx.state.ledger.joined.values().any(|id| *id == node.id))
         };
         work.watch.copying(ctx.at, ranges.iter().filter(|range| range.learners.iter().all(is_new)));
+        work.factors = factors(ranges);
+    } else if !has_ranges && work.factors.is_empty() && need_factors(ctx.obs) {
+        work.lists_ranges = true;
+        return Verdict::Again;
     }
     match spread(ctx, work, has_ranges && ctx.obs.ranges.known().is_some()) {
         // The counts are those of all ranges, and relational ones alone can make them even.
@@ -128,7 +133,12 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdic
         .map(|c| format!("{}: {} ranges {} leases", c.of, c.ranges, c.leases))
         .collect::<Vec<_>>()
         .join(", ");
-    let even = within(counts.iter().map(|c| c.ranges), threshold, RANGES_LEFT, f64::floor)
+    let targets = targets(ctx.obs, &work.factors, counts.iter().map(|c| (c.node, c.ranges)));
+    // The counts as they would be if every store had the mean as its target.
+    let average = mean(counts.iter().map(|c| c.ranges));
+    let levels =
+        counts.iter().zip(&targets).map(|(c, target)| (c.ranges as f64 - target + average).round() as u64);
+    let even = within(levels.clone(), threshold, RANGES_LEFT, f64::floor)
         && within(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASES_LEFT, f64::ceil);
     let policy = ctx.state.policy().clone();
     if even {
@@ -145,7 +155,7 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdic
         work.samples.reset();
     }
     // Ranges are split and merged for ever on a cluster that is used: told is whether the spread becomes more even.
-    let uneven = unevenness(counts.iter().map(|c| c.ranges));
+    let uneven = unevenness(levels.clone());
     let since = match &work.best {
         Some((least, since)) if uneven + RANGES_LEFT >= *least => *since,
         _ => {
@@ -153,7 +163,7 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdic
             ctx.at
         }
     };
-    let is_near = is_near(counts.iter().map(|c| c.ranges), threshold);
+    let is_near = is_near(levels, threshold);
     let patience = if is_near { policy.settled_after.min(STATUS_INTERVAL * 2) } else { policy.settled_after };
     if !even && ctx.at.duration_since(since) >= patience {
         if let Some((range, store)) = work.watch.copies().under_way().filter(|_| knows_copies) {
@@ -175,16 +185,17 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdic
             policy.balance_deadline
         ));
     }
-    on_new(ctx, &counts).map_or_else(|| Verdict::Wait(format!("an even spread ({figures})")), Verdict::Moving)
+    on_new(ctx, &counts, &targets)
+        .map_or_else(|| Verdict::Wait(format!("an even spread ({figures})")), Verdict::Moving)
 }
 
 /// Tells how many ranges the new nodes have, and how many they get.
 #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
-fn on_new(ctx: &mut Ctx<'_>, counts: &[Count]) -> Option<WaitReason> {
+fn on_new(ctx: &mut Ctx<'_>, counts: &[Count], targets: &[f64]) -> Option<WaitReason> {
     let joined: Vec<NodeId> = ctx.state.ledger.joined.values().copied().collect();
-    let new: Vec<&Count> = counts.iter().filter(|count| joined.contains(&count.node)).collect();
-    let ranges: u64 = new.iter().map(|count| count.ranges).sum();
-    let of = (mean(counts.iter().map(|count| count.ranges)) * new.len() as f64).round() as u64;
+    let new: Vec<_> = counts.iter().zip(targets).filter(|(count, _)| joined.contains(&count.node)).collect();
+    let ranges: u64 = new.iter().map(|(count, _)| count.ranges).sum();
+    let of = new.iter().map(|(_, target)| **target).sum::<f64>().round() as u64;
     if new.is_empty() || of == 0 {
         return None;
     }

@@ -25,6 +25,7 @@ mod started;
 mod stop;
 mod streams;
 pub(super) mod suspend;
+mod targets;
 pub(super) mod undo;
 pub(super) mod verdict;
 mod verify;
