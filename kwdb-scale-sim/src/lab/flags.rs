@@ -62,7 +62,8 @@ pub(super) fn apply(
     }
     let number = host.name.as_str().trim_start_matches('n');
     let expand = |flag: &String| {
-        flag.replace("{n}", number)
+        with_zone(flag, number)
+            .replace("{n}", number)
             .replace("{sql}", host.sql_address.as_str())
             .replace("{dir}", &dir.display().to_string())
     };
@@ -74,4 +75,15 @@ pub(super) fn apply(
     }
     host.extra_flags.extend(flags);
     Ok(())
+}
+
+/// Replaces `{n%K}` by the host's number, counted from 1 to K and then from 1 again.
+fn with_zone(flag: &str, number: &str) -> String {
+    let replaced = || {
+        let (before, rest) = flag.split_once("{n%")?;
+        let (count, after) = rest.split_once('}')?;
+        let zone = number.parse::<u32>().ok()?.checked_sub(1)?.checked_rem(count.parse().ok()?)? + 1;
+        Some(format!("{before}{zone}{}", with_zone(after, number)))
+    };
+    replaced().unwrap_or_else(|| flag.to_owned())
 }

@@ -75,6 +75,13 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
             "--method deploy.sh installs one store per node: leave --stores-per-node out",
         ));
     }
+    if args.zones.is_some() && (deploy || args.flags.iter().any(|flag| flag.starts_with("--locality="))) {
+        return Err(Failure::usage(
+            "--zones sets --locality, so it cannot be used with --method deploy.sh or --flag=--locality",
+        ));
+    }
+    let mut flags = args.flags.clone();
+    flags.extend(args.zones.map(|zones| format!("--locality=zone=z{{n%{zones}}}")));
     let hosts = match args.hosts {
         HostsArg::Netns => Hosts::Netns(NetnsOptions { login, deploy, ..NetnsOptions::default() }),
         HostsArg::Processes if deploy => {
@@ -99,7 +106,7 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
         ..LabOptions::new(&args.dir)
     };
     ui.say(format_args!("starting {} nodes in {} …", args.nodes, args.dir.display()));
-    let made = make(options, args.flags.clone(), &mut StopSignals::watch()?).await?;
+    let made = make(options, flags, &mut StopSignals::watch()?).await?;
     let info = made.info();
     let file = lab::cluster_file(info);
     if ui.json() {

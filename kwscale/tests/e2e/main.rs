@@ -52,6 +52,7 @@ mod support;
 mod take_over;
 mod usage;
 mod wipe;
+mod zones;
 
 use std::env;
 use std::path::PathBuf;
@@ -164,6 +165,7 @@ const SLOW: &[Entry] = &[
     both("a_node_killed_in_the_middle", middle::a_node_killed_in_the_middle),
     both("a_container_out_and_in", |_| run(deploy::container::out_and_in())),
     both("every_way_of_giving_max_offset", |_| run(flags::every_way_of_giving_max_offset())),
+    twin("zones_of_a_lab", zones::plans_show_the_zones_of_a_lab, "it only plans"),
     twin("streams_refused_then_ignored", streams::refused_then_ignored, "its stream has no tables"),
     both("kwscale_with_deploy_sh", |_| run(deploy::kwscale::out_and_in())),
     twin(

@@ -1,0 +1,11 @@
+//! A lab whose nodes are in zones.
+
+use crate::support::Case;
+
+pub(crate) fn plans_show_the_zones_of_a_lab(case: &Case) {
+    let lab = case.lab(4, 20, &["--zones", "3"]);
+    lab.lab("add", &[]);
+    lab.kwscale(&["check", "replace", "n3", "--with", "n5", "--wait-healthy", "90s"])
+        .exit(0)
+        .says(&["zone=z2 1 → 2, zone=z3 1 → 0, zone=z1 2 → 2", "locality-majority"]);
+}
