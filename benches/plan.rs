@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
-use kwdb_scale_benches::{address, replies, rows, server_time};
+use kwdb_scale_benches::{address, place_randomly, replies, rows, server_time};
 use kwdb_scale_core::assess::assess;
 use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::forecast::forecast;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::plan;
 use kwdb_scale_core::policy::Policy;
@@ -70,5 +71,25 @@ fn planning(c: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, parsing, planning);
+/// Plans and forecasts a scale-in of the largest cluster, with and without zones.
+fn zones(c: &mut Criterion) {
+    let (nodes, ranges, policy) = (1_000, 1_000_000, Policy::default());
+    let mut group = c.benchmark_group("random placement");
+    group.sample_size(10);
+    for (name, has_zones) in [("no zones", false), ("three zones", true)] {
+        let mut replies = replies(nodes, ranges);
+        place_randomly(&mut replies, nodes, has_zones);
+        let (request, hosts) = request(nodes);
+        let observation = Observation::build(&address(1), &replies, hosts);
+        drop(replies);
+        let run = || {
+            plan(black_box(&observation), &request, &policy).map(|plan| forecast(&observation, &plan, None))
+        };
+        assert!(run().is_ok(), "the cluster is healthy, so there is a plan");
+        group.bench_function(name, |b| b.iter(|| run().is_ok()));
+    }
+    group.finish();
+}
+
+criterion_group!(benches, parsing, planning, zones);
 criterion_main!(benches);

@@ -146,3 +146,27 @@ pub fn replies(nodes: u32, ranges: u64) -> Vec<Reply> {
     debug_assert_eq!(SETTINGS.len(), 6);
     list
 }
+
+/// Places every range on three random nodes, one of each residue of the node id modulo 3. With `has_zones`, these are three zones.
+pub fn place_randomly(replies: &mut [Reply], nodes: u32, has_zones: bool) {
+    let mut state = 1_u64;
+    let mut node_in = |zone: u32| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) as u32 % ((nodes - zone) / 3 + 1) * 3 + zone
+    };
+    for answer in replies.iter_mut().filter_map(|reply| reply.result.as_mut().ok()) {
+        match &mut answer.rows {
+            Rows::Ranges(ranges) => {
+                for range in ranges {
+                    range.replicas = (1..=3).map(|zone| store(node_in(zone))).collect();
+                }
+            }
+            Rows::Nodes(rows) if has_zones => {
+                for row in rows {
+                    row.locality = Some(Locality::from(format!("zone=z{}", row.node_id.0 % 3)));
+                }
+            }
+            _ => {}
+        }
+    }
+}
