@@ -109,6 +109,8 @@ pub struct Look {
     pub(crate) longest_scan: SignedDuration,
     /// Those of `hosts` whose node's log is read too.
     pub(crate) logs: Vec<HostName>,
+    /// For some of `hosts`, a member's host and the brpc address to which it tries to connect.
+    pub(crate) brpc: BTreeMap<HostName, (HostName, Address)>,
     /// The checks that judge this poll. Our driver gathers all their inputs, which replace `hosts` and `authority`.
     pub(crate) checks: Option<Box<Checks>>,
 }

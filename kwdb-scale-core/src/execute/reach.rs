@@ -15,7 +15,7 @@ use crate::topology::{Address, HostName, NodeClass};
 use crate::version::Capabilities;
 
 /// For one attempt to connect.
-const DEADLINE: Duration = Duration::from_secs(3);
+pub(super) const DEADLINE: Duration = Duration::from_secs(3);
 
 /// Tries every way between `joining` and the members, all at once: from each new host to the addresses of each member,
 /// and from the host of each member, where the inventory has it, to those of each new host.

@@ -79,6 +79,8 @@ pub(super) struct Certifying {
 pub(super) struct Joining {
     pub inspects_host: bool,
     pub reads_health: bool,
+    /// The brpc port was tested, or cannot be.
+    pub is_brpc_done: bool,
     pub started: Started,
     pub moves: Moves,
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Limit;
+use super::{Limit, PortState};
 use crate::fact::Fact;
 use crate::installation::Installation;
 use crate::logout::Logout;
@@ -27,6 +27,8 @@ pub(crate) struct Setup {
     pub(crate) reserved: BTreeMap<String, u64>,
     /// Each directory for exports, with `true` if it is not empty. `None` if the host was not probed.
     pub(crate) exports: Option<Vec<(String, Fact<bool>)>>,
+    /// The result of a connection from a member's host to the brpc port. Tested only after the node has started.
+    pub(crate) brpc: Option<PortState>,
     /// The installation, or the reason why it is not possible. Read only for a plan, and only for a bare host.
     pub(crate) installation: Option<Result<Installation, String>>,
 }

@@ -261,6 +261,7 @@ const OTHERS: &[&str] = &[
     "host-open-files",
     "host-writable",
     "host-reach",
+    "host-reach-brpc",
     "ca-key-last",
     "stopping-host",
     "stop-works",

@@ -10,8 +10,8 @@ use kwdb_scale_core::kwbase::Kwbase;
 use kwdb_scale_core::plan::plan;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{
-    DecommissionControl, Gateway, NodeLifecycle, PortErrorKind, ProcessState, StartNode, StartOutcome,
-    StopNode, StoreContent,
+    DecommissionControl, Gateway, HostFacts, NodeLifecycle, PortError, PortErrorKind, PortState,
+    ProcessState, StartNode, StartOutcome, StopNode, StoreContent, async_trait,
 };
 use kwdb_scale_core::request::{Goal, NodeRef, Options, Request};
 use kwdb_scale_core::start_command::SharedFlags;
@@ -200,4 +200,60 @@ async fn a_lost_answer_is_told_apart_from_a_refusal() {
     let via = gateway(&world, 1).address;
     let status = world.cluster().decommission_status(&via, &[NodeId(4)]).unwrap();
     assert!(status[0].decommissioning, "done all the same");
+}
+
+/// Hosts behind a firewall that starts to drop the brpc port of n5 when its node runs.
+#[derive(Debug)]
+struct Firewall(World, Arc<dyn NodeLifecycle>);
+
+const BRPC: &str = "127.0.0.1:27261";
+
+#[async_trait]
+impl NodeLifecycle for Firewall {
+    async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
+        self.1.inspect(host).await
+    }
+
+    async fn reach(
+        &self,
+        host: &HostName,
+        to: &[Address],
+        deadline: Duration,
+    ) -> Result<Vec<Fact<PortState>>, PortError> {
+        match to == [Address::new(BRPC)] && self.0.node_on("n5").is_some() {
+            true => Ok(vec![Fact::Known(PortState::NoAnswer)]),
+            false => self.1.reach(host, to, deadline).await,
+        }
+    }
+
+    async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
+        self.1.start(node).await
+    }
+
+    async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
+        self.1.drain(node).await
+    }
+
+    async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.1.stop(node).await
+    }
+
+    async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
+        self.1.process(node).await
+    }
+}
+
+#[tokio::test]
+async fn a_node_whose_brpc_port_is_dropped_has_not_joined() {
+    let world = World::started(4);
+    world.add_host(SimHost::numbered(5));
+    let (host, mut inventory) = (HostName::new("n5"), world.inventory());
+    inventory.hosts.get_mut(&host).unwrap().brpc_address = Some(Address::new(BRPC));
+    let request =
+        Request { operation: Goal::ScaleOut { hosts: vec![host] }, inventory, options: Options::default() };
+    let ports =
+        Ports { lifecycle: Arc::new(Firewall(world.clone(), world.ports().lifecycle)), ..world.ports() };
+    let plan = plan(&ports.observe(&request).await.unwrap(), &request, &Policy::default()).unwrap();
+    let end = Operation::begin(plan, ports).await.unwrap().run().await;
+    assert!(matches!(&end, End::Stopped(stopped) if stopped.message.contains(BRPC)), "{end:?}");
 }

@@ -325,11 +325,11 @@ static CATALOGUE: &[Check] = table! {
         "zones whose ranges will have fewer replicas", "GetNeededReplicas (allocator.go)";
     "factor-grows", [INFO NO INFO NO], [Cluster], [Plan Start], zones::grows,
         "zones whose ranges will have more replicas", "GetNeededReplicas (allocator.go)";
-    "localities", [INFO INFO INFO NO], localities::members,
+    "localities", [INFO INFO INFO NO], [Cluster Hosts], [Plan Start], localities::members,
         "with [zones](#zones): the members of each zone before and after", "diversity ranks above balance (allocator_scorer.go)";
-    "locality-majority", [WARN WARN WARN NO], localities::majority,
+    "locality-majority", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], localities::majority,
         "no range gets a majority of its replicas in one zone, unless it has one now", "diversity ranks above balance (allocator_scorer.go)";
-    "locality-moves", [INFO INFO INFO NO], localities::moves,
+    "locality-moves", [INFO INFO INFO NO], [Cluster Hosts], [Plan Start], localities::moves,
         "replicas that move for diversity, which a pause does not stop", "diversity ranks above balance (allocator_scorer.go)";
     // Ranges.
     "ranges-available", [REFUSE REFUSE REFUSE NO], [Cluster], [Plan Start] Health, ranges::available,
@@ -418,8 +418,8 @@ static CATALOGUE: &[Check] = table! {
         "new hosts and members reach each other on the RPC and SQL ports", "--advertise-addr; nodes dial each other";
     "host-reach-untested", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], network::untested,
         "the connections from a new host could be tested", "unknown is never a pass";
-    "host-reach-brpc", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], network::brpc,
-        "new hosts and members reach each other on the brpc port", "--brpc-addr; its addresses are the inventory's";
+    "host-reach-brpc", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start], network::brpc,
+        "new hosts and members reach each other on the brpc port; only a warning if the connection is refused, or with `--gone`", "--brpc-addr; its addresses are the inventory's";
     "host-writable", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], machine::writable,
         "the node's user can write in the store directories and in that of `output_file`", "a node makes its store at the first start";
     "host-owner", [REFUSE NO REFUSE NO], [Cluster Hosts Configuration], [Plan Start Installed], service::owner,

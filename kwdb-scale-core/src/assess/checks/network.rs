@@ -70,8 +70,15 @@ pub(super) fn untested(cx: &Context<'_>) -> Vec<Problem> {
     super::subjects::joining(cx).into_iter().filter_map(|(host, _)| problem(host)).collect()
 }
 
+/// Time-series queries hang if a firewall drops this port. A refused connection may only mean that its configured address is wrong.
 pub(super) fn brpc(cx: &Context<'_>) -> Vec<Problem> {
+    let is_dropped =
+        |way: &Reach| way.service == Service::Brpc && way.state == Fact::Known(PortState::NoAnswer);
+    let is_mild = cx.is_gone() || !cx.obs.reach.iter().any(is_dropped);
     problems(cx, |way| way.service == Service::Brpc)
+        .into_iter()
+        .map(|problem| problem.warn_if(is_mild))
+        .collect()
 }
 
 /// What could not be tried for a new host.

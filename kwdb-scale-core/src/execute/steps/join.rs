@@ -15,7 +15,7 @@ use super::super::work::{Joining, Moves, Started};
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{ask, counted, health_queries, replicated, seen, trouble_and_short};
-use super::{install, started};
+use super::{brpc, install, started};
 use crate::assess::{FlagConflict, flag_conflicts};
 use crate::details::Details;
 use crate::fact::Fact;
@@ -53,6 +53,7 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
     if work.inspects_host {
         look.hosts.push(host.clone());
     }
+    brpc::look(state, work, at, host, &mut look);
     started::look(&work.started, state.step_at_hand(), &mut look);
     work.moves.ask_for_short(at, &state.gateways(at), Vec::new(), &mut look);
     look
@@ -344,6 +345,9 @@ fn prove(
         }
         Some(Fact::Known(None)) | None => "",
     };
+    if let Some(verdict) = brpc::await_open(ctx, work, host) {
+        return verdict;
+    }
     let members = counted(ctx);
     let (trouble, short) = trouble_and_short(ctx, members);
     if let Some(first) = trouble.first() {

@@ -2,6 +2,7 @@
 
 mod balance;
 pub(super) mod begun;
+mod brpc;
 pub(super) mod certify;
 mod clear;
 mod down;

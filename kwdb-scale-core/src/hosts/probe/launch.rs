@@ -97,11 +97,9 @@ pub(super) fn setup(facts: &Facts<'_>) -> Setup {
         open_files: limit("LimitNOFILE"),
         locked_memory: limit("LimitMEMLOCK"),
         sets_map_count: !map_count.is_empty(),
-        exports: None,
-        installation: None,
-        reserved: Default::default(),
         lacks_sysctl: map_count.iter().any(|command| command.contains("sudo -w ")),
         join_files: facts.all("join-file").iter().map(|file| text(file)).collect(),
+        ..Setup::default()
     }
 }
 

@@ -530,7 +530,7 @@ fn ways_that_are_shut() {
     assert_eq!(found.unwrap().cure.unwrap(), "node 1 is not alive: restart it, or try again in 15 s");
     shut(2, Service::Rpc, silent.clone()).refuses("host-reach", &["from host h2 to", "(RPC): no answer"]);
     shut(NEW, Service::Brpc, closed).warns("host-reach-brpc", &["(brpc): refused"]);
-    shut(2, Service::Brpc, silent).warns("host-reach-brpc", &["from host h2"]);
+    shut(2, Service::Brpc, silent).refuses("host-reach-brpc", &["from host h2"]);
     let unknown = shut(2, Service::Rpc, Fact::unknown("no way to run anything there"));
     unknown.finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["from host h2", "no way to run"]);
 
