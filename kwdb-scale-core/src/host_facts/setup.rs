@@ -1,6 +1,6 @@
 //! Facts about a host that are read again for each plan, and never saved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Limit, PortState};
 use crate::fact::Fact;
@@ -25,6 +25,8 @@ pub(crate) struct Setup {
     pub(crate) join_files: Vec<String>,
     /// The bytes of each file system that are neither used nor available, by mount point.
     pub(crate) reserved: BTreeMap<String, u64>,
+    /// The mount points above the node's directories that `/etc/fstab` mounts at boot, but that are not mounted.
+    pub(crate) unmounted: BTreeSet<String>,
     /// Each directory for exports, with `true` if it is not empty. `None` if the host was not probed.
     pub(crate) exports: Option<Vec<(String, Fact<bool>)>>,
     /// The result of a connection from a member's host to the brpc port. Tested only after the node has started.

@@ -257,6 +257,7 @@ const OTHERS: &[&str] = &[
     "streams",
     "host-not-running",
     "host-disk-full",
+    "host-disk-mounted",
     "host-certificates",
     "host-open-files",
     "host-writable",

@@ -16,6 +16,7 @@ mod localities;
 mod machine;
 mod means;
 mod members;
+mod mounts;
 mod network;
 mod notes;
 mod owner;
@@ -402,6 +403,8 @@ static CATALOGUE: &[Check] = table! {
         "no node, `kaiwudb` service or KWDB container runs on a new host", PAGE;
     "host-disk-full", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], machine::disk_full,
         "a new host has 640 MiB free for each store", "MinimumStoreSize (base/store_spec.go)";
+    "host-disk-mounted", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], mounts::mounted,
+        "no data disk of a new host is in `/etc/fstab` but not mounted; a warning if only the new store is on the root file system", "a later mount hides the store";
     "host-certificates", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], certificates::usable,
         "a new host has a valid node certificate of the cluster's CA for its addresses, and a private key that only the node's user can read", "certificate_loader.go (keys up to 0700)";
     "host-certificates-replaced", [INFO NO INFO NO], [Cluster Hosts], [Plan Start], certificates::replaced,

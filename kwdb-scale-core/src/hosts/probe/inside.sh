@@ -161,6 +161,7 @@ for dir do
   emit "Kspace ${table##*
 }"
 done
+unmounted /etc/fstab "$@"
 case $path in
 */bin/*) may_write "${path%/bin/*}" '' ;;
 esac

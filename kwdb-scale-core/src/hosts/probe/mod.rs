@@ -62,6 +62,9 @@ pub(crate) const LOOKS: &str = include_str!("looks.sh");
 /// Blanks are escaped in the kernel's table (`\040`). The clearing of old data asks it, too.
 pub(crate) const MOUNTS: &str = include_str!("mounts.sh");
 
+/// Finds file systems of `/etc/fstab` that should be mounted above a directory. Needs [`MOUNTS`].
+const FSTAB: &str = include_str!("fstab.sh");
+
 /// The first reading of the clock.
 const CLOCK: &str = r#"emit "Kclock $(date +%s.%N)"
 "#;
@@ -193,7 +196,7 @@ impl Question {
         let stores = self.directories.iter().take(self.stores()).map(|(dir, _)| dir.as_str());
         argv.push(users::places(&self.prefix, stores));
         argv.extend(self.prefix.iter().cloned());
-        argv.extend(sh(&[LOOKS, MOUNTS, USED, INSIDE, LISTENERS, SEES_ALL, PROCESSES, KEPT, END]));
+        argv.extend(sh(&[LOOKS, MOUNTS, FSTAB, USED, INSIDE, LISTENERS, SEES_ALL, PROCESSES, KEPT, END]));
         argv.push(self.program.clone());
         argv.push(self.certs_dir.as_ref().map(bare).unwrap_or_default());
         argv.push(self.authority_key.clone().unwrap_or_default());

@@ -179,6 +179,7 @@ fn read_items(
                     (space.mount, space.size.saturating_sub(space.free).saturating_sub(used))
                 })
                 .collect(),
+            unmounted: within.all("unmounted").iter().map(|point| shown(point)).collect(),
             exports: Some(exports(question, &within, missing)),
             ..super::launch::setup(&out)
         },

@@ -569,3 +569,27 @@ fn another_script_is_asked_in_the_same_command() {
     let output = Command::new("sh").args(&also.alone()[1..]).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("Aa  b\0B$(id) "), "{output:?}");
 }
+
+#[test]
+fn finds_mount_points_of_fstab_that_are_not_mounted() {
+    let scratch = Scratch::new("fstab");
+    let data = fs::canonicalize(scratch.dir("my data")).unwrap().to_str().unwrap().to_owned();
+    symlink(&data, scratch.path("link")).unwrap();
+    let unmounted = |line: &str, store: &str| {
+        let fstab = scratch.file("fstab", &line.replace("DATA", &data.replace(' ', "\\040")), 0o644);
+        let [shell, arguments @ ..] = sh(&[MOUNTS, FSTAB, "unmounted \"$@\""]);
+        String::from_utf8(Command::new(shell).args(arguments).args([&fstab, store]).output().unwrap().stdout)
+            .unwrap()
+    };
+    let store = format!("{data}/kwdb/store");
+    for store in [&store, &data, &scratch.path("link/kwdb")] {
+        let table = "/dev/a / ext4 defaults 0 1\nLABEL=data DATA/ xfs defaults,nofail 0 2";
+        assert_eq!(unmounted(table, store), format!("Kunmounted {data}\0"));
+    }
+    for line in
+        ["# a DATA xfs defaults", "a DATA xfs noauto", "a DATA xfs rw,x-systemd.automount", "a DATA2 xfs rw"]
+    {
+        assert_eq!(unmounted(line, &store), "", "{line}");
+    }
+    assert_eq!(unmounted("proc /proc proc defaults", "/proc/store"), "");
+}

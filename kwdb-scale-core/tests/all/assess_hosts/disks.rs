@@ -397,3 +397,13 @@ fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
     assert_eq!(joins("zone=2"), [Some(Severity::Refuse), Some(Severity::Warn)]);
     assert_eq!(joins("zone=1"), [None, None]);
 }
+
+#[test]
+fn a_new_store_on_the_root_file_system_is_unlike_those_on_data_disks() {
+    let mut scene = Scene::new();
+    for node in 1..NEW {
+        let Fact::Known(space) = &mut scene.machine(node).file_systems[0].space else { panic!() };
+        space.mount = "/data".into();
+    }
+    scene.warns("host-disk-mounted", &["store /data/n6 of host h6 is on the root file system"]);
+}

@@ -1,0 +1,41 @@
+//! Checks that the directories of a new node are on the intended file systems.
+
+use super::Problem;
+use super::machine::members;
+use super::subjects::machines;
+use crate::assess::Context;
+use crate::host_facts::{DirectoryUse, Machine};
+
+/// Returns the first store that is on the root file system. Returns `None` if the file system of a store is unknown.
+fn store_on_root(machine: &Machine) -> Option<Option<&str>> {
+    let mut on_root = None;
+    for store in machine.file_systems.iter().filter(|system| system.purpose == DirectoryUse::Store) {
+        on_root = on_root.or((store.space.known()?.mount == "/").then_some(store.directory.as_str()));
+    }
+    Some(on_root)
+}
+
+pub(super) fn mounted(cx: &Context<'_>) -> Vec<Problem> {
+    let members = Vec::from_iter(members(cx).into_iter().filter_map(|(_, machine)| store_on_root(machine)));
+    let have_own_disks = !members.is_empty() && members.iter().all(Option::is_none);
+    let mut found = Vec::new();
+    for new in machines(cx) {
+        let (host, unmounted) = (new.host, &new.facts.setup.unmounted);
+        found.extend(unmounted.iter().map(|point| {
+            Problem::new(format!(
+                "{point} of host {host} is in /etc/fstab but not mounted, so the next boot would hide the node's data"
+            ))
+            .cure("mount it, or correct /etc/fstab")
+            .inspect(host)
+        }));
+        if let Some(store) =
+            store_on_root(new.machine).flatten().filter(|_| have_own_disks && unmounted.is_empty())
+        {
+            let message = format!(
+                "store {store} of host {host} is on the root file system, unlike the stores of the members"
+            );
+            found.push(Problem::new(message).cure("mount its data disk, if it has one").warn_if(true));
+        }
+    }
+    found
+}
