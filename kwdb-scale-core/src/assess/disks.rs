@@ -28,7 +28,7 @@ impl Disk {
         let size = row.capacity?.min(own.map_or(u64::MAX, |space| space.size));
         let free = row.available?.min(own.map_or(u64::MAX, |space| space.free));
         let disk = match row.used? {
-            // In the first minute of a process. All that is not free counts then.
+            // In the first minute of a process, or behind a link. All that is not free counts then.
             0 => Self { used: size.saturating_sub(free), room: size, size },
             used => Self { used, room: free.saturating_add(used), size },
         };
@@ -48,6 +48,13 @@ impl Disk {
     pub(crate) fn with(self, more: u64) -> Self {
         Self { used: self.used.saturating_add(more), ..self }
     }
+}
+
+/// Returns `true` if a store still reports no bytes although it has had time to measure them, which takes a minute. KWDB does not follow a
+/// store directory that is a symbolic link (`computeCapacity`, storage/mvcc.go).
+pub(crate) fn is_never_measured(row: &StoreRow) -> bool {
+    let age = row.updated_at.zip(row.started_at).map(|(updated, started)| updated.duration_since(started));
+    row.used == Some(0) && age.is_some_and(|age| age.as_mins() >= 2)
 }
 
 /// A directory of time-series data that KWDB's figures leave out, and its file system.

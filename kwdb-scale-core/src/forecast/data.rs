@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::assess::{Data, Disks, Flow, Layout, Load, Member, Members, count_factors, table_factors};
+use crate::assess::{
+    Data, Disks, Flow, Layout, Load, Member, Members, count_factors, is_never_measured, table_factors,
+};
 use crate::fact::Fact;
 use crate::health::needed;
 use crate::observation::{HostMap, Node, Observation};
@@ -344,6 +346,9 @@ pub(super) fn stores(plan: &Plan, node: &Node) -> Fact<u64> {
     }
     total(node.stores.values().map(|store| match (store.status.used, &store.replicas) {
         (Some(0), Fact::Known(0)) => Fact::Known(0),
+        _ if is_never_measured(&store.status) => {
+            Fact::unknown(format!("{} reports 0 bytes, as it does if its store is a symbolic link", name()))
+        }
         (Some(0), _) => Fact::unknown(format!("{} started less than a minute ago", name())),
         (Some(used), _) => Fact::Known(used),
         (None, _) => Fact::unknown(format!("{} does not report its size", name())),

@@ -571,7 +571,7 @@ case!(disk_nearly_full_afterwards, 4, |c| {
     scale_in(&[4])
 }, refuse [], warn ["disk-projected"]);
 case!(disk_unknown, 5, |c| { c.store_row(2).available = None; scale_in(&[5]) }, refuse [], warn ["disk-unknown"]);
-case!(disk_not_measured_yet, 5, |c| { c.store_row(5).used = Some(0); scale_in(&[5]) },
+case!(disk_never_measured, 5, |c| { c.store_row(5).used = Some(0); scale_in(&[5]) },
     refuse [], warn ["disk-unknown"]);
 case!(settings_unreadable, 4, |c| { c.failing.push(("Settings", "timed out")); scale_out(&[5]) },
     refuse [], warn ["settings-known"]);

@@ -208,6 +208,12 @@ async fn it_tells_bytes_time_and_the_fullest_disk_in_two_lines() {
 
     // What the servers do not tell is unknown, and never zero.
     store(&mut observation, 4, &|row| row.used = Some(0));
+    let linked = forecast(&observation, &plan, None);
+    assert_eq!(
+        linked.bytes.why_unknown(),
+        Some("n4 reports 0 bytes, as it does if its store is a symbolic link")
+    );
+    store(&mut observation, 4, &|row| row.started_at = row.updated_at);
     let young = forecast(&observation, &plan, None);
     for why in [young.bytes.why_unknown(), young.duration.why_unknown(), young.fullest.why_unknown()] {
         assert_eq!(why, Some("n4 started less than a minute ago"));

@@ -6,7 +6,7 @@ use super::Problem;
 use super::machine::amount;
 use super::stores::OldDataOf;
 use super::take_over::recommission_first;
-use crate::assess::disks::Disk;
+use crate::assess::disks::{Disk, is_never_measured};
 use crate::assess::flow::{Data, Load, Share};
 use crate::assess::{Context, Member, Retry};
 use crate::fact::Fact;
@@ -201,8 +201,16 @@ pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
     if missing.is_empty() {
         return Vec::new();
     }
-    vec![
-        Problem::new(format!("the disk usage is unknown: {}", missing.join(", ")))
-            .cure("try again a minute after the node's start, when it has measured its disk"),
-    ]
+    let cure = match cx
+        .leaving
+        .iter()
+        .flat_map(|node| node.stores.values())
+        .any(|store| is_never_measured(&store.status))
+    {
+        true => {
+            "KWDB does not measure a store that is a symbolic link: check with du that the other members have room for it"
+        }
+        false => "try again a minute after the node's start, when it has measured its disk",
+    };
+    vec![Problem::new(format!("the disk usage is unknown: {}", missing.join(", "))).cure(cure)]
 }

@@ -268,7 +268,7 @@ fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<
             Problem::new(format!(
                 "{path} of host {host} leads to {real}; the target of a link is never cleared"
             ))
-            .cure("name that directory itself as the store"),
+            .cure(format!("empty {real} yourself, and plan again without --wipe-old-data")),
         );
     }
     found

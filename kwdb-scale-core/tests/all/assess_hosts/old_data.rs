@@ -117,7 +117,12 @@ fn a_mount_point_is_not_moved_aside() {
     scene.cluster.host_mut(5).stores[0].leads_to = Some("/big/n5".into());
     for old_data in [OldData::MoveAside, OldData::Delete] {
         let text = said(&scene, old_data);
-        assert!(text.contains("/data/n5 of host h5 leads to /big/n5") && !is_offered(&text), "{text}");
+        assert!(
+            text.contains("/data/n5 of host h5 leads to /big/n5")
+                && text.contains("empty /big/n5 yourself")
+                && !is_offered(&text),
+            "{text}"
+        );
     }
     let text = said(&scene, OldData::Refuse);
     assert!(text.contains("holds a node's files") && !is_offered(&text), "{text}");
