@@ -310,7 +310,7 @@ impl Amount {
 }
 
 /// Returns the uncompressed bytes in the stores of a node, without a separate time-series disk.
-fn uncompressed(obs: &Observation, plan: &Plan, node: &Node, sizes: &[SizeRow]) -> Option<u64> {
+pub(super) fn uncompressed(obs: &Observation, plan: &Plan, node: &Node, sizes: &[SizeRow]) -> Option<u64> {
     let of = |store: &StoreId| sizes.iter().find(|row| row.store_id == *store)?.logical_bytes;
     // KWDB reports zero until it has first counted.
     let logical = node.stores.keys().map(of).sum::<Option<u64>>().filter(|bytes| *bytes > 0)?;

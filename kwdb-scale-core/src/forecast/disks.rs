@@ -4,12 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::data::{Moves, apart, name, staying, stores, total, whole};
+use super::data::{Moves, apart, name, staying, stores, total, uncompressed, whole};
 use crate::assess::{Disk, Disks, Member};
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryUse, Space};
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::Plan;
+use crate::rows::SizeRow;
 use crate::topology::{HostName, NodeId};
 
 /// The fullest disk of the members that stay.
@@ -82,14 +83,19 @@ pub(super) fn fullest(disks: &Fact<Vec<DiskUse>>) -> Fact<Fullest> {
     Fact::from_option(fullest, "no remaining member has reported its disks")
 }
 
-pub(super) fn of(obs: &Observation, plan: &Plan, moves: &Fact<Moves>) -> Fact<Vec<DiskUse>> {
+pub(super) fn of(
+    obs: &Observation,
+    plan: &Plan,
+    moves: &Fact<Moves>,
+    sizes: &[SizeRow],
+) -> Fact<Vec<DiskUse>> {
     match moves {
-        Fact::Known(moves) => uses(obs, plan, moves).map_or_else(Fact::Unknown, Fact::Known),
+        Fact::Known(moves) => uses(obs, plan, moves, sizes).map_or_else(Fact::Unknown, Fact::Known),
         Fact::Unknown(why) => Fact::Unknown(why.clone()),
     }
 }
 
-fn uses(obs: &Observation, plan: &Plan, moves: &Moves) -> Result<Vec<DiskUse>, String> {
+fn uses(obs: &Observation, plan: &Plan, moves: &Moves, sizes: &[SizeRow]) -> Result<Vec<DiskUse>, String> {
     let staying = &staying(obs, plan);
     let hosts = HostMap::new(obs, &plan.request.inventory);
     let disks = Disks::new(&hosts);
@@ -97,7 +103,11 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves) -> Result<Vec<DiskUse>, S
         return Err(format!("a time-series disk was not read: {why}"));
     }
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
-    let sum = |nodes: &[&Node]| match total(nodes.iter().map(|node| stores(plan, node))) {
+    // What a store has beyond the uncompressed size of its data, such as write-ahead logs, does not move.
+    let data = |node: &Node| {
+        stores(plan, node).map(|used| used.min(uncompressed(obs, plan, node, sizes).unwrap_or(used)))
+    };
+    let sum = |nodes: &[&Node]| match total(nodes.iter().map(|node| data(node))) {
         Fact::Known(bytes) => Ok(bytes as f64),
         Fact::Unknown(why) => Err(why),
     };
@@ -118,11 +128,15 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves) -> Result<Vec<DiskUse>, S
             _ if new > 0 && !moves.parts.is_empty() => in_all * parts.of_data - own,
             _ => coming * parts.of_leaving,
         };
+        let data_part = match (data(node), stores(plan, node)) {
+            (Fact::Known(data), Fact::Known(used @ 1..)) if role == Role::Stays => data as f64 / used as f64,
+            _ => 1.0,
+        };
         let mut all = Vec::new();
         let mut by_df =
             hosts.host_of(node).map(|host| store_disks(obs, host)).unwrap_or_default().into_iter();
         for ((_, disk), store) in disks.of_stores(node).into_iter().zip(node.stores.values()) {
-            let (count, own) = (node.stores.len() as f64, store.status.used.unwrap_or(0) as f64);
+            let (count, own) = (node.stores.len() as f64, store.status.used.unwrap_or(0) as f64 * data_part);
             match by_df.next().flatten().or(disk) {
                 Some(disk) => {
                     all.push((None, percents(disk, gain(own, coming[0] / count, in_all[0] / count))))

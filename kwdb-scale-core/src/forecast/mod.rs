@@ -83,7 +83,7 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let (duration, basis) = at(rate);
     let higher = Rate::new(rate.saturating_mul(4))
         .filter(|_| duration.known().is_some_and(|duration| *duration > LONG));
-    let disks = disks::of(observation, plan, &moves);
+    let disks = disks::of(observation, plan, &moves, &measured.sizes);
     Forecast {
         faster: higher
             .and_then(|rate| Some(Faster { rate, duration: *at(rate.bytes_per_second()).0.known()? })),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kwdb_scale::core::forecast::{Forecast, Role};
+use kwdb_scale::core::forecast::{DiskUse, Forecast, Role};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, Plan};
@@ -62,7 +62,10 @@ async fn the_forecast_follows_the_zones() {
         cluster.start(plan).await.unwrap().wait().await.unwrap();
         world.advance(Duration::from_secs(3 * 3600));
         let after = cluster.observe().await.unwrap();
-        for disk in forecast.disks.iter().filter(|disk| disk.role == Role::Stays) {
+        // KWDB balances counts, so the bytes within a zone that gains a node need not become even.
+        let is_in_new_zone =
+            |disk: &DiskUse| members.chars().nth(disk.node.unwrap().0 as usize - 1) == spare.chars().next();
+        for disk in forecast.disks.iter().filter(|disk| disk.role == Role::Stays && !is_in_new_zone(disk)) {
             let store = &after.nodes[&disk.node.unwrap()].stores.values().next().unwrap().status;
             let percent = 100 - 100 * store.available.unwrap() / store.capacity.unwrap();
             assert!(percent.abs_diff(disk.after.into()) <= 3, "{members}+{spare}: {percent} %, not {disk:?}");
@@ -115,4 +118,19 @@ async fn the_wait_for_balance_expects_the_share_of_the_zone() {
         let text = format!("{ending:?}");
         assert!(text.contains("balanced") && !text.contains("uneven"), "{text}");
     }
+}
+
+#[tokio::test]
+async fn the_logs_of_a_leaving_store_are_not_added_to_other_disks() {
+    let world = world("abcabc", "");
+    let cluster = Cluster::simulated(&world);
+    let request = cluster.request(Change::remove(["n6"])).unwrap();
+    let mut observation = cluster.observe_within(&request, PATIENCE, |_| {}).await.unwrap();
+    let plan = cluster.plan_for(&observation, &request).await.unwrap();
+    let without_logs = cluster.forecast(&observation, &plan).await.fullest;
+    for store in observation.nodes.get_mut(&world.node_on("n6").unwrap()).unwrap().stores.values_mut() {
+        store.status.used = store.status.used.map(|used| used + (8 << 30));
+    }
+    let with_logs = cluster.forecast(&observation, &plan).await.fullest;
+    assert!(with_logs.known().unwrap().percent.abs_diff(without_logs.known().unwrap().percent) <= 1);
 }
