@@ -5,11 +5,12 @@ use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use kwdb_scale_benches::{address, place_randomly, replies, rows, server_time};
-use kwdb_scale_core::assess::assess;
+use kwdb_scale_core::assess::assess_with;
+use kwdb_scale_core::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::forecast::forecast;
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::plan;
+use kwdb_scale_core::plan::plan_with;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::HostFacts;
 use kwdb_scale_core::request::{Goal, Inventory, InventoryHost, NodeRef, Options, Request};
@@ -64,9 +65,16 @@ fn planning(c: &mut Criterion) {
             b.iter(|| Observation::build(&address(1), black_box(&replies), hosts.clone()));
         });
         let observation = Observation::build(&address(1), &replies, hosts.clone());
-        group.bench_function("assess", |b| b.iter(|| assess(black_box(&observation), &request, &policy)));
-        assert!(plan(&observation, &request, &policy).is_ok(), "the cluster is healthy, so there is a plan");
-        group.bench_function("plan", |b| b.iter(|| plan(black_box(&observation), &request, &policy)));
+        group.bench_function("assess", |b| {
+            b.iter(|| assess_with(black_box(&observation), &Details::default(), &request, &policy))
+        });
+        assert!(
+            plan_with(&observation, &Details::default(), &request, &policy).is_ok(),
+            "the cluster is healthy, so there is a plan"
+        );
+        group.bench_function("plan", |b| {
+            b.iter(|| plan_with(black_box(&observation), &Details::default(), &request, &policy))
+        });
         group.finish();
     }
 }
@@ -83,7 +91,8 @@ fn zones(c: &mut Criterion) {
         let observation = Observation::build(&address(1), &replies, hosts);
         drop(replies);
         let run = || {
-            plan(black_box(&observation), &request, &policy).map(|plan| forecast(&observation, &plan, None))
+            plan_with(black_box(&observation), &Details::default(), &request, &policy)
+                .map(|plan| forecast(&observation, &plan, None))
         };
         assert!(run().is_ok(), "the cluster is healthy, so there is a plan");
         group.bench_function(name, |b| b.iter(|| run().is_ok()));

@@ -34,7 +34,8 @@ pub const TIME_BUDGET: &str = "kv.queue.process.guaranteed_time_budget";
 pub const LOAD_BASED: &str = "kv.allocator.load_based_rebalancing";
 /// The settings that a [`Rate`](crate::request::Rate) changes, in the order in which they are set.
 pub(crate) const RATE_SETTINGS: [&str; 3] = [TIME_BUDGET, REBALANCE_RATE, RECOVERY_RATE];
-/// The values with which a pause switches balancing off. Repair, and moves for constraints or full disks, continue.
+/// The values with which a pause switches balancing off. Repair continues, and so do the moves of relational ranges for
+/// constraints, localities or full disks (`shouldQueue`, replicate_queue.go).
 pub(crate) const BALANCING_OFF: [(&str, &str); 3] =
     [(REBALANCE_THRESHOLD, "1000"), (LOAD_BASED, "off"), (TS_REBALANCE, "false")];
 
