@@ -94,6 +94,7 @@ pub(crate) struct Scene {
     /// Two handles with separate journals.
     pub(crate) operators: [Cluster; 2],
     pub(crate) has_hooks: bool,
+    has_zones: bool,
     pub(crate) settings_at_start: Vec<(&'static str, Option<String>)>,
     /// The lines of warnings, endings and errors that the library has shown.
     pub(crate) reported: Vec<String>,
@@ -108,11 +109,18 @@ pub(crate) struct Scene {
     holds: BTreeMap<String, Hold>,
 }
 
+/// Returns a numbered host. With zones, the hosts take turns in three of them.
+fn host(number: u16, has_zones: bool) -> SimHost {
+    let locality = has_zones.then(|| format!("zone=z{}", number % 3).into());
+    SimHost { locality, ..SimHost::numbered(number) }
+}
+
 impl Scene {
     pub(crate) async fn new(seed: u64) -> Self {
         let mut random = Random(seed);
         let nodes = 3 + random.below(4) as u16;
-        let world = World::started_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, nodes);
+        let (world, has_zones) = (World::new(Config { seed, ..Config::default() }), seed % 7 == 6);
+        world.start_all(&StartMode::MultiReplica, (1..=nodes).map(|n| host(n, has_zones)).collect());
         let rows = TableSpec { bytes_per_range: 32 << 20, ..TableSpec::new("app", "rows", 6) };
         world.cluster().create_table(rows).unwrap();
         if random.one_in(3) {
@@ -124,7 +132,7 @@ impl Scene {
         }
         world.advance(Duration::from_secs(900));
         let (probe, has_hooks) = (Probe::new(&world), !random.one_in(5));
-        probe.note(format_args!("{nodes} members, hooks: {has_hooks}"));
+        probe.note(format_args!("{nodes} members, hooks: {has_hooks}, zones: {has_zones}"));
         probe.record().balancer = world.hosts().into_iter().map(|host| host.address).collect();
         let operator = || {
             let (journals, watcher) = (probe.journals(Arc::new(MemJournals::default())), probe.clone());
@@ -140,6 +148,7 @@ impl Scene {
             probe,
             operators,
             has_hooks,
+            has_zones,
             reported: Vec::new(),
             wants_redistribution_off: false,
             marked_by_hand: BTreeSet::new(),
@@ -172,7 +181,7 @@ impl Scene {
 
     /// Adds a machine that never had a node, and returns its name.
     pub(crate) fn new_host(&mut self) -> String {
-        let host = SimHost::numbered(self.world.hosts().len() as u16 + 1);
+        let host = host(self.world.hosts().len() as u16 + 1, self.has_zones);
         self.world.add_host(host.clone());
         host.name.to_string()
     }
