@@ -13,6 +13,7 @@ mod large;
 mod lock;
 mod meetings;
 mod preflight;
+mod review;
 mod service;
 mod settings;
 mod streams;

@@ -45,7 +45,7 @@ impl Journal for Crashing {
 }
 
 /// Returns an operation that was interrupted after `steps` steps.
-async fn interrupted(world: &World, change: Change, steps: usize) -> Past {
+pub(crate) async fn interrupted(world: &World, change: Change, steps: usize) -> Past {
     let crash = move |ports: Ports| Ports {
         journal: Arc::new(Crashing { inner: ports.journal.clone(), steps }),
         ..ports

@@ -124,7 +124,7 @@ async fn a_repair_ends_a_suspended_or_stopped_operation() {
             .await
             .unwrap();
         let repair = cluster.start(plan).await.unwrap();
-        assert!(repair.suspend().is_err());
+        assert_eq!(repair.suspend().unwrap_err().reason(), Some(kwdb_scale::ErrorReason::CannotPause));
         repair.wait().await.unwrap();
         assert_eq!(settings(&world), before);
         assert!(cluster.unfinished().await.unwrap().is_empty());

@@ -1,0 +1,110 @@
+//! Reviews of changes, and the reasons of errors.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kwdb_scale::core::ports::{Journal, Journals, PortError, PortErrorKind};
+use kwdb_scale::sim::{MemJournals, SimHost, World};
+use kwdb_scale::{
+    Change, Cluster, ClusterBuilder, Cure, Error, ErrorReason, ResumeOptions, ReviewRequest, async_trait,
+};
+
+use crate::large::PATIENCE;
+use crate::meetings::interrupted;
+use crate::suspend::newest;
+
+fn patient(change: Change) -> ReviewRequest<'static> {
+    ReviewRequest::new(change).patience(PATIENCE)
+}
+
+#[tokio::test]
+async fn a_review_has_a_plan_and_a_forecast_or_the_refusals_of_plan() {
+    let cluster = Cluster::simulated(&World::started(4));
+    let review = cluster.review(patient(Change::remove(["n4"]))).await.unwrap();
+    assert!(review.forecast.is_some() && review.cures.is_empty() && review.first.is_none());
+    assert_eq!(review.findings(), review.plan.as_ref().unwrap().findings);
+
+    let too_many = Change::remove(["n3", "n4"]);
+    let review = cluster.review(too_many.clone()).await.unwrap();
+    assert!(review.plan.is_none() && review.forecast.is_none());
+    let Err(Error::Refused(refusal)) = cluster.plan(too_many).await else {
+        panic!("two members would remain")
+    };
+    assert_eq!((review.findings(), &review.cures), (&refusal.findings[..], &refusal.cures));
+}
+
+#[tokio::test]
+async fn a_review_names_the_operation_that_comes_first_or_gives_way() {
+    let world = World::started(6);
+    world.add_host(SimHost::numbered(7));
+    let cluster = Cluster::simulated(&world);
+    let past = interrupted(&world, Change::remove(["n6"]), 1).await;
+    let review = cluster.review(Change::add(["n7"])).await.unwrap();
+    assert_eq!(review.first, Some(Cure::Resume(past.id().to_owned())));
+
+    world.cluster().kill_node(&SimHost::numbered(2).address);
+    world.advance(Duration::from_secs(1));
+    let mut waits = 0;
+    let repair = ReviewRequest::new(Change::replace(["n2"], ["n7"]).gone()).patience(PATIENCE);
+    let review = cluster.review(repair.on_wait(|_| waits += 1)).await.unwrap();
+    assert!(waits > 0, "the liveness of n2 had not expired");
+    assert_eq!(Vec::from_iter(review.gives_way.iter().map(|past| past.id())), [past.id()]);
+}
+
+#[tokio::test]
+async fn a_refused_undo_has_its_reason() {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    let older = interrupted(&world, Change::remove(["n4"]), 1).await;
+    cluster.recommission(&[world.node_on("n4").unwrap()]).await.unwrap();
+    interrupted(&world, Change::remove(["n4"]), 1).await;
+    let error = cluster.undo(&older).await.unwrap_err();
+    assert!(matches!(error, Error::Port { .. }), "{error}");
+    assert_eq!(error.reason(), Some(ErrorReason::UndoRefused));
+}
+
+#[derive(Debug, Default)]
+struct Breakable {
+    inner: MemJournals,
+    is_broken: AtomicBool,
+}
+
+#[async_trait]
+impl Journals for Breakable {
+    async fn list(&self) -> Result<Vec<String>, PortError> {
+        self.inner.list().await
+    }
+
+    async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
+        match self.is_broken.load(Ordering::Relaxed) {
+            true => Err(PortError::new(PortErrorKind::Malformed, "line 2 is not JSON")),
+            false => self.inner.open(id).await,
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_journal_has_its_reason() {
+    let journals = Arc::new(Breakable::default());
+    let cluster =
+        ClusterBuilder::simulated(&World::started(4)).journals(journals.clone()).build().await.unwrap();
+    let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+    cluster.start(plan).await.unwrap().stop().await.unwrap_err();
+    let past = newest(&cluster).await;
+    journals.is_broken.store(true, Ordering::Relaxed);
+    assert_eq!(cluster.unfinished().await.unwrap_err().reason(), Some(ErrorReason::JournalDamaged));
+    assert_eq!(cluster.undo(&past).await.unwrap_err().reason(), Some(ErrorReason::JournalDamaged));
+}
+
+#[tokio::test]
+async fn a_resume_records_its_initiator_and_ignores_streams() {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    let past = interrupted(&world, Change::remove(["n4"]), 1).await;
+    world.cluster().set_stream("s", true);
+    let operation =
+        cluster.resume_with(&past, ResumeOptions::default().by("autoscaler").ignore_streams()).await.unwrap();
+    assert_eq!(operation.snapshot().by.as_deref(), Some("autoscaler"));
+    operation.wait().await.unwrap();
+}
