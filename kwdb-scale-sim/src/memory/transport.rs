@@ -70,6 +70,10 @@ impl SimTransport {
                 None => return Ok((stdout, stderr, None)),
                 Some(_) => return against(format!("unasked {}", stderr.replace('\n', " "))),
             }
+            // Without a command that counts, the script is a trial.
+            if words.get(3).is_some_and(String::is_empty) {
+                return Ok(("kwdb-scale end\n".to_owned(), String::new(), Some(0)));
+            }
             for (name, value) in wanted {
                 let found = field(&stdout, id, name);
                 if found != Some(value) {
