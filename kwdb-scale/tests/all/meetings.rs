@@ -148,3 +148,18 @@ async fn a_repair_that_is_refused_leaves_a_paused_operation_alone() {
     assert_eq!(refused.reason(), Some(StopReason::Refused));
     assert_eq!(cluster.history().await.unwrap().get(paused.id()).unwrap().why(), Some(Why::Suspended));
 }
+
+#[tokio::test]
+async fn an_undo_names_a_repaired_node_that_is_running_again() {
+    let world = World::started(5);
+    assert!(world.kill("n5"));
+    world.advance(Duration::from_secs(30));
+    let past = interrupted(&world, Change::remove(["n5"]).gone(), 2).await;
+    world.restart("n5");
+    world.advance(Duration::from_secs(30));
+    let undone = Cluster::simulated(&world).undo(&past).await.unwrap().wait().await.unwrap().to_string();
+    assert!(
+        undone.contains("n5 (node 5) is running again") && !undone.contains("no node was marked"),
+        "{undone}"
+    );
+}

@@ -136,7 +136,9 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
                 names(&ctx.state.ledger, &ctx.state.ledger.marked)
             )
         }
-        true if removed.is_empty() => "no node was marked".to_owned(),
+        true if removed.is_empty() && ctx.state.ledger.removed_gone().is_empty() => {
+            "no node was marked".to_owned()
+        }
         true => "no node was recommissioned".to_owned(),
         false => format!("recommissioned {}", names(&ctx.state.ledger, &back)),
     })
@@ -274,6 +276,10 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
         };
         lines.extend(nodes.iter().map(line));
     }
+    lines.extend(state.ledger.removed_gone().into_iter().filter(|node| state.roster.is_leaving(*node)).map(|node| {
+        let name = name(&state.ledger, node);
+        format!("warning: {name} is running again, but its replicas were replaced, so it stays marked: stop it, or recommission it")
+    }));
     if state.ledger.gives_way {
         let drained = state.ledger.withdrawable().into_iter().filter(|node| state.roster.is_leaving(*node));
         lines.extend(drained.map(|node| {
