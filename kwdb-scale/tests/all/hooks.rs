@@ -262,6 +262,17 @@ async fn a_pause_of_a_stopped_operation_runs_no_hook_and_stops_no_node() {
 }
 
 #[tokio::test]
+async fn a_failed_hook_that_is_no_longer_owed_is_not_left_to_the_user() {
+    let (cluster, recorder) = with(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
+    start(&cluster, Change::add(["n5"])).await.wait().await.unwrap_err();
+    let older = newest(&cluster).await;
+    start(&cluster, Change::remove(["n5"])).await.wait().await.unwrap();
+    let proof = cluster.resume(&older).await.unwrap().wait().await.unwrap().to_string();
+    assert!(!proof.contains("so do its work by hand"), "{proof}");
+    assert_eq!(recorder.calls(), "leaving n5 empty, removed n5 down");
+}
+
+#[tokio::test]
 async fn a_repair_does_not_wait_for_hooks() {
     let world = world();
     let (cluster, recorder) =

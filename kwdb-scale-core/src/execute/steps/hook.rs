@@ -17,7 +17,7 @@ use super::verdict::{Ctx, Verdict};
 use super::view::ask;
 use crate::fact::Fact;
 use crate::hook::Hook;
-use crate::journal::{HookRun, Ledger, StopReason};
+use crate::journal::{Cancel, HookRun, Ledger, StopReason};
 use crate::plan::Step;
 use crate::request::NodeRef;
 use crate::rows::Query;
@@ -64,7 +64,8 @@ fn start(ctx: &Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
         }
         Ok(Owed::Hook(Hook::Joined)) => "it has been recommissioned".to_owned(),
         Ok(Owed::Hook(_)) => {
-            "it has been decommissioned; if you recommission it, do the hook's work by hand".to_owned()
+            "it has been decommissioned; if you recommission it with kwbase, do the hook's work by hand"
+                .to_owned()
         }
         Ok(Owed::Nothing { successor }) if hook != Hook::Joined && announces_later(ledger, successor) => {
             return Verdict::StartHook(hook, node);
@@ -175,10 +176,20 @@ pub(in super::super) fn failure(ledger: &Ledger, run: &HookRun) -> Option<String
 }
 
 impl Ledger {
-    /// Describes the hooks whose latest run has failed, each with its error. A `leaving` that `joined` has followed is left out.
+    /// Describes the hooks whose latest run has failed, each with its error.
+    ///
+    /// Leaves out a `leaving` that `joined` has followed, and a hook that was skipped when the operation was resumed.
     pub fn failed_hooks(&self) -> Vec<String> {
-        let matters =
-            |run: &&HookRun| run.hook != Hook::Leaving || self.hook(Hook::Joined, run.node).is_none();
+        // Only a repair and an undo continue past a hook that is still owed.
+        let waits = !self.plan.request.operation.is_gone() && self.cancel != Some(Cancel::Undo);
+        let is_past = |run: &HookRun| {
+            self.plan.steps.iter().take(self.cursor).any(|step| {
+                matches!(step, Step::Hook { hook, node } if *hook == run.hook && id(self, node) == Some(run.node))
+            })
+        };
+        let is_followed =
+            |run: &HookRun| run.hook == Hook::Leaving && self.hook(Hook::Joined, run.node).is_some();
+        let matters = |run: &&HookRun| !(is_followed(run) || waits && is_past(run));
         self.hooks.iter().filter(matters).filter_map(|run| failure(self, run)).collect()
     }
 }
