@@ -23,7 +23,7 @@ impl Cluster {
 
     /// Subscribes to the [running](Self::running) operation.
     ///
-    /// The events are those of [`Operation::events`], from the beginning. If the operation's process dies, they end without an `Ended`
+    /// The events are those of [`Operation::events`](crate::Operation::events), from the beginning. If the operation's process dies, they end without an `Ended`
     /// event.
     ///
     /// # Errors

@@ -39,7 +39,7 @@ pub struct Review {
     pub assessment: Assessment,
     /// The cures for the refusals. Empty if there is a plan.
     pub cures: Vec<Cure>,
-    /// What must happen before any other change: to [wait](Cure::Wait) for a running operation, or to [resume](Cure::Resume) or
+    /// The action that must precede any other change: to [wait](Cure::Wait) for a running operation, or to [resume](Cure::Resume) or
     /// [undo](Cure::Undo) one that left a node marked or half started.
     pub first: Option<Cure>,
     /// The unfinished operations that the removal of dead nodes undoes before it begins, newest first.

@@ -68,7 +68,7 @@ impl Node {
     }
 }
 
-/// What the user does with an unfinished operation.
+/// An action of the user on an unfinished operation.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Command {
     Resume,
@@ -76,7 +76,7 @@ pub(crate) enum Command {
     Pause,
 }
 
-/// What happens to a running operation.
+/// An event that interrupts a running operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Interruption {
     Crash,
