@@ -136,9 +136,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
                 names(&ctx.state.ledger, &ctx.state.ledger.marked)
             )
         }
-        true if removed.is_empty() && ctx.state.ledger.removed_gone().is_empty() => {
-            "no node was marked".to_owned()
-        }
+        true if ctx.state.ledger.marked.is_empty() => "no node was marked".to_owned(),
         true => "no node was recommissioned".to_owned(),
         false => format!("recommissioned {}", names(&ctx.state.ledger, &back)),
     })
@@ -267,6 +265,25 @@ fn stayed(ctx: &mut Ctx<'_>) -> Result<Vec<NodeId>, Verdict> {
     Ok(up)
 }
 
+/// Describes the live nodes whose mark the undo does not clear, unless they were stopped or taken over.
+fn marks_kept(state: &State) -> impl Iterator<Item = String> {
+    let (ledger, repaired) = (&state.ledger, state.ledger.removed_gone());
+    let live = ledger.marked.difference(&ledger.stopped).filter(|node| state.roster.is_leaving(**node));
+    live.filter_map(move |node| {
+        let reason = if repaired.contains(node) {
+            "is running again after its replicas were replaced"
+        } else if ledger.was_marked_before(node) && !ledger.adopted.contains(node) {
+            "was already marked when the plan was made"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "warning: {} {reason}, so it stays marked: stop it, or recommission it",
+            name(ledger, *node)
+        ))
+    })
+}
+
 /// What the undo came to, one a line.
 pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
     let mut lines = vec![note];
@@ -276,10 +293,7 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
         };
         lines.extend(nodes.iter().map(line));
     }
-    lines.extend(state.ledger.removed_gone().into_iter().filter(|node| state.roster.is_leaving(*node)).map(|node| {
-        let name = name(&state.ledger, node);
-        format!("warning: {name} is running again, but its replicas were replaced, so it stays marked: stop it, or recommission it")
-    }));
+    lines.extend(marks_kept(state));
     if state.ledger.gives_way {
         let drained = state.ledger.withdrawable().into_iter().filter(|node| state.roster.is_leaving(*node));
         lines.extend(drained.map(|node| {
