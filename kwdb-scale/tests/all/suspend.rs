@@ -172,7 +172,7 @@ async fn a_crash_at_any_record_of_a_suspension_or_its_end_loses_nothing() {
     let (plan, before) =
         (Cluster::simulated(&scene).plan_within(scale_in(), PATIENCE).await.unwrap(), settings(&scene));
     let mut crashes = [0, 0];
-    for (record, writes) in (2..=19).flat_map(|record| [(record, false), (record, true)]) {
+    for (record, writes) in (2..).flat_map(|record| [(record, false), (record, true)]) {
         let world = scene.fork();
         let ports = world.ports();
         let crashing = || Ports {
@@ -184,7 +184,11 @@ async fn a_crash_at_any_record_of_a_suspension_or_its_end_loses_nothing() {
             .unwrap()
             .advance(Duration::from_secs(15))
             .await;
-        crashes[0] += usize::from(is(&suspend(&world, crashing()).await, StopReason::Journal));
+        if !is(&suspend(&world, crashing()).await, StopReason::Journal) {
+            // The suspension has fewer records.
+            break;
+        }
+        crashes[0] += 1;
         let end = suspend(&world, ports.clone()).await;
         assert!(is(&end, StopReason::Suspended), "record {record}: {end}");
         nothing_moves(&world);
@@ -200,7 +204,7 @@ async fn a_crash_at_any_record_of_a_suspension_or_its_end_loses_nothing() {
             "record {record}"
         );
     }
-    assert!(crashes[0] >= 28 && crashes[0] < 36 && crashes[1] == 36, "{crashes:?}");
+    assert!(crashes.iter().all(|count| *count >= 36), "{crashes:?}");
 }
 
 #[tokio::test]
