@@ -88,15 +88,13 @@ pub(crate) fn the_mark_is_taken_back(case: &Case) {
         assert!(!lab.status().marked(5));
         // Once another operation is done, the one that was left is overtaken. With the same plan it would count as finished.
         lab.change(&["scale-in", "5", "--pace", "full"]);
-        let out = lab.kwscale(&["resume", "--yes"]).exit(2).says(&[
-            "no operation to resume",
-            "an older one has not",
-            "cannot be undone",
-        ]);
-        // Its undo would take back the mark of a node that is gone.
+        let out = lab
+            .kwscale(&["resume", "--yes"])
+            .exit(2)
+            .says(&["no operation to resume", "an older one has not"]);
+        // Its undo ends it, and leaves the mark of the removed node.
         let older = out.stderr.split("its journal is ").nth(1).unwrap().lines().next().unwrap().trim();
-        let out = lab.kwscale(&["resume", "--undo", "--yes", "--journal", older]).exit(3);
-        out.says(&["is not undone", "node 5"]);
+        lab.kwscale(&["resume", "--undo", "--yes", "--journal", older]).exit(0);
         assert_eq!(lab.status().class(5), "removed");
         // Nobody comes back from the dead.
         lab.kwscale(&["recommission", "5"]).exit(3).says(&["removed", "cure", "join as a new node"]);
