@@ -119,7 +119,8 @@ pub(crate) fn sigkill_then_resume(case: &Case) {
     let out = lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
     assert!(!out.stderr.contains("has not ended"), "{}", out.stderr);
     let older = dir.join(&name).display().to_string();
-    lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older]).exit(3).says(&["is not undone"]);
+    lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older]).exit(0).says(&["stays marked"]);
+    assert_eq!(lab.status().class(5), "removed");
 }
 
 /// The operator is killed while its mark is under way, which goes on all the same.
