@@ -149,10 +149,13 @@ impl std::error::Error for Stopped {
 /// Call [`shutdown`](Self::shutdown) before your process exits. [`Cluster::unfinished`](crate::Cluster::unfinished) lists the operation at
 /// the next start, and does so after a crash too.
 #[derive(Clone)]
-pub struct Operation {
+pub struct Operation(Arc<Handle>);
+
+/// State that the clones of an [`Operation`] share.
+struct Handle {
     shared: Arc<Shared>,
     cluster: Cluster,
-    outlook: Arc<OnceCell<Arc<Outlook>>>,
+    outlook: OnceCell<Arc<Outlook>>,
 }
 
 impl Cluster {
@@ -186,7 +189,7 @@ pub(crate) struct Run {
 
 impl Operation {
     fn new(shared: Arc<Shared>, cluster: &Cluster) -> Self {
-        Self { shared, cluster: cluster.clone(), outlook: Arc::default() }
+        Self(Arc::new(Handle { shared, cluster: cluster.clone(), outlook: OnceCell::new() }))
     }
 
     /// Runs it as a task. Other processes can follow it by a file beside the journals.
@@ -237,12 +240,12 @@ impl Operation {
     /// Aborts the task, and waits until it has released the lock.
     #[cfg(feature = "sim")]
     pub(crate) async fn abort(&self) {
-        let task = self.shared.task.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let task = self.0.shared.task.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(task) = task {
             task.abort();
             let _ = task.await;
         }
-        self.shared.live().listeners.clear();
+        self.0.shared.live().listeners.clear();
     }
 
     /// One that has nothing to do, and is done.
@@ -273,28 +276,28 @@ impl Operation {
 
     /// Returns the id of its journal.
     pub fn id(&self) -> String {
-        self.shared.live().snapshot.id.clone()
+        self.0.shared.live().snapshot.id.clone()
     }
 
     /// Returns its current progress.
     pub fn snapshot(&self) -> Snapshot {
-        self.shared.live().snapshot.clone()
+        self.0.shared.live().snapshot.clone()
     }
 
     /// Returns the state that the journal records: marked nodes, joined hosts and changed settings.
     pub fn ledger(&self) -> Arc<Ledger> {
-        self.shared.live().ledger.clone()
+        self.0.shared.live().ledger.clone()
     }
 
     /// Returns how nodes are decommissioned and stopped, and why. Returns `None` for an empty plan.
     pub fn means(&self) -> Option<&Means> {
-        self.shared.means.as_ref()
+        self.0.shared.means.as_ref()
     }
 
     /// Subscribes to its events. The first event is a [snapshot](Event::Snapshot) of the current progress.
     pub fn events(&self) -> Events {
         let (sender, rest) = mpsc::unbounded_channel();
-        let mut live = self.shared.live();
+        let mut live = self.0.shared.live();
         let first = match live.backlog.take() {
             None => live.snapshot.clone(),
             Some(backlog) => {
@@ -315,7 +318,7 @@ impl Operation {
     pub async fn wait(&self) -> Result<Proof, Stopped> {
         match self.ended().await {
             End::Done(lines) => Ok(Proof { lines, is_undo: false }),
-            End::Undone(lines) if self.shared.is_undo => Ok(Proof { lines, is_undo: true }),
+            End::Undone(lines) if self.0.shared.is_undo => Ok(Proof { lines, is_undo: true }),
             end => Err(self.stopped(end).await),
         }
     }
@@ -341,7 +344,7 @@ impl Operation {
     /// # Errors
     /// Returns [`Stopped`] unless the operation completed first.
     pub async fn stop(&self) -> Result<Proof, Stopped> {
-        self.shared.canceller.cancel(Cancel::Leave);
+        self.0.shared.canceller.cancel(Cancel::Leave);
         self.wait().await
     }
 
@@ -365,7 +368,7 @@ impl Operation {
     /// # Errors
     /// Returns [`Stopped`] with [`StopReason::Shutdown`] unless the operation ended first.
     pub async fn shutdown(&self) -> Result<Proof, Stopped> {
-        self.shared.canceller.shutdown();
+        self.0.shared.canceller.shutdown();
         self.wait().await
     }
 
@@ -411,7 +414,7 @@ impl Operation {
     /// See [`suspend`](Self::suspend).
     pub fn suspend_at(&self, when: Timestamp) -> Result<(), Error> {
         may_suspend(&self.ledger())?;
-        self.shared.canceller.suspend_at(when);
+        self.0.shared.canceller.suspend_at(when);
         Ok(())
     }
 
@@ -449,7 +452,7 @@ impl Operation {
 
     /// Asks the task to undo. Returns `false` if the operation has ended.
     fn ask_to_undo(&self) -> bool {
-        let mut live = self.shared.live();
+        let mut live = self.0.shared.live();
         if live.snapshot.end.is_some() {
             return false;
         }
@@ -457,21 +460,21 @@ impl Operation {
         if let Some(recorder) = &live.recorder {
             let _ = recorder.send(Event::Snapshot(live.snapshot.clone()));
         }
-        self.shared.canceller.cancel(Cancel::Undo);
+        self.0.shared.canceller.cancel(Cancel::Undo);
         true
     }
 
     async fn take_up_to_undo(&self) -> Result<Self, Error> {
-        let (history, id) = (self.cluster.journalled().await?, self.id());
+        let (history, id) = (self.0.cluster.journalled().await?, self.id());
         let past = history.get(&id).ok_or_else(|| {
             Error::Ended(format!("the journal {id} is gone or damaged; recommission its nodes"))
         })?;
-        self.cluster.undo(past).await
+        self.0.cluster.undo(past).await
     }
 
     async fn stopped(&self, end: End) -> Stopped {
-        let (id, cluster) = (self.id(), &self.cluster);
-        let outlook = self.outlook.get_or_init(|| async {
+        let (id, cluster) = (self.id(), &self.0.cluster);
+        let outlook = self.0.outlook.get_or_init(|| async {
             let mut ledger = Ledger::clone(&self.ledger());
             ledger.ended = Some(end.clone());
             let why = Why::of(&ledger);
@@ -491,7 +494,7 @@ impl Operation {
     }
 
     async fn ended(&self) -> End {
-        let mut ended = self.shared.ended.clone();
+        let mut ended = self.0.shared.ended.clone();
         let end = ended.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
         end.unwrap_or_else(|| {
             End::Stopped(CoreStopped {
