@@ -88,7 +88,7 @@ pub(super) fn shrinks(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     let message = format!(
-        "with {} members, ranges will have fewer replicas (zones affected: {})",
+        "with {} members, ranges will have fewer replicas (zone configurations affected: {})",
         cx.counted_after(),
         lines.len()
     );
@@ -115,7 +115,7 @@ pub(super) fn grows(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     let message = format!(
-        "with {} members, ranges will have more replicas (zones affected: {})",
+        "with {} members, ranges will have more replicas (zone configurations affected: {})",
         cx.counted_after(),
         lines.len()
     );
