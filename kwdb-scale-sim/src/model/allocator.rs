@@ -140,6 +140,14 @@ impl Cluster {
                 if let Some((from, to)) =
                     rebalance.and_then(|(from, to)| Some((from, self.select_good(&to)?)))
                 {
+                    // A leaseholder that is to go hands its lease over, and the new one queues the range (`considerRebalance`).
+                    if let Some(holder) = self.lease_target(range, store).filter(|_| from == store) {
+                        self.set_lease(range, Some(holder));
+                        if self.is_worth_it(range, holder) {
+                            self.enqueue(range, holder, Action::Consider.priority());
+                        }
+                        return false;
+                    }
                     self.begin_change(range, to, Some(from), (!by_hand).then_some(store));
                     return true;
                 }

@@ -180,7 +180,8 @@ impl Cluster {
             return run;
         }
         if !job.skip_should_queue {
-            let worth = self.is_worth_it(range, store);
+            // Only `shouldQueue` keeps the ranges of a single-replica cluster where they are.
+            let worth = !self.is_mpp() && self.is_worth_it(range, store);
             self.note(&mut run, &format!("running replicate.shouldQueue: {worth}"));
             if !worth {
                 run.ended = Some(String::new());
@@ -204,9 +205,6 @@ impl Cluster {
             let wanted = r.voters.iter().copied().find(|s| self.is_leaving(*s) || self.is_dead(*s));
             (run.change, run.other) = (change.number, Some(wanted));
             return;
-        }
-        if self.is_mpp() {
-            return self.end_run(run, String::new());
         }
         let id = r.id;
         // Those that leave are counted neither among the stores nor among the replicas.
