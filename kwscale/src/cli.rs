@@ -15,7 +15,7 @@ use jiff::SignedDuration;
 use crate::ui::Format;
 use request::wait;
 
-pub(crate) use bench::{BenchCommand, ScaleInArgs};
+pub(crate) use bench::{BenchArgs, BenchCommand};
 pub(crate) use init::{CompletionsArgs, InitArgs};
 pub(crate) use lab::{HostsArg, LoginArg, MethodArg, UpArgs};
 pub(crate) use lab::{LabAdd, LabCommand, LabNode, LabRun};

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use kwdb_scale_core::safety::Question;
 use serde_json::json;
 
-use crate::cli::{self, BenchCommand, Cli, Command, LabCommand};
+use crate::cli::{self, Cli, Command, LabCommand};
 use crate::commands;
 use crate::failure::{Exit, Failure};
 use crate::ui::Ui;
@@ -78,7 +78,7 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::Lab(LabCommand::Kill(args)) => commands::lab::kill(ui, &args.dir, &args.name).await,
         Command::Lab(LabCommand::Restart(args)) => commands::lab::restart(ui, &args.dir, &args.name).await,
         Command::Lab(LabCommand::Down(args)) => commands::lab::down(ui, &args.dir).await,
-        Command::Bench(BenchCommand::ScaleIn(args)) => commands::bench::scale_in(ui, args).await,
+        Command::Bench(command) => commands::bench::run(ui, command).await,
         Command::Status { deploy, journal } => {
             commands::status::status(ui, global, *deploy, journal.as_deref()).await
         }

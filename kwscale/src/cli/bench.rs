@@ -12,12 +12,14 @@ use super::PaceArg;
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
     /// Scale a real cluster in from four nodes to three, once with the documented commands and once with kwscale.
-    ScaleIn(ScaleInArgs),
+    ScaleIn(BenchArgs),
+    /// Scale a real cluster out from three nodes to four, once with the documented command and once with kwscale.
+    ScaleOut(BenchArgs),
 }
 
-/// What `bench scale-in` takes.
+/// The options of a benchmark.
 #[derive(Args, Debug)]
-pub(crate) struct ScaleInArgs {
+pub(crate) struct BenchArgs {
     /// The real kwbase.
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) kwbase: PathBuf,
@@ -27,7 +29,7 @@ pub(crate) struct ScaleInArgs {
     /// Create a table with this many ranges.
     #[arg(long, value_name = "N", default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) ranges: u32,
-    /// Fill each range with this much data, such as 128MiB. The leaving node gets a replica of all but one in twelve.
+    /// Fill each range with this much data, such as 128MiB. A leaving node gets a replica of all but one in twelve.
     #[arg(long, value_name = "BYTES", value_parser = range_size)]
     pub(crate) range_size: Option<u64>,
     /// Repeat both ways this many times, and report the median runs.

@@ -54,9 +54,11 @@ pub(crate) fn usage(case: &Case) {
     case.kwscale(&["--cluster", &cluster, "resume", "--yes"]).exit(2).says(&["no operation to resume"]);
 
     let (none, dir) = (path("no-kwbase"), path("bench"));
-    case.kwscale(&["bench", "scale-in", "--kwbase", &none, "--dir", &dir])
-        .exit(2)
-        .says(&["no-kwbase", "no such program"]);
+    for change in ["scale-in", "scale-out"] {
+        case.kwscale(&["bench", change, "--kwbase", &none, "--dir", &dir])
+            .exit(2)
+            .says(&["no-kwbase", "no such program"]);
+    }
 
     // Labs.
     case.kwscale(&["lab", "down", "--dir", &path("no-lab")]).exit(2).says(&["no lab"]);

@@ -57,8 +57,8 @@ pub(super) fn fill(lab: &Lab, ranges: u32, range_size: Option<u64>) -> Result<()
         format!("ALTER TABLE big SPLIT AT SELECT generate_series(0, {}) * {rows}", ranges - 1),
     ])?;
     for range in 0..ranges {
-        let nodes =
-            [range % 3 + 1, (range + 1) % 3 + 1, if range % 12 == 11 { (range + 2) % 3 + 1 } else { 4 }];
+        let is_on_fourth = lab.info().hosts.len() > 3 && range % 12 != 11;
+        let nodes = [range % 3 + 1, (range + 1) % 3 + 1, if is_on_fourth { 4 } else { (range + 2) % 3 + 1 }];
         relocate(
             lab,
             format!(
@@ -79,12 +79,21 @@ pub(super) fn fill(lab: &Lab, ranges: u32, range_size: Option<u64>) -> Result<()
     Ok(())
 }
 
-/// Writes and reads a row in turn, and records when each statement began and how long it took. Returns only if that fails.
-pub(super) async fn client(
-    info: &LabInfo,
-    gateway: &Address,
-    latencies: &mut Vec<(Instant, Duration)>,
-) -> Failure {
+/// The start and the duration of each statement of the client.
+#[derive(Default)]
+pub(super) struct Latencies(Vec<(Instant, Duration)>);
+
+impl Latencies {
+    /// Returns the 99th percentile of the statements that began before `end`, in milliseconds.
+    pub(super) fn p99_ms(mut self, end: Option<Instant>) -> Option<f64> {
+        self.0.retain(|(at, _)| end.is_none_or(|end| *at < end));
+        self.0.sort_by_key(|(_, took)| *took);
+        self.0.get(self.0.len() * 99 / 100).map(|(_, took)| took.as_secs_f64() * 1000.0)
+    }
+}
+
+/// Writes and reads a row in turn. Returns only if that fails.
+pub(super) async fn client(info: &LabInfo, gateway: &Address, latencies: &mut Latencies) -> Failure {
     if info.certs_dir.is_some() {
         return std::future::pending().await;
     }
@@ -105,7 +114,7 @@ pub(super) async fn client(
             if let Err(e) = client.simple_query(statement).await {
                 return failed(e);
             }
-            latencies.push((begun, begun.elapsed()));
+            latencies.0.push((begun, begun.elapsed()));
             sleep(THINKING).await;
         }
     }

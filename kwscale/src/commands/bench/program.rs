@@ -1,0 +1,68 @@
+//! Runs the programs that a benchmark times.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Instant;
+
+use kwdb_scale_core::execute::Progress;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::time::timeout;
+
+use super::LONGEST;
+use crate::failure::Failure;
+
+/// The times of a program that has succeeded.
+pub(super) struct Finished {
+    /// When it ended.
+    pub at: Instant,
+    /// When it first reported that no replica is left.
+    pub noticed: Option<Instant>,
+}
+
+/// Runs a program to its end. Dropping the future kills it.
+pub(super) async fn finished(program: &Path, arguments: &[&str]) -> Result<Finished, Failure> {
+    let said = || format!("{} {}", program.display(), arguments.join(" "));
+    let failed = |e: std::io::Error| Failure::other(format!("{} cannot be run: {e}", said()));
+    let mut command = tokio::process::Command::new(program);
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    let mut child = command.spawn().map_err(failed)?;
+    let (mut noticed, mut printed, mut told) = (None, String::new(), String::new());
+    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let telling = async {
+        match stderr {
+            Some(mut stderr) => stderr.read_to_string(&mut told).await,
+            None => Ok(0),
+        }
+    };
+    let printing = async {
+        let Some(stdout) = stdout else { return Ok(()) };
+        let mut lines = BufReader::new(stdout).lines();
+        while let Some(line) = lines.next_line().await? {
+            if let Ok(Progress::Replicas { left: 0, .. }) = serde_json::from_str(&line) {
+                noticed.get_or_insert_with(Instant::now);
+            }
+            printed.push_str(&line);
+            printed.push('\n');
+        }
+        Ok(())
+    };
+    let reading = async {
+        tokio::try_join!(printing, telling)?;
+        child.wait().await
+    };
+    let status = timeout(LONGEST, reading).await;
+    let status = status
+        .map_err(|_| Failure::other(format!("{} did not end within {} s", said(), LONGEST.as_secs())))?;
+    let status = status.map_err(failed)?;
+    match status.success() {
+        true => Ok(Finished { at: Instant::now(), noticed }),
+        false => {
+            Err(Failure::other(format!("{} ended with {status}:\n{printed}{}", said(), told.trim_end())))
+        }
+    }
+}

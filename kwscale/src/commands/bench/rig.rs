@@ -1,0 +1,276 @@
+//! The cluster of a benchmark, which can be put back to the same data before each run.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum as _;
+use kwdb_scale::{Change, Cluster, Forecast};
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::health::range_health;
+use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::rows::{Query, RangeRow, Rows};
+use kwdb_scale_core::topology::NodeClass;
+use kwdb_scale_sim::lab::{Lab, LabHost, LabInfo};
+use tokio::time::{sleep, timeout};
+
+use super::super::lab::blocking;
+use super::program::{Finished, finished};
+use super::{HOSTS, LONGEST, POLL, load};
+use crate::cli::{BenchArgs, change_line};
+use crate::failure::Failure;
+use crate::lab;
+use crate::ui::Ui;
+
+/// Replica counts that do not change for so long have settled.
+const SETTLED: Duration = Duration::from_secs(30);
+/// Deadline for a started cluster to accept the change.
+const FIT: &str = "5m";
+
+pub(super) struct Rig<'a> {
+    pub args: &'a BenchArgs,
+    pub info: LabInfo,
+    pub cluster: Cluster,
+    /// The host of the gateway, and the host that leaves or joins.
+    pub first: LabHost,
+    pub last: LabHost,
+    /// Number of nodes before the change.
+    members: usize,
+    /// Number of ranges.
+    pub ranges: usize,
+    /// The uncompressed bytes on the last node before the change.
+    pub bytes: Option<u64>,
+}
+
+impl<'a> Rig<'a> {
+    /// Fills the lab in `args.dir`, waits until nothing moves, and copies its stores.
+    pub(super) async fn prepare(ui: &Ui, args: &'a BenchArgs, members: usize) -> Result<Self, Failure> {
+        let (dir, count, range_size) = (args.dir.clone(), args.ranges, args.range_size);
+        let info = blocking(move || {
+            let mut lab = Lab::open(&dir)?;
+            load::fill(&lab, count, range_size)?;
+            if members < HOSTS {
+                lab::add(&mut lab)?;
+            }
+            Ok(lab.info().clone())
+        })
+        .await?;
+        let (Some(first), Some(last)) = (info.hosts.first().cloned(), info.hosts.last().cloned()) else {
+            return Err(Failure::other("the cluster has no hosts"));
+        };
+        let (file, control) = (lab::cluster_file(&info), control_file(&info));
+        let text = std::fs::read_to_string(&file)
+            .map_err(|e| Failure::other(format!("{} cannot be read: {e}", file.display())))?;
+        std::fs::write(&control, text.replacen("[cluster]\n", "[cluster]\ncontrol = \"rpc\"\n", 1))
+            .map_err(|e| Failure::other(format!("{} cannot be written: {e}", control.display())))?;
+        let cluster = Cluster::open(&file).await?;
+        ui.say("waiting until nothing moves …");
+        let ranges = settle(&cluster).await?;
+        let mut rig = Self { args, info, cluster, first, last, members, ranges, bytes: None };
+        rig.bytes = rig.bytes_on_last().await?;
+        stop(&rig.info).await?;
+        copy(&rig.stores(), &copy_of(&rig.info), false).await?;
+        Ok(rig)
+    }
+
+    fn stores(&self) -> Vec<PathBuf> {
+        self.info.hosts.iter().flat_map(|host| host.stores.iter().cloned()).collect()
+    }
+
+    /// Returns the uncompressed bytes in the newest store.
+    pub(super) async fn bytes_on_last(&self) -> Result<Option<u64>, Failure> {
+        let sizes = self.cluster.details(&self.cluster.observe().await?).await.sizes;
+        Ok(sizes.and_then(|sizes| sizes.known()?.iter().max_by_key(|row| row.store_id)?.logical_bytes))
+    }
+
+    /// Restarts the members from the copy, and waits until the change would be accepted.
+    pub(super) async fn restore(&self) -> Result<(), Failure> {
+        stop(&self.info).await?;
+        copy(&self.stores(), &copy_of(&self.info), true).await?;
+        start(&self.info, &self.cluster, self.members).await?;
+        if let Some(range_size) = self.args.range_size {
+            let (dir, count) = (self.info.dir.clone(), self.args.ranges);
+            blocking(move || load::spread_leases(&Lab::open(&dir)?, count, range_size)).await?;
+        }
+        let change = if self.members < HOSTS { "scale-out" } else { "scale-in" };
+        self.kwscale(&["check", "--wait-healthy", FIT, change, self.last.name.as_str()]).await.map(drop)
+    }
+
+    /// Runs this program on the cluster.
+    async fn kwscale(&self, arguments: &[&str]) -> Result<Finished, Failure> {
+        let program = std::env::current_exe()
+            .map_err(|e| Failure::other(format!("cannot find the path of this program: {e}")))?;
+        let file = control_file(&self.info).display().to_string();
+        finished(&program, &[&["--cluster", file.as_str()], arguments].concat()).await
+    }
+
+    /// Returns the forecast of a change with the benchmark's options, and a future that runs `kwscale plan` and `kwscale apply`.
+    pub(super) async fn plan(
+        &self,
+        change: Change,
+    ) -> Result<(Forecast, impl Future<Output = Result<Finished, Failure>>), Failure> {
+        // The forecast must not rest on an earlier run.
+        let _ = self.cluster.journal_directory().map(std::fs::remove_dir_all);
+        let change = self.args.rate.into_iter().fold(change.pace(self.args.pace.into()), Change::rate);
+        let review = self.cluster.review(change).await?;
+        let line = change_line(&review.request.operation, review.request.options);
+        let forecast = review.forecast.clone();
+        drop(review.into_plan()?);
+        let forecast = forecast.ok_or_else(|| Failure::other("the change has nothing to do"))?;
+        let apply = async move {
+            let plan = plan_file(&self.info).display().to_string();
+            self.kwscale(&Vec::from_iter(["plan", "-o", &plan].into_iter().chain(line.split(' ')))).await?;
+            self.kwscale(&["apply", "--yes", "--events", "json", &plan]).await
+        };
+        Ok((forecast, apply))
+    }
+
+    /// Returns the name of kwscale's row in a report.
+    pub(super) fn our_name(&self) -> String {
+        let pace = self.args.pace.to_possible_value();
+        format!("kwscale, pace {}", pace.as_ref().map_or("", |value| value.get_name()))
+    }
+
+    /// Runs `work` beside the client. Passes each list of the ranges to `see`, which returns the pause before the next one.
+    pub(super) async fn watch<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+        mut see: impl FnMut(&[RangeRow]) -> Duration,
+    ) -> Result<(T, load::Latencies), Failure> {
+        let (facts, gateway) = (self.cluster.ports().facts, &self.first.sql_address);
+        let listing = async {
+            loop {
+                let answer = timeout(POLL * 5, facts.fetch(gateway, &Query::Ranges)).await;
+                let pause = match answer.map(|answer| answer.map(|answer| answer.rows)) {
+                    Ok(Ok(Rows::Ranges(ranges))) => see(&ranges),
+                    _ => POLL,
+                };
+                sleep(pause).await;
+            }
+        };
+        let mut latencies = load::Latencies::default();
+        let done = tokio::select! {
+            failure = load::client(&self.info, gateway, &mut latencies) => return Err(failure),
+            failure = listing => return Err(failure),
+            done = work => done?,
+        };
+        Ok((done, latencies))
+    }
+}
+
+/// Removes the files that a benchmark adds to its lab.
+pub(super) fn remove_files(info: &LabInfo) {
+    let _ = std::fs::remove_dir_all(copy_of(info));
+    for file in [control_file(info), plan_file(info)] {
+        let _ = std::fs::remove_file(file);
+    }
+}
+
+fn copy_of(info: &LabInfo) -> PathBuf {
+    info.dir.join("copy")
+}
+
+fn control_file(info: &LabInfo) -> PathBuf {
+    info.dir.join("bench.toml")
+}
+
+fn plan_file(info: &LabInfo) -> PathBuf {
+    info.dir.join("bench-plan.json")
+}
+
+/// Waits until replica counts stay as they are; gives the number of ranges.
+pub(super) async fn settle(cluster: &Cluster) -> Result<usize, Failure> {
+    let begun = Instant::now();
+    let mut last: Option<(Vec<u64>, Instant)> = None;
+    while begun.elapsed() < LONGEST {
+        let observation = cluster.observe().await?;
+        let counts: Option<Vec<u64>> =
+            observation.nodes.values().map(|n| n.replicas.known().copied()).collect();
+        match (counts, &last) {
+            (Some(counts), Some((before, since))) if counts == *before => {
+                if since.elapsed() >= SETTLED {
+                    return Ok(observation.ranges.known().map_or(0, Vec::len));
+                }
+            }
+            (Some(counts), _) => last = Some((counts, Instant::now())),
+            (None, _) => last = None,
+        }
+        sleep(POLL).await;
+    }
+    Err(Failure::other(format!("replicas still move after {} s", LONGEST.as_secs())))
+}
+
+/// Kills what runs.
+async fn stop(info: &LabInfo) -> Result<(), Failure> {
+    let (dir, hosts) = (info.dir.clone(), info.hosts.clone());
+    blocking(move || {
+        let lab = Lab::open(&dir)?;
+        for host in &hosts {
+            if lab.runs(host.name.as_str())? {
+                lab.kill(host.name.as_str())?;
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Starts all nodes at once, because none is ready before there is a quorum, and waits for a healthy cluster.
+async fn start(info: &LabInfo, cluster: &Cluster, members: usize) -> Result<(), Failure> {
+    let starts = info.hosts.iter().take(members).map(|host| {
+        let (dir, name) = (info.dir.clone(), host.name.clone());
+        tokio::spawn(blocking(move || Lab::open(&dir)?.restart(name.as_str())))
+    });
+    for start in starts.collect::<Vec<_>>() {
+        start.await.map_err(|e| Failure::other(format!("a start was cut off: {e}")))??;
+    }
+    let begun = Instant::now();
+    while begun.elapsed() < LONGEST {
+        if let Ok(observation) = cluster.observe().await
+            && is_well(&observation, members)
+        {
+            return Ok(());
+        }
+        sleep(POLL).await;
+    }
+    Err(Failure::other("the cluster did not come back from its copy"))
+}
+
+fn is_well(observation: &Observation, members: usize) -> bool {
+    let live =
+        observation.of_class(NodeClass::Member).filter(|n| n.is_healthy() == Fact::Known(true)).count();
+    let health = range_health(observation, observation.counted_members(), &BTreeSet::new());
+    live == members && matches!(health, Fact::Known(h) if h.is_good() && h.with_learners == 0)
+}
+
+/// Copies the stores into `dir`, or `back` from there.
+async fn copy(stores: &[PathBuf], dir: &Path, back: bool) -> Result<(), Failure> {
+    for (i, store) in stores.iter().enumerate() {
+        let aside = dir.join(i.to_string());
+        let (from, to) = if back { (aside, store.clone()) } else { (store.clone(), aside) };
+        let copied = tokio::task::spawn_blocking(move || {
+            if to.exists() {
+                std::fs::remove_dir_all(&to)?;
+            }
+            // A host that has not joined has no store.
+            if from.exists() { copy_dir(&from, &to) } else { Ok(()) }
+        });
+        let copied = copied.await.map_err(|e| Failure::other(format!("a copy was cut off: {e}")))?;
+        copied.map_err(|e| Failure::other(format!("{} cannot be copied: {e}", store.display())))?;
+    }
+    Ok(())
+}
+
+fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_dir(&entry.path(), &target)?;
+        } else {
+            std::fs::copy(entry.path(), target)?;
+        }
+    }
+    Ok(())
+}

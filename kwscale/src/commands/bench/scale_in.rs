@@ -1,0 +1,167 @@
+//! `bench scale-in`: removes the last of four nodes.
+
+use std::time::{Duration, Instant};
+
+use kwdb_scale::{Change, Forecast};
+use kwdb_scale_core::rows::RangeRow;
+use kwdb_scale_core::words::size;
+use serde::Serialize;
+
+use super::program::{Finished, finished};
+use super::rig::Rig;
+use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
+use crate::failure::Failure;
+use crate::ui::Ui;
+
+/// With this few replicas left, the ranges are listed at this shorter interval.
+const CLOSE: (u64, Duration) = (32, Duration::from_millis(200));
+
+/// One way to scale in, in seconds since its beginning.
+#[derive(Clone, Debug, Serialize)]
+struct Way {
+    /// When the count of replicas on the leaving node was first seen to be zero.
+    empty_s: Option<f64>,
+    /// When kwscale said that none is left, before it proves that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    noticed_s: Option<f64>,
+    /// When it was told that the node is empty (documented), or everything was done and proven.
+    told_s: f64,
+    /// When the node was stopped, too.
+    whole_s: f64,
+    /// The fewest replicas that any range had.
+    fewest_replicas: Option<usize>,
+    /// Replicas on the leaving node at the beginning.
+    replicas: Option<u64>,
+    /// The 99th percentile of a client's latency until the node was empty. Not measured on a secure cluster.
+    client_p99_ms: Option<f64>,
+    /// What the plan forecast.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forecast: Option<Forecast>,
+}
+
+#[derive(Debug, Serialize)]
+struct Report {
+    schema: &'static str,
+    ranges: usize,
+    documented: Way,
+    kwscale: Way,
+    /// Of the whole times.
+    ratio: f64,
+    /// The uncompressed bytes on the leaving node.
+    bytes: Option<u64>,
+    /// The documented commands and kwscale in each run.
+    runs: Vec<(Way, Way)>,
+}
+
+pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
+    let key = |way: &Way| way.empty_s.unwrap_or(way.whole_s);
+    let (documented, kwscale, runs) =
+        compare(ui, rig, async || documented(rig).await, async || ours(rig).await, key).await?;
+    let ratio = kwscale.whole_s / documented.whole_s.max(f64::MIN_POSITIVE);
+    let (ranges, bytes) = (rig.ranges, rig.bytes);
+    let report = Report { schema: "kwscale.bench/v1", ranges, documented, kwscale, ratio, bytes, runs };
+    if ui.json() {
+        return ui.print_json(&report);
+    }
+    ui.print(report.text(rig));
+    Ok(())
+}
+
+impl Report {
+    fn text(&self, rig: &Rig<'_>) -> String {
+        let line = |name: &str, way: &Way| {
+            format!(
+                "{name:<24}{:>12}{:>12}{:>12}{:>12}{:>18}\n",
+                seconds(way.empty_s),
+                seconds(way.noticed_s),
+                seconds(Some(way.told_s)),
+                seconds(Some(way.whole_s)),
+                way.fewest_replicas.map_or("-".to_owned(), |n| n.to_string()),
+            )
+        };
+        let replicas = self.documented.replicas.map_or("unknown".to_owned(), |n| n.to_string());
+        let (ours, theirs) = (&self.kwscale, &self.documented);
+        format!(
+            "{} ranges, {replicas} replicas on the leaving node, 4 nodes to 3\n\n{:<24}{:>12}{:>12}{:>12}{:>12}{:>18}\n{}{}{:<24}{:>12}{:>12}{:>12}{:>12}\n",
+            self.ranges,
+            "",
+            "empty",
+            "noticed",
+            "told",
+            "stopped",
+            "fewest replicas",
+            line("documented commands", theirs),
+            line(&rig.our_name(), ours),
+            "ratio",
+            ratio(ours.empty_s, theirs.empty_s),
+            "",
+            ratio(Some(ours.told_s), Some(theirs.told_s)),
+            ratio(Some(ours.whole_s), Some(theirs.whole_s)),
+        ) + &self.details()
+    }
+
+    fn details(&self) -> String {
+        let latencies = latencies(self.documented.client_p99_ms, self.kwscale.client_p99_ms);
+        let bytes = self.bytes.map_or("an unknown amount".to_owned(), size);
+        let forecast = self.kwscale.forecast.as_ref().map(ToString::to_string).unwrap_or_default();
+        format!("\n{latencies}\nthe node held {bytes}; the plan said:\n{forecast}")
+    }
+}
+
+/// Runs `work`, and counts the replicas on the leaving node meanwhile.
+async fn watched(
+    rig: &Rig<'_>,
+    work: impl Future<Output = Result<Finished, Failure>>,
+) -> Result<Way, Failure> {
+    let observation = rig.cluster.observe().await?;
+    let store = observation.nodes.values().next_back().and_then(|node| node.stores.keys().next().copied());
+    let store =
+        store.ok_or_else(|| Failure::other("the cluster does not report the store of the leaving node"))?;
+    let (begun, mut empty, mut fewest, mut replicas) = (Instant::now(), None, None, None);
+    let see = |ranges: &[RangeRow]| {
+        let on = ranges.iter().filter(|r| r.replicas.contains(&store) || r.learners.contains(&store));
+        let left = u64::try_from(on.count()).unwrap_or(u64::MAX);
+        replicas.get_or_insert(left);
+        if left == 0 {
+            empty.get_or_insert_with(Instant::now);
+        }
+        fewest = ranges.iter().map(|r| r.replicas.len()).chain(fewest).min();
+        if left <= CLOSE.0 && empty.is_none() { CLOSE.1 } else { POLL }
+    };
+    let (told, latencies) = rig.watch(work, see).await?;
+    let since = |at: Instant| at.duration_since(begun).as_secs_f64();
+    Ok(Way {
+        client_p99_ms: latencies.p99_ms(empty),
+        forecast: None,
+        empty_s: empty.map(since),
+        noticed_s: told.noticed.map(since),
+        told_s: since(told.at),
+        whole_s: since(Instant::now()),
+        fewest_replicas: fewest,
+        replicas,
+    })
+}
+
+/// Runs the steps of KWDB's manual: `node decommission`, `node status` and `quit`.
+async fn documented(rig: &Rig<'_>) -> Result<Way, Failure> {
+    let (host, leaving) = (format!("--host={}", rig.first.address), format!("--host={}", rig.last.address));
+    let security = match &rig.info.certs_dir {
+        Some(dir) => format!("--certs-dir={}", dir.display()),
+        None => "--insecure".to_owned(),
+    };
+    let run = async |arguments: &[&str]| {
+        finished(&rig.info.kwbase, &[arguments, &[security.as_str()]].concat()).await
+    };
+    let work = async {
+        let told = run(&["node", "decommission", &HOSTS.to_string(), &host]).await?;
+        run(&["node", "status", "--decommission", &host]).await?;
+        run(&["quit", &leaving]).await?;
+        Ok(told)
+    };
+    watched(rig, work).await
+}
+
+async fn ours(rig: &Rig<'_>) -> Result<Way, Failure> {
+    let (forecast, apply) = rig.plan(Change::remove([HOSTS.to_string().as_str()])).await?;
+    Ok(Way { forecast: Some(forecast), ..watched(rig, apply).await? })
+}

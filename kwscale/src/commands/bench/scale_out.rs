@@ -1,0 +1,151 @@
+//! `bench scale-out`: adds a fourth node to three.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use kwdb_scale::{Change, Forecast};
+use kwdb_scale_core::policy::REBALANCE_RATE;
+use kwdb_scale_core::rows::RangeRow;
+use kwdb_scale_core::topology::StoreId;
+use kwdb_scale_core::words::{parse_size, size};
+use kwdb_scale_sim::lab::Lab;
+use serde::Serialize;
+
+use super::super::lab::blocking;
+use super::rig::{Rig, settle};
+use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
+use crate::failure::Failure;
+use crate::ui::Ui;
+
+/// The data counts as spread when the new node has this part of its share of the replicas.
+const SPREAD: f64 = 0.9;
+
+/// One way to scale out, in seconds since its beginning.
+#[derive(Clone, Debug, Serialize)]
+struct Way {
+    /// When the new node had 90 % of its share of the replicas. `None` if the moves ended before that.
+    spread_s: Option<f64>,
+    /// When the command ended. `kwbase start` does not wait for any data.
+    whole_s: f64,
+    /// Number of replicas that were added to any store until nothing moved any more.
+    moves: usize,
+    /// The uncompressed bytes on the new node at that time.
+    bytes: Option<u64>,
+    /// The time that those bytes take at the rate limit for balancing.
+    limit_s: Option<f64>,
+    /// The 99th percentile of a client's latency until the data was spread. Not measured on a secure cluster.
+    client_p99_ms: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forecast: Option<Forecast>,
+}
+
+#[derive(Debug, Serialize)]
+struct Report {
+    schema: &'static str,
+    ranges: usize,
+    documented: Way,
+    kwscale: Way,
+    /// Ratio of the times until the data was spread.
+    ratio: Option<f64>,
+    /// The documented command and kwscale in each run.
+    runs: Vec<(Way, Way)>,
+}
+
+pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
+    let key = |way: &Way| way.spread_s.unwrap_or(f64::INFINITY);
+    let (documented, kwscale, runs) =
+        compare(ui, rig, async || documented(rig).await, async || ours(rig).await, key).await?;
+    let ratio = kwscale.spread_s.zip(documented.spread_s).map(|(ours, theirs)| ours / theirs);
+    let schema = "kwscale.bench-scale-out/v1";
+    let report = Report { schema, ranges: rig.ranges, documented, kwscale, ratio, runs };
+    if ui.json() {
+        return ui.print_json(&report);
+    }
+    ui.print(report.text(rig));
+    Ok(())
+}
+
+impl Report {
+    fn text(&self, rig: &Rig<'_>) -> String {
+        let line = |name: &str, cells: [String; 5]| {
+            let cells = cells.map(|cell| format!("{cell:>12}")).concat();
+            format!("{name:<24}{}\n", cells.trim_end())
+        };
+        let cells = |way: &Way| {
+            let bytes = way.bytes.map_or("-".to_owned(), size);
+            [
+                seconds(way.spread_s),
+                way.moves.to_string(),
+                bytes,
+                seconds(way.limit_s),
+                seconds(Some(way.whole_s)),
+            ]
+        };
+        let (ours, theirs) = (&self.kwscale, &self.documented);
+        let moves = ratio(Some(ours.moves as f64), Some(theirs.moves as f64));
+        let ratios =
+            [ratio(ours.spread_s, theirs.spread_s), moves, String::new(), String::new(), String::new()];
+        format!(
+            "{} ranges, 3 nodes to 4\n\n{}{}{}{}\n{}\nthe plan said:\n{}",
+            self.ranges,
+            line("", ["90 % spread", "moves", "on the node", "limit", "command"].map(str::to_owned)),
+            line("documented command", cells(theirs)),
+            line(&rig.our_name(), cells(ours)),
+            line("ratio", ratios),
+            latencies(theirs.client_p99_ms, ours.client_p99_ms),
+            ours.forecast.as_ref().map(ToString::to_string).unwrap_or_default(),
+        )
+    }
+}
+
+/// Runs `work`, and follows the replicas until nothing moves any more. `rate` is the limit that `work` sets.
+async fn watched<T>(
+    rig: &Rig<'_>,
+    rate: Option<u64>,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<Way, Failure> {
+    let observation = rig.cluster.observe().await?;
+    let old: BTreeSet<StoreId> =
+        observation.nodes.values().flat_map(|node| node.stores.keys().copied()).collect();
+    let rate = rate.or_else(|| parse_size(observation.setting(REBALANCE_RATE).known().copied()??));
+    let (begun, mut spread, mut moves, mut last) = (Instant::now(), None, 0, None);
+    let see = |ranges: &[RangeRow]| {
+        let replicas: BTreeSet<_> =
+            ranges.iter().flat_map(|r| r.replicas.iter().map(|store| (r.range_id, *store))).collect();
+        let on_new = replicas.iter().filter(|(_, store)| !old.contains(store)).count();
+        if (on_new * HOSTS) as f64 >= SPREAD * replicas.len() as f64 {
+            spread.get_or_insert_with(Instant::now);
+        }
+        moves += last.as_ref().map_or(0, |last| replicas.difference(last).count());
+        last = Some(replicas);
+        POLL
+    };
+    let work = async {
+        work.await?;
+        let whole = begun.elapsed();
+        settle(&rig.cluster).await.map(|_| whole)
+    };
+    let (whole, latencies) = rig.watch(work, see).await?;
+    let bytes = rig.bytes_on_last().await?;
+    Ok(Way {
+        spread_s: spread.map(|at| at.duration_since(begun).as_secs_f64()),
+        whole_s: whole.as_secs_f64(),
+        moves,
+        bytes,
+        limit_s: bytes.zip(rate).map(|(bytes, rate)| bytes as f64 / rate as f64),
+        client_p99_ms: latencies.p99_ms(spread),
+        forecast: None,
+    })
+}
+
+/// Runs the step of KWDB's manual: `kwbase start --join`.
+async fn documented(rig: &Rig<'_>) -> Result<Way, Failure> {
+    let (dir, name) = (rig.info.dir.clone(), rig.last.name.clone());
+    watched(rig, None, blocking(move || Lab::open(&dir)?.restart(name.as_str()))).await
+}
+
+async fn ours(rig: &Rig<'_>) -> Result<Way, Failure> {
+    let (forecast, apply) = rig.plan(Change::add([rig.last.name.as_str()])).await?;
+    let rate = rig.args.rate.map(|rate| rate.bytes_per_second());
+    Ok(Way { forecast: Some(forecast), ..watched(rig, rate, apply).await? })
+}
