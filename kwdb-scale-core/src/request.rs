@@ -373,10 +373,10 @@ impl fmt::Display for Certificates {
     }
 }
 
-/// Controls when servers are asked to process ranges ahead of their scanner. This applies to the ranges of leaving nodes, and to ranges
-/// that need another replica because a node joined.
+/// Controls when servers are asked to process ranges ahead of their scanner. This applies to the ranges of leaving nodes, to ranges
+/// that need another replica because a node joined, and to the wait for balance.
 ///
-/// A store's scanner visits its ranges slowly, so with little data a scale-in spends nearly all its time waiting for it. The pace changes
+/// A store's scanner visits its ranges slowly, so with little data a change spends nearly all its time waiting for it. The pace changes
 /// only the timing: the allocator still decides which replicas move, where, and at what rate. Without a
 /// [`ReplicateQueue`](crate::ports::ReplicateQueue), every pace behaves like `Server`.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -385,10 +385,10 @@ pub enum Pace {
     /// Never ask. This is the pace that KWDB documents.
     Server,
     /// Ask for large ranges while a store that could receive one is idle. Ask for small ranges when few are left, or when they move at
-    /// less than half the earlier rate.
+    /// less than half the earlier rate. In the wait for balance, ask only after the new nodes have their share of time-series ranges.
     #[default]
     Tail,
-    /// Ask from the start.
+    /// Ask from the start. New nodes then get fewer time-series ranges, because balancing ends sooner.
     Full,
 }
 
@@ -490,7 +490,7 @@ pub struct Options {
     /// Source of the certificates for joining hosts.
     #[serde(skip_serializing_if = "Certificates::is_present")]
     pub certificates: Certificates,
-    /// Pace at which servers process the ranges of leaving nodes.
+    /// Pace at which servers move ranges.
     #[serde(skip_serializing_if = "is_default")]
     pub pace: Pace,
     /// Maximum number of nodes to decommission and stop at a time. `None` handles all of them together.

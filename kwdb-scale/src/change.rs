@@ -175,9 +175,9 @@ impl Change {
         self
     }
 
-    /// Sets the pace at which servers process the ranges of leaving nodes.
+    /// Sets the pace at which servers move ranges off leaving nodes and onto new ones.
     ///
-    /// Applies to changes that remove nodes.
+    /// Applies to all changes.
     pub fn pace(mut self, pace: Pace) -> Self {
         self.options.pace = pace;
         self

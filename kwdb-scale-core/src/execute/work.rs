@@ -30,7 +30,7 @@ pub(super) enum Work {
     },
     Certify(Certifying),
     Join(Joining),
-    Balance(Balancing),
+    Balance(Box<Balancing>),
     /// A mark, a drain or a stop, which needs a healthy cluster.
     Gated(Gate),
     Empty(Box<Emptying>),
@@ -48,7 +48,7 @@ impl Work {
         match step {
             Some(Step::Certify { .. }) => Self::Certify(Certifying::default()),
             Some(Step::Join { .. }) => Self::Join(Joining::default()),
-            Some(Step::AwaitBalance) => Self::Balance(Balancing::default()),
+            Some(Step::AwaitBalance) => Self::Balance(Box::default()),
             Some(Step::Mark { .. } | Step::MarkGone { .. } | Step::Drain { .. } | Step::Stop { .. }) => {
                 Self::Gated(Gate::default())
             }
@@ -106,7 +106,27 @@ pub(super) struct Balancing {
     pub samples: Samples,
     /// The least unevenness so far, and when it was reached.
     pub best: Option<(f64, Timestamp)>,
-    pub watch: DrainWatch,
+    pub moves: Moves,
+    pub rounds: Rounds,
+}
+
+/// The rounds of requests that move ranges to new nodes. See `steps::spread`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Rounds {
+    /// Requests were allowed at the last poll.
+    pub is_on: bool,
+    /// The new nodes have their share, or requests no longer move replicas.
+    pub is_over: bool,
+    /// The stores of the new nodes that lack ranges.
+    pub filling: Vec<StoreId>,
+    /// Number of replicas on the new nodes for each range that was offered since the last scan, or is still being requested.
+    pub before: BTreeMap<RangeId, usize>,
+    /// The ranges whose requests were answered since the last scan.
+    pub answered: Vec<RangeId>,
+    /// Number of answered requests for each range.
+    pub tries: BTreeMap<RangeId, u32>,
+    /// Number of consecutive rounds that moved no replica. `None` before the first answer.
+    pub futile: Option<u32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -150,7 +170,7 @@ pub(super) struct Undoing {
 pub(super) struct Moves {
     pub watch: DrainWatch,
     pub nudges: Nudges,
-    /// Ranges that lacked a replica at the last poll.
+    /// Ranges that lacked a replica at the last poll. In a wait for balance, they lack one on a new node.
     pub short: Vec<RangeId>,
     /// Those ranges have too many replicas instead.
     pub only_drops: bool,

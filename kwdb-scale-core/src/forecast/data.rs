@@ -35,6 +35,8 @@ pub(super) struct Moves {
     pub grown: Vec<Move>,
     /// To new nodes, until the spread is even.
     pub spread: Move,
+    /// The part of the scanners' time for that which remains after the relational ranges were requested.
+    pub unrequested: f64,
     /// Replicas of the nodes that leave, also those that are given up.
     pub leaving: f64,
     /// The part of all ranges that are time-series ranges, not counting KWDB's own.
@@ -146,6 +148,10 @@ impl Moves {
         let parts = parts(obs, plan, ranges, &zones);
         let mut moves = Self { kept, series, leaving: leaving.all, parts, ..Self::default() };
         moves.walk(obs, plan, &leaving, &wanted);
+        // The scanners fill the share of the time-series ranges with any range that a new node still lacks.
+        let (all, series) = (ranges.len() as f64, count(Data::Series));
+        let lacking = (all - series) * (1.0 - part(moves.spread.on_each, all)).max(0.0);
+        moves.unrequested = part(series, series + lacking);
         moves.times = part(moves.emptied.iter().map(|m| m.replicas).sum(), leaving.placed);
         moves.added = part(sized.added, sized.before);
         moves.evened = part(moves.balanced(plan, &sized), sized.before);

@@ -2,13 +2,13 @@
 //!
 //! # What it rests on
 //!
-//! Three things bound how fast replicas leave a node. The slowest counts.
+//! Three things bound how fast replicas move. The slowest counts.
 //!
 //! | bound by | formula |
 //! |---|---|
 //! | the servers' scanners, where servers are not asked to hurry | nearly two rounds: a store looks at a replica a second, and at all in 10 minutes |
 //! | the work on each change, which small ranges wait for | 8 replicas a second |
-//! | the uncompressed bytes | those of the store that receives the most, at `kv.snapshot_recovery.max_rate` |
+//! | the uncompressed bytes | those of the store that receives the most, at `kv.snapshot_recovery.max_rate`, or `kv.snapshot_rebalance.max_rate` for balance |
 //!
 //! On top comes what does not depend on data: the samples that must agree, and the time until the other members hold a node for gone, as the
 //! policy and the release say.
@@ -26,11 +26,12 @@ use jiff::SignedDuration;
 
 use super::data::{Amount, Move, Moves};
 use super::measured::{Former, Measured, drops, samples};
+use crate::assess::balances_series;
 use crate::fact::Fact;
 use crate::gone::known_to_all;
 use crate::observation::{Means, Observation};
 use crate::plan::{Plan, Step};
-use crate::policy::RECOVERY_RATE;
+use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::request::Pace;
 use crate::version::Capabilities;
 use crate::words::in_words;
@@ -45,6 +46,8 @@ const SCAN_ROUNDS: f64 = 1.8;
 const CHANGES: f64 = 8.0;
 /// Seconds of the caller's clock until it sees that the scanners alone are slow.
 const HURRY_AFTER: f64 = 30.0;
+/// The part of the scanners' time that [`Pace::Tail`] takes to fill a new node. Any range will do for that, so progress slows down late.
+const STEADY: f64 = 0.4;
 /// So few replicas are the last, for which servers are asked to hurry at once.
 const LAST: f64 = 32.0;
 /// How much longer copies take than the rate allows, because receivers are idle at times: without and with requests.
@@ -96,14 +99,14 @@ fn hurry_after(drops: bool, measured: &Measured) -> f64 {
     measured.clock * if drops { HURRY_AFTER / 2.0 } else { HURRY_AFTER }
 }
 
-/// How long the plan takes, and on what that rests.
+/// Returns the duration of the plan and its basis. `rate` replaces both of the cluster's rates.
 pub(super) fn of(
     obs: &Observation,
     plan: &Plan,
     moves: &Fact<Moves>,
     amount: &Amount,
     measured: &Measured,
-    rate: u64,
+    rate: Option<u64>,
 ) -> (Fact<SignedDuration>, String) {
     let (moves, copied) = match (moves, &amount.bytes) {
         (Fact::Known(moves), Fact::Known(bytes)) => (moves, *bytes as f64),
@@ -120,14 +123,17 @@ pub(super) fn of(
         Fact::Unknown(_) => moves.series,
     };
     // The rate does not apply to time-series data.
-    let seconds_per_byte = (1.0 - series) / rate as f64 + series / obs.rate(RECOVERY_RATE) as f64;
+    let rate = |setting| {
+        let limit = rate.unwrap_or_else(|| obs.rate(setting)) as f64;
+        1.0 / ((1.0 - series) / limit + series / obs.rate(RECOVERY_RATE) as f64)
+    };
     let speed = Speed {
         // Without the admin RPC nobody can be asked to hurry.
         pace: match obs.means {
             Some(Means::CommandLine { .. }) => Pace::Server,
             _ => plan.request.options.pace,
         },
-        rate: 1.0 / seconds_per_byte,
+        rate: rate(RECOVERY_RATE),
         bytes_per_replica: copied / moves.replicas().max(1.0),
         hurry_after: hurry_after(drops(plan), measured),
     };
@@ -152,8 +158,8 @@ pub(super) fn of(
                 theirs += samples + emptied.next().map_or(0.0, |step| factor * speed.seconds(step));
             }
             Step::AwaitBalance => {
-                let scanned = Speed { pace: Pace::Server, ..speed };
-                theirs += scanned.seconds(&moves.spread)
+                let speed = Speed { rate: rate(REBALANCE_RATE), ..speed };
+                theirs += spread(&speed, moves, balances_series(obs, &plan.request))
                     + samples.max(STATUS * f64::from(policy.samples.saturating_sub(1)));
             }
             Step::Stop { .. } => {
@@ -171,6 +177,16 @@ pub(super) fn of(
     let seconds = ours + theirs / measured.clock;
     let duration = SignedDuration::try_from_secs_f64(seconds.round()).unwrap_or(SignedDuration::MAX);
     (Fact::Known(duration), basis)
+}
+
+/// Returns the seconds until new nodes have their share.
+fn spread(speed: &Speed, moves: &Moves, balances_series: bool) -> f64 {
+    let alone = Speed { pace: Pace::Server, ..*speed }.seconds(&moves.spread);
+    match speed.pace {
+        Pace::Tail if balances_series && moves.unrequested > 0.0 => alone,
+        Pace::Tail => speed.seconds(&moves.spread).max(alone * STEADY),
+        _ => speed.seconds(&moves.spread).max(alone * moves.unrequested),
+    }
 }
 
 /// Seconds until every member that stays repairs what dead nodes have left.

@@ -77,16 +77,17 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let measured = measured.cloned().unwrap_or_default();
     let moves = data::Moves::of(observation, plan);
     let amount = data::Amount::of(observation, plan, &moves, &measured.sizes);
-    let at = |rate: u64| duration::of(observation, plan, &moves, &amount, &measured, rate);
+    let at = |rate: Option<Rate>| {
+        duration::of(observation, plan, &moves, &amount, &measured, rate.map(Rate::bytes_per_second))
+    };
     let asked = plan.request.operation.extra_options().rate;
     let rate = asked.map_or_else(|| observation.rate(RECOVERY_RATE), Rate::bytes_per_second);
-    let (duration, basis) = at(rate);
+    let (duration, basis) = at(asked);
     let higher = Rate::new(rate.saturating_mul(4))
         .filter(|_| duration.known().is_some_and(|duration| *duration > LONG));
     let disks = disks::of(observation, plan, &moves, &measured.sizes);
     Forecast {
-        faster: higher
-            .and_then(|rate| Some(Faster { rate, duration: *at(rate.bytes_per_second()).0.known()? })),
+        faster: higher.and_then(|rate| Some(Faster { rate, duration: *at(Some(rate)).0.known()? })),
         fullest: disks::fullest(&disks),
         disks: disks.known().cloned().unwrap_or_default(),
         replicas: moves.map(|moves| data::whole(moves.replicas())),

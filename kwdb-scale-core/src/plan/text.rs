@@ -195,6 +195,11 @@ impl Line<'_> {
 
 impl fmt::Display for Line<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pace = match self.plan.request.options.pace {
+            Pace::Server => ", at KWDB's own pace",
+            Pace::Tail => "",
+            Pace::Full => ", asking KWDB to move ranges at once if the admin RPC is available",
+        };
         match self.step {
             Step::SetSetting { name, value } => write!(f, "set {name} = {value}"),
             Step::ClearData { host, nodes, directories, .. } => {
@@ -229,17 +234,12 @@ impl fmt::Display for Line<'_> {
             Step::Hook { hook, node: NodeRef::Id(node) } => {
                 write!(f, "run the {hook} hook for {}", self.short(&[*node]))
             }
-            Step::AwaitBalance => write!(f, "wait until the data is spread evenly, or stops moving"),
+            Step::AwaitBalance => write!(f, "wait until the data is spread evenly, or stops moving{pace}"),
             Step::Mark { nodes } if self.plan.request.operation.takes_over() => {
                 write!(f, "take over the decommission of {}", self.names(nodes))
             }
             Step::Mark { nodes } => write!(f, "mark {} as decommissioning", self.names(nodes)),
             Step::AwaitEmpty { nodes } => {
-                let pace = match self.plan.request.options.pace {
-                    Pace::Server => ", at KWDB's own pace",
-                    Pace::Tail => "",
-                    Pace::Full => ", asking KWDB to move these ranges at once if the admin RPC is available",
-                };
                 let hold = if nodes.len() == 1 { "holds" } else { "hold" };
                 write!(f, "wait until {} {hold} no data{pace}", self.short(nodes))
             }

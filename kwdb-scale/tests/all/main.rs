@@ -16,6 +16,7 @@ mod preflight;
 mod review;
 mod service;
 mod settings;
+mod spread;
 mod streams;
 mod suspend;
 mod take_over;

@@ -47,7 +47,7 @@ pub(crate) struct RequestOptions {
     /// Install KWDB on new hosts that do not have it, by copying a member. HOST names that member.
     #[arg(long, global = true, value_name = "HOST", num_args = 0..=1, require_equals = true)]
     pub(crate) install: Option<Option<String>>,
-    /// When to ask KWDB to move the ranges of leaving nodes without waiting for its scanner.
+    /// When to ask KWDB to move ranges without waiting for its scanner.
     #[arg(long, global = true, value_enum, default_value = "tail")]
     pub(crate) pace: PaceArg,
     /// Set KWDB's rate limits for copies of relational ranges during the operation, such as 128MiB (a second).

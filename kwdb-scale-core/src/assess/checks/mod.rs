@@ -36,7 +36,7 @@ pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
 pub(crate) use rate::time_budget;
 pub(crate) use service::enables_unit;
-pub(crate) use settings::{switches_rebalance_off, switches_repair_on};
+pub(crate) use settings::{balances_series, switches_rebalance_off, switches_repair_on};
 pub(crate) use stores::{OldDataOf, is_foreign};
 pub(crate) use streams::{SWITCH_STREAMS_OFF, enabled_streams, ignores_streams};
 pub(crate) use subjects::is_installed_by;
@@ -508,6 +508,8 @@ static CATALOGUE: &[Check] = table! {
         "the settings do not have the values of a [pause](much-data.md)", "its journal may be lost, or on another machine";
     "ts-rebalance-off", [WARN NO WARN NO], [Cluster], [Plan Start], settings::ts_rebalance,
         "time-series ranges may move to the new node", "kv.allocator.ts_consider_rebalance.enabled";
+    "ts-pace", [WARN NO WARN NO], [Cluster], [Plan Start], settings::ts_pace,
+        "the [pace](performance.md#a-scale-out) leaves the new node its share of time-series ranges", "KWDB stops balancing when the numbers of ranges are even";
     "ts-dead-rebalance-off", [INFO INFO INFO NO], [Cluster], [Plan Start], settings::ts_dead_rebalance,
         "time-series ranges on dead nodes are repaired", "kv.allocator.ts_store_dead_rebalance.enabled";
     "replica-moves", [NO INFO INFO NO], [Cluster], [Plan Start], notes::moves,

@@ -3,11 +3,11 @@
 use super::{Problem, known_or, some};
 use crate::assess::{Context, Remedy, Retry};
 use crate::fact::Fact;
-use crate::observation::Observation;
+use crate::observation::{Means, Observation};
 use crate::policy::{
     BALANCING_OFF, READ_ONLY, REBALANCE_THRESHOLD, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALANCE,
 };
-use crate::request::{Redistribution, Request};
+use crate::request::{Options, Pace, Redistribution, Request};
 use crate::rows::JobRow;
 
 pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
@@ -140,6 +140,23 @@ pub(super) fn ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
         ))],
         (false, Redistribution::Leave) => Vec::new(),
     }
+}
+
+/// Returns `true` if KWDB balances time-series ranges onto new nodes during the operation.
+pub(crate) fn balances_series(observation: &Observation, request: &Request) -> bool {
+    request.options.redistribution == Redistribution::Leave
+        && value(observation, TS_REBALANCE) != Ok(Some("false"))
+}
+
+pub(super) fn ts_pace(cx: &Context<'_>) -> Vec<Problem> {
+    let Options { pace, await_balance, .. } = cx.request.options;
+    let asks =
+        pace == Pace::Full && await_balance && !matches!(cx.obs.means, Some(Means::CommandLine { .. }));
+    let is_affected = !cx.single_replica() && cx.obs.has_series() && balances_series(cx.obs, cx.request);
+    Vec::from_iter((asks && is_affected).then(|| {
+        Problem::new("at the full pace, relational ranges fill the new node first, so it gets fewer time-series ranges")
+            .cure("use the default pace if time-series data is what needs to be spread")
+    }))
 }
 
 pub(super) fn ts_dead_rebalance(cx: &Context<'_>) -> Vec<Problem> {

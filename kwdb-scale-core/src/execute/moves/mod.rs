@@ -2,7 +2,7 @@
 
 mod copies;
 pub(super) mod nudge;
-mod receivers;
+pub(super) mod receivers;
 pub(super) mod requests;
 pub(super) mod urgent;
 pub(super) mod watch;

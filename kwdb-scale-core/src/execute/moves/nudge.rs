@@ -12,7 +12,7 @@ use super::receivers::{self, Choice, Speed};
 use super::requests::{DEADLINE, Sender};
 use super::watch::{DrainWatch, LAST};
 use crate::observation::{Observation, Store};
-use crate::policy::RECOVERY_RATE;
+use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::ports::{Enqueued, Gateway, PortErrorKind};
 use crate::request::Pace;
 use crate::rows::{MoveRow, Query, RangeKind, Rows};
@@ -77,11 +77,13 @@ pub(in super::super) struct Nudges {
 #[derive(Clone, Copy)]
 pub(in super::super) struct Moving<'a> {
     pub pace: Pace,
-    /// Replicas left to move off leaving nodes, or ranges left that want one more.
+    /// Number of replicas that are left to move or to add.
     pub left: u64,
     pub watch: &'a DrainWatch,
     /// The live nodes that leave. Empty for a join or a repair.
     pub leaving: &'a [NodeId],
+    /// The new stores that balancing fills. Empty for all other moves.
+    pub filling: &'a [StoreId],
     /// The ranges only have to drop replicas, which copies nothing.
     pub only_drops: bool,
     /// Selects the ranges that may be requested.
@@ -109,7 +111,7 @@ impl Nudges {
         if !self.wants_list() || self.list_next.is_some_and(|next| at < next) {
             return;
         }
-        let rate = Query::Settings(vec![RECOVERY_RATE.to_owned()]);
+        let rate = Query::Settings(vec![RECOVERY_RATE.to_owned(), REBALANCE_RATE.to_owned()]);
         let sizes = (!stores.is_empty()).then_some(Query::Sizes);
         let moves = Query::Moves {
             stores,
@@ -119,6 +121,11 @@ impl Nudges {
         for query in [Query::Stores, rate].into_iter().chain(sizes).chain([moves]) {
             look.add(&via.sql_address, query);
         }
+    }
+
+    /// Forgets the listed small ranges that are not among `ranges`.
+    pub(in super::super) fn keep_only(&mut self, ranges: &[RangeId]) {
+        self.small.retain(|(range, _)| ranges.contains(range));
     }
 
     /// Beside large ranges a list soon gets old, because small copies wait for their receivers.
@@ -198,7 +205,7 @@ impl Nudges {
 
     /// Requests large ranges at once, because an older list might miss a copy that the request would interrupt.
     fn take_list(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>, rows: &[MoveRow]) {
-        let (obs, speed) = (sender.obs, Speed(sender.obs.rate(RECOVERY_RATE)));
+        let (obs, speed) = (sender.obs, Speed::of(sender.obs, moving.filling));
         // A cancelled copy of a time-series range leaves rows behind on its target.
         let wanted =
             rows.iter().filter(|row| row.range.kind == RangeKind::Relational && (moving.wanted)(row));
@@ -222,7 +229,7 @@ impl Nudges {
                 .get(&row.range.range_id)
                 .is_some_and(|(_, since)| sender.at.duration_since(*since) >= NEW_LEASE)
         });
-        for choice in receivers::choose(large, rows, &self.large, obs, speed) {
+        for choice in receivers::choose(large, rows, &self.large, obs, moving.filling) {
             self.large.insert(choice.range, choice);
             sender.request(
                 choice.range,

@@ -12,6 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::fact::Fact;
 use crate::observation::{Observation, Store};
+use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::rows::MoveRow;
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 
@@ -26,9 +27,14 @@ const SCAN_ROUND: f64 = 600.0;
 
 /// The speed of copies.
 #[derive(Clone, Copy)]
-pub(in super::super) struct Speed(pub u64);
+pub(in super::super) struct Speed(u64);
 
 impl Speed {
+    /// Returns KWDB's limit for the copies that balance ranges onto `filling`, or for all others if that is empty.
+    pub(in super::super) fn of(obs: &Observation, filling: &[StoreId]) -> Self {
+        Self(obs.rate(if filling.is_empty() { RECOVERY_RATE } else { REBALANCE_RATE }))
+    }
+
     /// Returns the seconds that a copy takes. A range of unknown size counts as large.
     fn seconds(self, row: &MoveRow) -> f64 {
         row.bytes.map_or(LARGE, |bytes| bytes as f64 / self.0.clamp(1, FASTEST) as f64)
@@ -57,13 +63,17 @@ pub(in super::super) struct Choice {
 }
 
 /// Chooses among `wanted`. `rows` lists all copies under way, and `ours` has the earlier choices that have not ended.
+///
+/// If `filling` names stores, only they are expected to receive, and there is at most one choice for each of them at a time.
 pub(in super::super) fn choose(
     mut wanted: Vec<&MoveRow>,
     rows: &[MoveRow],
     ours: &BTreeMap<RangeId, Choice>,
     obs: &Observation,
-    speed: Speed,
+    filling: &[StoreId],
 ) -> Vec<Choice> {
+    let speed = Speed::of(obs, filling);
+    let room = if filling.is_empty() { usize::MAX } else { filling.len().saturating_sub(ours.len()) };
     let large = rows.iter().filter(|row| speed.is_large(row));
     let mut receivers: BTreeMap<RangeId, StoreId> =
         ours.values().map(|choice| (choice.range, choice.receiver)).collect();
@@ -82,7 +92,10 @@ pub(in super::super) fn choose(
         let node = obs.node_of_store(holder)?;
         let load =
             |store: &Store| (copies.get(&store.id).copied().unwrap_or(0), store.status.range_count, store.id);
-        let loads: Vec<_> = takers(obs, row).map(load).collect();
+        let loads: Vec<_> = takers(obs, row)
+            .filter(|store| filling.is_empty() || filling.contains(&store.id))
+            .map(load)
+            .collect();
         let ((least, _, receiver), (most, ..)) = (*loads.iter().min()?, *loads.iter().max()?);
         let seconds = speed.seconds(row) * f64::from(1 + most);
         let round =
@@ -106,7 +119,7 @@ pub(in super::super) fn choose(
             collided_until: None,
         })
     };
-    wanted.iter().copied().filter_map(choose).collect()
+    wanted.iter().copied().filter_map(choose).take(room).collect()
 }
 
 /// Returns the stores of the live members that have no replica of the range.

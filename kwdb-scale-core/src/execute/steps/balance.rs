@@ -11,7 +11,8 @@ use super::super::event::{Look, Progress, WaitReason};
 use super::super::state::State;
 use super::super::work::Balancing;
 use super::names::name;
-use super::targets::{factors, need_factors, targets};
+use super::spread;
+use super::targets::{RANGES_LEFT, Threshold, factors, need_factors, targets};
 use super::verdict::{Ctx, Verdict};
 use super::view::ask;
 use crate::fact::Fact;
@@ -22,25 +23,21 @@ use crate::topology::{NodeClass, NodeId, StoreId};
 
 /// Nodes write their counts every ten seconds; samples closer than that are the same.
 const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
-/// KWDB's default of `kv.allocator.range_rebalance_threshold`.
-const DEFAULT_THRESHOLD: f64 = 0.05;
-/// A greater threshold, such as that of a pause, limits balancing instead of defining what is even.
-const WIDEST_THRESHOLD: f64 = 0.25;
 /// The default for leases, which no setting changes (`leaseRebalanceThreshold`, allocator.go).
 const LEASE_THRESHOLD: f64 = 0.05;
-/// Differences that the allocator leaves whatever the mean (`minRangeRebalanceThreshold` and `shouldRebalance`, allocator_scorer.go;
-/// `shouldTransferLeaseWithoutStats`, allocator.go). The limits are whole numbers: the upper one rounded up, the lower one of ranges down,
-/// that of leases up.
-const RANGES_LEFT: f64 = 2.0;
+/// The difference in leases that the allocator leaves whatever the mean (`shouldTransferLeaseWithoutStats`, allocator.go).
 const LEASES_LEFT: f64 = 5.0;
 
 pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
     let setting = Query::Settings(vec![REBALANCE_THRESHOLD.to_owned()]);
-    let mut queries = vec![Query::Liveness, Query::Nodes, Query::Stores, setting];
-    if work.lists_ranges {
-        queries.push(Query::Ranges);
-    }
-    ask(state, at, &queries, &[])
+    let mut queries = vec![Query::Liveness, Query::Nodes, setting];
+    let lists_ranges = work.lists_ranges || spread::is_scan_due(work, at);
+    queries.extend(lists_ranges.then_some(Query::Ranges));
+    // Every answer to a request causes a poll, which must be cheap.
+    queries.extend((lists_ranges || !work.rounds.is_on).then_some(Query::Stores));
+    let mut look = ask(state, at, &queries, &[]);
+    spread::look(state, work, at, &mut look);
+    look
 }
 
 struct Count {
@@ -52,7 +49,17 @@ struct Count {
 }
 
 pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
-    let has_ranges = std::mem::take(&mut work.lists_ranges);
+    let has_ranges = std::mem::take(&mut work.lists_ranges)
+        || ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
+    let is_brief = work.rounds.is_on && !has_ranges;
+    spread::judge(ctx, work);
+    if is_brief {
+        work.lists_ranges = ctx.at.duration_since(ctx.entered()) >= ctx.state.policy().balance_deadline;
+        return match work.rounds.is_on && !work.lists_ranges {
+            true => Verdict::Moving(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() }),
+            false => Verdict::Again,
+        };
+    }
     if let (true, Fact::Known(ranges)) = (has_ranges, &ctx.obs.ranges) {
         // Copies to old members go on for ever in a cluster that is in use.
         let is_new = |store: &StoreId| {
@@ -60,19 +67,22 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
                 .node_of_store(*store)
                 .is_some_and(|node| ctx.state.ledger.joined.values().any(|id| *id == node.id))
         };
-        work.watch.copying(ctx.at, ranges.iter().filter(|range| range.learners.iter().all(is_new)));
+        work.moves.watch.copying(ctx.at, ranges.iter().filter(|range| range.learners.iter().all(is_new)));
         work.factors = factors(ranges);
     } else if !has_ranges && work.factors.is_empty() && need_factors(ctx.obs) {
         work.lists_ranges = true;
         return Verdict::Again;
     }
-    match spread(ctx, work, has_ranges && ctx.obs.ranges.known().is_some()) {
+    match evenness(ctx, work, has_ranges && ctx.obs.ranges.known().is_some()) {
         // The counts are those of all ranges, and relational ones alone can make them even.
         Verdict::Done(_) if !has_ranges && !ctx.state.ledger.joined.is_empty() => {
             work.lists_ranges = true;
             Verdict::Again
         }
-        Verdict::Done(note) => Verdict::Done(with_series(ctx, note)),
+        Verdict::Done(note) => {
+            ctx.detail(work.moves.nudges.summary());
+            Verdict::Done(with_series(ctx, note))
+        }
         waits => waits,
     }
 }
@@ -112,7 +122,7 @@ fn with_series(ctx: &Ctx<'_>, note: String) -> String {
 }
 
 /// `knows_copies` is `true` if this poll has listed the ranges. A copy from an earlier poll may have finished long ago.
-fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdict {
+fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdict {
     let counts = match counts(ctx) {
         Ok(counts) => counts,
         Err(why) => {
@@ -120,14 +130,9 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdic
             return Verdict::Wait(format!("every store to report its ranges and leases: {why}"));
         }
     };
-    let configured = ctx
-        .obs
-        .setting(REBALANCE_THRESHOLD)
-        .known()
-        .and_then(|v| v.and_then(|t| t.parse::<f64>().ok()))
-        .unwrap_or(DEFAULT_THRESHOLD);
-    let is_off = configured > WIDEST_THRESHOLD;
-    let threshold = if is_off { DEFAULT_THRESHOLD } else { configured };
+    let configured = Threshold::read(ctx.obs).unwrap_or_default();
+    let is_off = configured.is_off();
+    let Threshold(threshold) = if is_off { Threshold::default() } else { configured };
     let figures = counts
         .iter()
         .map(|c| format!("{}: {} ranges {} leases", c.of, c.ranges, c.leases))
@@ -138,8 +143,8 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdic
     let average = mean(counts.iter().map(|c| c.ranges));
     let levels =
         counts.iter().zip(&targets).map(|(c, target)| (c.ranges as f64 - target + average).round() as u64);
-    let even = within(levels.clone(), threshold, RANGES_LEFT, f64::floor)
-        && within(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASES_LEFT, f64::ceil);
+    let are_leases_even = within(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASES_LEFT, f64::ceil);
+    let even = are_leases_even && within(levels.clone(), threshold, RANGES_LEFT, f64::floor);
     let policy = ctx.state.policy().clone();
     if even {
         if let Fact::Known(now) = ctx.obs.server_time {
@@ -166,18 +171,20 @@ fn spread(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdic
     let is_near = is_near(levels, threshold);
     let patience = if is_near { policy.settled_after.min(STATUS_INTERVAL * 2) } else { policy.settled_after };
     if !even && ctx.at.duration_since(since) >= patience {
-        if let Some((range, store)) = work.watch.copies().under_way().filter(|_| knows_copies) {
+        if let Some((range, store)) = work.moves.watch.copies().under_way().filter(|_| knows_copies) {
             // The counts change when it has arrived.
             work.best = Some((uneven, ctx.at));
             return Verdict::Wait(format!("{range} to be copied to {store}, for an even spread: {figures}"));
         }
         if is_off && !is_near {
             return Verdict::Done(format!(
-                "warning: not balanced, because {REBALANCE_THRESHOLD} is {configured}: {figures}"
+                "warning: not balanced, because {REBALANCE_THRESHOLD} is {}: {figures}",
+                configured.0
             ));
         }
         let state = if is_near { "nearly balanced, and" } else { "still uneven, but" };
-        return Verdict::Done(format!("{state} unchanged for {patience:#}: {figures}"));
+        let leases = if is_near && !are_leases_even { "; leases follow at KWDB's own pace" } else { "" };
+        return Verdict::Done(format!("{state} unchanged for {patience:#}: {figures}{leases}"));
     }
     if ctx.at.duration_since(ctx.entered()) >= policy.balance_deadline {
         return Verdict::Done(format!(
@@ -236,7 +243,9 @@ fn mean(values: impl Iterator<Item = u64> + Clone) -> f64 {
     values.clone().sum::<u64>() as f64 / values.count().max(1) as f64
 }
 
-/// Returns `true` if none is further from the mean than the threshold of it, or than `least`. `round` is how the lower limit is rounded.
+/// Returns `true` if none is further from the mean than the threshold of it, or than `least`.
+///
+/// KWDB's limits are whole numbers. It rounds the upper one up, and the lower one with `round`: down for ranges, and up for leases.
 #[allow(clippy::cast_precision_loss)]
 fn within(
     values: impl Iterator<Item = u64> + Clone,

@@ -330,6 +330,7 @@ fn send(
                 left,
                 watch: &moves.watch,
                 leaving: &[],
+                filling: &[],
                 only_drops: moves.only_drops,
                 wanted: &wanted,
             },

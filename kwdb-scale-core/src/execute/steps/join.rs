@@ -80,7 +80,15 @@ fn hasten(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
     ctx.send(|sender| {
         moves.nudges.judge(
             sender,
-            &Moving { pace, left, watch: &moves.watch, leaving: &[], only_drops: false, wanted: &wanted },
+            &Moving {
+                pace,
+                left,
+                watch: &moves.watch,
+                leaving: &[],
+                filling: &[],
+                only_drops: false,
+                wanted: &wanted,
+            },
         )
     });
 }

@@ -122,6 +122,7 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
         left: counts.left().unwrap_or(moves.watch.left()),
         watch: &moves.watch,
         leaving: nodes,
+        filling: &[],
         only_drops: false,
         wanted: &|row| row.range.replicas.iter().any(|store| stores.contains(store)),
     };

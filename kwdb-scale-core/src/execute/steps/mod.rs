@@ -21,6 +21,7 @@ mod preflight;
 mod recheck;
 mod rivals;
 mod setting;
+mod spread;
 mod stall;
 mod started;
 mod stop;

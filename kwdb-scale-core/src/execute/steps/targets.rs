@@ -2,8 +2,40 @@
 
 use crate::assess::{Factors, Layout, Member};
 use crate::observation::Observation;
+use crate::policy::REBALANCE_THRESHOLD;
 use crate::rows::RangeRow;
 use crate::topology::{NodeClass, NodeId};
+
+/// The least difference in ranges that the allocator evens out (`minRangeRebalanceThreshold`, allocator_scorer.go).
+pub(super) const RANGES_LEFT: f64 = 2.0;
+
+/// The value of `kv.allocator.range_rebalance_threshold`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Threshold(pub f64);
+
+impl Default for Threshold {
+    fn default() -> Self {
+        Self(0.05)
+    }
+}
+
+impl Threshold {
+    /// Returns `None` if the setting could not be read.
+    pub(super) fn read(obs: &Observation) -> Option<Self> {
+        let value = obs.setting(REBALANCE_THRESHOLD).known().copied()?;
+        value.map_or(Some(Self::default()), |text| text.parse().ok().map(Self))
+    }
+
+    /// Returns `true` for a value that limits balancing instead of defining what is even, such as that of a pause.
+    pub(super) fn is_off(self) -> bool {
+        self.0 > 0.25
+    }
+
+    /// Returns the fewest ranges with which the allocator leaves a store alone (`shouldRebalance`, allocator_scorer.go).
+    pub(super) fn least(self, target: f64) -> u64 {
+        (target - (target * self.0).max(RANGES_LEFT)).floor().max(0.0) as u64
+    }
+}
 
 fn layout(obs: &Observation) -> Layout {
     Layout::new(obs, obs.of_class(NodeClass::Member), &[])
@@ -15,9 +47,9 @@ pub(super) fn need_factors(obs: &Observation) -> bool {
 }
 
 /// Counts the ranges by their number of replicas.
-pub(super) fn factors(ranges: &[RangeRow]) -> Factors {
+pub(super) fn factors<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>) -> Factors {
     let mut factors = Factors::new();
-    ranges.iter().for_each(|range| *factors.entry(range.replicas.len() as u32).or_default() += 1);
+    ranges.into_iter().for_each(|range| *factors.entry(range.replicas.len() as u32).or_default() += 1);
     factors
 }
 

@@ -1,0 +1,367 @@
+//! Requests that move ranges to a new node during the wait for balance.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kwdb_scale::core::execute::{Advance, End, Operation, Ports};
+use kwdb_scale::core::plan::{Plan, Step};
+use kwdb_scale::core::policy::{REBALANCE_RATE, REBALANCE_THRESHOLD};
+use kwdb_scale::core::ports::{Enqueued, Gateway, PortError, ReplicateQueue, async_trait};
+use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
+use kwdb_scale::core::topology::{NodeId, RangeId, StartMode};
+use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
+use kwdb_scale::{Change, Cluster, Pace, StopReason};
+
+use crate::large::{PATIENCE, world};
+
+/// Returns three settled nodes with a relational table named `large`, and the spare hosts n4 and n5.
+fn three(seed: u64, ranges: u32, mib: u64) -> World {
+    let world = world(seed, 3, RangeKind::Relational, ranges, mib);
+    (4..=5).for_each(|n| world.add_host(SimHost::numbered(n)));
+    world
+}
+
+fn add_table(world: &World, name: &str, kind: RangeKind, ranges: u32, mib: u64) {
+    let table = TableSpec { kind, bytes_per_range: mib << 20, ..TableSpec::new("more", name, ranges) };
+    world.cluster().create_table(table).unwrap();
+    world.advance(Duration::from_secs(1800));
+}
+
+fn ranges(world: &World) -> Vec<RangeRow> {
+    let Rows::Ranges(rows) =
+        world.cluster().rows(&SimHost::numbered(1).address, &Query::Ranges).unwrap().rows
+    else {
+        panic!()
+    };
+    rows
+}
+
+#[derive(Debug)]
+struct Request {
+    at: Timestamp,
+    range: RangeRow,
+    /// The requests that were open when this one was sent.
+    beside: Vec<RangeRow>,
+}
+
+/// Records requests, and passes them on unless it has an answer of its own.
+#[derive(Debug)]
+struct Recorder {
+    world: World,
+    answer: Option<Enqueued>,
+    requests: Mutex<Vec<Request>>,
+    open: Mutex<Vec<RangeRow>>,
+}
+
+/// Keeps a request in [`Recorder::open`] until it is answered or cancelled.
+struct Open<'a>(&'a Recorder, RangeId);
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        self.0.open.lock().unwrap().retain(|row| row.range_id != self.1);
+    }
+}
+
+#[async_trait]
+impl ReplicateQueue for Recorder {
+    async fn enqueue(
+        &self,
+        via: &Gateway,
+        node: NodeId,
+        range: RangeId,
+        deadline: Duration,
+    ) -> Result<Enqueued, PortError> {
+        let row = ranges(&self.world).into_iter().find(|row| row.range_id == range).unwrap();
+        let beside = self.open.lock().unwrap().clone();
+        self.open.lock().unwrap().push(row.clone());
+        let _open = Open(self, range);
+        self.requests.lock().unwrap().push(Request { at: self.world.now(), range: row, beside });
+        match &self.answer {
+            Some(answer) => Ok(answer.clone()),
+            None => self.world.ports().queue.unwrap().enqueue(via, node, range, deadline).await,
+        }
+    }
+}
+
+/// A change that runs on a copy of a cluster.
+struct Run {
+    world: World,
+    operation: Operation,
+    queue: Arc<Recorder>,
+    began: Timestamp,
+    added_before: u64,
+    forecast: f64,
+    warnings: Vec<String>,
+}
+
+impl Run {
+    async fn new(world: &World, change: Change) -> Self {
+        Self::with(world, change, None, true).await
+    }
+
+    async fn add(world: &World, pace: Pace) -> Self {
+        Self::new(world, Change::add(["n4"]).pace(pace)).await
+    }
+
+    async fn with(world: &World, change: Change, answer: Option<Enqueued>, has_rpc: bool) -> Self {
+        let world = world.fork();
+        let cluster = Cluster::simulated(&world);
+        let plan = cluster.plan_within(change.clone(), PATIENCE).await.unwrap();
+        let forecast = cluster.review(change).await.unwrap().forecast.unwrap();
+        let queue = Arc::new(Recorder {
+            world: world.clone(),
+            answer,
+            requests: Mutex::default(),
+            open: Mutex::default(),
+        });
+        let ports = Ports { queue: has_rpc.then(|| queue.clone() as _), ..world.ports() };
+        let added_before = world.cluster().replicas_added();
+        Self {
+            warnings: plan.findings.iter().map(|finding| finding.check.clone()).collect(),
+            operation: Operation::begin(Plan::clone(&plan), ports).await.unwrap(),
+            forecast: forecast.duration.known().unwrap().as_secs_f64(),
+            began: world.now(),
+            added_before,
+            queue,
+            world,
+        }
+    }
+
+    fn seconds(&self) -> f64 {
+        self.world.now().duration_since(self.began).as_secs_f64()
+    }
+
+    /// Continues until `holds` is true, and returns the seconds since the start.
+    async fn until(&mut self, holds: impl Fn(&Self) -> bool) -> f64 {
+        while !holds(self) {
+            if let Advance::Ended(end) = self.operation.advance(Duration::from_secs(3)).await {
+                assert!(holds(self), "{end:?}");
+            }
+        }
+        self.seconds()
+    }
+
+    async fn until_n4_has(&mut self, replicas: u64) -> f64 {
+        self.until(|run| run.world.cluster().replica_count(NodeId(4)) >= replicas).await
+    }
+
+    /// Continues until n4 has 90 % of its share.
+    async fn spread(&mut self) -> f64 {
+        let ranges = self.world.cluster().range_count() as u64;
+        self.until_n4_has(ranges * 3 / 4 * 9 / 10).await
+    }
+
+    async fn finish(mut self) -> Self {
+        let end = self.operation.run().await;
+        assert!(matches!(end, End::Done(_)), "{end:?}");
+        self
+    }
+
+    fn moves(&self) -> f64 {
+        (self.world.cluster().replicas_added() - self.added_before) as f64
+    }
+
+    fn count(&self, is_counted: impl Fn(&Request) -> bool) -> usize {
+        self.queue.requests.lock().unwrap().iter().filter(|request| is_counted(request)).count()
+    }
+
+    /// Counts the ranges of a table on n4.
+    fn on_n4(&self, table: &str) -> usize {
+        let Rows::Stores(stores) =
+            self.world.cluster().rows(&SimHost::numbered(1).address, &Query::Stores).unwrap().rows
+        else {
+            panic!()
+        };
+        let store = stores.iter().find(|row| row.node_id == NodeId(4)).unwrap().store_id;
+        ranges(&self.world).iter().filter(|r| is_of(r, table) && r.replicas.contains(&store)).count()
+    }
+}
+
+fn is_of(range: &RangeRow, table: &str) -> bool {
+    range.table.as_deref() == Some(table)
+}
+
+#[tokio::test]
+async fn requests_spread_small_ranges_sooner_with_as_few_moves_and_as_forecast() {
+    let world = three(1, 300, 0);
+    let mut results = Vec::new();
+    for pace in [Pace::Server, Pace::Tail, Pace::Full] {
+        let mut run = Run::add(&world, pace).await;
+        let spread = run.spread().await;
+        let run = run.finish().await;
+        let (took, forecast) = (run.seconds(), run.forecast);
+        assert!((0.5..=2.0).contains(&(forecast / took)), "{pace:?}: {forecast} s forecast, {took} s taken");
+        let first = run.queue.requests.lock().unwrap().first().map(|r| r.at.duration_since(run.began));
+        results.push((spread, run.moves(), first));
+    }
+    println!("{results:?}");
+    let [server, tail, full] = results[..] else { panic!() };
+    assert!(full.0 <= 0.25 * server.0 && tail.0 < server.0, "{results:?}");
+    assert!(full.1.max(tail.1) <= 1.3 * server.1, "{results:?}");
+    assert!(server.2.is_none() && full.2.is_some() && full.2 < tail.2, "{results:?}");
+}
+
+#[tokio::test]
+async fn a_replacement_and_a_list_of_members_follow_the_pace() {
+    // n4 has few replicas, so that its successor gets most of its share by balancing.
+    let join = Change::add(["n4"]).await_balance(false);
+    let world = Run::new(&three(1, 300, 0), join).await.finish().await.world;
+    for change in [Change::replace(["n4"], ["n5"]), Change::members(["n1", "n2", "n3", "n4", "n5"])] {
+        let mut run = Run::new(&world, change.clone().pace(Pace::Full)).await;
+        let is_balancing = |run: &Run| {
+            let ledger = run.operation.ledger();
+            ledger.plan.steps.get(ledger.cursor) == Some(&Step::AwaitBalance)
+        };
+        run.until(is_balancing).await;
+        let before = run.count(|_| true);
+        let run = run.finish().await;
+        assert!(run.count(|_| true) > before + 10, "{change:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_new_store_has_one_large_request_at_a_time_and_its_share_of_large_ranges() {
+    let (mut alone, mut ours, mut large_alone, mut large, mut requests) = (0.0, 0.0, 0, 0, 0);
+    for seed in 1..=4 {
+        let world = three(seed, 12, 128);
+        let mut run = Run::add(&world, Pace::Server).await;
+        alone += run.spread().await;
+        large_alone += run.finish().await.on_n4("large");
+        let mut run = Run::add(&world, Pace::Full).await;
+        ours += run.spread().await;
+        let run = run.finish().await;
+        requests += run.count(|r| is_of(&r.range, "large"));
+        assert_eq!(run.count(|r| is_of(&r.range, "large") && r.beside.iter().any(|o| is_of(o, "large"))), 0);
+        large += run.on_n4("large");
+    }
+    let figures = format!("{ours} s against {alone} s, {large} large ranges against {large_alone}");
+    println!("{figures}");
+    assert!(requests > 0 && ours <= 1.2 * alone && large * 10 >= large_alone * 8, "{figures}");
+}
+
+#[tokio::test]
+async fn the_rate_for_balancing_decides_which_ranges_are_large() {
+    let world = three(1, 300, 4);
+    world.cluster().set_setting(REBALANCE_RATE, "1MiB").unwrap();
+    let mut run = Run::add(&world, Pace::Full).await;
+    run.until_n4_has(60).await;
+    assert!(run.count(|r| is_of(&r.range, "large")) > 0 && run.forecast > 900.0, "{} s", run.forecast);
+    assert_eq!(run.count(|r| is_of(&r.range, "large") && r.beside.iter().any(|o| is_of(o, "large"))), 0);
+}
+
+#[tokio::test]
+async fn time_series_ranges_are_not_requested_and_keep_their_share_by_default() {
+    let world = three(1, 200, 0);
+    add_table(&world, "series", RangeKind::TimeSeries, 60, 0);
+    let mut shares = Vec::new();
+    for pace in [Pace::Server, Pace::Tail, Pace::Full] {
+        let run = Run::add(&world, pace).await.finish().await;
+        shares.push(run.on_n4("series"));
+        assert_eq!(run.count(|r| r.range.kind == RangeKind::TimeSeries), 0);
+        assert_eq!(run.warnings.contains(&"ts-pace".to_owned()), pace == Pace::Full);
+        assert!(pace != Pace::Full || run.count(|_| true) > 100);
+        let (took, forecast) = (run.seconds(), run.forecast);
+        assert!((0.5..=2.0).contains(&(forecast / took)), "{pace:?}: {forecast} s forecast, {took} s taken");
+    }
+    println!("time-series ranges on the new node: {shares:?}");
+    let [server, tail, full] = shares[..] else { panic!() };
+    assert!(tail * 10 >= server * 9 && full * 2 >= server, "{shares:?}");
+}
+
+#[tokio::test]
+async fn a_range_with_a_learner_is_not_requested() {
+    // The ranges count as small, but slow disks keep several learners waiting for the new store.
+    let mut config = Config::default();
+    config.timings.snapshot_bytes_per_second = 256 << 10;
+    let world = World::started_with(config, StartMode::MultiReplica, 3);
+    world.add_host(SimHost::numbered(4));
+    add_table(&world, "rows", RangeKind::Relational, 40, 1);
+    let mut run = Run::add(&world, Pace::Full).await;
+    let mut seen = 0;
+    while run.seconds() < 90.0 {
+        let learners = |run: &Run| {
+            Vec::from_iter(
+                ranges(&run.world).into_iter().filter(|r| !r.learners.is_empty()).map(|r| r.range_id),
+            )
+        };
+        let (before, since, start) = (learners(&run), run.world.now(), run.seconds());
+        run.until(|run| run.seconds() > start).await;
+        // A learner that appeared after the last list of the ranges cannot be known.
+        let is_known =
+            |r: &Request| r.at > since + Duration::from_secs(2) && before.contains(&r.range.range_id);
+        assert_eq!(run.count(|r| is_known(r) && !r.range.learners.is_empty()), 0);
+        seen += before.len();
+    }
+    assert!(run.count(|_| true) > 10 && seen > 30, "{seen}");
+}
+
+#[tokio::test]
+async fn nothing_is_requested_in_a_single_replica_cluster() {
+    let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
+    world.add_host(SimHost::numbered(4));
+    add_table(&world, "rows", RangeKind::Relational, 100, 0);
+    assert_eq!(Run::add(&world, Pace::Full).await.finish().await.count(|_| true), 0);
+}
+
+#[tokio::test]
+async fn nothing_is_requested_while_balancing_is_off() {
+    let mut run = Run::add(&three(1, 600, 0), Pace::Full).await;
+    run.until_n4_has(50).await;
+    run.world.cluster().set_setting(REBALANCE_THRESHOLD, "1000").unwrap();
+    let off = run.seconds();
+    run.until(|run| run.seconds() > off + 2.0).await;
+    let before = run.count(|_| true);
+    run.until(|run| run.seconds() > off + 60.0).await;
+    assert_eq!(run.count(|_| true), before);
+    run.world.cluster().reset_setting(REBALANCE_THRESHOLD).unwrap();
+    assert!(run.finish().await.count(|_| true) > before + 100);
+}
+
+#[tokio::test]
+async fn nothing_is_requested_after_a_pause_is_due() {
+    let mut run = Run::add(&three(1, 300, 0), Pace::Full).await;
+    run.until_n4_has(30).await;
+    let due = run.world.now() + Duration::from_secs(3);
+    run.operation.canceller().suspend_at(due);
+    let end = run.operation.run().await;
+    assert!(matches!(&end, End::Stopped(stopped) if stopped.reason == StopReason::Suspended));
+    assert!(run.count(|_| true) > 20);
+    assert_eq!(run.count(|r| r.at > due + Duration::from_secs(1)), 0);
+}
+
+#[tokio::test]
+async fn nothing_is_requested_while_a_member_is_down() {
+    let world = world(1, 5, RangeKind::Relational, 600, 0);
+    world.add_host(SimHost::numbered(6));
+    let mut run = Run::new(&world, Change::add(["n6"]).pace(Pace::Full)).await;
+    run.until(|run| run.count(|_| true) > 10).await;
+    assert!(run.world.kill("n3"));
+    let down = run.seconds();
+    // The liveness record of a dead node lasts for some seconds.
+    run.until(|run| run.seconds() > down + 20.0).await;
+    let before = run.count(|_| true);
+    run.until(|run| run.seconds() > down + 50.0).await;
+    assert_eq!(run.count(|_| true), before);
+    assert!(run.world.restart("n3"));
+    run.until(|run| run.count(|_| true) > before + 10).await;
+}
+
+#[tokio::test]
+async fn requests_that_move_no_replica_end() {
+    let change = Change::add(["n4"]).pace(Pace::Full);
+    let run = Run::with(&three(1, 600, 0), change, Some(Enqueued::Processed), true).await.finish().await;
+    let requests = run.count(|_| true);
+    assert!((16..=200).contains(&requests) && run.seconds() > 300.0, "{requests} in {} s", run.seconds());
+}
+
+#[tokio::test]
+async fn without_the_admin_rpc_the_pace_changes_nothing() {
+    let (world, mut seconds) = (three(1, 100, 0), Vec::new());
+    for pace in [Pace::Server, Pace::Full] {
+        seconds.push(
+            Run::with(&world, Change::add(["n4"]).pace(pace), None, false).await.finish().await.seconds(),
+        );
+    }
+    assert_eq!(seconds.first(), seconds.last());
+}
