@@ -322,6 +322,9 @@ impl Exchange {
                 let why =
                     said.unwrap_or_else(|| "it may be missing, require a password, or not allow it".to_owned());
                 let cure = match privilege.password() {
+                    _ if why.contains("must have a tty") => {
+                        "; add `Defaults:USER !requiretty` for the login to sudoers"
+                    }
                     Some(_) => "",
                     None => "; if sudo needs a password, configure one (sudo_password_file in [ssh] of cluster.toml)",
                 };

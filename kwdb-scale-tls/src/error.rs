@@ -16,15 +16,10 @@ pub fn explain(error: &Error) -> (PortErrorKind, String) {
             "the node's certificate is not signed by the given CA (give the ca.crt of this cluster)"
                 .to_owned(),
         ),
-        Error::InvalidCertificate(
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        ) => (
-            PortErrorKind::Tls,
-            format!(
-                "the node's certificate is for another name: {error} (use a name of the certificate as the address, or \
-                 set the server name)"
-            ),
-        ),
+        Error::InvalidCertificate(CertificateError::NotValidForName) => other_name(&[]),
+        Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) => {
+            other_name(presented)
+        }
         Error::InvalidCertificate(why) => {
             (PortErrorKind::Tls, format!("the node's certificate is not valid: {why}"))
         }
@@ -53,10 +48,31 @@ pub fn explain(error: &Error) -> (PortErrorKind, String) {
     }
 }
 
+/// `presented` has the names as rustls prints them, such as `DnsName("db1")` and `IpAddress(10.0.0.1)`.
+fn other_name(presented: &[String]) -> (PortErrorKind, String) {
+    let names = presented.iter().map(|name| {
+        let inner = name.split_once('(').map_or(name.as_str(), |(_, inner)| inner);
+        inner.trim_matches([')', '"']).escape_debug().to_string()
+    });
+    let names = Vec::from_iter(names).join(", ");
+    let names = if names.is_empty() { names } else { format!(": it names only {names}") };
+    let cure = "use one of its names as the address, or set the server name";
+    (PortErrorKind::Tls, format!("the node's certificate is for another name{names} ({cure})"))
+}
+
 #[cfg(test)]
 mod tests {
     use kwdb_scale_core::ports::PortErrorKind as Kind;
     use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+
+    #[test]
+    fn a_wrong_name_lists_the_names_of_the_certificate() {
+        let presented = vec!["IpAddress(10.0.0.1)".to_owned(), "DnsName(\"localhost\")".to_owned()];
+        let error =
+            CertificateError::NotValidForNameContext { expected: "db1".try_into().unwrap(), presented };
+        let (_, text) = super::explain(&Error::InvalidCertificate(error));
+        assert!(text.contains("it names only 10.0.0.1, localhost ("), "{text}");
+    }
 
     #[test]
     fn kinds_by_cause() {

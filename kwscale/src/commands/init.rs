@@ -29,11 +29,9 @@ pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Ex
     let draft = Cluster::builder(seed(args, &dir)).directory(&dir).draft().await.map_err(|error| {
         let is_tls = matches!(&error, Error::Unreadable(e) if e.kind() == PortErrorKind::Tls);
         let mut failure = Failure::from(error);
-        if is_tls {
-            failure.message.push_str(match args.certs {
-                None => "; for a secure cluster add --certs DIR",
-                Some(_) => "; for an insecure cluster leave --certs out",
-            });
+        // With certificates, the error names its own cure.
+        if is_tls && args.certs.is_none() {
+            failure.message.push_str("; for a secure cluster add --certs DIR");
         }
         failure
     })?;

@@ -12,6 +12,10 @@ use crate::topology::HostName;
 
 const RETRY: &str = "the authority that issues certificates";
 
+/// The end of each cure that needs the CA's key.
+pub(super) const KEY_LOST: &str =
+    "without any copy of the CA's key, see \"If the key is lost\" in docs/certificates.md";
+
 /// The certificate of the authority, in a certificate directory.
 pub(super) const CA: &str = "ca.crt";
 
@@ -59,8 +63,10 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
             format!("request {}, or use method = \"kwbase\" for the host", Choice::ArchiveCertificates);
         return vec![Problem::new(message).cure(cure).choices([Choice::ArchiveCertificates])];
     }
-    let cure =
-        format!("{}, or put the certificates on the host yourself and request none", Choice::AuthorityKey);
+    let cure = format!(
+        "{}, or put the certificates on the host yourself and request none; {KEY_LOST}",
+        Choice::AuthorityKey
+    );
     match &cx.obs.authority {
         None => {
             let message = format!("certificates were requested ({method}), but no CA is configured");

@@ -157,8 +157,8 @@ fn unseen<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
 
 /// A dead machine may be gone for good: its node has to stay removable.
 pub(super) fn unseen_dead(cx: &Context<'_>) -> Vec<Problem> {
-    let cure = "if the machine can be started again, save its ca.key first; without the key no certificate can be issued any more";
-    unseen(cx, true).into_iter().map(|(_, problem)| problem.cure(cure)).collect()
+    let cure = format!("if the machine can be started again, save its ca.key first; {}", authority::KEY_LOST);
+    unseen(cx, true).into_iter().map(|(_, problem)| problem.cure(&cure)).collect()
 }
 
 pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
