@@ -5,11 +5,14 @@
 //! with [`encode`].
 
 mod arguments;
+pub(crate) mod compose;
 mod environment;
+mod mapping;
 mod shared;
 
-pub(crate) use arguments::{Arguments, store_field};
+pub(crate) use arguments::{Arguments, file_name, store_field};
 pub(crate) use environment::{Environment, is_in_shell, split};
+pub(crate) use mapping::{LISTENERS, Mapping};
 pub use shared::SharedFlags;
 
 use crate::port_error::{PortError, PortErrorKind};

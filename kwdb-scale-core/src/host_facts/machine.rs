@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AuthorityKey, CertificateDirectory, Described, LocalNetwork, Owner, StartLine, not_looked_at};
 use crate::fact::Fact;
+use crate::start_command::compose;
 use crate::topology::{Address, StartMode};
 
 /// Where KWDB's installer puts the program.
@@ -19,7 +20,7 @@ pub const NODE_FILE: &str = "/etc/kaiwudb/info/NODE";
 /// The service of KWDB's installer.
 pub const UNIT: &str = "kaiwudb.service";
 /// The container of KWDB's installer.
-pub const CONTAINER: &str = "kaiwudb-container";
+pub const CONTAINER: &str = compose::CONTAINER;
 
 /// What a look at a machine tells.
 ///

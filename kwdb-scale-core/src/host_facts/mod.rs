@@ -34,7 +34,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const START_MODE: &str = "kwbase.start_mode";
 
 use crate::fact::Fact;
-use crate::start_command::SharedFlags;
+use crate::start_command::{SharedFlags, StartCommand, compose};
 use crate::topology::{Address, HostName};
 
 /// What was found in a store directory.
@@ -292,6 +292,13 @@ impl HostFacts {
     /// Returns the name that the machine gives itself (`uname -n`), if it was read. A saved observation does not have it.
     pub fn machine_name(&self) -> Option<&str> {
         self.setup.name.as_deref()
+    }
+
+    /// Returns the command of the host's node with the paths and ports of the machine, if the unit runs it in the installer's container.
+    #[doc(hidden)]
+    pub fn command_on_machine(&self, command: &StartCommand) -> Option<StartCommand> {
+        let mapping = self.setup.mapping.as_ref().filter(|_| command.program() == Some(compose::PROGRAM))?;
+        Some(StartCommand { args: mapping.command(&command.args), ..command.clone() })
     }
 
     /// Returns the certificate directory, if it is there and could be read.

@@ -6,6 +6,7 @@ use super::{Limit, PortState};
 use crate::fact::Fact;
 use crate::installation::Installation;
 use crate::logout::Logout;
+use crate::start_command::Mapping;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Setup {
@@ -23,6 +24,12 @@ pub(crate) struct Setup {
     pub(crate) lacks_sysctl: bool,
     /// The files of the unit that contain `--join`.
     pub(crate) join_files: Vec<String>,
+    /// The mounts and ports of the node's container, if the unit runs the installer's compose file.
+    pub(crate) mapping: Option<Mapping>,
+    /// The flags, drop-ins and limits of the unit that do not name the host. Values may be secrets, so these are their digests.
+    pub(crate) settings: BTreeMap<String, String>,
+    /// `true` if an operation has installed the unit, and has not started it.
+    pub(crate) is_unstarted: bool,
     /// The bytes of each file system that are neither used nor available, by mount point.
     pub(crate) reserved: BTreeMap<String, u64>,
     /// The mount points above the node's directories that `/etc/fstab` mounts at boot, but that are not mounted.

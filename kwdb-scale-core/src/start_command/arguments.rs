@@ -117,7 +117,7 @@ pub(super) fn is_kwbase(word: &str) -> bool {
     !word.starts_with('-') && file_name(word).starts_with("kwbase")
 }
 
-pub(super) fn file_name(path: &str) -> &str {
+pub(crate) fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 

@@ -123,7 +123,7 @@ impl Environment {
     }
 
     /// Replaces each `${NAME}` in a word, and in a shell each `$NAME`.
-    fn substitute(&self, word: &str, in_shell: bool) -> String {
+    pub(super) fn substitute(&self, word: &str, in_shell: bool) -> String {
         // In a unit, `$$` passes one `$` to the shell.
         let word = if in_shell { word.replace("$$", "$") } else { word.to_owned() };
         let mut parts = word.split('$');

@@ -66,7 +66,7 @@ fn keeper(facts: &HostFacts, address: &Address) -> Option<Keeper> {
 }
 
 /// Returns `true` if the login is not root, and may use sudo without a password.
-pub(super) fn needs_sudo(facts: &HostFacts) -> bool {
+fn needs_sudo(facts: &HostFacts) -> bool {
     facts.machine.as_deref().is_some_and(|machine| {
         machine.sudo == Fact::Known(true) && machine.user.known().is_some_and(|user| user != "root")
     })
@@ -114,9 +114,15 @@ impl Found {
             found.notes.push(format!("The host could not be inspected: {why}"));
         }
         let kept = facts.and_then(Fact::known).and_then(|facts| keeper(facts, address));
-        match command.filter(|command| !command.args.is_empty()) {
-            Some(command) => found.started_by(command, kept),
-            None => {
+        let command = command.filter(|command| !command.args.is_empty());
+        let composed = facts
+            .and_then(Fact::known)
+            .zip(command)
+            .and_then(|(facts, command)| facts.command_on_machine(command));
+        match (command, composed) {
+            (_, Some(command)) => found.started_by(&command, Some(Keeper::Unit(UNIT.to_owned()))),
+            (Some(command), None) => found.started_by(command, kept),
+            (None, None) => {
                 found
                     .notes
                     .push("The start command is not known: name stores, http_addr and brpc_addr".to_owned());
@@ -171,7 +177,12 @@ impl Found {
 
     fn started_by(&mut self, command: &StartCommand, kept: Option<Keeper>) {
         let program = command.program().unwrap_or_default();
-        self.is_contained = program == PROGRAM_IN_CONTAINER || kept == Some(Keeper::Container);
+        self.is_contained = match kept {
+            // The paths are the machine's, also if the unit runs the installer's container.
+            Some(Keeper::Unit(_)) => false,
+            Some(Keeper::Container) => true,
+            Some(Keeper::Nothing) | None => program == PROGRAM_IN_CONTAINER,
+        };
         if self.is_contained {
             self.notes.push(
                 "The node runs in a container. Name it, and see \"Containers\" in docs/hosts.md:".to_owned(),

@@ -19,7 +19,7 @@ use toml::Table;
 use crate::builder::ClusterBuilder;
 use crate::error::Error;
 use crate::review::resolve;
-use crate::spec::{CertificatesSpec, ClusterSpec, HostSpec, Sudo, Transport};
+use crate::spec::{CertificatesSpec, ClusterSpec, HostSpec, Transport};
 use host::Found;
 
 /// For the look at one host.
@@ -74,18 +74,18 @@ impl ClusterBuilder {
             }
         }
         let is_here = |address: &Address| here.contains(address);
-        let mut first = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
+        let first = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
         observation.hosts = look(hosts.with_hosts_alone().with_spec(first.clone())).await;
-        // The CA's key is readable only with sudo.
-        first.host.retain(|host| {
-            host.name
-                .as_ref()
-                .and_then(|name| observation.hosts.get(name)?.known())
-                .is_some_and(host::needs_sudo)
+        // The CA's key can be found only now: it needs sudo, and the certificate directory of a container on its machine.
+        let mut second = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
+        for (host, old) in second.host.iter_mut().zip(first.host) {
+            (host.name, host.ssh) = (old.name, old.ssh);
+        }
+        second.host.retain(|host| {
+            host.name.as_ref().and_then(|name| observation.hosts.get(name)?.known()).is_some()
         });
-        first.defaults.sudo = Some(Sudo::Root(true));
-        if first.cluster.secure && !first.host.is_empty() {
-            for (name, as_root) in look(hosts.with_spec(first)).await {
+        if second.cluster.secure && second.certificates.take().is_none() && !second.host.is_empty() {
+            for (name, as_root) in look(hosts.with_spec(second)).await {
                 let certificates = as_root
                     .known()
                     .and_then(|facts| facts.machine.as_deref())

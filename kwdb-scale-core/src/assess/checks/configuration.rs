@@ -8,9 +8,10 @@ use super::addresses::{Alias, aliases};
 use crate::assess::Context;
 use crate::details::ConfiguredHost;
 use crate::fact::Fact;
+use crate::host_facts::HostFacts;
 use crate::observation::Node;
 use crate::rows::StartFlagsRow;
-use crate::start_command::store_field;
+use crate::start_command::{Mapping, store_field};
 use crate::topology::{HostName, Locality, NodeClass};
 
 fn joining<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a HostName, &'a ConfiguredHost)> {
@@ -72,7 +73,11 @@ pub(super) fn unseen_series_disks(cx: &Context<'_>) -> Vec<Problem> {
     let unseen = |row: &StartFlagsRow| {
         let node = cx.obs.nodes.get(&row.node_id).filter(|node| node.class == NodeClass::Member)?;
         let name = cx.hosts.host_of(node)?;
-        Some(format!("host {name} runs with {}", other_series_flag(config.hosts.get(name)?, row)?))
+        let facts = cx.obs.hosts.get(name).and_then(Fact::known);
+        let is_outside = |facts: &&HostFacts| facts.machine.as_deref().is_some_and(|machine| !machine.inside);
+        let mapping =
+            facts.filter(is_outside).and_then(|facts| facts.setup.mapping.clone()).unwrap_or_default();
+        Some(format!("host {name} runs with {}", other_series_flag(config.hosts.get(name)?, row, &mapping)?))
     };
     let lines: Vec<String> = rows.iter().filter_map(unseen).collect();
     let problem = Problem::new(
@@ -83,10 +88,11 @@ pub(super) fn unseen_series_disks(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 /// Returns the flag of a node that puts its time-series data elsewhere than the configuration of its host does.
-fn other_series_flag(host: &ConfiguredHost, row: &StartFlagsRow) -> Option<String> {
+fn other_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &Mapping) -> Option<String> {
     // A relative path cannot be compared.
-    let differs =
-        |runs: &str, configured: &str| runs.starts_with('/') && Path::new(runs) != Path::new(configured);
+    let differs = |runs: &str, configured: &str| {
+        runs.starts_with('/') && Path::new(&mapping.outside("ts-store", runs)) != Path::new(configured)
+    };
     match (&row.ts_store, host.ts_stores.first()) {
         (Some(runs), Some(configured)) if !differs(runs, configured) => None,
         (Some(runs), _) => Some(format!("--ts-store={runs}")),

@@ -9,6 +9,7 @@ use crate::fact::Fact;
 use crate::host_facts::{
     ClockOffset, DirectoryUse, InstallMethod, Installed, MODE_FILE, Machine, Owner, PROGRAM, UNIT, Writable,
 };
+use crate::start_command::compose;
 use crate::topology::{HostName, NodeClass};
 
 /// The smallest `size=` that kwbase accepts for a store (`MinimumStoreSize`, base/store_spec.go). It does not check the disk itself.
@@ -59,7 +60,9 @@ pub(super) fn installed(cx: &Context<'_>) -> Vec<Problem> {
     for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
         let Some(installed) = new.installed() else { continue };
         let (is, runs) = match (installed.method, new.machine.inside) {
-            (InstallMethod::Container, false) => ("in a container", "outside of it"),
+            (InstallMethod::Container, false) if new.machine.program != compose::PROGRAM => {
+                ("in a container", "outside of it")
+            }
             (InstallMethod::Bare, true) => ("bare", "behind a prefix"),
             _ => continue,
         };
@@ -453,7 +456,7 @@ pub(super) fn leftovers(cx: &Context<'_>) -> Vec<Problem> {
     vec![
         Problem::new("hosts have leftover files that may contain private keys, including a CA's")
             .evidence(super::some(lines, cx.policy.list_ranges))
-            .cure("keep the CA's key in one safe place, and remove these files when no operation is running"),
+            .cure("keep the CA's key in at least two safe places, and remove these files when no operation is running"),
     ]
 }
 

@@ -93,8 +93,8 @@ case $verb in
     else
       cat > "$new/$archive" && (cd -- "$new" && tar -xzmf "$archive" && rm -f -- "$archive") ||
         fail "the archive cannot be extracted to $new"
-      "$program" cert create-node "--certs-dir=$new" "--ca-key=$new/ca.key" "--lifetime=$life" -- "$@" >&2 || exit 1
-      "$program" cert create-client "--certs-dir=$new" "--ca-key=$new/ca.key" "--lifetime=$life" -- root >&2 || exit 1
+      run_kwbase "$program" cert create-node "--certs-dir=$new" "--ca-key=$new/ca.key" "--lifetime=$life" -- "$@" >&2 || exit 1
+      run_kwbase "$program" cert create-client "--certs-dir=$new" "--ca-key=$new/ca.key" "--lifetime=$life" -- root >&2 || exit 1
       [ "$keep" = yes ] || rm -f -- "$new/ca.key" || fail "$new/ca.key cannot be removed"
     fi
     for name in $set5 ca.key; do

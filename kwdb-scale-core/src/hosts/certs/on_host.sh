@@ -25,8 +25,8 @@ case $verb in
     shift 3
     work
     cp -- "$ca" "$dir/ca.crt" || exit 1
-    "$program" cert create-node "--certs-dir=$dir" "--ca-key=$key" "--lifetime=$life" -- "$@" >&2 || exit 1
-    "$program" cert create-client "--certs-dir=$dir" "--ca-key=$key" "--lifetime=$life" -- "$user" >&2 || exit 1
+    run_kwbase "$program" cert create-node "--certs-dir=$dir" "--ca-key=$key" "--lifetime=$life" -- "$@" >&2 || exit 1
+    run_kwbase "$program" cert create-client "--certs-dir=$dir" "--ca-key=$key" "--lifetime=$life" -- "$user" >&2 || exit 1
     for name in ca.crt node.crt node.key "client.$user.crt" "client.$user.key"; do
       file "$name" "$dir/$name" || exit 1
     done ;;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BRPC_ADDR, HTTP_PORT, PORT, PROGRAM, STORE};
+use super::{BRPC_ADDR, HTTP_PORT, PORT, PROGRAM, PROGRAM_IN_CONTAINER, STORE};
 use crate::host_facts::{Owner, same_path};
 use crate::request::InventoryHost;
 use crate::start_command::{Arguments, store_field};
@@ -375,6 +375,14 @@ impl KwbaseHost {
             found.extend(same.map(|(other, ..)| format!("{other} and {flag} have port {port}")));
         }
         found
+    }
+
+    /// Returns `true` if the host is configured for the installer's container: a unit runs it, and all paths but the program's are the
+    /// machine's.
+    pub(crate) fn has_program_in_image(&self) -> bool {
+        self.program == PROGRAM_IN_CONTAINER
+            && self.exec_prefix.is_empty()
+            && matches!(self.owner, Owner::Systemd { .. })
     }
 
     pub(crate) fn brpc(&self) -> Address {

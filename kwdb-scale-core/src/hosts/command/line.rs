@@ -15,6 +15,9 @@ use crate::ports::Command;
 use crate::topology::{Address, HostName, NodeId, StartMode};
 use crate::version::{Capabilities, Version};
 
+/// Defines the shell function `run_kwbase`.
+pub(crate) const IMAGE: &str = include_str!("image.sh");
+
 /// A command line of kwbase on one host. `Display` is its shell text.
 #[derive(Clone, Eq, PartialEq)]
 pub struct CommandLine {
@@ -320,7 +323,10 @@ impl KwbaseHost {
     }
 
     fn line(&self, name: &'static str, args: impl IntoIterator<Item = String>) -> CommandLine {
-        self.script(name, [self.program.clone()].into_iter().chain(args))
+        let launcher = self.has_program_in_image().then(|| {
+            ["sh".to_owned(), "-c".to_owned(), format!("{IMAGE}run_kwbase \"$@\""), "sh".to_owned()]
+        });
+        self.script(name, launcher.into_iter().flatten().chain([self.program.clone()]).chain(args))
     }
 
     fn security_flag(&self) -> String {

@@ -9,12 +9,13 @@ pub mod quote;
 mod validate;
 
 pub use host::{HostError, KwbaseHost, Security, StoreSpec};
+pub(crate) use line::IMAGE;
 pub use line::{CommandError, CommandLine, StatusOptions, Wait};
 
 pub use crate::host_facts::PROGRAM;
 
 /// Where the container images put the program.
-pub const PROGRAM_IN_CONTAINER: &str = "/kaiwudb/bin/kwbase";
+pub const PROGRAM_IN_CONTAINER: &str = crate::start_command::compose::PROGRAM;
 /// Default store of the page.
 pub const STORE: &str = "/var/lib/kaiwudb";
 pub use crate::topology::PORT;

@@ -8,13 +8,11 @@ use crate::host_facts::{Described, StartLine, same_path};
 use crate::hosts::command::{KwbaseHost, PROGRAM_IN_CONTAINER};
 use crate::hosts::owner;
 use crate::hosts::probe::installed::Mode;
+pub(super) use crate::start_command::compose::CERTS;
+use crate::start_command::compose::STORE;
 use crate::start_command::{Arguments, Environment, SharedFlags, split};
 use crate::topology::Address;
 
-/// Where the container has its store.
-const STORE: &str = "/kaiwudb/deploy/kaiwudb-container";
-/// Where the container has its certificates.
-pub(super) const CERTS: &str = "/kaiwudb/certs";
 /// Where the script, and so everybody, asks the node from within the container.
 pub(super) const ADDRESS: &str = "127.0.0.1:26257";
 

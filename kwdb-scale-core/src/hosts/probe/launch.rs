@@ -1,14 +1,18 @@
 //! The command that a unit or container runs, with its variables expanded.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use super::told::Facts;
+use crate::canonical::sha256_hex;
 use crate::fact::Fact;
 use crate::host_facts::{Limit, Setup, text};
 use crate::logout::Logout;
-use crate::start_command::{Arguments, Environment, SharedFlags, is_in_shell, split};
+use crate::start_command::compose::{self, Compose, ComposeCommand};
+use crate::start_command::{Arguments, Environment, LISTENERS, SharedFlags, is_in_shell, split};
 
-/// Defines the shell function `environment`.
+/// Defines the shell functions `environment`, `compose` and `drop_ins`.
 pub(super) const SCRIPT: &str = include_str!("launch.sh");
 
 /// The command of a unit or container.
@@ -71,9 +75,22 @@ impl Launch {
         Self::new(environment.expand(words))
     }
 
-    /// Reads the command of the unit from the probe's answer.
-    pub(super) fn read_unit(facts: &Facts<'_>) -> Self {
-        let mut launch = Self::of_unit(facts.unit("ExecStart").unwrap_or_default(), environment(facts));
+    /// Returns the command of the container that a unit runs. Unless `is_inside`, its paths and ports are the machine's.
+    fn of_compose(file: &Compose, facts: &Facts<'_>, is_inside: bool) -> Self {
+        let unit = environment(facts);
+        let other =
+            facts.one("compose-other").map(|path| format!("docker-compose also reads {}", text(path)));
+        let doubt = file.validate().err().or(other).or_else(|| unit.as_ref().err().cloned());
+        let words = file.command(&unit.unwrap_or_default(), facts.one("compose-environment"));
+        Self { words: if is_inside { words } else { file.mapping().command(&words) }, doubt }
+    }
+
+    /// Reads the command of the unit from the probe's answer. `is_inside` is `true` if a prefix leads into the node's container.
+    pub(super) fn read_unit(facts: &Facts<'_>, is_inside: bool) -> Self {
+        let mut launch = match compose_file(facts) {
+            Some(file) => Self::of_compose(&file, facts, is_inside),
+            None => Self::of_unit(facts.unit("ExecStart").unwrap_or_default(), environment(facts)),
+        };
         if facts.unit("NeedDaemonReload") == Some("yes") {
             launch.doubt = Some("its unit was changed on disk; run systemctl daemon-reload".to_owned());
         }
@@ -81,8 +98,47 @@ impl Launch {
     }
 }
 
-/// Reads what the probe reported about the unit and the login.
-pub(super) fn setup(facts: &Facts<'_>) -> Setup {
+/// Returns the compose file, if the unit runs the installer's container.
+fn compose_file(facts: &Facts<'_>) -> Option<Compose> {
+    let (_, start) = facts.unit("ExecStart")?.split_once("argv[]=")?;
+    let starts_node = ComposeCommand::starts_node(start.split(" ; ").next()?, facts.unit("WorkingDirectory"));
+    facts.one("compose").filter(|text| starts_node && !text.is_empty()).map(Compose::parse)
+}
+
+/// Returns a digest of each setting that a copy of this host would inherit.
+fn settings(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) -> BTreeMap<String, String> {
+    const OWN: [&str; 8] = [
+        "advertise-addr",
+        "advertise-sql-addr",
+        "store",
+        "ts-store",
+        "certs-dir",
+        "locality",
+        "attrs",
+        "join",
+    ];
+    let mut all = BTreeMap::new();
+    let mut add = |name: &str, value: &str| drop(all.insert(text(name), sha256_hex(value)));
+    for (name, value) in Arguments::parse(&command.words).flags {
+        if !OWN.contains(&name.as_str()) && !LISTENERS.contains(&name.as_str()) {
+            add(&format!("--{name}"), &value);
+        }
+    }
+    for (name, sum) in facts.all("drop-in").iter().filter_map(|line| line.split_once(' ')) {
+        add(&format!("the drop-in {name}"), sum);
+    }
+    for property in ["CPUQuotaPerSecUSec", "MemoryMax", "LimitNOFILE", "LimitMEMLOCK"] {
+        add(property.trim_end_matches("PerSecUSec"), facts.unit(property).unwrap_or_default());
+    }
+    for key in ["image", "privileged", "network_mode"].into_iter().chain(compose::LIMITS) {
+        file.and_then(|file| file.get(key)).into_iter().for_each(|value| add(key, value));
+    }
+    all
+}
+
+/// Reads what the probe reported about the unit and the login. `command` is the unit's.
+pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
+    let file = compose_file(facts);
     let limit = |property| {
         let value = facts.unit(property)?;
         let hard = value.parse().ok().filter(|number| *number != u64::MAX);
@@ -99,6 +155,9 @@ pub(super) fn setup(facts: &Facts<'_>) -> Setup {
         sets_map_count: !map_count.is_empty(),
         lacks_sysctl: map_count.iter().any(|command| command.contains("sudo -w ")),
         join_files: facts.all("join-file").iter().map(|file| text(file)).collect(),
+        mapping: file.as_ref().map(Compose::mapping),
+        settings: settings(facts, command, file.as_ref()),
+        is_unstarted: facts.one("unstarted").is_some(),
         ..Setup::default()
     }
 }

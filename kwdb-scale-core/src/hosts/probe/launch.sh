@@ -1,7 +1,7 @@
 # Reports the variables of a unit that `systemctl show` does not print: those of the service manager, and the environment files.
-# The argument is the output of `systemctl show`. Nothing is read for a command without variables.
+# The argument is the output of `systemctl show`. Nothing is read for a command that uses no variables.
 environment() {
-  printf '%s\n' "$1" | grep -q '^ExecStart=.*[$]' || return 0
+  printf '%s\n' "$1" | grep -q -e '^ExecStart=.*[$]' -e '^ExecStart=.*docker[- ]compose' || return 0
   emit "Kmanager-environment $(bound systemctl show-environment 2>/dev/null </dev/null)"
   printf '%s\n' "$1" | sed -n 's/^EnvironmentFiles\{0,1\}=\(..*\) (ignore_errors=[a-z]*)$/\1/p' | while IFS= read -r pattern; do
     # systemd expands wildcards in the path.
@@ -10,6 +10,22 @@ environment() {
       if text=$(environment_file "$path"); then emit "Kenvironment-file $text"; else emit "Kenvironment-denied $path"; fi
     done
   done
+}
+
+# Reports the files of the installer's container, if the unit runs docker-compose.
+compose() {
+  case $1 in *docker[-\ ]compose*) ;; *) return 0 ;; esac
+  scripts=/etc/kaiwudb/script
+  ! text=$(environment_file $scripts/docker-compose.yml) || emit "Kcompose $text"
+  ! grep -qs -e '^[^#]*--join' $scripts/docker-compose.yml || emit "Kjoin-file $scripts/docker-compose.yml"
+  ! text=$(environment_file $scripts/kaiwudb_env) || emit "Kcompose-environment $text"
+  for path in $scripts/.env "$scripts"/compose.y*ml "$scripts"/*compose.override.y*ml; do [ ! -e "$path" ] || emit "Kcompose-other $path"; done
+}
+
+# Reports the name and a checksum of each drop-in. Lines with flags are left out, because they name the host.
+drop_ins() {
+  case $1 in *DropInPaths=/*) ;; *) return 0 ;; esac
+  for path in $(printf '%s\n' "$1" | sed -n 's/^DropInPaths=//p'); do emit "Kdrop-in ${path##*/} $(grep -sv -e -- "$path" | cksum)"; done
 }
 
 # Prints a file, or nothing if it does not exist. Fails if it cannot be read.

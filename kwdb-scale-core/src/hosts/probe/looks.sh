@@ -24,11 +24,24 @@ pair() {
 }
 version() {
   path=$1
+  if in_image "$path"; then
+    said=$(time_limit='timeout 20' && run_kwbase "$path" version 2>&1)
+    emit "Kversion-state $?"
+    printf 'Kversion %.4096s\0' "$said"
+    path=
+    return 0
+  fi
   case $path in */*) ;; *) path=$(command -v "$1" 2>/dev/null) || path= ;; esac
   if [ -z "$path" ] || [ ! -e "$path" ]; then emit 'Kversion-state absent'
   elif [ ! -f "$path" ] || [ ! -x "$path" ]; then emit 'Kversion-state denied'
   else
-    said=$(bound "$path" version 2>&1 </dev/null)
+    # The owner of the program could make root run anything. An owner who cannot reach the file cannot change it.
+    drop=
+    if [ "$(id -u)" = 0 ] && [ ! -O "$path" ]; then
+      drop=$(stat -L -c 'setpriv --reuid=%u --regid=%g --clear-groups' -- "$path" 2>/dev/null)
+      $drop test -e "$path" 2>/dev/null || drop=
+    fi
+    said=$(bound $drop "$path" version 2>&1 </dev/null)
     emit "Kversion-state $?"
     printf 'Kversion %.4096s\0' "$said"
   fi

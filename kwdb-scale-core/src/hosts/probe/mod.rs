@@ -55,8 +55,8 @@ pub(crate) const RETURNS: &str = include_str!("returns.sh");
 /// What every part begins with.
 pub(crate) const COMMON: &str = include_str!("common.sh");
 
-/// Whether a key is that of a certificate, and what a program says of its version.
-pub(crate) const LOOKS: &str = include_str!("looks.sh");
+/// Whether a key is that of a certificate, and what a program says of its version. Also defines `run_kwbase`.
+pub(crate) const LOOKS: &str = concat!(include_str!("../command/image.sh"), include_str!("looks.sh"));
 
 /// What is mounted at a directory, which is named by its physical path, and below it: each place is given to a function.
 /// Blanks are escaped in the kernel's table (`\040`). The clearing of old data asks it, too.

@@ -35,11 +35,14 @@ emit 'Kdeploy-looked yes'
 if ! command -v systemctl >/dev/null 2>&1; then emit 'Kunit-state absent'
 elif unit=$(bound systemctl show -p LoadState -p ActiveState -p UnitFileState -p MainPID -p User -p ExecStart \
   -p Environment -p EnvironmentFiles -p UnsetEnvironment -p NeedDaemonReload -p ExecStartPre -p LimitNOFILE -p LimitMEMLOCK \
-  -p FragmentPath -p DropInPaths -- "$service" 2>/dev/null </dev/null) &&
+  -p FragmentPath -p DropInPaths -p WorkingDirectory -p CPUQuotaPerSecUSec -p MemoryMax -- "$service" 2>/dev/null </dev/null) &&
   [ -n "$unit" ]; then
   emit 'Kunit-state there'
   printf '%s\n' "$unit" | while IFS= read -r text; do emit "Kunit $text"; done
   environment "$unit"
+  compose "$unit"
+  drop_ins "$unit"
+  [ ! -e "/var/lib/kwdb-scale-install.${service%.service}" ] || emit 'Kunstarted yes'
   files=$(printf '%s\n' "$unit" | sed -n -E 's/^(FragmentPath|DropInPaths|EnvironmentFiles?)=([^(]*).*/\2/p')
   grep -ls -e '^[^#;]*--join' -- $files /dev/null </dev/null | while IFS= read -r text; do emit "Kjoin-file $text"; done
 elif [ ! -d /run/systemd/system ]; then emit 'Kunit-state absent'

@@ -106,7 +106,7 @@ fn read_items(
     let silent = if outer.is_empty() { missing } else { SILENT };
     let secure = question.certs_dir.is_some();
     let (stores, can_authenticate, ports) = listed(question, inner, missing);
-    let of_unit = Launch::read_unit(&out);
+    let of_unit = Launch::read_unit(&out, !question.prefix.is_empty());
     let json = out.one("container").and_then(|line| line.splitn(4, ' ').nth(3));
     let of_container = Launch::of_container(json.unwrap_or_default());
     let machine = Machine {
@@ -181,7 +181,7 @@ fn read_items(
                 .collect(),
             unmounted: within.all("unmounted").iter().map(|point| shown(point)).collect(),
             exports: Some(exports(question, &within, missing)),
-            ..super::launch::setup(&out)
+            ..super::launch::setup(&out, &of_unit)
         },
         command: if matches!(question.owner, Owner::Container { .. }) { of_container } else { of_unit },
         users: match out.one("use-looked") {
@@ -339,7 +339,7 @@ fn build(program: &str, facts: &Facts<'_>, missing: &str) -> Fact<String> {
             Fact::unknown(format!("{program}: the program is not there; install KWDB, or name its path"))
         }
         Some("denied") => Fact::unknown(format!("{program}: it is not an executable file")),
-        Some("124") => Fact::unknown(format!("{program} version did not end within 5 s")),
+        Some("124") => Fact::unknown(format!("{program} version did not end in time")),
         Some("0") => match output::version(said) {
             Ok(version) => Fact::Known(text(&version.build)),
             Err(e) => Fact::unknown(format!("{program} version: {e}")),
