@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::quote;
 use crate::topology::{Address, HostName};
 
-/// Programs are copied in chunks of this size.
+/// Programs are divided into chunks of this size. Journals count parts, so this and the next number must not change.
 pub(crate) const CHUNK: u64 = 4 << 20;
 /// Number of chunks that one action copies.
 const CHUNKS_PER_ACTION: usize = 16;
@@ -29,6 +30,47 @@ pub struct Installation {
     pub home: Option<String>,
     /// The paths, parents first.
     pub paths: Vec<NewPath>,
+    /// The files and links that the host has already, equal to what would be created. They are neither written nor removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub existing: Vec<String>,
+    /// The node's start command without `--join`, for display. Values that may be secrets are redacted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+    /// The limits that are copied, for display, such as `CPUQuota=200%`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<String>,
+    /// The node's container, if the unit runs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Box<NewContainer>>,
+}
+
+/// The container that the unit of an [`Installation`] runs.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct NewContainer {
+    /// The name of the image in the compose file.
+    pub tag: String,
+    /// The id of the image that the model runs.
+    pub image: String,
+    /// The size of the image, or `None` if the host has it already.
+    pub bytes: Option<u64>,
+    /// `true` if the container is privileged.
+    pub privileged: bool,
+    /// The mounts, each as `MACHINE:CONTAINER`.
+    pub mounts: Vec<String>,
+}
+
+/// A reason why a host cannot be installed, or why its node would not start.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Obstacle {
+    pub(crate) what: String,
+    pub(crate) cure: String,
+}
+
+/// Returns the shell command that gives a directory and its contents to a user.
+pub(crate) fn give_to(user: &str, directory: &str) -> String {
+    // The slash follows a link.
+    quote::line(["chown", "-R", &format!("{user}:"), &format!("{}/", directory.trim_end_matches('/'))])
 }
 
 /// A path that an [`Installation`] creates.
@@ -84,6 +126,17 @@ pub enum InstallAction {
     Service,
     /// Remove what the other actions have created.
     Remove,
+    /// Write the image to a temporary archive on the model.
+    SaveImage,
+    /// Copy a part of that archive.
+    Image {
+        /// The number of the part, from 1.
+        part: usize,
+        /// The number of parts.
+        of: usize,
+    },
+    /// Load the image on the host, and remove both archives.
+    LoadImage,
 }
 
 /// A request to perform one action of an installation.
@@ -113,6 +166,10 @@ pub(crate) struct Chunk<'a> {
 }
 
 impl Chunk<'_> {
+    pub(crate) fn len(&self) -> u64 {
+        self.bytes.saturating_sub(self.index * CHUNK).min(CHUNK)
+    }
+
     pub(crate) fn is_last(&self) -> bool {
         (self.index + 1).saturating_mul(CHUNK) >= self.bytes
     }
@@ -141,7 +198,37 @@ impl Installation {
     pub(crate) fn actions(&self) -> impl Iterator<Item = InstallAction> {
         let of = self.chunks().count().div_ceil(CHUNKS_PER_ACTION);
         let programs = (1..=of).map(move |part| InstallAction::Programs { part, of });
-        [InstallAction::Account].into_iter().chain(programs).chain([InstallAction::Service])
+        let image = self.image_bytes().map(|bytes| {
+            let of = usize::try_from(bytes.div_ceil(CHUNK))
+                .unwrap_or(usize::MAX)
+                .div_ceil(CHUNKS_PER_ACTION)
+                .max(1);
+            let parts = (1..=of).map(move |part| InstallAction::Image { part, of });
+            [InstallAction::SaveImage].into_iter().chain(parts).chain([InstallAction::LoadImage])
+        });
+        [InstallAction::Account]
+            .into_iter()
+            .chain(programs)
+            .chain(image.into_iter().flatten())
+            .chain([InstallAction::Service])
+    }
+
+    fn image_bytes(&self) -> Option<u64> {
+        self.container.as_ref()?.bytes
+    }
+
+    /// Returns the bytes that are left to copy when an action begins, and the bytes in all. `None` if the action copies nothing.
+    pub(crate) fn left_at(&self, action: InstallAction) -> Option<(u64, u64)> {
+        match action {
+            InstallAction::Programs { part, .. } => {
+                let from = |chunks| self.chunks().skip(chunks).map(|chunk| chunk.len()).sum();
+                Some((from(part.saturating_sub(1).saturating_mul(CHUNKS_PER_ACTION)), from(0)))
+            }
+            InstallAction::Image { part, of } => {
+                self.image_bytes().map(|bytes| (bytes - share(bytes, part.saturating_sub(1), of), bytes))
+            }
+            _ => None,
+        }
     }
 
     /// Lists what is created, one kind a line. The programs of a directory are counted if they are many.
@@ -161,6 +248,7 @@ impl Installation {
             (format!("programs ({mebibytes} MiB)"), of(|kind| matches!(kind, PathKind::Program { .. }))),
             ("links".to_owned(), of(|kind| matches!(kind, PathKind::Link { .. }))),
             ("configuration".to_owned(), of(|kind| *kind == PathKind::Configuration)),
+            ("there already, and left alone".to_owned(), self.existing.iter().map(String::as_str).collect()),
         ] {
             let named = Vec::from_iter(paths.iter().copied().take(NAMED)).join(", ");
             match paths.len() {
@@ -170,8 +258,23 @@ impl Installation {
                     .push(format!("{title}: {named} and {} more, which the plan's file lists", all - NAMED)),
             }
         }
+        if let Some(NewContainer { tag, image, bytes, privileged, mounts }) = self.container.as_deref() {
+            let id: String = image.trim_start_matches("sha256:").chars().take(12).collect();
+            let size =
+                bytes.map_or("there already".to_owned(), |bytes| format!("{} MiB", bytes.div_ceil(1 << 20)));
+            let rights =
+                if *privileged { "privileged, with full access to the host" } else { "not privileged" };
+            lines.push(format!("image: {tag} ({id}, {size})"));
+            lines.push(format!("container: {rights}; mounts {}", mounts.join(", ")));
+        }
+        lines.extend((!self.limits.is_empty()).then(|| format!("limits: {}", self.limits.join(", "))));
         lines
     }
+}
+
+/// Returns the bytes in the first `parts` of `of` equal parts.
+pub(crate) fn share(bytes: u64, parts: usize, of: usize) -> u64 {
+    u64::try_from(u128::from(bytes) * parts.min(of) as u128 / of.max(1) as u128).unwrap_or(bytes)
 }
 
 /// Describes the action, such as `copy programs (2 of 5)`.
@@ -182,6 +285,9 @@ impl fmt::Display for InstallAction {
             Self::Programs { part, of } => write!(f, "copy programs ({part} of {of})"),
             Self::Service => f.write_str("set up the service"),
             Self::Remove => f.write_str("remove the installation"),
+            Self::SaveImage => f.write_str("save the model's image for the copy"),
+            Self::Image { part, of } => write!(f, "copy the image ({part} of {of})"),
+            Self::LoadImage => f.write_str("load the image"),
         }
     }
 }

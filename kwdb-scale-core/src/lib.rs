@@ -102,6 +102,7 @@ mod port_error;
 pub mod ports;
 #[cfg(test)]
 mod programs;
+mod quote;
 mod rate;
 pub mod request;
 pub mod rows;

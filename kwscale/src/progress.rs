@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kwdb_scale::{Event, Events};
 use kwdb_scale_core::execute::{Act, Progress};
+use kwdb_scale_core::installation::InstallAction;
 
 use crate::screen::{cut, safe, width, wrap};
 use crate::ui::Ui;
@@ -108,6 +109,10 @@ impl Screen {
             Progress::Detail { .. } if !self.verbose => {}
             // Its step says that.
             Progress::Acting { act: Act::Mark { .. } | Act::MarkGone { .. } } => {}
+            // The bar shows the bytes of the copy.
+            Progress::Acting {
+                act: Act::Install { action: InstallAction::Programs { .. } | InstallAction::Image { .. }, .. },
+            } if self.bytes.is_some() => self.waits = None,
             Progress::Acting { .. } | Progress::Waiting { .. } => {
                 let words: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
                 if width(&text) + 2 > columns && self.told != words {
@@ -127,7 +132,8 @@ impl Screen {
     /// Where the step at hand stands.
     fn line(&self, columns: usize) -> String {
         let has_left = |(moved, of, _): &&(u64, u64, String)| moved < of;
-        let bytes = self.replicas.as_ref().filter(has_left).and(self.bytes.as_ref());
+        let bytes =
+            self.bytes.as_ref().filter(|_| self.replicas.as_ref().is_none_or(|replicas| has_left(&replicas)));
         match (&self.waits, bytes.or(self.replicas.as_ref())) {
             (Some(waits), _) => waits.clone(),
             (None, Some((_, 0, words))) => words.clone(),

@@ -15,7 +15,6 @@ use crate::fact::Fact;
 use crate::installation::InstallHost;
 use crate::journal::{Act, ActResult, Ledger};
 use crate::observation::Reply;
-use crate::plan::Step;
 use crate::ports::{
     AuthorityFacts, CertificateControl, ClearData, Clock, DecommissionStatus, PortError, PortErrorKind,
     Ports, ProcessState, StartNode, StartOutcome,
@@ -335,11 +334,7 @@ pub(super) async fn perform_act(
             Ok(ActResult::Done(format!("{mode} is recorded on host {host}")))
         }
         Act::Install { host, action } => {
-            let planned =
-                plan.installation(host).cloned().zip(plan.steps.iter().find_map(|step| match step {
-                    Step::Join { host: there, join, .. } if there == host => Some(join.clone()),
-                    _ => None,
-                }));
+            let planned = plan.installation(host).cloned().zip(plan.join_list(host).map(<[_]>::to_vec));
             let unplanned =
                 || PortError::new(PortErrorKind::Config, format!("the plan installs nothing on host {host}"));
             let (installation, join) = planned.ok_or_else(unplanned)?;

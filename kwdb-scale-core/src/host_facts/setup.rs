@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Limit, PortState};
 use crate::fact::Fact;
-use crate::installation::Installation;
+use crate::installation::{Installation, Obstacle};
 use crate::logout::Logout;
 use crate::start_command::Mapping;
 
@@ -30,6 +30,8 @@ pub(crate) struct Setup {
     pub(crate) settings: BTreeMap<String, String>,
     /// `true` if an operation has installed the unit, and has not started it.
     pub(crate) is_unstarted: bool,
+    /// The reasons why such a unit would fail at its first start.
+    pub(crate) obstacles: Vec<Obstacle>,
     /// The bytes of each file system that are neither used nor available, by mount point.
     pub(crate) reserved: BTreeMap<String, u64>,
     /// The mount points above the node's directories that `/etc/fstab` mounts at boot, but that are not mounted.

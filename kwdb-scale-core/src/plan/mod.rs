@@ -351,6 +351,14 @@ impl Plan {
         })
     }
 
+    /// Returns the members that the new node on `host` joins.
+    pub(crate) fn join_list(&self, host: &HostName) -> Option<&[Address]> {
+        self.steps.iter().find_map(|step| match step {
+            Step::Join { host: there, join, .. } if there == host => Some(join.as_slice()),
+            _ => None,
+        })
+    }
+
     /// Returns `true` if the plan takes over the mark of this node.
     pub fn adopts(&self, node: NodeId) -> bool {
         self.request.operation.takes_over() && self.leaving(node).is_some()

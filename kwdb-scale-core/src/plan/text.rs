@@ -55,7 +55,16 @@ impl Plan {
     pub fn details(&self, index: usize) -> Vec<String> {
         match self.steps.get(index) {
             Some(Step::ClearData { directories, .. }) => directories.iter().flat_map(listing).collect(),
-            Some(Step::Install { installation, .. }) => installation.listing(),
+            Some(Step::Install { host, installation }) => {
+                let join =
+                    Vec::from_iter(self.join_list(host).unwrap_or_default().iter().map(|at| at.as_str()))
+                        .join(",");
+                let command = installation
+                    .command
+                    .as_ref()
+                    .map(|command| format!("start command: {command} --join={join}"));
+                installation.listing().into_iter().chain(command).collect()
+            }
             _ => Vec::new(),
         }
     }

@@ -248,6 +248,7 @@ const OTHERS: &[&str] = &[
     "host-listen-address",
     "host-mode",
     "install",
+    "install-usable",
     "host-unit-broken",
     "host-store-owner",
     "host-logout",

@@ -11,6 +11,7 @@ use crate::assess::{Choice, Context, Retry};
 use crate::certificate::{Certificate, brief, purpose_fault};
 use crate::fact::Fact;
 use crate::host_facts::{CertificateDirectory, HostFacts, Leftover};
+use crate::installation::give_to;
 use crate::topology::HostName;
 
 /// A certificate that ends sooner is a warning.
@@ -65,8 +66,9 @@ pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
         } else {
             format!(
                 "request {}; or make a node certificate for the host on the machine that has the CA's key, and put ca.crt, node.crt and \
-                 node.key there",
-                Choice::IssueCertificates
+                 node.key there; {}",
+                Choice::IssueCertificates,
+                authority::KEY_LOST
             )
         };
         let lines = match &new.machine.certificates {
@@ -85,8 +87,26 @@ pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
                     .retry(retry()),
             );
         }
+        found.extend(unreadable_key(new).map(|problem| problem.retry(retry())));
     }
     found
+}
+
+/// Returns a problem if the user of the unit cannot read `node.key`.
+fn unreadable_key(new: Joining<'_>) -> Option<Problem> {
+    let (dir, user) = (new.facts.certificates()?, new.machine.service_user()?);
+    let key = dir.file("node.key").filter(|key| key.owner != user && key.mode & 0o044 == 0)?;
+    let evidence = format!(
+        "node.key is readable only by {} ({:o}), and {} runs as {user}",
+        key.owner,
+        key.mode,
+        new.machine.unit_name()
+    );
+    (new.facts.by_service && user != "root").then(|| {
+        Problem::new(format!("a node cannot start with the certificates of host {}", new.host))
+            .evidence([evidence])
+            .cure(format!("run as root on host {}: {}", new.host, give_to(user, &dir.path)))
+    })
 }
 
 fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec<String> {
@@ -97,19 +117,6 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
         }
     }
     lines.extend(dir.damage(&OF_NODE));
-    if let (Some(key), Some(user)) = (dir.file("node.key"), new.machine.service_user())
-        && new.facts.by_service
-        && user != "root"
-        && key.owner != user
-        && key.mode & 0o044 == 0
-    {
-        lines.push(format!(
-            "node.key is readable only by {} ({:o}), and {} runs as {user}",
-            key.owner,
-            key.mode,
-            new.machine.unit_name()
-        ));
-    }
     let (ca, node) = (dir.certificate(CA), dir.certificate(NODE));
     if let Fact::Known(ca) = &ca
         && let Some((host, other)) = foreign(cx, &ca.fingerprint)
@@ -285,7 +292,7 @@ pub(super) fn open_keys(cx: &Context<'_>) -> Vec<Problem> {
     vec![
         Problem::new("the private key of a CA is readable by every user of its host")
             .evidence(super::some(lines, cx.policy.list_ranges))
-            .cure("chmod 600 it, or keep it off the nodes; anyone who has it can join the cluster and log in as root"),
+            .cure("chmod 600 it; anyone who has it can join the cluster and log in as root"),
     ]
 }
 

@@ -1,11 +1,13 @@
 //! Decides which hosts are installed, and from which members.
 
+use std::collections::BTreeSet;
+
 use super::Problem;
 use super::service::{mounts_segments, running_unit};
 use super::subjects::{is_installed_by, machines};
 use crate::assess::{Change, Context};
 use crate::fact::Fact;
-use crate::host_facts::{HostFacts, Owner, System};
+use crate::host_facts::{HostFacts, Machine, Owner, StoreFacts, System};
 use crate::observation::HostMap;
 use crate::request::{Install, Request};
 use crate::topology::{HostName, NodeClass};
@@ -14,9 +16,14 @@ fn system(facts: &HostFacts) -> Option<&System> {
     facts.machine.as_deref()?.system.known()
 }
 
-fn release(system: &System) -> String {
-    let words = [system.id.as_ref(), system.version.as_ref(), Some(&system.architecture)];
-    Vec::from_iter(words.into_iter().flatten().map(String::as_str)).join(" ")
+fn architecture(facts: &HostFacts) -> Option<&str> {
+    system(facts).map(|system| system.architecture.as_str())
+}
+
+/// Returns a text such as `debian 12`.
+fn release(facts: &HostFacts) -> Option<String> {
+    let System { id, version, .. } = system(facts)?;
+    Some(format!("{} {}", id.as_ref()?, version.as_deref().unwrap_or_default()).trim_end().to_owned())
 }
 
 /// Returns the members that can be copied to a bare host, the best first, or the reason why there is none and its cure.
@@ -55,17 +62,15 @@ pub(crate) fn models<'a>(
             ));
         }
     }
-    let own = system(new).map(release);
+    let own = architecture(new);
     let objection = |member: &HostName| {
         let Some(facts) = obs.hosts.get(member).and_then(Fact::known) else {
             return Some("could not be inspected".to_owned());
         };
-        if facts
-            .machine
-            .as_deref()
-            .is_some_and(|machine| machine.inside || matches!(machine.owner, Owner::Container { .. }))
-        {
-            return Some("runs its node in a container".to_owned());
+        let is_contained =
+            |machine: &Machine| machine.inside || matches!(machine.owner, Owner::Container { .. });
+        if facts.setup.mapping.is_none() && facts.machine.as_deref().is_some_and(is_contained) {
+            return Some("runs its node in a container that deploy.sh did not install".to_owned());
         }
         let Some(unit) = running_unit(facts) else {
             return Some("runs its node without a unit".to_owned());
@@ -77,12 +82,12 @@ pub(crate) fn models<'a>(
                     .to_owned(),
             );
         }
-        match system(facts).map(release) {
-            Some(theirs) if Some(&theirs) == own.as_ref() => None,
+        match architecture(facts) {
+            Some(theirs) if Some(theirs) == own => None,
             theirs => Some(format!(
-                "has {}, not {}",
-                theirs.as_deref().unwrap_or("an unknown system"),
-                own.as_deref().unwrap_or("an unknown system")
+                "has the architecture {}, not {}",
+                theirs.unwrap_or("unknown"),
+                own.unwrap_or("unknown")
             )),
         }
     };
@@ -103,6 +108,8 @@ pub(crate) fn models<'a>(
             format!("install KWDB on host {host} with its installer"),
         ));
     }
+    members
+        .sort_by_key(|member| obs.hosts.get(*member).and_then(Fact::known).and_then(release) != release(new));
     Ok(members)
 }
 
@@ -121,6 +128,83 @@ pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
         };
         let (why, cure) = models(&cx.hosts, cx.request, cx.change, new.facts).err().or_else(failed)?;
         Some(Problem::new(format!("KWDB cannot be installed on host {}: {why}", new.host)).cure(cure))
+    });
+    problems.collect()
+}
+
+/// Finds the ways in which a copy will differ from its model, or from the other members.
+pub(super) fn differences(cx: &Context<'_>) -> Vec<Problem> {
+    let known = |host: &HostName| cx.obs.hosts.get(host).and_then(Fact::known);
+    let mut found = Vec::new();
+    for new in machines(cx) {
+        let Some(Ok(installation)) = &new.facts.setup.installation else { continue };
+        let (host, name) = (new.host, &installation.model);
+        let Some(model) = known(name) else { continue };
+        if installation.container.is_none() && release(model) != release(new.facts) {
+            let show = |facts| release(facts).unwrap_or_else(|| "an unknown system".to_owned());
+            found.push(
+                Problem::new(format!(
+                    "host {host} has {}, but its model {name} has {}",
+                    show(new.facts),
+                    show(model)
+                ))
+                .cure(
+                    "nothing, if the copied kwbase runs there; the operation tries it before the first start",
+                ),
+            );
+        }
+        let others = cx.staying.iter().filter_map(|node| known(cx.hosts.host_of(node)?));
+        let lines =
+            Vec::from_iter(others.filter(|other| running_unit(other).is_some()).filter_map(|other| {
+                let (ours, theirs) = (&model.setup.settings, &other.setup.settings);
+                let differing =
+                    ours.keys().chain(theirs.keys()).filter(|key| ours.get(*key) != theirs.get(*key));
+                let differing = Vec::from_iter(BTreeSet::from_iter(differing.map(String::as_str))).join(", ");
+                (!differing.is_empty()).then(|| format!("host {} differs in {differing}", other.host))
+            }));
+        if !lines.is_empty() {
+            found.push(
+                Problem::new(format!(
+                    "host {host} becomes a copy of {name}, but the members are not all alike"
+                ))
+                .evidence(super::some(lines, cx.policy.list_ranges))
+                .cure("choose the member to copy with --install=HOST"),
+            );
+        }
+        let is_plain = |store: &StoreFacts| {
+            store.leads_to.is_none() && !store.is_mounted() && store.mounted_below().next().is_none()
+        };
+        for (theirs, ours) in model
+            .stores
+            .iter()
+            .zip(&new.facts.stores)
+            .filter(|(theirs, ours)| !is_plain(theirs) && is_plain(ours))
+        {
+            let kind = theirs
+                .leads_to
+                .as_ref()
+                .map_or("is or holds a mount point".to_owned(), |to| format!("is a link to {to}"));
+            found.push(
+                Problem::new(format!(
+                    "{} of host {name} {kind}, but {} of host {host} will be a plain directory",
+                    theirs.path, ours.path
+                ))
+                .cure(format!("mount or link the data disk of host {host} first, if it has one")),
+            );
+        }
+    }
+    found
+}
+
+/// Finds what would make the first start of an installed node fail.
+pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
+    let all = machines(cx)
+        .into_iter()
+        .flat_map(|new| new.facts.setup.obstacles.iter().map(move |obstacle| (new.host, obstacle)));
+    let problems = all.map(|(host, obstacle)| {
+        Problem::new(format!("the node on host {host} could not start: {}", obstacle.what))
+            .cure(format!("as root on host {host}, {}", obstacle.cure))
+            .inspect(host)
     });
     problems.collect()
 }

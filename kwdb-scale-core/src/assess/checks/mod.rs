@@ -369,6 +369,10 @@ static CATALOGUE: &[Check] = table! {
         "every host of a member and the `control_host` could be inspected", "unknown is never a pass";
     "install", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start], install::possible,
         "with `--install`: a member [can be copied](install.md) to each bare host", "what KWDB's installers leave on a host";
+    "install-differs", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], install::differences,
+        "with `--install`: the model has the new host's system release and kind of store, and the flags, drop-ins and limits of the other members", "a copy inherits them";
+    "install-usable", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], install::usable,
+        "before the first start of an installed node: its user can run kwbase and use its directories and keys, and its image is the model's", "after that start, an undo removes nothing";
     "host-store-empty", [REFUSE NO REFUSE NO], [Cluster Hosts Journals], [Plan Start Installed], stores::store_empty,
         "the store of a new host is absent or empty", PAGE;
     "old-data", [WARN NO WARN NO], [Cluster Hosts Journals], [Plan Start], stores::old_data,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::super::event::Checks;
+use super::super::event::{Checks, Progress};
 use super::verdict::{self, Ctx, Verdict};
 use crate::assess::{Severity, When};
 use crate::installation::{InstallAction, Installation};
@@ -26,7 +26,14 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installat
         _ => installation.actions().next(),
     };
     match next {
-        Some(action) => attempt(ctx, host, action),
+        Some(action) => {
+            ctx.notify.extend(installation.left_at(action).map(|(left, of)| Progress::Bytes {
+                left,
+                of,
+                eta: None,
+            }));
+            attempt(ctx, host, action)
+        }
         None => Verdict::Done(format!("KWDB is installed on {host}, as a copy of {}", installation.model)),
     }
 }

@@ -5,8 +5,12 @@ mod host;
 mod line;
 pub mod output;
 pub mod parse;
-pub mod quote;
 mod validate;
+
+/// Quotes arguments for a POSIX shell.
+pub mod quote {
+    pub use crate::quote::{line, quote};
+}
 
 pub use host::{HostError, KwbaseHost, Security, StoreSpec};
 pub(crate) use line::IMAGE;

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 /// Flags by their long names, each with all its values. A flag without values is removed.
-pub(super) type Flags = Vec<(&'static str, Vec<String>)>;
+pub(super) type Flags = Vec<(String, Vec<String>)>;
 
 /// Returns the words for a flag, such as `--store=/a --store=/b`.
 pub(super) fn words(name: &str, values: &[String]) -> String {
-    Vec::from_iter(values.iter().map(|value| format!("--{name}={value}"))).join(" ")
+    let word =
+        |value: &String| if value == "true" { format!("--{name}") } else { format!("--{name}={value}") };
+    Vec::from_iter(values.iter().map(word)).join(" ")
 }
 
 pub(super) fn is_comment(line: &str) -> bool {
@@ -26,7 +28,7 @@ pub(super) fn replace(text: &str, flags: &Flags, short: &[(&str, &'static str)])
                 flags.iter().filter(|_| starts_word && !is_comment(line)).find_map(|(name, values)| {
                     let long = rest
                         .strip_prefix("--")
-                        .and_then(|rest| rest.strip_prefix(name))
+                        .and_then(|rest| rest.strip_prefix(name.as_str()))
                         .filter(|rest| rest.starts_with(['=', ' ', '\t']));
                     let after = long.or_else(|| {
                         short

@@ -2,8 +2,6 @@
 
 use crate::hosts::reply::{Reply, keyed};
 
-pub(super) const SCRIPT: &str = include_str!("model.sh");
-
 /// A text file.
 #[derive(Clone)]
 pub(super) struct Text {
@@ -18,6 +16,15 @@ pub(super) struct Service {
     /// The unit's file, then its drop-ins.
     pub(super) units: Vec<Text>,
     pub(super) environments: Vec<Text>,
+    /// The compose file, if the unit runs docker-compose, and the environment file of its container.
+    pub(super) compose_file: Option<Text>,
+    pub(super) container_environment: Option<Text>,
+    /// The id and the size of the image that the container runs.
+    pub(super) image: Option<(String, u64)>,
+    /// The bytes that are free for an archive of the image.
+    pub(super) free: Option<u64>,
+    /// The current value of `vm.max_map_count`.
+    pub(super) max_map_count: Option<u64>,
     pub(super) user: String,
     pub(super) group: String,
     pub(super) home: String,
@@ -61,6 +68,23 @@ impl Service {
                 (Some(("V", head)), _) => {
                     service.environments.push(text(head, items.next()).ok_or(MALFORMED)?)
                 }
+                (Some(("C", head)), _) => {
+                    service.compose_file = Some(text(head, items.next()).ok_or(MALFORMED)?)
+                }
+                (Some(("W", head)), _) => {
+                    service.container_environment = Some(text(head, items.next()).ok_or(MALFORMED)?)
+                }
+                (_, Some(("compose-other", path))) => {
+                    return Err(format!(
+                        "docker-compose also reads {path}, which KWDB's installer does not write"
+                    ));
+                }
+                (_, Some(("image", image))) => {
+                    let (id, bytes) = image.split_once(' ').ok_or(MALFORMED)?;
+                    service.image = Some((id.to_owned(), bytes.parse().map_err(|_| MALFORMED)?));
+                }
+                (_, Some(("free", bytes))) => service.free = bytes.parse().ok(),
+                (_, Some(("maps", count))) => service.max_map_count = count.parse().ok(),
                 (_, Some(("user", name))) => name.clone_into(&mut service.user),
                 (_, Some(("group", name))) => name.clone_into(&mut service.group),
                 (_, Some(("home", path))) => path.clone_into(&mut service.home),

@@ -1,8 +1,13 @@
-# Reads the installation of a member. The first argument selects what is read.
-PATH=$PATH:/usr/sbin:/sbin
-fail() { printf '%s\n' "$1" >&2; exit 1; }
+# Reads the installation of a member. The first argument selects what is read. Only the archive of an image is ever written.
 readable() { [ -r "$1" ] || fail "$1 cannot be read; set sudo = true for the host"; }
 text() { readable "$2"; emit "$1$(stat -L -c %a -- "$2") $2"; tr -d '\000' <"$2"; printf '\0'; }
+# Lists the directory of the programs. The arguments are an expression of `find`.
+list_top() {
+  find -H "$top" -mindepth 1 "$@" || fail "$top cannot be read; set sudo = true for the host"
+  emit "Ktop $top"
+  emit "Kreal-top $(readlink -f -- "$top")"
+  grep -hs "^$top/" /etc/ld.so.conf.d/*.conf | while IFS= read -r path; do emit "N$path"; done
+}
 verb=$1
 shift
 case $verb in
@@ -14,9 +19,23 @@ service)
   text U "$(show FragmentPath)"
   # Drop-ins for all services belong to the system.
   for path in $(show DropInPaths); do case $path in */"$(show Id)".d/*) text U "$path" ;; esac; done
-  for path in $(show EnvironmentFiles | sed 's/ (ignore_errors=[a-z]*)$//'); do
+  # systemd 237 prints this property as EnvironmentFile.
+  for path in $(systemctl show -p EnvironmentFiles -- "$unit" | sed -e 's/^EnvironmentFiles\{0,1\}=//' -e 's/ (ignore_errors=[a-z]*)$//'); do
     if [ -e "$path" ]; then text V "$path"; elif [ -d "${path%/*}" ] && [ ! -x "${path%/*}" ]; then readable "$path"; fi
   done
+  scripts=${compose_file%/*}
+  case "$(show WorkingDirectory) $(show ExecStart)" in
+  *"$scripts"*docker[-\ ]compose*)
+    text C "$compose_file"
+    [ ! -e "$scripts/kaiwudb_env" ] || text W "$scripts/kaiwudb_env"
+    for path in "$scripts"/.env "$scripts"/compose.y*ml "$scripts"/*compose.override.y*ml; do [ ! -e "$path" ] || emit "Kcompose-other $path"; done
+    image=$(docker inspect --type container -f '{{.Image}}' kaiwudb-container) &&
+      image=$(docker image inspect -f '{{.Id}} {{.Size}}' "$image") || fail "the image of kaiwudb-container is unknown"
+    emit "Kimage $image"
+    room
+    ;;
+  esac
+  emit "Kmaps $(cat /proc/sys/vm/max_map_count)"
   user=$(show User) group=$(show Group)
   emit "Kuser $(id -un -- "${user:-0}")"
   emit "Kgroup $(getent group "${group:-$(id -g -- "${user:-0}")}" | cut -d: -f1)"
@@ -44,16 +63,12 @@ files)
     -type f ! -readable -printf 'R%p\0' -o -type f -printf 'F%m %s %p\0' -o \( -type b -o -type c \) -printf 'B%p\0' -o \
     -type l -printf 'L%p\0' -exec readlink -mz {} \;
   case $top in
+  /kaiwudb) in_image "$named" || list_top "$@" ;;
   '' | /usr | /usr/local | /opt | /srv | /root | "$home")
     # Other software shares this directory.
     for path in "$program" "$top"/lib/libkwdbts2.so "$top"/lib/libcommon.so; do [ ! -e "$path" ] || find "$path" "$@" || exit 1; done
     ;;
-  *)
-    find -H "$top" -mindepth 1 "$@" || fail "$top cannot be read; set sudo = true for the host"
-    emit "Ktop $top"
-    emit "Kreal-top $(readlink -f -- "$top")"
-    grep -hs "^$top/" /etc/ld.so.conf.d/*.conf | while IFS= read -r path; do emit "N$path"; done
-    ;;
+  *) list_top "$@" ;;
   esac
   find /usr/bin /usr/local/bin /usr/lib /usr/lib64 -maxdepth 1 -type l \( -lname "$bin/*" -o -lname "$top/lib*" \
     -o -lname '/etc/kaiwudb/*' \) -printf 'S%p\0%l\0' 2>/dev/null
@@ -62,13 +77,21 @@ files)
     [ ! -f "$path" ] || text T "$path"
   done
   ;;
-chunk)
-  # A failure shows in the length.
-  dd if="$1" iflag=nofollow,fullblock bs="$2" skip="$3" count=1 status=none | base64 -w0
-  exit
-  ;;
 sum)
-  for path; do sum=$(sha256sum <"$path") || exit 1; emit "H${sum%% *}"; done
+  for path; do sum=$(sum "$path") || exit 1; emit "H$sum"; done
+  ;;
+save)
+  # An archive of an id has no tags, so loading it moves none.
+  if [ ! -e "$1" ]; then
+    (umask 077 && docker save "$2" >"$1.$$") && mv -- "$1.$$" "$1" || { rm -f -- "$1.$$"; fail "image $2 cannot be saved to $1"; }
+  fi
+  ;;
+size)
+  size=$(stat -c %s -- "$1") || exit 1
+  emit "Z$size"
+  ;;
+discard)
+  rm -f -- "$1" "$1".[0-9]* || exit 1
   ;;
 esac
 emit E

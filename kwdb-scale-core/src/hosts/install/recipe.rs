@@ -1,15 +1,15 @@
 //! Derives the files of a new host from those of its model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
 use super::flags;
 use super::model::{Files, Service, Text};
-use super::unit::{self, Adapted};
+use super::unit::{self, Adapted, Tools};
 use crate::host_facts::{MODE_FILE, NODE_FILE};
-use crate::hosts::command::{HTTP_PORT, KwbaseHost, Security};
+use crate::hosts::command::{HTTP_PORT, KwbaseHost};
 use crate::installation::PathKind;
-use crate::start_command::Arguments;
+use crate::start_command::{Arguments, compose};
 use crate::topology::{Address, is_any, join_address, with_port};
 
 const UNITS: &str = "/etc/systemd/system";
@@ -22,13 +22,24 @@ pub(super) struct Recipe {
     pub(super) texts: Vec<Text>,
     pub(super) max_map_count: Option<u64>,
     pub(super) service: Service,
+    /// The programs that the unit needs, and that the host lacks.
+    pub(super) missing: BTreeSet<&'static str>,
+    /// The start command for display.
+    pub(super) command: String,
 }
 
-/// Returns the directories in which a node writes.
-pub(super) fn data_directories(arguments: &Arguments) -> impl Iterator<Item = &str> {
-    let others = ["ts-store", "certs-dir", "log-dir", "sql-audit-dir", "temp-dir", "external-io-dir"];
-    let all = arguments.stores().chain(others.into_iter().flat_map(|name| arguments.all(name)));
-    all.filter(|path| !["", "disabled"].contains(path)).map(|path| path.trim_end_matches('/'))
+/// Returns the directories of the machine that a node uses. Those below a store are left out: kwbase creates them, and a new store is empty.
+pub(super) fn data_directories(arguments: &Arguments, in_container: bool) -> impl Iterator<Item = &str> {
+    let others = ["certs-dir", "ts-store", "log-dir", "sql-audit-dir", "temp-dir", "external-io-dir"];
+    let others = others
+        .into_iter()
+        .take(if in_container { 1 } else { usize::MAX })
+        .flat_map(|name| arguments.all(name));
+    let is_own = |path: &&str| {
+        !["", "disabled"].contains(path)
+            && !arguments.stores().any(|store| Path::new(path).starts_with(store))
+    };
+    arguments.stores().chain(others.filter(is_own).map(|path| path.trim_end_matches('/')))
 }
 
 /// Returns the mode of a copy that belongs to root. The node's user may read and run what the model's owner could, through its group.
@@ -44,30 +55,43 @@ pub(super) fn recipe(
     host: &KwbaseHost,
     unit: &str,
     join: &[Address],
+    tools: &Tools,
 ) -> Result<Recipe, String> {
-    let Adapted { service, max_map_count } = unit::adapt(model, host, join)?;
+    let in_container = model.compose_file.is_some();
+    if in_container && model.user != "root" {
+        return Err(format!(
+            "its unit runs docker-compose as {}, who would need the rights of root",
+            model.user
+        ));
+    }
+    if in_container && !host.has_program_in_image() {
+        return Err(format!(
+            "it runs a container, so host {} needs program = \"{}\"",
+            host.name,
+            compose::PROGRAM
+        ));
+    }
+    let Adapted { service, max_map_count, missing, command } = unit::adapt(model, host, join, tools)?;
     if let Some(name) = [&service.user, &service.group].into_iter().find(|name| !is_account(name)) {
         return Err(format!("its unit runs as '{name}', which is not a plain account name"));
     }
-    let arguments = service.arguments();
-    let mut texts: Vec<Text> = files.texts.iter().map(|file| helper(file, &arguments, host, join)).collect();
+    let mut texts: Vec<Text> = files.texts.iter().map(|file| helper(file, &service, host, join)).collect();
     let generated = |path: &str, text: String| Text { path: path.to_owned(), mode: 0o644, text };
     if !files.library_path.is_empty() {
         texts.push(generated("/etc/ld.so.conf.d/kaiwudb.conf", files.library_path.join("\n") + "\n"));
     }
-    texts
-        .extend(max_map_count.map(|count| {
-            generated("/etc/sysctl.d/60-kaiwudb.conf", format!("vm.max_map_count = {count}\n"))
-        }));
     texts.iter_mut().for_each(|file| file.mode = root_mode(file.mode));
-    texts.retain(|file| service.environments.iter().all(|other| other.path != file.path));
-    // Only systemd reads these, as root.
+    // Only systemd and docker-compose read these, as root.
     let private = |file: &Text, path: String| Text {
         path,
         mode: 0o600 | if file.mode & 0o004 == 0 { 0 } else { 0o044 },
         text: file.text.clone(),
     };
-    texts.extend(service.environments.iter().map(|file| private(file, file.path.clone())));
+    for file in service.environments.iter().chain(&service.container_environment).chain(&service.compose_file)
+    {
+        texts.retain(|other| other.path != file.path);
+        texts.push(private(file, file.path.clone()));
+    }
     let unit = format!("{UNITS}/{}.service", unit.trim_end_matches(".service"));
     let (main, drop_ins) = service.units.split_first().ok_or("it has no unit")?;
     if main.path.contains('@') {
@@ -86,10 +110,10 @@ pub(super) fn recipe(
     let mut paths: BTreeMap<String, PathKind> = programs.collect();
     paths.extend(texts.iter().map(|file| (file.path.clone(), PathKind::Configuration)));
     add_links(&mut paths, files)?;
-    if !paths.contains_key(&host.program) && host.program.contains('/') {
+    if !in_container && !paths.contains_key(&host.program) && host.program.contains('/') {
         return Err(format!("it has no {}, which is the program of host {}", host.program, host.name));
     }
-    add_directories(&mut paths, &service, &arguments)?;
+    add_directories(&mut paths, &service)?;
     let is_plain = |path: &str| {
         path.starts_with('/')
             && !path.contains(char::is_control)
@@ -97,7 +121,7 @@ pub(super) fn recipe(
     };
     match paths.keys().find(|path| !is_plain(path)) {
         Some(path) => Err(format!("'{}' is not a plain absolute path", path.escape_debug())),
-        None => Ok(Recipe { paths, texts, max_map_count, service }),
+        None => Ok(Recipe { paths, texts, max_map_count, service, missing, command }),
     }
 }
 
@@ -127,20 +151,16 @@ fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<()
     Ok(())
 }
 
-fn add_directories(
-    paths: &mut BTreeMap<String, PathKind>,
-    service: &Service,
-    arguments: &Arguments,
-) -> Result<(), String> {
+fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) -> Result<(), String> {
+    let arguments = service.arguments_on_machine();
+    let directories = || data_directories(&arguments, service.compose_file.is_some());
     // The owner of a directory can replace what root will run.
-    if let Some(directory) = data_directories(arguments).find(|directory| has_below(paths, directory)) {
+    if let Some(directory) = directories().find(|directory| has_below(paths, directory)) {
         return Err(format!("the node writes in {directory}, which also holds programs or configuration"));
     }
     let home =
         Some(service.home.as_str()).filter(|home| home.starts_with("/home/") && !has_below(paths, home));
-    paths.extend(
-        data_directories(arguments).chain(home).map(|path| (path.to_owned(), PathKind::DataDirectory)),
-    );
+    paths.extend(directories().chain(home).map(|path| (path.to_owned(), PathKind::DataDirectory)));
     let working = service.working_directory().map(|path| format!("{}/*", path.trim_end_matches('/')));
     let outputs = service.output_files();
     let parents =
@@ -154,7 +174,9 @@ fn add_directories(
 }
 
 /// Adapts a helper script, or a record of the installer (`create_info_files` in kaiwudb_install.sh).
-fn helper(file: &Text, arguments: &Arguments, host: &KwbaseHost, join: &[Address]) -> Text {
+fn helper(file: &Text, service: &Service, host: &KwbaseHost, join: &[Address]) -> Text {
+    // The records describe the machine. A script runs kwbase where the node runs.
+    let (arguments, on_machine) = (service.arguments(), service.arguments_on_machine());
     let (name, port) = host.rpc_address().as_ref().map(with_port).unwrap_or_default();
     let with_lines = |new: &[(usize, String)]| {
         let line = |(index, old): (usize, &str)| {
@@ -164,11 +186,11 @@ fn helper(file: &Text, arguments: &Arguments, host: &KwbaseHost, join: &[Address
     };
     let text = match file.path.as_str() {
         MODE_FILE => with_lines(&[
-            (3, arguments.stores().next().unwrap_or_default().to_owned()),
+            (3, on_machine.stores().next().unwrap_or_default().to_owned()),
             (4, port.to_string()),
             (
                 5,
-                arguments
+                on_machine
                     .get("http-addr")
                     .and_then(|at| Address::new(at).port())
                     .unwrap_or(HTTP_PORT)
@@ -188,10 +210,8 @@ fn helper(file: &Text, arguments: &Arguments, host: &KwbaseHost, join: &[Address
                     ),
                     false => sql,
                 });
-            let mut own = vec![("host", Vec::from_iter(sql.map(|sql| sql.to_string())))];
-            if let Security::Certs { certs_dir } = &host.security {
-                own.push(("certs-dir", vec![certs_dir.clone()]));
-            }
+            let mut own = vec![("host".to_owned(), Vec::from_iter(sql.map(|sql| sql.to_string())))];
+            own.extend(arguments.get("certs-dir").map(|dir| ("certs-dir".to_owned(), vec![dir.to_owned()])));
             file.text.split_inclusive('\n').map(|line| flags::replace(line, &own, &[])).collect()
         }
     };

@@ -2,13 +2,11 @@
 #
 # Each change is written to the record before it is made. So a repeated action knows its own files, and `remove` touches no others. The
 # first start of the unit deletes the record.
-PATH=$PATH:/usr/sbin:/sbin
 umask 022
 verb=$1 unit=$2 user=$3 group=$4
 shift 4
 record=/var/lib/kwdb-scale-install.${unit%.service}
 part=.kwdb-scale-part
-fail() { printf '%s\n' "$1" >&2; exit 1; }
 exists() { [ -e "$1" ] || [ -L "$1" ]; }
 ours() { grep -qxFs -e "$1" "$record"; }
 note() { ours "$1" || printf '%s\n' "$1" >>"$record" || exit 1; }
@@ -22,23 +20,93 @@ place() {
 }
 # The script of a run that was killed may still be ending.
 lock() { exec 9>>"$record" && flock -w 20 9 || fail "an earlier installation still runs"; }
+# Succeeds if a user other than root can change a file.
+is_open() {
+  find -H "$1" -maxdepth 0 \( ! -uid 0 -o -perm -002 -o -perm -020 -gid "$(getent group "$group" | cut -d: -f3 | grep . || echo 0)" \) | grep -q .
+}
+# Runs a command as the node's user. A user or a group that does not exist yet owns nothing.
+as_node() {
+  timeout 20 chroot --userspec="$(id -u -- "$user" 2>/dev/null || echo 65533):$(getent group "$group" | cut -d: -f3 | grep . || echo 65533)" \
+    / "$@" </dev/null
+}
+# Reports the topmost directory above a path that the node's user cannot enter, and fails if there is one.
+reachable() {
+  closed=
+  for dir in "$1" "$(readlink -m -- "$1")"; do
+    while dir=${dir%/*} && [ -n "$dir" ]; do [ ! -d "$dir" ] || as_node test -x "$dir" || closed=$dir; done
+    [ -z "$closed" ] || { emit "Kclosed $closed"; return 1; }
+  done
+}
+# Succeeds if the node's user can use a directory. Arguments: its kind and its path.
+usable() {
+  if [ "$1" = certs ]; then
+    as_node sh -c 'cd "$1" && ls >/dev/null && for file in *.crt node.key client.node.key; do [ ! -e "$file" ] || : <"$file"; done' sh "$2"
+  else
+    as_node sh -c 'cd "$1" && ls >/dev/null && file=$(mktemp .kwdb-scale-XXXXXX) && rm "$file"' sh "$2"
+  fi 2>/dev/null
+}
+has_image() { image_id "$1" >/dev/null 2>&1; }
 
 case $verb in
+tools)
+  for name in sysctl docker docker-compose; do
+    for dir in /usr/sbin /sbin /usr/bin /bin /usr/local/sbin /usr/local/bin; do
+      [ -f "$dir/$name" ] && [ -x "$dir/$name" ] && ! is_open "$dir/$name" && ! is_open "$dir" || continue
+      emit "T$name=$dir/$name"
+      [ "$name $1" != 'docker container' ] || ! "$dir/$name" compose version >/dev/null 2>&1 || emit "Tdocker compose=$dir/$name"
+      break
+    done
+  done
+  ;;
 look)
   ! getent passwd "$user" >/dev/null || ours "user $user" || emit U
   while IFS= read -r path; do
     foreign "$path" || continue
-    if [ ! -d "$path" ]; then emit "F$path"; continue; fi
-    emit "D$path"
-    find -H "$path" -maxdepth 0 \( ! -uid 0 -o -perm -002 -o -perm -020 -gid "$(getent group "$group" | cut -d: -f3 | grep . || echo 0)" \) \
-      -printf 'W%p\0'
+    [ ! -d "$path" ] || emit "D$path"
+    if [ -L "$path" ]; then emit "F$path" && emit "=link $(readlink -- "$path")"
+    elif [ -f "$path" ]; then emit "F$path" && emit "=$(sum "$path")"
+    elif [ ! -d "$path" ]; then emit "F$path" && emit '='; fi
+    { [ -L "$path" ] && [ ! -d "$path" ]; } || ! is_open "$path" || emit "W$path"
   done
+  ;;
+access)
+  # Tests what the node's user needs. Each line has a kind and a path. In a plan, directories may be missing, an empty one will be
+  # given to that user, and a store with data is refused or cleared.
+  when=$1
+  [ -n "$group" ] || group=$(systemctl show -p Group -- "$unit" | sed -n 's/^Group=//p' | grep . || id -g -- "$user")
+  getent passwd "$user" >/dev/null || emit 'Kno-user'
+  while read -r kind path; do
+    if [ "$kind" = program ] && in_image "$path"; then
+      [ "$(image_id "$(image_tag)" 2>/dev/null)" = "$(sed -n 's/^runs //p' "$record")" ] || emit "Kother-image $(image_tag)"
+      continue
+    fi
+    reachable "$path" || continue
+    if [ "$kind" = program ]; then
+      [ -e /usr/share/zoneinfo/America/New_York ] || emit 'Kno-zones'
+      [ "$when" = plan ] || as_node "$path" version >/dev/null 2>&1 || emit "Kprogram $path"
+    elif [ ! -d "$path" ]; then
+      [ "$when" = plan ] || emit "Kabsent $path"
+    elif [ "$kind" != certs ] && [ ! -w "$path" ]; then
+      emit "Kread-only $path"
+    elif [ "$when" != plan ] || { [ "$kind" != store ] && ! empty "$path"; }; then
+      usable "$kind" "$path" || emit "Kunusable $path"
+    fi
+  done
+  ;;
+engine)
+  # Arguments: the id and the tag of the image.
+  said=$(timeout 20 docker version 2>&1 >/dev/null) || { emit "Kengine-down $(printf '%s' "$said" | line)"; emit E; exit 0; }
+  ! has_image "$1" || emit I
+  ! tagged=$(image_id "$2" 2>/dev/null) || [ "$tagged" = "$1" ] || emit "Kother-image $2"
+  ! docker inspect --type container kaiwudb-container >/dev/null 2>&1 || emit 'Kcontainer'
+  case $(systemctl is-enabled docker.service docker.socket 2>/dev/null) in *enabled*) ;; *disabled*) emit 'Kengine-disabled' ;; esac
+  room
   ;;
 account)
   home=$1
   lock
+  getent group "$group" >/dev/null || { note "group $group" && groupadd --system -- "$group"; } || exit 1
   if [ -n "$home" ]; then
-    getent group "$group" >/dev/null || { note "group $group" && groupadd --system -- "$group"; } || exit 1
     getent passwd "$user" >/dev/null ||
       { note "user $user" && useradd --system -l -M -d "$home" -g "$group" -s "$(command -v nologin || echo /bin/false)" -- "$user"; } || exit 1
   fi
@@ -60,16 +128,41 @@ begin)
     if exists "$path"; then emit "C$path"; else (umask 077 && : >>"$path$part") || exit 1; fi
   done
   ;;
-chunk)
-  base64 -d | dd of="$1$part" iflag=fullblock bs="$2" seek="$3" conv=nocreat,notrunc status=none || exit 1
+sum)
+  while read -r bytes path; do
+    truncate -c -s "$bytes" -- "$path$part" || exit 1
+    sync -- "$path$part" &
+    sum=$(sum "$path$part") || exit 1
+    emit "H$sum"
+  done
+  wait
   ;;
 finish)
   lock
-  while read -r mode bytes sum path; do
-    truncate -c -s "$bytes" -- "$path$part" || exit 1
-    [ "$(sha256sum <"$path$part")" = "$sum  -" ] || fail "the copy of $path has another checksum than the original"
-    place "$path" "$mode"
-  done
+  while read -r mode path; do place "$path" "$mode"; done
+  ;;
+has-image)
+  ! has_image "$1" || emit I
+  ;;
+load)
+  # Arguments: the id of the image, and the path and the size of its archive. Docker verifies the checksum of each layer.
+  lock
+  note "image $1"
+  truncate -c -s "$3" -- "$2$part" && docker load -q -i "$2$part" >/dev/null || exit 1
+  has_image "$1" || fail "Docker has loaded image $1 with another id; use the same image store as on the model"
+  ;;
+discard)
+  ! ours "path $1" || rm -f -- "$1$part" || exit 1
+  ;;
+tag)
+  lock
+  note "runs $1"
+  has_image "$1" || fail "image $1 was removed since the plan was made; undo the operation, and plan again"
+  if ! tagged=$(image_id "$2" 2>/dev/null); then
+    note "tag $1 $2" && docker tag "$1" "$2" || exit 1
+  elif [ "$tagged" != "$1" ]; then
+    fail "$2 names another image than the model runs, and is not moved; remove that tag"
+  fi
   ;;
 link)
   lock
@@ -85,16 +178,13 @@ write)
   place "$1" "$2"
   ;;
 try)
-  lock
-  ldconfig || exit 1
-  if ! said=$(cd / && timeout 20 runuser -u "$user" -g "$group" -- "$1" version 2>&1); then
-    missing=$(runuser -u "$user" -- ldd "$1" 2>/dev/null | sed -n 's/^[[:space:]]*\(.*\) => not found$/\1/p' | sort -u | paste -sd ' ')
+  if in_image "$1"; then
+    said=$(time_limit='timeout 60' && run_kwbase "$1" version 2>&1) || fail "$1 version fails in image $(image_tag): $said"
+  elif ! said=$(ldconfig 2>&1 && as_node "$1" version 2>&1); then
+    missing=$(as_node ldd "$1" 2>/dev/null | sed -n 's/^[[:space:]]*\(.*\) => not found$/\1/p' | sort -u | paste -sd ' ')
     [ -z "$missing" ] || fail "$1 needs libraries that the host lacks: $missing; install their packages"
     fail "$1 version fails as user $user: $said"
   fi
-  old=$(cat /proc/sys/vm/max_map_count)
-  # A container may not set it. The host's limits are checked afterwards.
-  [ "$old" -ge "$2" ] || { note "maps $old" && { echo "$2" >/proc/sys/vm/max_map_count; } 2>/dev/null; }
   ;;
 reload)
   systemctl daemon-reload && sync -f -- "$record" || exit 1
@@ -103,6 +193,7 @@ remove)
   [ -e "$record" ] || { emit E; exit 0; }
   lock
   ! systemctl is-active --quiet -- "$unit" || fail "$unit was started by someone else, so nothing is removed"
+  ! grep -q -e '^image ' -e '^tag ' "$record" || docker version >/dev/null || fail "start Docker, so that its image can be removed"
   # Installed certificates and the files of a store are not in the record. The directories that hold them stay.
   tac "$record" | while read -r kind path; do
     case $kind in
@@ -113,6 +204,18 @@ remove)
     owner) chown -- "${path%% *}" "${path#* }" || exit 1 ;;
     user) ! getent passwd "$path" >/dev/null || userdel -- "$path" || exit 1 ;;
     group) ! getent group "$path" >/dev/null || groupdel -- "$path" || exit 1 ;;
+    tag)
+      # Docker deletes an image with its last tag.
+      image=${path%% *} tag=${path#* }
+      [ "$(image_id "$tag" 2>/dev/null)" = "$image" ] || continue
+      { ours "image $image" || [ "$(docker image inspect -f '{{len .RepoTags}}' "$image")" -gt 1 ]; } &&
+        docker rmi "$tag" >/dev/null 2>&1 </dev/null || emit "Simage $tag"
+      ;;
+    image)
+      ! has_image "$path" || { [ "$(docker image inspect -f '{{len .RepoTags}}' "$path")" = 0 ] && docker rmi "$path" >/dev/null 2>&1 </dev/null; } ||
+        emit "Simage $path"
+      ;;
+    # Only older versions record this.
     maps) { echo "$path" >/proc/sys/vm/max_map_count; } 2>/dev/null || true ;;
     esac
   done || exit 1

@@ -1,11 +1,16 @@
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
-use super::model::{self, Files, Service, Text};
+use super::installer::container;
+use super::model::{Files, Service, Text};
 use super::recipe::{Recipe, recipe};
+use super::remote::MODEL;
+use super::unit::Tools;
+use crate::host_facts::Owner;
 use crate::hosts::command::{KwbaseHost, Security, StoreSpec};
 use crate::hosts::probe::sh;
 use crate::hosts::reply::Reply;
-use crate::installation::PathKind;
+use crate::installation::{InstallAction, Installation, PathKind};
+use crate::start_command::compose;
 
 const PROGRAM: &str = "/usr/local/kaiwudb/bin/kwbase";
 const UNIT: &str = "/etc/systemd/system/kaiwudb.service";
@@ -40,17 +45,28 @@ fn files() -> Files {
     }
 }
 
-fn copy(units: &[&str], environment: &str, files: &Files, host: &KwbaseHost) -> Result<Recipe, String> {
+fn service(units: &[&str], environment: &str) -> Service {
     let path = |index| if index == 0 { UNIT.to_owned() } else { format!("{UNIT}.d/{index}.conf") };
-    let service = Service {
+    Service {
         units: units.iter().enumerate().map(|(index, unit)| text(&path(index), unit)).collect(),
         environments: vec![text(ENVIRONMENT, environment)],
         user: "kaiwudb".to_owned(),
         group: "kaiwudb".to_owned(),
         home: "/home/kaiwudb".to_owned(),
-    };
+        ..Service::default()
+    }
+}
+
+fn copy_of(service: &Service, files: &Files, host: &KwbaseHost) -> Result<Recipe, String> {
     service.program()?;
-    recipe(&service, files, host, "kaiwudb", &["10.0.0.1:26257".into(), "10.0.0.2:26257".into()])
+    let tools = Tools::from(
+        ["sysctl", "docker", "docker-compose"].map(|name| (name.to_owned(), format!("/bin/{name}"))),
+    );
+    recipe(service, files, host, "kaiwudb", &["10.0.0.1:26257".into(), "10.0.0.2:26257".into()], &tools)
+}
+
+fn copy(units: &[&str], environment: &str, files: &Files, host: &KwbaseHost) -> Result<Recipe, String> {
+    copy_of(&service(units, environment), files, host)
 }
 
 fn file<'a>(recipe: &'a Recipe, path: &str) -> &'a str {
@@ -61,12 +77,16 @@ fn file<'a>(recipe: &'a Recipe, path: &str) -> &'a str {
 fn only_the_hosts_own_values_change() {
     let recipe = copy(&[INSTALLERS], "KAIWUDB_START_ARG=\"--cache=1GiB\"\n", &files(), &host()).unwrap();
     let expected = INSTALLERS
-        .replace("ExecStartPre=/usr/bin/sudo /usr/sbin/sysctl -w vm.max_map_count=10000000\n", "")
+        .replace("/usr/bin/sudo /usr/sbin/sysctl", "-+/bin/sysctl")
         .replace("advertise-addr=10.0.0.1", "advertise-addr=10.0.0.4")
         .replace("--join 10.0.0.1:26257", "--join=10.0.0.1:26257,10.0.0.2:26257");
     assert_eq!(file(&recipe, UNIT), expected);
     assert_eq!(file(&recipe, ENVIRONMENT), "KAIWUDB_START_ARG=\"--cache=1GiB\"\n");
-    assert_eq!(file(&recipe, "/etc/sysctl.d/60-kaiwudb.conf"), "vm.max_map_count = 10000000\n");
+    assert_eq!(
+        file(&copy_of(&recipe.service, &files(), &host()).unwrap(), UNIT),
+        expected,
+        "a copy of the copy"
+    );
     assert_eq!(recipe.texts.last().unwrap().path, UNIT);
     assert_eq!(recipe.paths[PROGRAM], PathKind::Program { bytes: 9, mode: 0o750 });
     let owned = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
@@ -173,7 +193,7 @@ fn data_logs_and_keys_are_not_listed() {
     }
     symlink("lib a.so.1", top.join("lib/liba.so")).unwrap();
     let at = |name: &str| top.join(name).display().to_string();
-    let [shell, words @ ..] = sh(&[model::SCRIPT]);
+    let [shell, words @ ..] = sh(MODEL);
     let output = std::process::Command::new(shell)
         .args(words)
         .args(["files", &at("bin/kwbase"), "/home/db", &at("ts")])
@@ -183,4 +203,161 @@ fn data_logs_and_keys_are_not_listed() {
     files.programs.sort();
     assert_eq!(files.programs, [(at("bin/kwbase"), 0o755, 1), (at("lib/lib a.so.1"), 0o755, 1)]);
     assert_eq!(files.links, [(at("lib/liba.so"), at("lib/lib a.so.1"))]);
+}
+
+#[test]
+fn a_model_whose_unit_does_not_set_the_map_count_passes_on_its_current_value() {
+    let unit = INSTALLERS.replace("ExecStartPre=", "#");
+    let with = |count| {
+        let model = Service { max_map_count: Some(count), ..service(&[&unit], "") };
+        file(&copy_of(&model, &files(), &host()).unwrap(), UNIT).to_owned()
+    };
+    assert!(with(262_144).contains("\nExecStartPre=-+/bin/sysctl -w vm.max_map_count=262144\nExecStart="));
+    assert!(!with(65_530).contains("ExecStartPre"));
+}
+
+#[test]
+fn the_hosts_options_are_applied_and_shown_without_secrets() {
+    let mut host = host();
+    (host.cache, host.max_sql_memory) = (Some("25%".into()), Some("1GiB".into()));
+    host.extra_flags =
+        ["--log-dir=/logs", "--temp-dir=/var/lib/kaiwudb/tmp", "--no-color"].map(String::from).into();
+    let environment = "KAIWUDB_START_ARG=\"--cache=1GiB --vmodule=hidden\"\n";
+    let unit = INSTALLERS.replace("  --join", " --import-password=hidden --join");
+    let recipe = copy(&[&unit], environment, &files(), &host).unwrap();
+    assert_eq!(file(&recipe, ENVIRONMENT), environment.replace("1GiB", "25%"));
+    let added = "--max-sql-memory=1GiB --log-dir=/logs --temp-dir=/var/lib/kaiwudb/tmp --no-color";
+    assert!(file(&recipe, UNIT).contains(&format!("{added}\n")));
+    assert!(recipe.paths.contains_key("/logs") && !recipe.paths.contains_key("/var/lib/kaiwudb/tmp"));
+    let command = &recipe.command;
+    assert!(
+        command.starts_with(&format!("{PROGRAM} start --cache=25% --vmodule=[redacted] --certs-dir=/etc/")),
+        "{command}"
+    );
+    assert!(command.ends_with(added) && !command.contains("hidden"), "{command}");
+
+    for (flag, named) in [
+        ("--tlcp", "have --tlcp"),
+        ("--cluster-name=b", "another --max-offset or"),
+        ("--x=hidden $a", "--x for host db4"),
+    ] {
+        host.extra_flags = vec![flag.to_owned()];
+        let why = copy(&[INSTALLERS], "", &files(), &host).err().unwrap();
+        assert!(why.contains(named) && !why.contains("hidden"), "{why}");
+    }
+}
+
+const COMPOSE_UNIT: &str = "[Service]
+WorkingDirectory=/etc/kaiwudb/script
+ExecStart=/usr/local/bin/docker-compose --compatibility up
+ExecStop=/usr/local/bin/docker-compose stop
+";
+
+fn copy_container(compose_file: &str, change: impl FnOnce(&mut KwbaseHost)) -> Result<Recipe, String> {
+    let model = Service {
+        units: vec![text(UNIT, COMPOSE_UNIT)],
+        compose_file: Some(text(compose::FILE, compose_file)),
+        container_environment: Some(text(ENVIRONMENT, "TOKEN=secret\n")),
+        image: Some(("sha256:ab".to_owned(), 9)),
+        user: "root".to_owned(),
+        group: "root".to_owned(),
+        ..Service::default()
+    };
+    let mut host = host();
+    (host.program, host.owner) = (compose::PROGRAM.to_owned(), Owner::Systemd { unit: "kaiwudb".into() });
+    change(&mut host);
+    let script = text(
+        "/etc/kaiwudb/script/kw-sql.sh",
+        "kwbase sql --certs-dir=/kaiwudb/certs --host=127.0.0.1:26257\n",
+    );
+    copy_of(&model, &Files { texts: vec![script], ..Files::default() }, &host)
+}
+
+#[test]
+fn a_container_gets_the_hosts_directories_and_ports() {
+    let model = compose::tests::INSTALLERS;
+    let recipe = copy_container(model, |host| {
+        host.advertise_addr = Some("10.0.0.4:26300".into());
+        (host.brpc_addr, host.ts_store) = (Some(":27300".into()), vec!["/var/lib/kaiwudb/ts".into()]);
+    })
+    .unwrap();
+    let expected = model
+        .replace("- 26258:", "- 26300:")
+        .replace("27257", "27300")
+        .replace("/data/kw:", "/var/lib/kaiwudb:")
+        .replace("addr=10.0.0.1:26258", "addr=10.0.0.4:26300")
+        .replace(
+            "--join 10.0.0.1:26258",
+            "--join=10.0.0.1:26257,10.0.0.2:26257 --ts-store=/kaiwudb/deploy/kaiwudb-container/ts",
+        );
+    assert_eq!(file(&recipe, compose::FILE), expected);
+    assert_eq!(file(&recipe, UNIT), COMPOSE_UNIT.replace("/usr/local", ""));
+    assert_eq!(file(&recipe, ENVIRONMENT), "TOKEN=secret\n");
+    assert!(
+        file(&recipe, "/etc/kaiwudb/script/kw-sql.sh").ends_with("=/kaiwudb/certs --host=127.0.0.1:26257\n")
+    );
+    let owned = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
+    assert_eq!(Vec::from_iter(owned.map(|(path, _)| path)), ["/etc/kaiwudb/certs", "/var/lib/kaiwudb"]);
+    let container = container(&recipe.service).unwrap();
+    assert!(container.privileged && container.mounts.len() == 3 && container.tag == "kwdb/kwdb:3.2.1");
+    assert_eq!(recipe.service.limits()[0], "deploy.resources.limits.cpus=1.500");
+}
+
+#[test]
+fn a_container_on_the_hosts_network_listens_at_the_hosts_port() {
+    let ports = "ports:\n      - 8081:8080\n      - 26258:26257\n      - 27257:27257";
+    let model = compose::tests::INSTALLERS.replace(ports, "network_mode: host");
+    let recipe = copy_container(&model, |host| host.advertise_addr = Some("10.0.0.4:26300".into())).unwrap();
+    assert!(
+        file(&recipe, compose::FILE).contains("--listen-addr=0.0.0.0:26300 --advertise-addr=10.0.0.4:26300 ")
+    );
+}
+
+#[test]
+fn a_host_that_does_not_fit_the_container_is_refused() {
+    let refusal =
+        |change: fn(&mut KwbaseHost)| copy_container(compose::tests::INSTALLERS, change).err().unwrap();
+    assert!(refusal(|host| host.stores.push(StoreSpec::new("/b"))).contains("one store"));
+    assert!(refusal(|host| host.ts_store = vec!["/ts".into()]).contains("would not see --ts-store=/ts"));
+    assert!(refusal(|host| host.program = PROGRAM.into()).contains("needs program ="));
+}
+
+#[test]
+fn progress_counts_the_bytes_before_each_part() {
+    let installation: Installation = serde_json::from_value(serde_json::json!({
+        "model": "db1", "user": "root", "group": "root", "home": null,
+        "paths": [{"path": "/a", "kind": {"program": {"bytes": 65 << 20, "mode": 493}}}],
+        "container": {"tag": "a", "image": "b", "bytes": 100 << 20, "privileged": false, "mounts": []},
+    }))
+    .unwrap();
+    let left = installation.actions().filter_map(|action| installation.left_at(action));
+    assert_eq!(
+        Vec::from_iter(left.map(|(left, of)| (left >> 20, of >> 20))),
+        [(65, 65), (1, 65), (100, 100), (50, 100)]
+    );
+    assert_eq!(installation.actions().last(), Some(InstallAction::Service));
+}
+
+#[test]
+fn environment_files_are_found_by_both_names_of_the_property() {
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::write(at("unit"), INSTALLERS).unwrap();
+    std::fs::write(at("env"), "A=1\n").unwrap();
+    for property in ["EnvironmentFiles", "EnvironmentFile"] {
+        let systemctl = format!(
+            "systemctl() {{ case $3 in FragmentPath) echo $3={} ;; EnvironmentFiles) echo '{property}={} (ignore_errors=no)' ;; esac; }}\n",
+            at("unit"),
+            at("env")
+        );
+        let [shell, words @ ..] = sh(&[&systemctl, &MODEL.concat()]);
+        let output =
+            std::process::Command::new(shell).args(words).args(["service", "kaiwudb"]).output().unwrap();
+        let service = Service::parse(&Reply::read(&String::from_utf8(output.stdout).unwrap())).unwrap();
+        assert_eq!(
+            Vec::from_iter(service.environments.iter().map(|file| &file.text)),
+            ["A=1\n"],
+            "{property}"
+        );
+    }
 }

@@ -3,13 +3,20 @@
 //! The files are edited as text. The command that results is then expanded again and compared with what was intended, so a spelling that
 //! the editor does not know causes a refusal and never a wrong node.
 
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::flags::{self, Flags, is_comment};
-use super::model::{Service, Text};
-use crate::hosts::command::{KwbaseHost, PORT, PROGRAM, Security};
-use crate::start_command::{Arguments, Environment, split};
-use crate::topology::{Address, is_any, join_address, with_port};
+use super::container;
+use super::flags::{self, Flags};
+use super::model::Service;
+use super::own_flags::{is_local, options, own_flags};
+use super::service::Line;
+use crate::hosts::command::{KwbaseHost, quote};
+use crate::start_command::compose::ComposeCommand;
+use crate::start_command::{Arguments, SharedFlags, file_name};
+use crate::topology::Address;
+
+/// The kernel's default for `vm.max_map_count`.
+const DEFAULT_MAP_COUNT: u64 = 65_530;
 
 /// Flags that need keys which are not copied, or that name the model in a way that is not adapted.
 const REFUSED_FLAGS: [&str; 9] = [
@@ -36,254 +43,219 @@ const REFUSED_DIRECTIVES: [&str; 8] = [
     "SetCredentialEncrypted",
 ];
 
-/// A directive or another line of a unit, with its continuation lines.
-struct Line {
-    number: usize,
-    text: String,
-}
-
-impl Line {
-    fn all(text: &str) -> Vec<Self> {
-        let (mut lines, mut continues) = (Vec::<Self>::new(), false);
-        for (index, text) in text.split_inclusive('\n').enumerate() {
-            match lines.last_mut().filter(|_| continues) {
-                Some(line) => line.text.push_str(text),
-                None => lines.push(Self { number: index + 1, text: text.to_owned() }),
-            }
-            if !is_comment(text) {
-                continues = text.trim_end().ends_with('\\');
-            }
-        }
-        lines
-    }
-
-    fn directive(&self) -> Option<(&str, &str)> {
-        let (key, value) = self.text.split_once('=').filter(|_| !is_comment(&self.text))?;
-        Some((key.trim(), value.trim()))
-    }
-
-    fn value(&self, wanted: &str) -> Option<&str> {
-        self.directive().filter(|(key, _)| *key == wanted).map(|(_, value)| value)
-    }
-}
-
-impl Service {
-    /// Returns every value of a directive in order, with its file and line.
-    fn values(&self, key: &str) -> Vec<(String, String)> {
-        let of = |unit: &Text| {
-            let found =
-                |line: Line| Some((line.value(key)?.to_owned(), format!("{}:{}", unit.path, line.number)));
-            Vec::from_iter(Line::all(&unit.text).into_iter().filter_map(found))
-        };
-        self.units.iter().flat_map(of).collect()
-    }
-
-    /// Returns the words of the start command, with its variables expanded.
-    fn command(&self) -> Vec<String> {
-        let mut environment = Environment::default();
-        self.values("Environment")
-            .iter()
-            .for_each(|(value, _)| environment.assign(split(&value.replace("%%", "%"))));
-        self.environments.iter().for_each(|file| environment.read_file(&file.text));
-        let (start, _) = self.values("ExecStart").pop().unwrap_or_default();
-        environment.expand(split(&start.replace("%%", "%")))
-    }
-
-    pub(super) fn arguments(&self) -> Arguments {
-        Arguments::parse(&self.command())
-    }
-
-    pub(super) fn working_directory(&self) -> Option<String> {
-        let (path, _) = self.values("WorkingDirectory").pop()?;
-        Some(path.trim_start_matches('-').to_owned()).filter(|path| path.starts_with('/'))
-    }
-
-    /// Returns the files to which systemd writes the node's output. It does not create their directories.
-    pub(super) fn output_files(&self) -> Vec<String> {
-        let values = ["StandardOutput", "StandardError"].into_iter().filter_map(|key| self.values(key).pop());
-        values
-            .filter_map(|(value, _)| {
-                Some(value.split_once(':')?.1.to_owned()).filter(|path| path.starts_with('/'))
-            })
-            .collect()
-    }
-
-    /// Returns the path of kwbase. Fails unless the unit runs it directly.
-    pub(super) fn program(&self) -> Result<String, String> {
-        let (start, place) = self.values("ExecStart").pop().ok_or("its unit has no ExecStart")?;
-        let words = split(&start);
-        let program = words.first().map(|word| word.trim_start_matches('-')).unwrap_or_default();
-        if program.starts_with('/') && Arguments::parse(&[program]).runs(PROGRAM) {
-            return Ok(program.to_owned());
-        }
-        Err(format!(
-            "{place} runs {program} instead of kwbase; a node in a container or behind a script is not copied"
-        ))
-    }
-
-    /// Returns the file and the line that contain `text`.
-    fn place_of(&self, text: &str) -> String {
-        let place = self.units.iter().chain(&self.environments).find_map(|file| {
-            let index = file.text.lines().position(|line| !is_comment(line) && line.contains(text))?;
-            Some(format!("{}:{}", file.path, index + 1))
-        });
-        place.unwrap_or_else(|| "its start command".to_owned())
-    }
-}
+/// The paths of the programs that a unit may run on the new host, by name. Only root can change them.
+pub(super) type Tools = BTreeMap<String, String>;
 
 /// The service of a new host.
 pub(super) struct Adapted {
     pub(super) service: Service,
-    /// The value to which the model's unit sets `vm.max_map_count`.
+    /// The value to which its unit sets `vm.max_map_count`.
     pub(super) max_map_count: Option<u64>,
+    /// The programs that it needs, and that are not among the [`Tools`].
+    pub(super) missing: BTreeSet<&'static str>,
+    /// Its start command for display.
+    pub(super) command: String,
 }
 
 /// Returns the service for `host`, or the line that prevents that.
-pub(super) fn adapt(model: &Service, host: &KwbaseHost, join: &[Address]) -> Result<Adapted, String> {
+pub(super) fn adapt(
+    model: &Service,
+    host: &KwbaseHost,
+    join: &[Address],
+    tools: &Tools,
+) -> Result<Adapted, String> {
     let arguments = model.arguments();
-    if let Some(name) =
+    let refused = |arguments: &Arguments| {
         REFUSED_FLAGS.into_iter().find(|name| arguments.get(name).is_some_and(|value| value != "false"))
-    {
+    };
+    if let Some(name) = refused(&arguments) {
+        let place = model.place_of(&format!("--{name}"));
+        return Err(format!("{place} has --{name}, which cannot be adapted to another host"));
+    }
+    if let Some(name) = refused(&options(host)) {
         return Err(format!(
-            "{} has --{name}, which cannot be adapted to another host",
-            model.place_of(&format!("--{name}"))
+            "the extra_flags of host {} have --{name}, which an installation does not support",
+            host.name
         ));
     }
     if arguments.has_variables {
         return Err("its start command has a variable that cannot be expanded".to_owned());
     }
-    let own = own_flags(&arguments, host, join)?;
+    let (mut service, mut own) = (model.clone(), own_flags(&model.arguments_on_machine(), host, join)?);
+    if let Some(file) = &mut service.compose_file {
+        own = container::adapt(&mut file.text, &arguments, own)?;
+    }
     let rename = |text: &str| match (arguments.address(), host.rpc_address()) {
         (Some(old), Some(new)) if !is_local(&old) => flags::replace_host(text, old.host(), new.host()),
         _ => text.to_owned(),
     };
+    set_flags(&mut service, &own, &rename);
+    verify(model, &service, &own, &rename)?;
+    if let (Ok(ours), Ok(theirs)) = (SharedFlags::of(&service.arguments()), SharedFlags::of(&arguments))
+        && (ours.max_offset != theirs.max_offset || ours.has_other_name(&theirs))
+    {
+        return Err(format!(
+            "it has another --max-offset or --cluster-name than host {} is configured with",
+            host.name
+        ));
+    }
+    let command = display(&service, &own, &options(host));
+    let mut adapted = Adapted { service, max_map_count: None, missing: BTreeSet::new(), command };
+    adapted.adapt_directives(tools)?;
+    Ok(adapted)
+}
+
+/// Replaces each of the flags where it is written, and appends the others to the start command.
+fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String) {
+    const SHORT: &[(&str, &str)] = &[("-s", "store"), ("-j", "join")];
     // A unit takes `%` for the start of a specifier.
     let escaped: Flags = own
         .iter()
-        .map(|(name, values)| (*name, values.iter().map(|value| value.replace('%', "%%")).collect()))
+        .map(|(name, values)| (name.clone(), values.iter().map(|value| value.replace('%', "%%")).collect()))
         .collect();
-    let (mut service, mut max_map_count) = (model.clone(), None);
-    for file in &mut service.environments {
-        file.text = flags::replace(&rename(&file.text), &own, &[]);
+    for file in service.environments.iter_mut().chain(&mut service.container_environment) {
+        file.text = flags::replace(&rename(&file.text), own, &[]);
     }
     for unit in &mut service.units {
-        let mut text = String::new();
-        for line in Line::all(&rename(&unit.text)) {
-            let place = format!("{}:{}", unit.path, line.number);
-            match line.directive() {
-                Some(("ExecStart", _)) => {
-                    text += &flags::replace(&line.text, &escaped, &[("-s", "store"), ("-j", "join")])
-                }
-                Some(("Environment", _)) => text += &flags::replace(&line.text, &escaped, &[]),
-                Some(("ExecStartPre", command)) if map_count(command).is_some() => {
-                    max_map_count = map_count(command)
-                }
-                Some((key, command))
-                    if key.starts_with("Exec") && !command.is_empty() && !is_kill(command) =>
-                {
-                    return Err(format!(
-                        "{place} has a command that is not known to be safe: {key}={command}"
-                    ));
-                }
-                Some((key, value))
-                    if REFUSED_DIRECTIVES.contains(&key) && !["", "no", "false"].contains(&value) =>
-                {
-                    return Err(format!("{place} has {key}, which is not copied to another host"));
-                }
-                _ => text += &line.text,
-            }
-        }
-        unit.text = text;
+        let edit = |line: Line| match line.directive() {
+            Some(("ExecStart", _)) => flags::replace(&line.text, &escaped, SHORT),
+            Some(("Environment", _)) => flags::replace(&line.text, &escaped, &[]),
+            _ => line.text,
+        };
+        unit.text = Line::all(&rename(&unit.text)).into_iter().map(edit).collect();
     }
+    edit_compose(service, |start| flags::replace(&rename(start), own, SHORT));
     let present = service.arguments();
-    let missing = escaped.iter().filter(|(name, values)| !values.is_empty() && present.get(name).is_none());
-    append(
-        &mut service,
-        &missing.map(|(name, values)| format!(" {}", flags::words(name, values))).collect::<String>(),
-    );
-
-    let result = service.arguments();
-    let others = |arguments: &Arguments| {
-        Vec::from_iter(
-            arguments
-                .flags
-                .iter()
-                .filter(|(name, _)| own.iter().all(|(own, _)| own != name))
-                .map(|(name, value)| (name.clone(), rename(value))),
-        )
+    let missing = |all: &Flags| -> String {
+        let missing = all.iter().filter(|(name, values)| !values.is_empty() && present.get(name).is_none());
+        missing.map(|(name, values)| format!(" {}", flags::words(name, values))).collect()
     };
-    let wrong = own.iter().find(|(name, values)| result.all(name).ne(values)).map(|(name, _)| *name);
-    if wrong.is_some() || others(&result) != others(&arguments) || service.command().contains(&String::new())
-    {
-        let flag = format!("--{}", wrong.unwrap_or("store"));
-        return Err(format!(
-            "{} spells a flag in a way that cannot be adapted; write it as {flag}=VALUE, without quotes",
-            model.place_of(&flag)
-        ));
+    match service.compose_file {
+        Some(_) => edit_compose(service, |start| format!("{start}{}", missing(own))),
+        None => edit_start(service, |start| start.insert_str(start.trim_end().len(), &missing(&escaped))),
     }
-    Ok(Adapted { service, max_map_count })
 }
 
-/// Appends text to the `ExecStart` that is in effect.
-fn append(service: &mut Service, words: &str) {
+/// Fails unless the command of `copy` is the model's, with the flags of `own`.
+fn verify(
+    model: &Service,
+    copy: &Service,
+    own: &Flags,
+    rename: &dyn Fn(&str) -> String,
+) -> Result<(), String> {
+    let result = copy.arguments();
+    let others = |arguments: &Arguments| {
+        let others = arguments.flags.iter().filter(|(name, _)| own.iter().all(|(own, _)| own != name));
+        Vec::from_iter(others.map(|(name, value)| (name.clone(), rename(value))))
+    };
+    let wrong = own.iter().find(|(name, values)| result.all(name).ne(values)).map(|(name, _)| name.as_str());
+    if wrong.is_none()
+        && others(&result) == others(&model.arguments())
+        && !copy.command().contains(&String::new())
+    {
+        return Ok(());
+    }
+    let flag = format!("--{}", wrong.unwrap_or("store"));
+    Err(format!(
+        "{} spells a flag in a way that cannot be adapted; write it as {flag}=VALUE, without quotes",
+        model.place_of(&flag)
+    ))
+}
+
+/// Returns the start command without `--join`. A value is shown only if the configuration or the command line itself has it.
+fn display(service: &Service, own: &Flags, options: &Arguments) -> String {
+    let (command, written) = (service.command(), Arguments::parse(&service.written_command()));
+    let arguments = Arguments::parse(&command);
+    let flags = arguments.flags.iter().filter(|(name, _)| name != "join").map(|(name, value)| {
+        let is_configured = own.iter().any(|(own, _)| own == name) || options.get(name).is_some();
+        let is_secret = ["password", "secret", "token", "key"].iter().any(|word| name.contains(word))
+            || value.contains("://");
+        match value == "true"
+            || !is_secret && (is_configured || written.all(name).any(|written| written == value))
+        {
+            true => quote::quote(&flags::words(name, std::slice::from_ref(value))),
+            false => format!("--{name}=[redacted]"),
+        }
+    });
+    let program = command.first().map(|program| program.trim_start_matches('-').to_owned());
+    let mode = arguments.mode.as_ref().map(ToString::to_string);
+    Vec::from_iter(program.into_iter().chain(mode).chain(flags)).join(" ")
+}
+
+impl Adapted {
+    /// Gives the commands of the unit the new host's programs, and refuses the directives that are not known to be safe.
+    fn adapt_directives(&mut self, tools: &Tools) -> Result<(), String> {
+        let Self { service, max_map_count, missing, .. } = self;
+        let mut tool = |name: &'static str| {
+            missing.extend((!tools.contains_key(name)).then_some(name));
+            tools.get(name).cloned().unwrap_or_default()
+        };
+        let runs_compose = service.compose_file.is_some();
+        if runs_compose {
+            tool("docker");
+        }
+        // `-`: a host that is itself a container may not set it. `+`: the node's user has no sudo.
+        let prefix = if service.user == "root" { "-" } else { "-+" };
+        let sysctl =
+            |path: String, count: u64| format!("ExecStartPre={prefix}{path} -w vm.max_map_count={count}\n");
+        for unit in &mut service.units {
+            let mut text = String::new();
+            for line in Line::all(&unit.text) {
+                let place = format!("{}:{}", unit.path, line.number);
+                let (key, value) = line.directive().unwrap_or_default();
+                let is_command = key.starts_with("Exec") && !value.is_empty();
+                if let Some(count) = map_count(value).filter(|_| key == "ExecStartPre") {
+                    *max_map_count = Some(count);
+                    text += &sysctl(tool("sysctl"), count);
+                } else if let Some(command) =
+                    ComposeCommand::parse(value).filter(|_| is_command && runs_compose)
+                {
+                    let name = if file_name(command.program) == "docker" {
+                        "docker compose"
+                    } else {
+                        "docker-compose"
+                    };
+                    text += &line.text.replacen(command.program, &tool(name), 1);
+                } else if is_command && key != "ExecStart" && !is_kill(value) {
+                    return Err(format!("{place} has a command that is not known to be safe: {key}={value}"));
+                } else if REFUSED_DIRECTIVES.contains(&key) && !["", "no", "false"].contains(&value) {
+                    return Err(format!("{place} has {key}, which is not copied to another host"));
+                } else {
+                    text += &line.text;
+                }
+            }
+            unit.text = text;
+        }
+        // The model gets its value in another way, such as /etc/sysctl.d.
+        if let (None, Some(count)) =
+            (*max_map_count, service.max_map_count.filter(|count| *count > DEFAULT_MAP_COUNT))
+        {
+            *max_map_count = Some(count);
+            let line = sysctl(tool("sysctl"), count);
+            edit_start(service, |start| start.insert_str(0, &line));
+        }
+        Ok(())
+    }
+}
+
+/// Edits the text of the `ExecStart` that is in effect.
+fn edit_start(service: &mut Service, edit: impl FnOnce(&mut String)) {
     for unit in service.units.iter_mut().rev() {
         let mut lines = Line::all(&unit.text);
         if let Some(start) = lines.iter_mut().rfind(|line| line.value("ExecStart").is_some()) {
-            start.text.insert_str(start.text.trim_end().len(), words);
+            edit(&mut start.text);
             unit.text = lines.into_iter().map(|line| line.text).collect();
             return;
         }
     }
 }
 
-/// Returns `true` if an address means the same on every machine.
-pub(super) fn is_local(address: &Address) -> bool {
-    let (host, _) = with_port(address);
-    is_any(&host) || host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
-/// Returns the flags that differ from host to host. The configuration decides, and the model fills in addresses that it leaves out.
-fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Result<Flags, String> {
-    let rpc = host.rpc_address().ok_or("the new host has no advertise_addr")?;
-    let like_model = |name: &str, port: Option<u16>| {
-        let theirs = Address::new(model.get(name)?);
-        let name = if is_local(&theirs) { with_port(&theirs).0 } else { with_port(&rpc).0 };
-        Some(
-            port.or(theirs.port())
-                .map_or_else(|| Address::new(name.clone()), |port| join_address(&name, port)),
-        )
-    };
-    let one = |address: Option<Address>| Vec::from_iter(address.map(|address| address.to_string()));
-    let port = rpc.port().unwrap_or(PORT);
-    let listen = host.listen_addr.clone().or_else(|| like_model("listen-addr", Some(port)));
-    let mut flags: Flags = vec![
-        ("listen-addr", one(listen.or_else(|| (port != PORT).then(|| join_address("", port))))),
-        ("advertise-addr", one(Some(rpc.clone()))),
-        ("sql-addr", one(host.sql_addr.clone())),
-        ("advertise-sql-addr", one(host.advertise_sql_addr.clone())),
-        ("http-addr", one(host.http_addr.clone().or_else(|| like_model("http-addr", None)))),
-        ("brpc-addr", one(host.brpc_addr.clone().or_else(|| like_model("brpc-addr", None)))),
-        ("store", host.stores.iter().map(|store| store.value()).collect()),
-        ("ts-store", host.ts_store.clone()),
-        (
-            "locality",
-            Vec::from_iter(
-                host.locality.as_ref().map(ToString::to_string).filter(|locality| !locality.is_empty()),
-            ),
-        ),
-        ("join", vec![Vec::from_iter(join.iter().map(Address::as_str)).join(",")]),
-    ];
-    flags.extend((!host.attrs.is_empty()).then(|| ("attrs", vec![host.attrs.join(":")])));
-    if let Security::Certs { certs_dir } = &host.security {
-        flags.push(("certs-dir", vec![certs_dir.clone()]));
-    }
-    let is_plain = |c: char| c.is_alphanumeric() || "._-:/,=@+%[]".contains(c);
-    match flags.iter().flat_map(|(_, values)| values).find(|value| !value.chars().all(is_plain)) {
-        Some(value) => Err(format!(
-            "'{value}' of host {} would need quotes in a unit; use letters, digits and . _ - only",
-            host.name
-        )),
-        None => Ok(flags),
+/// Replaces the start command in the compose file, if there is one.
+fn edit_compose(service: &mut Service, edit: impl FnOnce(&str) -> String) {
+    if let (Some(compose), Some(file)) = (service.compose(), &mut service.compose_file)
+        && let Some(start) = compose.start()
+    {
+        file.text = container::with_value(&file.text, start, &edit(&start.value));
     }
 }
 

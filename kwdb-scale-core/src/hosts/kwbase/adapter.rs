@@ -15,7 +15,7 @@ use crate::fact::Fact;
 use crate::hosts::command::{
     CommandError, CommandLine, HostError, KwbaseHost, StatusOptions, Wait, error, output, parse,
 };
-use crate::hosts::install::Installer;
+use crate::hosts::install::{self, Installer, Remote};
 use crate::hosts::owner;
 use crate::hosts::probe::Also;
 use crate::hosts::probe::read::{self, RoundTrip};
@@ -164,12 +164,10 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         model: &HostName,
         deadline: Duration,
     ) -> Result<Installer<'_, H>, PortError> {
-        Ok(Installer {
-            transport: &*self.transport,
-            host: self.known(host)?,
-            model: self.known(model)?,
-            deadline,
-        })
+        let remote = |name| {
+            Ok::<_, PortError>(Remote { transport: &*self.transport, host: self.known(name)?, deadline })
+        };
+        Ok(Installer { host: remote(host)?, model: remote(model)? })
     }
 
     /// The host on which a command through `via` runs.
@@ -313,7 +311,17 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         also: Option<Also>,
     ) -> Result<(HostFacts, Fact<Vec<String>>), PortError> {
         let host = self.known(name)?;
-        let found = self.probe(host, also).await?;
+        let mut found = self.probe(host, also).await?;
+        let unit = found.machine.unit.known().and_then(Option::as_ref);
+        if let Some(user) = unit
+            .filter(|unit| found.setup.is_unstarted && !unit.is_up())
+            .and_then(|unit| unit.user.as_deref())
+        {
+            let remote = Remote { transport: &*self.transport, host, deadline: LOOK };
+            found.setup.obstacles =
+                install::before_start(&remote, user, &found.command.words, found.setup.mapping.is_some())
+                    .await;
+        }
         self.logouts.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone(), found.setup.logout);
         let told = found.also.clone();
         let mut facts = inspect::facts(host, found);

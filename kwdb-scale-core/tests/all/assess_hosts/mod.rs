@@ -605,6 +605,28 @@ fn a_release_that_needs_sudo_is_installed_only_for_root() {
 }
 
 #[test]
+fn only_another_architecture_prevents_a_copy() {
+    for (architecture, is_refused) in [(None, false), (Some("riscv64"), true)] {
+        let mut scene = of_release("V3.0.0");
+        for node in 1..=NEW {
+            let machine = scene.machine(node);
+            (machine.owner, machine.user) =
+                (Owner::Systemd { unit: UNIT.into() }, Fact::Known("root".into()));
+            let Fact::Known(Some(unit)) = &mut machine.unit else { panic!() };
+            unit.active = "active".into();
+        }
+        scene.machine(NEW).unit = Fact::Known(None);
+        let Fact::Known(system) = &mut scene.machine(NEW).system else { panic!() };
+        system.version = Some("99".into());
+        system.architecture = architecture.map_or(system.architecture.clone(), str::to_owned);
+        let assessment = scene
+            .assess(scale_out(&[NEW]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember))));
+        let refusal = assessment.refusals().find(|finding| finding.check == "install");
+        assert_eq!(refusal.map(|finding| finding.message.contains("riscv64")), is_refused.then_some(true));
+    }
+}
+
+#[test]
 fn a_release_that_needs_sudo_is_not_started_without_it() {
     for (build, kind, expected) in [
         ("V2.2.2", RangeKind::TimeSeries, Some(Severity::Refuse)),

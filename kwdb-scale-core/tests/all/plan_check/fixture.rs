@@ -625,6 +625,10 @@ pub(crate) fn install(on: u32) -> Step {
     let paths = Vec::from_iter(
         kinds.as_array().unwrap().iter().map(|kind| serde_json::json!({"path": "/opt/db", "kind": kind})),
     );
-    let installation = serde_json::json!({"model": host(1), "user": "db", "group": "db", "home": "/home/db", "paths": paths});
+    let installation = serde_json::json!({
+        "model": host(1), "user": "db", "group": "db", "home": "/home/db", "paths": paths,
+        "existing": ["/usr/bin/kwbase"], "command": "kwbase start", "limits": ["CPUQuota=50%"],
+        "container": {"tag": "kwdb", "image": "sha256:ab", "bytes": 9, "privileged": true, "mounts": ["/dev:/dev"]},
+    });
     Step::Install { host: host(on), installation: serde_json::from_value(installation).unwrap() }
 }

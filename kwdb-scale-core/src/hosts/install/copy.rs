@@ -1,0 +1,161 @@
+//! Copies programs and images from the model to the new host, through this process.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::future::try_join;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::remote::{Account, Remote, lines};
+use crate::hosts::reply::Reply;
+use crate::installation::{CHUNK, Chunk, NewContainer, share};
+use crate::ports::{Command, HostTransport, PortError, PortErrorKind};
+
+/// The bytes that one pair of commands moves. Starting a command costs as much as moving several MiB.
+const PIECE: u64 = 16 << 20;
+/// Number of pieces on their way at a time. Each takes up to 2.4 times its size in memory.
+const IN_FLIGHT: usize = 2;
+/// A transport returns output as text, so a piece is read in Base64. A failure shows in the length.
+const READ: &str = r#"dd if="$1" iflag=nofollow,skip_bytes,count_bytes bs=128K skip="$2" count="$3" status=none | base64 -w0"#;
+/// The suffix that `target.sh` gives to a file until it is complete.
+const PART: &str = ".kwdb-scale-part";
+
+/// A copy from `model` to `host`.
+pub(super) struct Transfer<'a, H: ?Sized> {
+    pub(super) model: &'a Remote<'a, H>,
+    pub(super) host: &'a Remote<'a, H>,
+    pub(super) account: Account<'a>,
+}
+
+impl<H: HostTransport + ?Sized> Transfer<'_, H> {
+    /// Copies chunks of programs. Verifies the files that end with them, and puts those in place.
+    pub(super) async fn programs(&self, mut chunks: Vec<Chunk<'_>>) -> Result<(), PortError> {
+        let paths = BTreeSet::from_iter(chunks.iter().map(|chunk| chunk.path));
+        let begun = self.on_host(&Vec::from_iter(["begin"].into_iter().chain(paths)), String::new()).await?;
+        chunks.retain(|chunk| !Reply::read(&begun).all('C').any(|copied| copied == chunk.path));
+        let ranges = chunks.chunk_by(|a, b| a.path == b.path).filter_map(|file| {
+            let (first, last) = file.first().zip(file.last())?;
+            Some((first.path, first.index * CHUNK..last.index * CHUNK + last.len()))
+        });
+        self.copy(ranges.collect()).await?;
+        chunks.retain(Chunk::is_last);
+        if chunks.is_empty() {
+            return Ok(());
+        }
+        let (originals, copies) = try_join(
+            self.model
+                .as_model(&Vec::from_iter(["sum"].into_iter().chain(chunks.iter().map(|file| file.path)))),
+            self.on_host(&["sum"], lines(chunks.iter().map(|file| format!("{} {}", file.bytes, file.path)))),
+        )
+        .await?;
+        let (originals, copies) = (Reply::read(&originals), Reply::read(&copies));
+        let equal =
+            originals.all('H').zip(copies.all('H')).take_while(|(original, copy)| original == copy).count();
+        if let Some(file) = chunks.get(equal) {
+            let text = format!(
+                "the copy of {} on host {} has another checksum than the original",
+                file.path, self.host.host.name
+            );
+            return Err(PortError::new(PortErrorKind::CommandFailed, text));
+        }
+        let files = lines(chunks.iter().map(|file| format!("{:o} {}", file.mode & 0o755, file.path)));
+        self.on_host(&["finish"], files).await.map(drop)
+    }
+
+    /// Writes the image to an archive on the model, because the output of `docker save` cannot be read in pieces.
+    pub(super) async fn save_image(&self, container: &NewContainer) -> Result<(), PortError> {
+        if !self.has_image(container).await? {
+            self.model.as_model(&["save", &self.archive(container), &container.image]).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies one of `of` equal parts of the archive.
+    pub(super) async fn image(
+        &self,
+        container: &NewContainer,
+        part: usize,
+        of: usize,
+    ) -> Result<(), PortError> {
+        if self.has_image(container).await? {
+            return Ok(());
+        }
+        let archive = self.archive(container);
+        let (bytes, _) =
+            try_join(self.size(&archive), self.on_host(&["begin", &archive], String::new())).await?;
+        self.copy(vec![(&archive, share(bytes, part.saturating_sub(1), of)..share(bytes, part, of))]).await
+    }
+
+    pub(super) async fn load_image(&self, container: &NewContainer) -> Result<(), PortError> {
+        let archive = self.archive(container);
+        if !self.has_image(container).await? {
+            let bytes = self.size(&archive).await?.to_string();
+            self.on_host(&["load", &container.image, &archive, &bytes], String::new()).await?;
+        }
+        self.on_host(&["discard", &archive], String::new()).await?;
+        self.discard_archive(container).await
+    }
+
+    /// Removes the archive on the model.
+    pub(super) async fn discard_archive(&self, container: &NewContainer) -> Result<(), PortError> {
+        self.model.as_model(&["discard", &self.archive(container)]).await.map(drop)
+    }
+
+    /// Returns the path of the archive on both hosts.
+    pub(super) fn archive(&self, container: &NewContainer) -> String {
+        let id = container.image.trim_start_matches("sha256:").chars().filter(char::is_ascii_hexdigit);
+        format!("/var/lib/kwdb-scale-image.{}.tar", String::from_iter(id.take(12)))
+    }
+
+    async fn has_image(&self, container: &NewContainer) -> Result<bool, PortError> {
+        Ok(Reply::read(&self.on_host(&["has-image", &container.image], String::new()).await?).has("I"))
+    }
+
+    async fn size(&self, path: &str) -> Result<u64, PortError> {
+        let reply = self.model.as_model(&["size", path]).await?;
+        Reply::read(&reply)
+            .one('Z')
+            .and_then(|bytes| bytes.parse().ok())
+            .ok_or_else(|| self.model.changed(path))
+    }
+
+    /// Copies ranges of bytes into files that `begin` has created.
+    async fn copy(&self, ranges: Vec<(&str, Range<u64>)>) -> Result<(), PortError> {
+        // Collected first, because a stream of an iterator could not be sent to another thread.
+        let mut pieces = Vec::new();
+        for (path, Range { mut start, end }) in ranges {
+            while start < end {
+                pieces.push(self.copy_piece(path, start, PIECE.min(end - start)));
+                start += PIECE;
+            }
+        }
+        stream::iter(pieces).buffer_unordered(IN_FLIGHT).try_collect().await
+    }
+
+    async fn copy_piece(&self, path: &str, start: u64, len: u64) -> Result<(), PortError> {
+        let read = Command::new(["sh", "-c", READ, "sh", path, &start.to_string(), &len.to_string()]);
+        let output_cap = usize::try_from(2 * PIECE).unwrap_or(usize::MAX);
+        let bytes = STANDARD.decode(self.model.run(Command { output_cap, ..read }).await?).ok();
+        let bytes = bytes
+            .filter(|bytes| u64::try_from(bytes.len()) == Ok(len))
+            .ok_or_else(|| self.model.changed(path))?;
+        let (file, seek) = (format!("of={path}{PART}"), format!("seek={start}"));
+        let write = [
+            "dd",
+            &file,
+            &seek,
+            "bs=1M",
+            "iflag=fullblock",
+            "oflag=seek_bytes",
+            "conv=nocreat,notrunc",
+            "status=none",
+        ];
+        self.host.run(Command { stdin: Some(bytes), ..Command::new(write) }).await.map(drop)
+    }
+
+    async fn on_host(&self, words: &[&str], input: String) -> Result<String, PortError> {
+        self.host.as_target(self.account, words, input).await
+    }
+}

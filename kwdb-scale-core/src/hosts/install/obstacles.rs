@@ -1,0 +1,160 @@
+//! Finds what is in the way of an installation, and what would make the first start of its node fail.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use super::recipe::data_directories;
+use super::remote::{Account, Remote, lines};
+use crate::hosts::command::quote;
+use crate::hosts::reply::{Reply, keyed};
+use crate::installation::{Obstacle, PathKind, give_to};
+use crate::ports::{HostTransport, PortError};
+use crate::start_command::Arguments;
+use crate::words::size;
+
+fn obstacle(what: impl Into<String>, cure: impl Into<String>) -> Obstacle {
+    Obstacle { what: what.into(), cure: cure.into() }
+}
+
+/// Tests as `user` that the unit's `command` can run its program, and use its directories and keys. A test that fails is an obstacle too.
+pub(crate) async fn before_start<H: HostTransport + ?Sized>(
+    host: &Remote<'_, H>,
+    user: &str,
+    command: &[String],
+    in_container: bool,
+) -> Vec<Obstacle> {
+    let needs = needs(command.first().map(String::as_str), &Arguments::parse(command), in_container);
+    // The script asks the unit for its group.
+    access(host, [user, ""], "start", needs).await.unwrap_or_else(|error| {
+        vec![obstacle(
+            format!("it is unknown whether {user} can run the node: {}", error.chain()),
+            "fix that error",
+        )]
+    })
+}
+
+/// Returns the input of [`access`].
+pub(super) fn needs(program: Option<&str>, arguments: &Arguments, in_container: bool) -> String {
+    let line = |path: &str| match path {
+        _ if arguments.stores().any(|store| store == path) => format!("store {path}"),
+        _ if arguments.get("certs-dir").is_some_and(|dir| Path::new(dir) == Path::new(path)) => {
+            format!("certs {path}")
+        }
+        _ => format!("data {path}"),
+    };
+    let directories = data_directories(arguments, in_container).filter(|path| path.starts_with('/'));
+    lines(program.map(|program| format!("program {program}")).into_iter().chain(directories.map(line)))
+}
+
+/// Tests the rights of the node's user. `when` is `plan` or `start`.
+pub(super) async fn access<H: HostTransport + ?Sized>(
+    host: &Remote<'_, H>,
+    account: Account<'_>,
+    when: &str,
+    needs: String,
+) -> Result<Vec<Obstacle>, PortError> {
+    Ok(reported(&Reply::read(&host.as_target(account, &["access", when], needs).await?), account))
+}
+
+/// Returns the obstacles in a reply of `target.sh`.
+pub(super) fn reported(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<Obstacle> {
+    let give = |path: &str| match reply.has("Kno-user") {
+        true => format!(
+            "groupadd -rf {group} && useradd -r -s /sbin/nologin -g {group} {user} && {}",
+            give_to(user, path)
+        ),
+        false => give_to(user, path),
+    };
+    let items = BTreeSet::from_iter(reply.items().iter().filter_map(|item| keyed(item)));
+    let found = items.into_iter().filter_map(|(key, value)| {
+        let path = quote::quote(value);
+        Some(match key {
+            "closed" => obstacle(format!("{user} cannot enter {path}"), format!("run chmod o+x {path}")),
+            "unusable" => obstacle(
+                format!("{user} cannot use {path} or its files"),
+                format!("run {} && chmod u+rwx {path}", give(value)),
+            ),
+            "absent" => {
+                obstacle(format!("{path} does not exist"), format!("run mkdir -p {path} && {}", give(value)))
+            }
+            "read-only" => obstacle(format!("{path} is on a read-only file system"), "mount it writable"),
+            "program" => {
+                obstacle(format!("{path} version fails as {user}"), "run it as that user to see why")
+            }
+            "no-zones" => {
+                obstacle("it has no time zone data, without which kwbase does not start", "install tzdata")
+            }
+            "engine-down" => obstacle(
+                format!("Docker does not answer: {}", value.escape_debug()),
+                "run systemctl enable --now docker",
+            ),
+            "engine-disabled" => obstacle("Docker does not start at boot", "run systemctl enable docker"),
+            "container" => obstacle("it has a container called kaiwudb-container", "remove or rename that"),
+            "other-image" => obstacle(
+                format!("{path} does not name the image that the model runs, and is not moved"),
+                format!("remove that tag with docker rmi {path}; after an installation, undo and plan again"),
+            ),
+            _ => return None,
+        })
+    });
+    found.collect()
+}
+
+pub(super) fn missing(program: &str) -> Obstacle {
+    obstacle(format!("it has no {program} that only root can change"), format!("install {program}"))
+}
+
+/// Returns an obstacle unless `free` bytes on `host` hold an image twice, as Docker needs it, and leave 1 GiB.
+pub(super) fn no_room(host: &str, image: u64, free: Option<u64>) -> Option<Obstacle> {
+    let needed = image.saturating_mul(2).saturating_add(1 << 30);
+    let has = free.map_or("an unknown amount".to_owned(), size);
+    free.is_none_or(|free| free < needed).then(|| {
+        obstacle(
+            format!(
+                "the copy of the image needs {} in /var/lib of host {host}, which has {has}",
+                size(needed)
+            ),
+            "free that space, or load the image on the new host yourself",
+        )
+    })
+}
+
+/// Returns the obstacles among the paths that exist. `found` is the reply to `look`, and `equal` has the files that equal ours.
+pub(super) fn conflicts(
+    paths: &BTreeMap<String, PathKind>,
+    found: &Reply<'_>,
+    equal: &[String],
+) -> Vec<Obstacle> {
+    let (directories, others) = (BTreeSet::from_iter(found.all('D')), BTreeSet::from_iter(found.all('F')));
+    let is_directory = |kind: &PathKind| matches!(kind, PathKind::Directory | PathKind::DataDirectory);
+    let differs =
+        |(path, kind): &(&String, &PathKind)| match (is_directory(kind), directories.contains(path.as_str()))
+        {
+            (true, true) => false,
+            (false, true) => !equal.contains(path),
+            (_, false) => others.contains(path.as_str()) && !equal.contains(path),
+        };
+    let different = Vec::from_iter(paths.iter().filter(differs).map(|(path, _)| path.as_str()));
+    let holds_file = |open: &&str| {
+        paths.iter().any(|(path, kind)| !is_directory(kind) && Path::new(path).starts_with(open))
+    };
+    let open = Vec::from_iter(found.all('W').filter(holds_file).filter(|open| !different.contains(open)));
+    let (different, open) = (quote::line(different), quote::line(open));
+    let all = [
+        (
+            &different,
+            obstacle(
+                format!("these paths exist, differ, and are not overwritten: {different}"),
+                "move them away",
+            ),
+        ),
+        (
+            &open,
+            obstacle(
+                "other users than root could change files that root reads or runs",
+                format!("run chown root: {open} && chmod go-w {open}"),
+            ),
+        ),
+    ];
+    all.into_iter().filter(|(paths, _)| !paths.is_empty()).map(|(_, obstacle)| obstacle).collect()
+}

@@ -1,0 +1,72 @@
+//! The start flags that the configuration gives to a new host.
+
+use std::net::IpAddr;
+
+use super::flags::Flags;
+use crate::hosts::command::{KwbaseHost, PORT, Security};
+use crate::start_command::Arguments;
+use crate::topology::{Address, is_any, join_address, with_port};
+
+/// Returns `true` if an address means the same on every machine.
+pub(super) fn is_local(address: &Address) -> bool {
+    let (host, _) = with_port(address);
+    is_any(&host) || host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// Returns the flags that differ from host to host. The configuration decides, and the model fills in addresses that it leaves out.
+pub(super) fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Result<Flags, String> {
+    let rpc = host.rpc_address().ok_or("the new host has no advertise_addr")?;
+    let like_model = |name: &str, port: Option<u16>| {
+        let theirs = Address::new(model.get(name)?);
+        let name = if is_local(&theirs) { with_port(&theirs).0 } else { with_port(&rpc).0 };
+        Some(
+            port.or(theirs.port())
+                .map_or_else(|| Address::new(name.clone()), |port| join_address(&name, port)),
+        )
+    };
+    let one = |address: Option<Address>| Vec::from_iter(address.map(|address| address.to_string()));
+    let port = rpc.port().unwrap_or(PORT);
+    let listen = host.listen_addr.clone().or_else(|| like_model("listen-addr", Some(port)));
+    let mut flags = vec![
+        ("listen-addr", one(listen.or_else(|| (port != PORT).then(|| join_address("", port))))),
+        ("advertise-addr", one(Some(rpc.clone()))),
+        ("sql-addr", one(host.sql_addr.clone())),
+        ("advertise-sql-addr", one(host.advertise_sql_addr.clone())),
+        ("http-addr", one(host.http_addr.clone().or_else(|| like_model("http-addr", None)))),
+        ("brpc-addr", one(host.brpc_addr.clone().or_else(|| like_model("brpc-addr", None)))),
+        ("store", host.stores.iter().map(|store| store.value()).collect()),
+        ("ts-store", host.ts_store.clone()),
+        (
+            "locality",
+            Vec::from_iter(
+                host.locality.as_ref().map(ToString::to_string).filter(|locality| !locality.is_empty()),
+            ),
+        ),
+        ("join", vec![Vec::from_iter(join.iter().map(Address::as_str)).join(",")]),
+    ];
+    flags.extend((!host.attrs.is_empty()).then(|| ("attrs", vec![host.attrs.join(":")])));
+    if let Security::Certs { certs_dir } = &host.security {
+        flags.push(("certs-dir", vec![certs_dir.clone()]));
+    }
+    let mut flags: Flags = flags.into_iter().map(|(name, values)| (name.to_owned(), values)).collect();
+    // An option with the model's value stays as it is written.
+    let options = options(host);
+    for (name, _) in &options.flags {
+        if flags.iter().all(|(own, _)| own != name) && model.all(name).ne(options.all(name)) {
+            flags.push((name.clone(), options.all(name).map(str::to_owned).collect()));
+        }
+    }
+    let is_plain = |text: &String| text.chars().all(|c| c.is_alphanumeric() || "._-:/,=@+%[]".contains(c));
+    match flags.iter().find(|(name, values)| !is_plain(name) || !values.iter().all(is_plain)) {
+        Some((name, _)) => Err(format!(
+            "the value of --{name} for host {} would need quotes in a unit; use letters, digits and . _ - only",
+            host.name
+        )),
+        None => Ok(flags),
+    }
+}
+
+/// Returns `cache`, `extra_flags` and the other options of a host, as flags.
+pub(super) fn options(host: &KwbaseHost) -> Arguments {
+    Arguments::parse(&[vec!["kwbase".to_owned(), "start".to_owned()], host.start_options()].concat())
+}

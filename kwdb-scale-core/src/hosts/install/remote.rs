@@ -1,0 +1,89 @@
+//! Runs the scripts of an installation on a host.
+
+use std::time::Duration;
+
+use crate::host_facts::{Owner, UNIT};
+use crate::hosts::command::{IMAGE, KwbaseHost, output};
+use crate::hosts::probe::sh;
+use crate::hosts::reply::Reply;
+use crate::ports::{Command, HostTransport, PortError, PortErrorKind};
+
+const COMMON: &str = include_str!("common.sh");
+pub(super) const MODEL: &[&str] = &[IMAGE, COMMON, include_str!("model.sh")];
+const TARGET: &[&str] = &[IMAGE, COMMON, include_str!("target.sh")];
+
+/// The node's user and group.
+pub(super) type Account<'a> = [&'a str; 2];
+
+/// One of the two hosts of an installation.
+pub(crate) struct Remote<'a, H: ?Sized> {
+    pub(crate) transport: &'a H,
+    pub(crate) host: &'a KwbaseHost,
+    /// Time limit of each command.
+    pub(crate) deadline: Duration,
+}
+
+/// Joins lines for the standard input of a script.
+pub(super) fn lines(lines: impl IntoIterator<Item = String>) -> String {
+    lines.into_iter().map(|line| line + "\n").collect()
+}
+
+impl<H: HostTransport + ?Sized> Remote<'_, H> {
+    pub(super) fn unit(&self) -> &str {
+        match &self.host.owner {
+            Owner::Systemd { unit } => unit,
+            _ => UNIT,
+        }
+    }
+
+    /// Runs `model.sh`, and returns its reply.
+    pub(super) async fn as_model(&self, words: &[&str]) -> Result<String, PortError> {
+        self.script(Command::new(sh(MODEL).into_iter().chain(words.iter().map(|word| (*word).to_owned()))))
+            .await
+    }
+
+    /// Runs `target.sh`, and returns its reply.
+    pub(super) async fn as_target(
+        &self,
+        [user, group]: Account<'_>,
+        words: &[&str],
+        input: String,
+    ) -> Result<String, PortError> {
+        let fixed = [self.unit(), user, group];
+        let words = words.iter().take(1).chain(&fixed).chain(words.iter().skip(1));
+        let mut command = Command::new(sh(TARGET).into_iter().chain(words.map(|word| (*word).to_owned())));
+        (command.stdin, command.env) = (Some(input.into_bytes()), self.host.env.clone());
+        self.script(command).await
+    }
+
+    async fn script(&self, command: Command) -> Result<String, PortError> {
+        let stdout = self.run(Command { output_cap: 8 << 20, ..command }).await?;
+        match Reply::read(&stdout).is_complete() {
+            true => Ok(stdout),
+            false => Err(PortError::new(
+                PortErrorKind::Malformed,
+                format!("the reply of host {} is incomplete", self.host.name),
+            )),
+        }
+    }
+
+    /// Returns the standard output. An error never quotes that, because it may hold an environment file.
+    pub(super) async fn run(&self, command: Command) -> Result<String, PortError> {
+        let output = self.transport.run(&self.host.name, &command.deadline(self.deadline)).await?;
+        if output.end.success() {
+            return Ok(output.stdout);
+        }
+        let why = output::last_lines(&output.stderr, 3).replace('\n', "; ");
+        let why = if why.is_empty() { output.end.to_string() } else { why };
+        Err(PortError::new(PortErrorKind::CommandFailed, format!("host {}: {why}", self.host.name)))
+    }
+
+    /// Returns the error for a part of the model that differs from the plan.
+    pub(super) fn changed(&self, what: &str) -> PortError {
+        let text = format!(
+            "{what} on host {} has changed since the plan was made; undo the operation, and plan again",
+            self.host.name
+        );
+        PortError::new(PortErrorKind::CommandFailed, text)
+    }
+}
