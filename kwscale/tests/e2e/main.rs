@@ -139,6 +139,8 @@ const QUICK: &[Entry] = &[
 const SLOW: &[Entry] = &[
     twin("operations_page", operations_page::every_situation, TWIN_GUIDE),
     both("nothing_is_default", configured::nothing_is_default),
+    both("systemd_containers", fleet::containers::a_host_with_docker_becomes_a_member),
+    both("systemd_copy_of_a_copy", fleet::cases::a_copy_of_a_copy_equals_the_first),
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
     both("pause", pause::nothing_moves_during_a_pause),

@@ -1,16 +1,16 @@
 //! Installation, logout and reboot on hosts with a real systemd.
 
-use super::{Fleet, SECRET};
-use crate::support::Case;
+use super::{Fleet, Layout, SECRET};
+use crate::support::{Case, Out};
 
-const INSTALL: &str = "--install --certificates issue --no-await-balance";
+pub(super) const INSTALL: &str = "--install --certificates issue --no-await-balance";
 /// Prints a host's accounts, and every file that an installation could change.
-const STATE: &str = "cat /etc/passwd /etc/group /etc/shadow /etc/sudoers /proc/sys/vm/max_map_count; \
-    find /etc /home /opt /usr/local /usr/bin /usr/lib/lib* /var/lib ! -path '/var/lib/s[uy]*' ! -name '*-' ! -name .pwd.lock \
+pub(super) const STATE: &str = "cat /etc/passwd /etc/group /etc/shadow /etc/sudoers /proc/sys/vm/max_map_count; \
+    find /etc /home /opt /usr/local /usr/bin /usr/lib/lib* /var/lib ! -path '/var/lib/s[uy]*' ! -path '/var/lib/docker/*' ! -path '/var/lib/containerd/*' ! -name '*-' ! -name .pwd.lock \
     -printf '%p %m %u %l\\n' | sort";
 
 pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
-    let Some(fleet) = Fleet::up(case) else { return };
+    let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.has_members(&[1, 2, 3]);
     fleet.configure(4);
     fleet.ops("kwscale check scale-out db4 --certificates issue").exit(3).says(&["--install"]);
@@ -57,7 +57,7 @@ pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
 }
 
 /// Runs `kwscale`, and kills it as soon as it reports an action.
-fn killed_at(fleet: &Fleet<'_>, command: &str, action: &str) {
+pub(super) fn killed_at(fleet: &Fleet<'_>, command: &str, action: &str) {
     let wait = format!("until grep -qsF '{action}' said; do kill -0 $! || exit; sleep 0.005; done");
     fleet
         .ops(&format!(
@@ -69,7 +69,7 @@ fn killed_at(fleet: &Fleet<'_>, command: &str, action: &str) {
 pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
     const ACTIONS: [&str; 4] =
         ["create the user", "copy programs (1 of", "copy programs (2 of", "set up the service"];
-    let Some(fleet) = Fleet::up(case) else { return };
+    let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.has_members(&[1, 2, 3]);
     fleet.configure(5);
     // As with a mounted disk, the store exists and belongs to root.
@@ -86,7 +86,7 @@ pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
     fleet
         .ops(&format!("kwscale check scale-out db5 {INSTALL}"))
         .exit(3)
-        .says(&["bin/kwbase exists on host db5"]);
+        .says(&["are not overwritten: /usr/local/kaiwudb/bin/kwbase"]);
     fleet.root("db5", "rm -r /usr/local/kaiwudb");
 
     fleet.start(&["cut-power", "db1"]).end(case).exit(0);
@@ -105,8 +105,106 @@ pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
     fleet.has_members(&[2, 3, 4]);
 }
 
+/// Prints the installed files of a host with their checksums, without its address and its list of members.
+const INSTALLED: &str = "cat /proc/sys/vm/max_map_count; id -Gn kaiwudb; \
+    paths=$(find /etc/kaiwudb /usr/local/kaiwudb /etc/systemd/system/kaiwudb* /etc/ld.so.conf.d /etc/sysctl.d /usr/bin/kw* /usr/lib/libkw* | sort); \
+    stat -c '%N %a %U:%G' $paths /var/lib/kaiwudb; \
+    for path in $paths; do case $path in */certs/* | */NODE) ;; *) [ ! -f $path ] || \
+    sed -e 's/--join=[^ ]*//' -e \"s/$(getent hosts $(hostname) | cut -d ' ' -f 1)/OWN/g\" $path | cksum ;; esac; done";
+
+/// Runs the shell commands that `kwscale` has printed between `start` and `end`.
+fn follow(fleet: &Fleet<'_>, host: &str, out: &Out, start: &str, end: &str) {
+    let text = Vec::from_iter(out.stdout.split_whitespace().chain(out.stderr.split_whitespace())).join(" ");
+    let from = text.find(start).unwrap_or_else(|| panic!("no {start} in {text}"));
+    fleet.root(host, &text[from..from + text[from..].find(end).unwrap() + end.len()]);
+}
+
+pub(crate) fn a_copy_of_a_copy_equals_the_first(case: &Case) {
+    let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
+    fleet.has_members(&[1, 2, 3]);
+    fleet.configure(4);
+    fleet.ops("echo 'max_sql_memory = \"777MiB\"' >>cluster.toml").exit(0);
+    fleet.configure(5);
+    fleet.root(
+        "db1",
+        "mkdir /etc/systemd/system/kaiwudb.service.d; printf '[Service]\\nCPUQuota=150%%\\n' >/etc/systemd/system/kaiwudb.service.d/cpu.conf; systemctl daemon-reload",
+    );
+    fleet.root("db1", "cd /var/lib; mv kaiwudb disk; ln -s disk kaiwudb");
+    // As root, this program would leave a file.
+    fleet.root(
+        "db4",
+        "printf '#!/bin/sh\\ntouch /ran\\n' >/opt/kwbase; chmod 755 /opt/kwbase; chown ops /opt/kwbase",
+    );
+    fleet.ops("sed '/^name = \"db4\"/a program = \"/opt/kwbase\"' cluster.toml >other.toml; kwscale --cluster other.toml hosts db4").says(&["/opt/kwbase version"]);
+    fleet.root("db4", "[ ! -e /ran ]; echo 'Defaults requiretty' >/etc/sudoers.d/tty");
+    fleet.ops("kwscale hosts db4").says(&["!requiretty"]);
+    fleet.root("db4", "rm /etc/sudoers.d/tty");
+
+    // Everything that is in the way is in one refusal, and its cures work.
+    fleet.root(
+        "db4",
+        "mkdir -p /etc/kaiwudb/script /etc/kaiwudb/info /etc/kaiwudb/certs; chmod 700 /etc/kaiwudb; chown 999 /etc/kaiwudb/info; \
+         echo old | tee /etc/kaiwudb/info/NODE >/etc/kaiwudb/script/kaiwudb_env; mv /usr/share/zoneinfo /; \
+         echo /usr/local/kaiwudb/lib >/etc/ld.so.conf.d/kaiwudb.conf; ln -s /usr/local/kaiwudb/bin/kwbase /usr/bin; \
+         sed -i 's/^VERSION_ID=.*/VERSION_ID=13/' /usr/lib/os-release",
+    );
+    let check = || fleet.ops(&format!("kwscale check scale-out db4 {INSTALL}"));
+    let refusal = check()
+        .exit(3)
+        .says(&["overwritten: /etc/kaiwudb/info/NODE /etc/kaiwudb/script/kaiwudb_env (", "tzdata"]);
+    follow(&fleet, "db4", &refusal, "chmod o+x", "/etc/kaiwudb");
+    follow(&fleet, "db4", &refusal, "chown root:", "go-w /etc/kaiwudb/info");
+    fleet.root("db4", "rm /etc/kaiwudb/info/NODE /etc/kaiwudb/script/kaiwudb_env; mv /zoneinfo /usr/share; chmod 755 /etc/kaiwudb");
+    let plan = || fleet.plan("scale-out db4 --install=db1 --certificates issue --no-await-balance");
+    let shown = plan().says(&[
+        "left alone: /etc/ld.so.conf.d/kaiwudb.conf, /usr/bin/kwbase",
+        "debian 13",
+        "host db2 differs in CPUQuota, the drop-in cpu.conf",
+        "limits: CPUQuota=150%",
+        "is a link to /var/lib/disk",
+        "--max-sql-memory=777MiB --join=10.77.5.1",
+    ]);
+    assert!(!shown.stdout.contains(SECRET));
+
+    // A directory that closes after the plan stops the operation before the start, so that an undo still removes everything.
+    let before = fleet.root("db4", STATE);
+    killed_at(&fleet, "apply plan.json", "make certificates");
+    fleet.root("db4", "chmod 500 /var/lib/kaiwudb; chmod 700 /usr/local/kaiwudb");
+    fleet.ops("kwscale resume --yes").exit(4).says(&[
+        "cannot enter /usr/local/kaiwudb",
+        "cannot use /var/lib/kaiwudb",
+        "not started",
+    ]);
+    fleet.ops("kwscale resume --undo --yes").exit(0).says(&["is removed"]);
+    assert_eq!(fleet.root("db4", STATE), before);
+    plan();
+    fleet.ops("kwscale apply plan.json --yes").exit(0);
+
+    // The user exists without its group, and the operator's own certificates belong to root.
+    fleet.root(
+        "db5",
+        "useradd -m -g users kaiwudb; mkdir -p /etc/kaiwudb/certs; cd /etc/kaiwudb/certs; cp -p /run/kwdb-lab/certs/c[al]*.crt /run/kwdb-lab/certs/client*.key .; \
+         /run/kwdb-lab/program cert create-node 10.77.5.15 127.0.0.1 --certs-dir=. --ca-key=/run/kwdb-lab/certs/ca.key",
+    );
+    let second = "scale-out db5 --install=db4 --no-await-balance";
+    follow(
+        &fleet,
+        "db5",
+        &fleet.ops(&format!("kwscale check {second}")).exit(3),
+        "chown -R",
+        "u+rwx /etc/kaiwudb/certs",
+    );
+    fleet.plan(second);
+    fleet.ops("kwscale apply plan.json --yes").exit(0);
+    fleet.has_members(&[1, 2, 3, 4, 5]);
+    fleet.root("db5", "chgrp -R kaiwudb /etc/kaiwudb/certs; usermod -g kaiwudb kaiwudb");
+    let first = fleet.root("db4", INSTALLED);
+    assert!(first.starts_with("10000000\n"), "{first}");
+    assert_eq!(fleet.root("db5", INSTALLED), first);
+}
+
 pub(crate) fn a_node_without_a_unit_outlives_the_login(case: &Case) {
-    let Some(fleet) = Fleet::up(case) else { return };
+    let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.has_members(&[1, 2, 3]);
     fleet.configure(4);
     fleet.root("db4", "sh /run/kwdb-lab/member.sh; cp /dev/null /etc/kaiwudb/script/kaiwudb_env");

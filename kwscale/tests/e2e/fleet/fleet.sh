@@ -9,6 +9,9 @@
 #   fleet.sh reboot HOST
 #   fleet.sh cut-power HOST
 #
+# With FLEET_ENGINE=1, `up` starts Docker on db1 to db4. They may make device nodes and write their own /proc/sys/net. They cannot
+# grant `privileged`, or limits above this machine's. The other hosts have no docker and no docker-compose.
+#
 # dbN has the address 10.77.5.(10+N). Every host sees FLEET_DIR/shared at /run/kwdb-lab. Needs root and cgroup v2.
 #
 # The hosts have no route out. They see /proc/sys and /sys read-only and no disk devices, and cannot set the clock, load
@@ -23,7 +26,7 @@ NAME=${DIR##*/}
 IMAGE=$FLEET_IMAGE
 NET=10.77.5
 PACKAGES=systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,openssh-client,sudo,iproute2,procps,openssl
-PACKAGES+=,tzdata,lsof,net-tools,iputils-ping
+PACKAGES+=,tzdata,lsof,net-tools,iputils-ping,docker.io,docker-compose
 DROP=-sys_boot,-sys_time,-sys_module,-sys_rawio,-syslog,-mknod,-wake_alarm,-block_suspend,-mac_admin,-mac_override
 DROP+=,-audit_control,-audit_read,-sys_pacct,-sys_tty_config
 MASKED=(
@@ -64,6 +67,7 @@ image() {
   rm -rf --one-file-system "$at"
   mkdir -p "$at"
   mkdir -m 755 "$at"/{root,upper,work}
+  [[ -z ${FLEET_ENGINE:-} || $1 != db[1-4] ]] || mkdir "$at/engine"
   unshare --mount --pid --fork "$SELF" _image "$1"
 }
 
@@ -80,6 +84,10 @@ fill_image() {
   cp "$STATE/keys/$host.pub" "$root/etc/ssh/ssh_host_ed25519_key.pub"
   echo 'HostKey /etc/ssh/ssh_host_ed25519_key' >"$root/etc/ssh/sshd_config.d/fleet.conf"
   for unit in "${MASKED[@]}"; do ln -sf /dev/null "$root/etc/systemd/system/$unit"; done
+  if [ ! -d "$STATE/hosts/$host/engine" ]; then
+    rm "$root"/usr/bin/{docker,docker-compose}
+    for unit in docker.service docker.socket containerd.service; do ln -sf /dev/null "$root/etc/systemd/system/$unit"; done
+  fi
   echo KillUserProcesses=yes >>"$root/etc/systemd/logind.conf"
   chroot "$root" useradd -m -s /bin/bash ops
   echo 'ops ALL=(ALL) NOPASSWD: ALL' >"$root/etc/sudoers.d/ops"
@@ -95,6 +103,7 @@ fill_image() {
 become_host() {
   local host=$1 root=$STATE/hosts/$1/root node path
   [ $$ = 1 ] || die "internal command"
+  [ ! -d "$STATE/hosts/$host/engine" ] || DROP=${DROP/,-mknod/}
   mount_root "$host"
   cd "$root"
   mount -t tmpfs -o mode=755,nosuid,nodev tmpfs run
@@ -110,6 +119,15 @@ become_host() {
   ln -s pts/ptmx dev/ptmx
   mount -t proc proc proc
   mount --bind proc/sys proc/sys
+  if [ -d ../engine ]; then
+    # Docker's overlays cannot be on an overlay.
+    mkdir -p var/lib/docker
+    mount --bind ../engine var/lib/docker
+    mount --bind proc/sys/net proc/sys/net
+    # A simulated node reaches its simulator through /dev, which the installer's container mounts.
+    mkdir dev/kwdb-lab
+    mount --bind "$DIR/shared" dev/kwdb-lab
+  fi
   mount -o remount,bind,ro proc/sys
   for path in sysrq-trigger kmsg; do [ ! -e "proc/$path" ] || mount --bind dev/null "proc/$path"; done
   cat /proc/sys/kernel/random/uuid >run/fleet/boot_id
@@ -263,10 +281,11 @@ shift
 [ "$(id -u)" = 0 ] || die "needs root"
 case $command in
   image)
-    [ ! -d "$IMAGE" ] || exit 0
-    rm -rf --one-file-system "$IMAGE.part"
+    [ "$(cat "$IMAGE/.packages" 2>/dev/null)" != "$PACKAGES" ] || exit 0
+    rm -rf --one-file-system "$IMAGE" "$IMAGE.part"
     mkdir -p "$IMAGE.part"
     unshare --mount debootstrap --variant=minbase --include="$PACKAGES" bookworm "$IMAGE.part" >/dev/null
+    echo "$PACKAGES" >"$IMAGE.part/.packages"
     exec mv -T "$IMAGE.part" "$IMAGE"
     ;;
   up | down) "$command"; exit ;;

@@ -1,6 +1,7 @@
 //! Hosts with a real systemd, on which three members are installed as `deploy.sh` does it. See `fleet.sh`.
 
 pub(crate) mod cases;
+pub(crate) mod containers;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -23,9 +24,17 @@ fn image() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("fleet-image")
 }
 
+/// The way in which the members are installed.
+#[derive(Clone, Copy, PartialEq)]
+enum Layout {
+    Bare,
+    Container,
+}
+
 /// The hosts. They are ended when this is dropped.
 struct Fleet<'a> {
     case: &'a Case,
+    layout: Layout,
     dir: tempfile::TempDir,
     /// The process that simulates the cluster. It ends when its standard input is closed.
     simulator: Option<Child>,
@@ -33,8 +42,8 @@ struct Fleet<'a> {
 
 impl<'a> Fleet<'a> {
     /// Boots the hosts, starts the cluster, and runs `kwscale init`. Returns `None` outside of CI if the image is missing.
-    fn up(case: &'a Case) -> Option<Self> {
-        if !image().exists() || !rustix::process::geteuid().is_root() {
+    fn up(case: &'a Case, layout: Layout) -> Option<Self> {
+        if !image().join(".packages").exists() || !rustix::process::geteuid().is_root() {
             let why = format!(
                 "it needs root, and: FLEET_IMAGE={} {} image",
                 image().display(),
@@ -46,12 +55,16 @@ impl<'a> Fleet<'a> {
         }
         let mut fleet = Self {
             case,
+            layout,
             dir: tempfile::Builder::new().prefix("kwfleet-").tempdir().unwrap(),
             simulator: None,
         };
         fleet.share();
         fleet.start(&["up"]).end(case).exit(0);
         match std::env::var("KWDB_SCALE_DEPLOY_SH").ok().filter(|_| case.real.is_some()) {
+            _ if layout == Layout::Container => {
+                MEMBERS.iter().for_each(|host| drop(fleet.root(host, "sh /run/kwdb-lab/container.sh")))
+            }
             Some(installer) => {
                 case.run(
                     Path::new("cp"),
@@ -76,7 +89,7 @@ impl<'a> Fleet<'a> {
             );
             fleet.root(host, &format!("printf '%s\\n' {environment} >/etc/kaiwudb/script/kaiwudb_env; systemctl daemon-reload; systemctl enable --now kaiwudb"));
             if host == "db1" {
-                let init = "kwbase init --certs-dir=/run/kwdb-lab/certs --host=127.0.0.1";
+                let init = "/run/kwdb-lab/program init --certs-dir=/run/kwdb-lab/certs --host=127.0.0.1";
                 case.until("the cluster is initialised", 60, || {
                     fleet.start(&["run", host, init]).end(case).code == Some(0)
                 });
@@ -104,8 +117,9 @@ impl<'a> Fleet<'a> {
                 .exit(0)
         };
         install(Path::new(KWSCALE), "kwbase");
-        install(&script("member.sh"), "member.sh");
-        install(&script("vendor.sh"), "vendor.sh");
+        for name in ["member.sh", "container.sh", "vendor.sh"] {
+            install(&script(name), name);
+        }
         // Large enough to be copied in two actions.
         let library = Vec::from_iter((0..66_u32 << 20).map(|n| (n % 251) as u8));
         fs::write(self.shared("library"), library).unwrap();
@@ -134,6 +148,7 @@ impl<'a> Fleet<'a> {
     fn start(&self, words: &[&str]) -> Running {
         let mut command = Command::new(script("fleet.sh"));
         command.args(words).env("FLEET_DIR", self.dir.path()).env("FLEET_IMAGE", image());
+        command.env("FLEET_ENGINE", if self.layout == Layout::Container { "1" } else { "" });
         self.case.start_command(&mut command, words.join(" "))
     }
 

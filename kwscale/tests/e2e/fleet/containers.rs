@@ -1,0 +1,72 @@
+//! Hosts whose unit runs the installer's compose file, with a real Docker.
+
+use super::cases::{INSTALL, STATE, killed_at};
+use super::{Fleet, Layout, SECRET};
+use crate::support::Case;
+
+const COMPOSE: &str = "/etc/kaiwudb/script/docker-compose.yml";
+const IMAGES: &str = "docker images --no-trunc --format '{{.Repository}}:{{.Tag}} {{.ID}}'";
+
+pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
+    let Some(fleet) = Fleet::up(case, Layout::Container) else { return };
+    fleet.has_members(&[1, 2, 3]);
+    fleet.configure(4);
+    let plan = fleet.plan(&format!("scale-out db4 {INSTALL}")).says(&[
+        "image: kwdb/kwdb:3.2.1",
+        "not privileged; mounts /etc/kaiwudb/certs:/kaiwudb/certs",
+        "/dev:/dev",
+        "host db3 differs in network_mode",
+    ]);
+    assert!(!plan.stdout.contains(SECRET));
+
+    // The model has become privileged since the plan was made.
+    let before = fleet.root("db4", &format!("{IMAGES}; {STATE}"));
+    fleet.root("db1", &format!("sed -i '/ipc:/a\\    privileged: true' {COMPOSE}"));
+    fleet.ops("kwscale apply plan.json --yes").exit(5).says(&["privilege", "has changed"]);
+    fleet.root("db1", &format!("sed -i /privileged/d {COMPOSE}"));
+    killed_at(&fleet, "resume", "copy the image (2 of");
+    killed_at(&fleet, "resume", "make certificates");
+    fleet.root("db4", "docker import /dev/null kwdb/kwdb:other; docker tag kwdb/kwdb:other kwdb/kwdb:3.2.1");
+    fleet.ops("kwscale resume --yes").exit(4).says(&["does not name the image that the model runs"]);
+    fleet.ops("kwscale resume --undo --yes").exit(0).says(&["is removed"]);
+
+    // The undo has left the foreign tag, and a plan does not move it. db5 has no Docker.
+    fleet.configure(5);
+    fleet.root("db2", &format!("sed -i '/ipc:/a\\    pid: host' {COMPOSE}"));
+    let check =
+        |change: &str| fleet.ops(&format!("kwscale check scale-out {change} --certificates issue")).exit(3);
+    check("db4 db5 --install=db1").says(&[
+        "3.2.1 does not name the image",
+        "install docker)",
+        "install docker-compose)",
+    ]);
+    check("db4 --install=db2").says(&["docker-compose.yml:19 has the key 'pid'"]);
+    fleet.root("db4", "docker rmi kwdb/kwdb:other kwdb/kwdb:3.2.1");
+    assert_eq!(fleet.root("db4", &format!("{IMAGES}; {STATE}")), before);
+
+    fleet.plan(&format!("scale-out db4 {INSTALL}"));
+    fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["starts at boot"]);
+    fleet.ops(&format!("grep -r {SECRET} .")).exit(1);
+    assert_eq!(fleet.root("db4", IMAGES), fleet.root("db1", IMAGES));
+    for host in ["db1", "db4"] {
+        assert_eq!(fleet.root(host, "find /var/lib -maxdepth 1 -name 'kwdb-scale*'"), "");
+    }
+    fleet.root(
+        "db4",
+        &format!("[ ! -e /etc/kaiwudb/certs/ca.key ]; grep -q {SECRET} /etc/kaiwudb/script/kaiwudb_env"),
+    );
+    fleet.reboot("db4");
+    case.until("kw-status works", 60, || fleet.start(&["run", "db4", "kw-status"]).end(case).code == Some(0));
+    fleet.has_members(&[1, 2, 3, 4]);
+
+    // A member that init has configured can leave. It uses the machine's network.
+    let leaving = fleet.ops("kwscale check scale-in db3 --wait-healthy 5m").exit(0);
+    fleet.ops("kwscale check scale-in db1").says(&[&format!("in {COMPOSE} on host db2")]);
+    assert!(!leaving.stdout.contains("ts-store-undescribed"), "{}", leaving.stdout);
+    fleet.root("db4", "docker update --restart=always kaiwudb-container");
+    fleet.plan("scale-in db4");
+    fleet.ops("kwscale apply plan.json --yes").exit(0);
+    fleet.reboot("db4");
+    assert_eq!(fleet.root("db4", "docker ps -q; systemctl show --value -p ActiveState kaiwudb"), "inactive");
+    fleet.has_members(&[1, 2, 3]);
+}
