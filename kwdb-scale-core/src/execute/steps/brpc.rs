@@ -6,7 +6,7 @@ use super::super::event::Look;
 use super::super::state::State;
 use super::super::work::Joining;
 use super::verdict::{Ctx, Verdict};
-use crate::host_facts::PortState;
+use crate::host_facts::{HostFacts, PortState};
 use crate::topology::{Address, HostName};
 use crate::version::Capabilities;
 
@@ -35,10 +35,9 @@ pub(super) fn await_open(ctx: &mut Ctx<'_>, work: &mut Joining, host: &HostName)
     }
     let (from, to) = connection(ctx.state, ctx.at, host)?;
     let facts = ctx.looked.hosts.get(host)?.known()?;
-    let listens = facts.listening.known().is_some_and(|all| all.iter().any(|at| at.port() == to.port()));
     let result = match facts.setup.brpc? {
         PortState::NoAnswer => "no answer",
-        PortState::Closed if listens => "refused",
+        PortState::Closed if node_listens(facts, &to) => "refused",
         PortState::Open | PortState::Closed => return None,
     };
     let blocked = format!("host {from} to reach the brpc port {to} ({result})");
@@ -47,4 +46,33 @@ pub(super) fn await_open(ctx: &mut Ctx<'_>, work: &mut Joining, host: &HostName)
     ));
     work.is_brpc_done = ctx.state.ledger.goal.is_gone();
     (!work.is_brpc_done).then_some(Verdict::Wait(blocked))
+}
+
+/// Returns `true` if the node is known to listen on the port of `address`. Docker listens on a published port even if the node does not.
+fn node_listens(facts: &HostFacts, address: &Address) -> bool {
+    let mut ports = facts.setup.mapping.iter().flat_map(|mapping| &mapping.ports);
+    let is_published = ports.any(|(outside, _)| Some(*outside) == address.port());
+    let is_inside = facts.machine.as_deref().is_some_and(|machine| machine.inside);
+    (is_inside || !is_published)
+        && facts.listening.known().is_some_and(|all| all.iter().any(|at| at.port() == address.port()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fact::Fact;
+    use crate::start_command::Mapping;
+
+    #[test]
+    fn a_port_that_docker_publishes_does_not_prove_that_the_node_listens() {
+        let listens = |published: Option<Vec<(u16, u16)>>| {
+            let mut facts = HostFacts::new("db4", false);
+            facts.listening = Fact::Known(vec![Address::new("0.0.0.0:27257")]);
+            facts.setup.mapping = published.map(|ports| Mapping { ports, mounts: Vec::new() });
+            node_listens(&facts, &Address::new("10.0.0.4:27257"))
+        };
+        assert!(listens(None));
+        assert!(listens(Some(Vec::new())), "network_mode: host");
+        assert!(!listens(Some(vec![(27257, 27257)])));
+    }
 }
