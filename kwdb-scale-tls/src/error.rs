@@ -16,10 +16,16 @@ pub fn explain(error: &Error) -> (PortErrorKind, String) {
             "the node's certificate is not signed by the given CA (give the ca.crt of this cluster)"
                 .to_owned(),
         ),
-        Error::InvalidCertificate(CertificateError::NotValidForName) => other_name(&[]),
-        Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) => {
-            other_name(presented)
-        }
+        // The text of `error` has the expected name and those of the certificate. `PortError::chain` does not repeat it.
+        Error::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+        ) => (
+            PortErrorKind::Tls,
+            format!(
+                "the node's certificate is for another name: {error} (use a name of the certificate as the address, or \
+                 set the server name)"
+            ),
+        ),
         Error::InvalidCertificate(why) => {
             (PortErrorKind::Tls, format!("the node's certificate is not valid: {why}"))
         }
@@ -48,30 +54,22 @@ pub fn explain(error: &Error) -> (PortErrorKind, String) {
     }
 }
 
-/// `presented` has the names as rustls prints them, such as `DnsName("db1")` and `IpAddress(10.0.0.1)`.
-fn other_name(presented: &[String]) -> (PortErrorKind, String) {
-    let names = presented.iter().map(|name| {
-        let inner = name.split_once('(').map_or(name.as_str(), |(_, inner)| inner);
-        inner.trim_matches([')', '"']).escape_debug().to_string()
-    });
-    let names = Vec::from_iter(names).join(", ");
-    let names = if names.is_empty() { names } else { format!(": it names only {names}") };
-    let cure = "use one of its names as the address, or set the server name";
-    (PortErrorKind::Tls, format!("the node's certificate is for another name{names} ({cure})"))
-}
-
 #[cfg(test)]
 mod tests {
-    use kwdb_scale_core::ports::PortErrorKind as Kind;
+    use kwdb_scale_core::ports::{PortError, PortErrorKind as Kind};
     use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
     #[test]
-    fn a_wrong_name_lists_the_names_of_the_certificate() {
+    fn a_wrong_name_lists_the_names_of_the_certificate_once() {
         let presented = vec!["IpAddress(10.0.0.1)".to_owned(), "DnsName(\"localhost\")".to_owned()];
         let error =
             CertificateError::NotValidForNameContext { expected: "db1".try_into().unwrap(), presented };
-        let (_, text) = super::explain(&Error::InvalidCertificate(error));
-        assert!(text.contains("it names only 10.0.0.1, localhost ("), "{text}");
+        let error = Error::InvalidCertificate(error);
+        let (kind, text) = super::explain(&error);
+        let text = PortError::new(kind, text).with_source(error).chain();
+        for name in ["db1", "10.0.0.1", "localhost"] {
+            assert_eq!(text.matches(name).count(), 1, "{text}");
+        }
     }
 
     #[test]
