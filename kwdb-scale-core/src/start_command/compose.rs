@@ -4,6 +4,8 @@
 //!
 //! Source: `create_compose` and `create_service` of `kaiwudb_install.sh`, V2.0.4 to V3.2.1.
 
+use std::collections::BTreeMap;
+
 use super::arguments::file_name;
 use super::{Environment, Mapping, split};
 
@@ -37,6 +39,11 @@ impl Entry {
             [services, _, keys @ ..] if services == "services" && !keys.is_empty() => Some(keys.join(".")),
             _ => None,
         }
+    }
+
+    /// Returns `true` if this is a key or an item below `other`. An item has the path of its key.
+    fn is_child_of(&self, other: &Self) -> bool {
+        self.path.starts_with(&other.path) && (other.value.is_empty() || self.path.len() > other.path.len())
     }
 
     /// Returns the two sides of a mount or a published port.
@@ -133,10 +140,31 @@ impl Compose {
         }
     }
 
-    /// Fails with the first line that the installer would not write. The error never quotes a command or a variable.
+    /// Returns the values that a copy would inherit, by key. The command, the ports and the machine's side of a mount are left out.
+    pub(crate) fn settings(&self) -> BTreeMap<String, String> {
+        let mut all = BTreeMap::<String, String>::new();
+        for entry in self.0.iter().filter(|entry| !entry.value.is_empty()) {
+            let Some(key) = entry.key() else { continue };
+            let first = key.split('.').next().unwrap_or_default();
+            let (name, value) = match first {
+                "" | "command" | "ports" | "networks" | "hostname" => continue,
+                "volumes" => (first, entry.pair().map_or(entry.value.as_str(), |(_, inside)| inside)),
+                _ if LIMITS.contains(&key.as_str()) => (key.as_str(), entry.value.as_str()),
+                _ => (first, entry.value.as_str()),
+            };
+            all.entry(name.to_owned()).or_default().extend([value, "\n"]);
+        }
+        all
+    }
+
+    /// Fails with all lines that the installer would not write. The error never quotes a command or a variable.
     pub(crate) fn validate(&self) -> Result<(), String> {
         let service = self.0.iter().find(|entry| entry.path.len() == 2).map(|entry| entry.line);
+        let (mut faults, mut refused) = (Vec::new(), None);
         for entry in &self.0 {
+            if refused.is_some_and(|refused| entry.is_child_of(refused)) {
+                continue;
+            }
             let fault = match (entry.path.as_slice(), entry.key()) {
                 (_, Some(key)) => self.fault(&key, entry),
                 ([key], _) if key == "version" || key == "services" && entry.value.is_empty() => None,
@@ -145,11 +173,15 @@ impl Compose {
                 (path, _) => Some(format!("the key '{}'", path.join("."))),
             };
             if let Some(fault) = fault {
-                return Err(format!(
-                    "{FILE}:{} has {fault}, which KWDB's installer does not write",
-                    entry.line
-                ));
+                faults.push(format!("{} has {fault}", entry.line));
+                refused = Some(entry);
             }
+        }
+        if !faults.is_empty() {
+            return Err(format!(
+                "{FILE}:{}, which KWDB's installer does not write",
+                faults.join(", and line ")
+            ));
         }
         let lacks = |key: &&str| self.get(key).is_none() || *key == "command" && self.all(key).count() != 3;
         match ["image", "container_name", "volumes", "command"].into_iter().find(lacks) {

@@ -9,7 +9,7 @@ use crate::canonical::sha256_hex;
 use crate::fact::Fact;
 use crate::host_facts::{Limit, Setup, text};
 use crate::logout::Logout;
-use crate::start_command::compose::{self, Compose, ComposeCommand};
+use crate::start_command::compose::{Compose, ComposeCommand};
 use crate::start_command::{Arguments, Environment, LISTENERS, SharedFlags, is_in_shell, split};
 
 /// Defines the shell functions `environment`, `compose` and `drop_ins`.
@@ -130,8 +130,11 @@ fn settings(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) -> BTre
     for property in ["CPUQuotaPerSecUSec", "MemoryMax", "LimitNOFILE", "LimitMEMLOCK"] {
         add(property.trim_end_matches("PerSecUSec"), facts.unit(property).unwrap_or_default());
     }
-    for key in ["image", "privileged", "network_mode"].into_iter().chain(compose::LIMITS) {
-        file.and_then(|file| file.get(key)).into_iter().for_each(|value| add(key, value));
+    if let Some(file) = file {
+        file.settings().iter().for_each(|(key, value)| add(key, value));
+        if file.validate().is_err() || facts.one("compose-other").is_some() {
+            add("compose settings that KWDB's installer does not write", "");
+        }
     }
     all
 }

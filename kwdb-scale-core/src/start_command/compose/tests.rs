@@ -87,3 +87,36 @@ fn what_the_installer_does_not_write_is_refused_with_its_line() {
         assert!(why.contains(named) && !why.contains("secret"), "{new}: {why}");
     }
 }
+
+/// Returns the installer's file with two more mounts and two more keys.
+fn extended() -> String {
+    INSTALLERS
+        .replace("- /dev:/dev", "- /dev:/dev\n      - /a:/a\n      - /b:/b")
+        .replace("    tty: true", "    mem_limit: 4g\n    logging:\n      driver: none\n    tty: true")
+}
+
+#[test]
+fn one_refusal_names_every_unsupported_line_without_its_children() {
+    assert_eq!(
+        Compose::parse(&extended()).validate().unwrap_err(),
+        format!(
+            "{FILE}:22 has the mount '/a:/a', and line 23 has the mount '/b:/b', and line 33 has the key 'mem_limit', and line 34 has \
+             the key 'logging', which KWDB's installer does not write"
+        )
+    );
+}
+
+#[test]
+fn settings_differ_in_everything_but_the_hosts_own_values() {
+    let ours = Compose::parse(INSTALLERS).settings();
+    let differing = |text: &str| {
+        let theirs = Compose::parse(text).settings().into_iter();
+        Vec::from_iter(theirs.filter(|(key, value)| ours.get(key) != Some(value)).map(|(key, _)| key))
+            .join(" ")
+    };
+    assert_eq!(differing(&INSTALLERS.replace("/data/kw", "/disk").replace("26258", "26300")), "");
+    assert_eq!(differing(&extended()), "logging mem_limit volumes");
+    let other =
+        INSTALLERS.replace("on-failure", "always").replace("/kaiwudb/lib", "/lib").replace("1.500", "2");
+    assert_eq!(differing(&other), "deploy.resources.limits.cpus environment restart");
+}

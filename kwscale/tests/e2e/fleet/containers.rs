@@ -44,7 +44,7 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
     fleet.root("db4", "docker rmi kwdb/kwdb:other kwdb/kwdb:3.2.1");
     assert_eq!(fleet.root("db4", &format!("{IMAGES}; {STATE}")), before);
 
-    fleet.plan(&format!("scale-out db4 {INSTALL}"));
+    fleet.plan(&format!("scale-out db4 {INSTALL}")).says(&["host db2 differs in compose settings"]);
     fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["starts at boot"]);
     fleet.ops(&format!("grep -r {SECRET} .")).exit(1);
     assert_eq!(fleet.root("db4", IMAGES), fleet.root("db1", IMAGES));
