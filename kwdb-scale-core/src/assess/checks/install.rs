@@ -118,13 +118,7 @@ pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
     let problems = bare.filter_map(|new| {
         let failed = || {
             let why = new.facts.setup.installation.clone()?.err()?;
-            Some((
-                why,
-                format!(
-                    "correct that, copy another member, or install KWDB on host {} with its installer",
-                    new.host
-                ),
-            ))
+            Some((why, format!("correct that, or install KWDB on host {} with its installer", new.host)))
         };
         let (why, cure) = models(&cx.hosts, cx.request, cx.change, new.facts).err().or_else(failed)?;
         Some(Problem::new(format!("KWDB cannot be installed on host {}: {why}", new.host)).cure(cure))

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::copy::Transfer;
 use super::model::{Files, Service, Text};
 use super::obstacles;
+use super::own_flags::own_flags;
 use super::recipe::{Recipe, data_directories, recipe};
 use super::remote::{Account, Remote, lines};
 use crate::canonical::sha256_hex;
@@ -177,13 +178,19 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         let refuse = |why| {
             PortError::new(
                 PortErrorKind::Config,
-                format!("host {} cannot be copied: {why}", self.model.host.name),
+                format!(
+                    "host {} cannot be copied (--install=HOST chooses another member): {why}",
+                    self.model.host.name
+                ),
             )
         };
         let service =
             Service::parse(&Reply::read(&self.model.as_model(&["service", self.model.unit()]).await?))
                 .map_err(refuse)?;
         let (program, arguments) = (service.program().map_err(refuse)?, service.arguments());
+        // Checked here, so that a fault in the new host's flags is not reported as the model's.
+        own_flags(&service.arguments_on_machine(), self.host.host, join)
+            .map_err(|why| PortError::new(PortErrorKind::Config, why))?;
         let words = Vec::from_iter(
             ["files", &program, &service.home].into_iter().chain(data_directories(&arguments, false)),
         );

@@ -7,6 +7,27 @@ use crate::hosts::command::{KwbaseHost, PORT, Security};
 use crate::start_command::Arguments;
 use crate::topology::{Address, is_any, join_address, with_port};
 
+/// The punctuation that needs no quotes in a unit. A container's shell leaves a wildcard alone, since no file is named like a flag.
+const PLAIN: &str = "._-:/,=@+%[]*?";
+
+/// Flags that need keys which are not copied, or that name the model in a way that is not adapted.
+const REFUSED_FLAGS: [&str; 9] = [
+    "store-encryption",
+    "tlcp",
+    "host",
+    "port",
+    "advertise-host",
+    "advertise-port",
+    "http-host",
+    "http-port",
+    "locality-advertise-addr",
+];
+
+/// Returns the first flag that an installation does not support.
+pub(super) fn refused_flag(arguments: &Arguments) -> Option<&'static str> {
+    REFUSED_FLAGS.into_iter().find(|name| arguments.get(name).is_some_and(|value| value != "false"))
+}
+
 /// Returns `true` if an address means the same on every machine.
 pub(super) fn is_local(address: &Address) -> bool {
     let (host, _) = with_port(address);
@@ -14,7 +35,15 @@ pub(super) fn is_local(address: &Address) -> bool {
 }
 
 /// Returns the flags that differ from host to host. The configuration decides, and the model fills in addresses that it leaves out.
+///
+/// Fails only for a fault in the configuration of `host`.
 pub(super) fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Result<Flags, String> {
+    if let Some(name) = refused_flag(&options(host)) {
+        return Err(format!(
+            "the extra_flags of host {} have --{name}, which an installation does not support",
+            host.name
+        ));
+    }
     let rpc = host.rpc_address().ok_or("the new host has no advertise_addr")?;
     let like_model = |name: &str, port: Option<u16>| {
         let theirs = Address::new(model.get(name)?);
@@ -56,10 +85,10 @@ pub(super) fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) 
             flags.push((name.clone(), options.all(name).map(str::to_owned).collect()));
         }
     }
-    let is_plain = |text: &String| text.chars().all(|c| c.is_alphanumeric() || "._-:/,=@+%[]".contains(c));
+    let is_plain = |text: &String| text.chars().all(|c| c.is_alphanumeric() || PLAIN.contains(c));
     match flags.iter().find(|(name, values)| !is_plain(name) || !values.iter().all(is_plain)) {
         Some((name, _)) => Err(format!(
-            "the value of --{name} for host {} would need quotes in a unit; use letters, digits and . _ - only",
+            "the value of --{name} for host {} would need quotes in a unit; use only letters, digits and {PLAIN}",
             host.name
         )),
         None => Ok(flags),

@@ -236,6 +236,9 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
     );
     assert!(command.ends_with(added) && !command.contains("hidden"), "{command}");
 
+    host.extra_flags = vec!["--vmodule=raft*=1".to_owned()];
+    assert!(file(&copy(&[INSTALLERS], "", &files(), &host).unwrap(), UNIT).contains(" --vmodule=raft*=1\n"));
+
     for (flag, named) in [
         ("--tlcp", "have --tlcp"),
         ("--cluster-name=b", "another --max-offset or"),

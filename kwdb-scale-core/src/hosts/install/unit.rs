@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::container;
 use super::flags::{self, Flags};
 use super::model::Service;
-use super::own_flags::{is_local, options, own_flags};
+use super::own_flags::{is_local, options, own_flags, refused_flag};
 use super::service::Line;
 use crate::hosts::command::{KwbaseHost, quote};
 use crate::start_command::compose::ComposeCommand;
@@ -17,19 +17,6 @@ use crate::topology::Address;
 
 /// The kernel's default for `vm.max_map_count`.
 const DEFAULT_MAP_COUNT: u64 = 65_530;
-
-/// Flags that need keys which are not copied, or that name the model in a way that is not adapted.
-const REFUSED_FLAGS: [&str; 9] = [
-    "store-encryption",
-    "tlcp",
-    "host",
-    "port",
-    "advertise-host",
-    "advertise-port",
-    "http-host",
-    "http-port",
-    "locality-advertise-addr",
-];
 
 /// Directives that give the node's user more rights, or that refer to files which are not copied.
 const REFUSED_DIRECTIVES: [&str; 8] = [
@@ -65,18 +52,9 @@ pub(super) fn adapt(
     tools: &Tools,
 ) -> Result<Adapted, String> {
     let arguments = model.arguments();
-    let refused = |arguments: &Arguments| {
-        REFUSED_FLAGS.into_iter().find(|name| arguments.get(name).is_some_and(|value| value != "false"))
-    };
-    if let Some(name) = refused(&arguments) {
+    if let Some(name) = refused_flag(&arguments) {
         let place = model.place_of(&format!("--{name}"));
         return Err(format!("{place} has --{name}, which cannot be adapted to another host"));
-    }
-    if let Some(name) = refused(&options(host)) {
-        return Err(format!(
-            "the extra_flags of host {} have --{name}, which an installation does not support",
-            host.name
-        ));
     }
     if arguments.has_variables {
         return Err("its start command has a variable that cannot be expanded".to_owned());
