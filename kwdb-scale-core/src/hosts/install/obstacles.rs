@@ -58,6 +58,8 @@ pub(super) async fn access<H: HostTransport + ?Sized>(
 
 /// Returns the obstacles in a reply of `target.sh`.
 pub(super) fn reported(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<Obstacle> {
+    // Before a start the caller does not know the group.
+    let group = if group.is_empty() { user } else { group };
     let give = |path: &str| match reply.has("Kno-user") {
         true => format!(
             "groupadd -rf {group} && useradd -r -s /sbin/nologin -g {group} {user} && {}",
