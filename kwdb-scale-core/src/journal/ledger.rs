@@ -24,34 +24,34 @@ pub(crate) struct HookRun {
     pub(crate) result: Option<Result<(), String>>,
 }
 
-/// A setting that we changed.
+/// A cluster setting that the operation changed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct SavedSetting {
-    /// The value before.
+    /// The original value.
     pub old: Option<String>,
-    /// The value that we gave it.
+    /// The value that the operation set.
     pub ours: String,
 }
 
-/// The durable state of an operation: what a replay of its journal gives.
+/// The durable state of an operation, as rebuilt by replaying its journal.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Ledger {
     /// The plan.
     pub plan: Arc<Plan>,
-    /// The members through which the step at hand is judged and done; see [`Plan::gateways_at`].
+    /// The members through which the current step reads and changes the cluster. See [`Plan::gateways_at`].
     pub gateways: Vec<Gateway>,
     /// `true` if the preflight has passed.
     pub admitted: bool,
-    /// Index of the step at hand; equal to the number of steps when all are done.
+    /// Index of the current step. Equals the number of steps when all are done.
     pub cursor: usize,
-    /// An act whose outcome is not known.
+    /// The action whose intent is recorded and whose outcome is not.
     pub pending: Option<Act>,
-    /// Acts that were begun and whose end is not known: no outcome was recorded, or one that may have been done all the
-    /// same. They may still go on, on the host where they were begun.
+    /// Actions that may still be running on their hosts: no outcome was recorded, or they failed with an
+    /// error that leaves the result unknown.
     pub begun: Vec<Act>,
-    /// The last act of the step at hand whose outcome is known, with the outcome.
+    /// The latest action of the current step that has an outcome, with that outcome.
     pub last: Option<(Act, ActResult)>,
     /// `true` if an action of the current step was begun, in this run or an earlier one.
     pub attempted: bool,
@@ -61,31 +61,32 @@ pub struct Ledger {
     pub started: BTreeSet<HostName>,
     /// New nodes by host.
     pub joined: BTreeMap<HostName, NodeId>,
-    /// How many replicas nodes held when they were marked, as the server counted them.
+    /// Number of replicas on each node when it was marked, as the server counted them.
     pub held: BTreeMap<NodeId, u64>,
-    /// Nodes whose bit we may have set.
+    /// Nodes that we may have marked as decommissioning.
     pub marked: BTreeSet<NodeId>,
-    /// Nodes among them whose mark was taken back for a suspension or while a member was down, until it can be set again.
+    /// The nodes in `marked` that are temporarily recommissioned, for a suspension or because a member is
+    /// down.
     pub withdrawn: BTreeSet<NodeId>,
     /// Nodes of another operation, to which this one yields.
     pub yielded_to: BTreeSet<NodeId>,
     /// Nodes that we may have stopped.
     pub stopped: BTreeSet<NodeId>,
-    /// Those of them whose stop command was done, so that their process was seen to end.
+    /// The nodes in `stopped` whose stop command succeeded, so their process is known to have exited.
     pub ended_there: BTreeSet<NodeId>,
     /// Settings that we may have changed.
     pub saved: BTreeMap<String, SavedSetting>,
-    /// Settings among them that we put back.
+    /// The settings in `saved` that have been restored.
     pub restored: BTreeSet<String>,
-    /// How the caller gave up, if so.
+    /// The caller's request to stop or undo the operation, if any.
     pub cancel: Option<Cancel>,
-    /// How it ended, if so.
+    /// The result of the operation, if it has ended or stopped.
     pub ended: Option<End>,
     /// The evidence of each finished step.
     pub notes: Vec<String>,
     /// The streams whose targets may lack rows.
     pub stream_gaps: Vec<StreamGap>,
-    /// The time since which the operation is suspended, or was when its undo began.
+    /// Start of the current suspension. It stays set if a suspended operation is undone.
     pub suspended: Option<Timestamp>,
     /// A suspension is due, and is not complete yet.
     suspension_due: bool,
@@ -93,9 +94,9 @@ pub struct Ledger {
     pub(crate) switched_off: BTreeSet<String>,
     /// The rows of `system.settings` before the [`saved`](Self::saved) settings were changed, as far as they were read.
     pub(crate) stored: BTreeMap<String, Option<String>>,
-    /// The row that was read for the next action.
+    /// The row of `system.settings` for the setting that the next action changes.
     found: Option<(String, Option<String>)>,
-    /// The operation is undone for the sake of a repair.
+    /// The operation is being undone so that dead nodes can be removed.
     pub(crate) gives_way: bool,
     /// The goal of the plan, with the options that were changed when the operation was resumed.
     pub(crate) goal: Goal,
@@ -103,7 +104,7 @@ pub struct Ledger {
     pub(crate) installed: BTreeMap<HostName, Option<String>>,
     /// The hooks that were started, in order.
     pub(crate) hooks: Vec<HookRun>,
-    /// Nodes that still have the mark that the operation took over.
+    /// Nodes that were marked before the operation took them over, and still have that mark.
     pub(crate) adopted: BTreeSet<NodeId>,
 }
 
@@ -113,7 +114,7 @@ pub struct Ledger {
 pub struct OutOfOrder(pub String);
 
 impl Ledger {
-    /// The state at the beginning.
+    /// Creates the state of an operation that has not started.
     pub fn new(plan: Plan) -> Self {
         Self {
             gateways: plan.gateways_at(0, &BTreeMap::new()),
@@ -155,7 +156,7 @@ impl Ledger {
     /// Rebuilds the state from all records of a journal.
     ///
     /// # Errors
-    /// [`OutOfOrder`] when the records cannot have been written by an operation.
+    /// [`OutOfOrder`] if no operation can have written this sequence of records.
     pub fn replay<'a>(records: impl IntoIterator<Item = &'a Record>) -> Result<Self, OutOfOrder> {
         let mut records = records.into_iter();
         let mut ledger = match records.next() {
@@ -169,10 +170,10 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Takes one more record in.
+    /// Updates the state with the next record.
     ///
     /// # Errors
-    /// [`OutOfOrder`]; the state is then unchanged.
+    /// [`OutOfOrder`] if the record cannot follow the earlier ones. The state is then unchanged.
     pub fn apply(&mut self, record: &Record) -> Result<(), OutOfOrder> {
         if self.ended.is_some() && !record.resumes() {
             return Err(OutOfOrder("a record follows the end".into()));
@@ -187,11 +188,13 @@ impl Ledger {
             }
             Record::Resumed | Record::ResumedBy { .. } | Record::ResumedTo { .. } => {
                 self.ended = None;
-                // An undo that was begun is finished: going forward from half of it would fight with itself.
+                // A resume clears only a request to stop. An undo must be completed, because the steps cannot
+                // continue from a half-undone state.
                 if self.cancel == Some(Cancel::Leave) {
                     self.cancel = None;
                 }
-                // What came of acts is found out by looking; a failure of an earlier run is no verdict on this one.
+                // The next poll shows what earlier actions did. A failure in an earlier run must not fail
+                // this one.
                 self.last = None;
                 self.pending = None;
                 if let Record::ResumedTo { purpose, .. } = record {
@@ -319,8 +322,9 @@ impl Ledger {
         )
     }
 
-    /// Nodes whose mark can be taken back: those that this operation marked and has not told to stop or removed as dead. One that was
-    /// marked before the operation began is none of its business.
+    /// Returns the nodes that an undo may recommission: those that this operation marked, and has neither
+    /// tried to stop nor removed as dead. Nodes that were already marked before the operation began are
+    /// excluded.
     pub fn recommissionable(&self) -> BTreeSet<NodeId> {
         let removed = self.removed_gone();
         let marked = self.marked.difference(&self.stopped).filter(|id| !self.was_marked_before(id));
@@ -337,7 +341,8 @@ impl Ledger {
         self.hooks.iter().find(|run| (run.hook, run.node) == (hook, node))
     }
 
-    /// Dead nodes that this operation has removed: without its mark such a node would count as a dead member again.
+    /// Returns the dead nodes that this operation has removed. They must stay marked, or they would count as
+    /// dead members again.
     pub(crate) fn removed_gone(&self) -> BTreeSet<NodeId> {
         let done = self.plan.steps.iter().take(self.cursor);
         let nodes = done.filter_map(|step| match step {
@@ -347,13 +352,14 @@ impl Ledger {
         nodes.flatten().copied().collect()
     }
 
-    /// Certificates that can be put back: those of hosts whose node did not join. Where one was started, it has to be seen
-    /// first that it runs no more.
+    /// Returns the certificate installations that can be reverted: those on hosts whose node did not join. If
+    /// a node was started on such a host, the caller must first check that it is no longer running.
     pub fn restorable_certificates(&self) -> impl Iterator<Item = &Certification> {
         self.certified.values().filter(|c| !self.joined.contains_key(&c.host))
     }
 
-    /// Archives with the authority's private key that may lie on hosts where a node was started that did not join.
+    /// Returns the installations whose archive, which holds the CA's private key, may still be on a host
+    /// whose node was started but did not join.
     pub fn left_archives(&self) -> impl Iterator<Item = &Certification> {
         let left = |c: &&Certification| {
             c.method == Certificates::Archive
@@ -363,7 +369,8 @@ impl Ledger {
         self.certified.values().filter(left)
     }
 
-    /// The same for hosts whose node joined: what its join had to remove may have been left.
+    /// Returns the installations by archive on hosts whose node joined. The join may have failed to remove
+    /// its temporary files.
     pub(crate) fn joined_by_archive(&self) -> impl Iterator<Item = &Certification> {
         let joined =
             |c: &&Certification| c.method == Certificates::Archive && self.joined.contains_key(&c.host);
@@ -378,15 +385,15 @@ impl Ledger {
         self.plan.fingerprint.nodes.get(node).is_some_and(|n| n.class == NodeClass::Leaving)
     }
 
-    /// Settings that this operation may have changed, that its plan puts back at its end, and that were not put back
-    /// yet. One that the request switches off for good is not among them.
+    /// Returns the settings that this operation may have changed and has yet to restore. A setting that the
+    /// request switches off permanently is not included.
     pub fn restorable(&self) -> BTreeMap<String, SavedSetting> {
         let mut settings = self.wanted_back();
         settings.retain(|name, _| !self.restored.contains(name));
         settings
     }
 
-    /// The same with those that were put back already.
+    /// Like [`restorable`](Self::restorable), but includes the settings that are already restored.
     pub(crate) fn wanted_back(&self) -> BTreeMap<String, SavedSetting> {
         let wanted_back = |name: &str| {
             self.switched_off.contains(name)
@@ -418,7 +425,7 @@ impl Ledger {
                 if self.suspended.is_some() && !is_planned {
                     self.switched_off.insert(name.clone());
                 }
-                // The first value found is the one to go back to, also when the act is repeated.
+                // Keep the original value if the action is repeated.
                 self.saved
                     .entry(name.clone())
                     .and_modify(|s| s.ours.clone_from(value))
@@ -430,11 +437,11 @@ impl Ledger {
             }
             Act::Stop { node } => {
                 self.stopped.insert(*node);
-                // The end of the one before is none of this one.
+                // The success of an earlier stop does not apply to this one.
                 self.ended_there.remove(node);
             }
             Act::Certify { job } => {
-                // The first is the one to go back to.
+                // Keep the first attempt, which describes the state to restore.
                 self.certified.entry(job.host.clone()).or_insert_with(|| job.clone());
             }
             Act::Start { host, .. } => {
@@ -443,7 +450,7 @@ impl Ledger {
             Act::Install { host, .. } => {
                 self.installed.insert(host.clone(), None);
             }
-            // An undo takes them back for good.
+            // A recommission is temporary, except in an undo.
             Act::Recommission { nodes } if self.cancel != Some(Cancel::Undo) => self.withdrawn.extend(nodes),
             Act::RestoreSetting { .. }
             | Act::ClearData { .. }

@@ -1,7 +1,7 @@
 //! Records of an operation and their codec: JSON lines, each with a checksum.
 //!
-//! Intent is recorded before an act and its outcome after it, so that a reader always knows what may have been
-//! done. The first record holds the whole plan: a journal is all that `resume` needs.
+//! Each action is recorded before it is performed, and its outcome afterwards, so a reader always knows what
+//! may have been done. The first record holds the whole plan, so `resume` needs nothing but the journal.
 
 mod ledger;
 mod record;
@@ -25,13 +25,13 @@ pub const SCHEMA: &str = "kwdb-scale.journal/v1";
 pub struct JournalRecord {
     /// Position in the journal, from 1 without gaps.
     pub seq: u64,
-    /// When it was made, by the executor's clock.
+    /// Time of the record, on the executor's clock.
     pub at: Timestamp,
-    /// What happened.
+    /// The content.
     pub record: Record,
 }
 
-/// Why a journal cannot be read.
+/// An error in reading or writing a journal.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CodecError {
@@ -42,10 +42,10 @@ pub enum CodecError {
     Damaged {
         /// Line number from 1.
         line: usize,
-        /// What is wrong with it.
+        /// Description of the damage.
         reason: String,
     },
-    /// A newer library wrote it.
+    /// A newer version of this library wrote the line.
     #[error(
         "journal line {line} has schema '{schema}', this library reads '{SCHEMA}': use a newer kwdb-scale"
     )]
@@ -60,12 +60,12 @@ pub enum CodecError {
     Encode(#[source] serde_json::Error),
 }
 
-/// First eight hex digits of the SHA-256 of the record's canonical text.
+/// Returns the first eight hex digits of the SHA-256 of a record's canonical text.
 fn checksum(canonical_record: &str) -> String {
     canonical::sha256_hex(canonical_record).chars().take(8).collect()
 }
 
-/// One line, ending in a newline.
+/// Encodes a record as one line of JSON that ends in a newline.
 pub fn encode(record: &JournalRecord) -> Result<String, CodecError> {
     let text = canonical::to_string(record).map_err(CodecError::Encode)?;
     let sum = checksum(&text);
@@ -101,7 +101,8 @@ fn decode_line(line: usize, text: &str) -> Result<JournalRecord, CodecError> {
     serde_json::from_value(value).map_err(|e| damaged(e.to_string()))
 }
 
-/// Reads a whole journal. A last line that was torn by a crash is dropped; damage before it is an error.
+/// Parses a whole journal. Ignores a last line that a crash left incomplete. Damage to any other line is an
+/// error.
 pub fn decode(text: &str) -> Result<Vec<JournalRecord>, CodecError> {
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
     let mut records: Vec<JournalRecord> = Vec::with_capacity(lines.len());

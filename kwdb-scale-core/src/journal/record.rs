@@ -13,7 +13,7 @@ use crate::port_error::PortErrorKind;
 use crate::request::Certificates;
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
-/// Something that changes the cluster or a host. Recorded before it is done.
+/// An action that changes the cluster or a host. It is recorded before it is performed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -24,10 +24,10 @@ pub enum Act {
         name: String,
         /// Value to set.
         value: String,
-        /// Value found before.
+        /// The previous value.
         old: Option<String>,
     },
-    /// Put back the former value of a cluster setting.
+    /// Restore the original value of a cluster setting.
     RestoreSetting {
         /// Name.
         name: String,
@@ -36,35 +36,35 @@ pub enum Act {
     },
     /// Clear what removed nodes left on a host.
     ClearData {
-        /// Where.
+        /// The host.
         host: HostName,
-        /// The directories, and what becomes of each.
+        /// The directories, each with the action to take.
         directories: Vec<OldDirectory>,
     },
-    /// Make certificates for a host and install them there.
+    /// Create certificates for a host and install them there.
     Certify {
-        /// Which, and how.
+        /// The host and the method.
         job: Certification,
     },
-    /// Put back the certificates that a host had before.
+    /// Restore the certificates that a host had before.
     RestoreCertificates {
-        /// Which.
+        /// The installation to revert.
         job: Certification,
     },
-    /// Remove what an interrupted [`Certify`](Self::Certify) left of temporary files.
+    /// Remove the temporary files of an interrupted [`Certify`](Self::Certify).
     CleanCertificates {
-        /// Which.
+        /// The interrupted installation.
         job: Certification,
     },
     /// Start a node.
     Start {
-        /// Where.
+        /// The host.
         host: HostName,
         /// The address it will advertise.
         address: Address,
         /// The sub-command.
         mode: StartMode,
-        /// Members that stay.
+        /// Addresses of the remaining members to join.
         join: Vec<Address>,
     },
     /// Set the decommissioning bit.
@@ -72,8 +72,8 @@ pub enum Act {
         /// The nodes.
         nodes: Vec<NodeId>,
     },
-    /// Have the server count the replicas of nodes that are marked already, just before a stop. Where no read-only
-    /// status is to be had this sets the bit once more, which is why it is an act.
+    /// Ask the server to count the replicas on marked nodes, just before a stop. This is an action because,
+    /// without a read-only status call, it sets the decommissioning bit again.
     Confirm {
         /// The nodes.
         nodes: Vec<NodeId>,
@@ -98,9 +98,9 @@ pub enum Act {
         /// The nodes.
         nodes: Vec<NodeId>,
     },
-    /// Write the start mode into the store of a node that has joined, where KWDB left it out.
+    /// Write the start mode to the store of a node that has joined, if KWDB has not written it.
     WriteStartMode {
-        /// Where.
+        /// The host.
         host: HostName,
         /// The sub-command.
         mode: StartMode,
@@ -120,56 +120,56 @@ pub enum Act {
 }
 
 impl Act {
-    /// Whether it sets the decommissioning bit.
+    /// Returns `true` if the action may set the decommissioning bit.
     pub(crate) fn marks(&self) -> bool {
         matches!(self, Self::Mark { .. } | Self::MarkGone { .. } | Self::Confirm { .. })
     }
 }
 
-/// Certificates for one host, as they were begun.
+/// The parameters of a certificate installation on one host.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Certification {
     /// The host.
     pub host: HostName,
-    /// How they are made.
+    /// Method of creating the certificates.
     pub method: Certificates,
-    /// SHA-256 of the authority's certificate, as hex digits.
+    /// SHA-256 of the CA certificate, as hex digits.
     pub authority: String,
-    /// Names everything temporary and the directory of the old certificates, so that they are found again.
+    /// Tag in the names of the temporary files and of the backup directory, by which a later run finds them.
     pub tag: String,
-    /// Whether the host had no certificates before.
+    /// `true` if the host had no certificates before.
     pub fresh: bool,
-    /// The topmost directory on the way to the certificates that was not there before.
+    /// Topmost directory of the certificate path that did not exist before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made: Option<String>,
 }
 
-/// What came of an [`Act`].
+/// The outcome of an [`Act`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ActResult {
-    /// Done; what was said.
+    /// The action succeeded. Contains a one-line summary.
     Done(String),
     /// The server's count of replicas on each node, for [`Act::Confirm`] and [`Act::Mark`].
     Counted(BTreeMap<NodeId, u64>),
-    /// Not done, or not known to be done (see [`PortErrorKind::may_have_been_done`]).
+    /// The action failed, or its result is unknown. See [`PortErrorKind::may_have_been_done`].
     Failed {
-        /// What to decide by.
+        /// The error's category.
         kind: PortErrorKind,
-        /// One line.
+        /// The error message, on one line.
         message: String,
     },
 }
 
-/// How an operation is given up.
+/// A way to cancel an operation.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cancel {
-    /// Leave everything as it is; the operation can be resumed. Ranges that give up replicas do so first, unless it is asked
-    /// for twice.
+    /// Stop without undoing anything, so that the operation can be resumed. The first request waits for
+    /// ranges that are dropping replicas. A second one stops at once.
     Leave,
-    /// Recommission what was marked and restore the settings that the plan restores, while no node was stopped yet. From then on a resumed
-    /// operation goes on undoing.
+    /// Recommission the marked nodes that have not been stopped, and restore the settings that the plan
+    /// restores. If the undo is interrupted, resuming the operation continues the undo.
     Undo,
 }
 
@@ -186,29 +186,30 @@ pub enum Purpose {
     GiveWay,
 }
 
-/// Why an operation stopped before its end.
+/// The reason why an operation stopped before it was complete.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum StopReason {
-    /// Before the first act: the cluster drifted from the plan, or a check refuses now. Nothing was done.
+    /// The cluster no longer matched the plan, or a check failed, before the first action. Nothing was
+    /// changed.
     Refused,
-    /// The caller asked.
+    /// The caller requested the stop.
     Cancelled,
     /// A wait reached its deadline.
     Deadline,
     /// Nothing moved for the policy's stall time.
     Stalled,
-    /// Somebody else cleared the bit that we had set.
+    /// A node that the operation had marked was recommissioned from outside.
     Recommissioned,
-    /// An act failed in a way that repeating does not mend.
+    /// An action failed, and retrying did not or cannot help.
     ActFailed,
-    /// The cluster is not as it should be between two steps.
+    /// The cluster or a host did not meet the conditions for continuing.
     GateClosed,
-    /// The journal or the lock failed: nothing more may be done.
+    /// The journal or the lock failed, so no further action is allowed.
     Journal,
-    /// Another operation marked a node in the same moment. This one has taken back what it had changed, and has ended for
-    /// good.
+    /// Another operation marked a node at the same time. This one has undone its changes and cannot be
+    /// resumed.
     Yielded,
     /// A stream is enabled, and the next join or stop would leave rows out of its target.
     Streams,
@@ -223,7 +224,7 @@ pub enum StopReason {
 }
 
 impl StopReason {
-    /// `true` if there is nothing to resume: nothing was done, or all was taken back.
+    /// Returns `true` if there is nothing to resume, because nothing was changed or everything was undone.
     pub fn is_final(self) -> bool {
         matches!(self, Self::Refused | Self::Yielded)
     }
@@ -248,13 +249,13 @@ impl StopReason {
     }
 }
 
-/// How an operation ended.
+/// The result of an operation.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum End {
-    /// The end state is proven; what proves it, one a line.
+    /// The operation is complete and verified. Contains the evidence, one item a line.
     Done(Vec<String>),
-    /// Everything that was changed was put back; what was done, one a line.
+    /// The operation was undone. Contains a report, one item a line.
     Undone(Vec<String>),
     /// Stopped before the end.
     Stopped(Stopped),
@@ -263,9 +264,9 @@ pub enum End {
 /// An operation that stopped before its end.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Stopped {
-    /// Why.
+    /// The reason.
     pub reason: StopReason,
-    /// One sentence.
+    /// A one-sentence explanation.
     pub message: String,
     /// The facts, one a line.
     pub evidence: Vec<String>,
@@ -284,23 +285,23 @@ impl Stopped {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Record {
-    /// The operation begins; the plan is all there is to know.
+    /// The operation begins. This is always the first record.
     Begun {
         /// The plan.
         plan: Box<Plan>,
     },
-    /// The plan still fitted the cluster; from here on things may change.
+    /// The preflight has passed. Actions may follow.
     Admitted,
-    /// Taken up again.
+    /// The operation was resumed.
     Resumed,
-    /// An act is about to be done.
+    /// An action is about to be performed.
     Intent {
         /// Index of the step, from 0.
         step: usize,
-        /// The act.
+        /// The action.
         act: Act,
     },
-    /// What came of the last intent.
+    /// The outcome of the last [`Intent`](Self::Intent).
     Outcome {
         /// Index of the step, from 0.
         step: usize,
@@ -314,33 +315,34 @@ pub enum Record {
         /// Its id.
         node: NodeId,
     },
-    /// A step's end condition is proven.
+    /// A step is complete and verified.
     StepDone {
         /// Index of the step, from 0.
         step: usize,
-        /// What proves it.
+        /// The evidence.
         note: String,
     },
-    /// The caller gave up.
+    /// The caller asked to stop or undo the operation.
     CancelAsked {
-        /// How.
+        /// The request.
         how: Cancel,
     },
     /// The operation ended or stopped.
     Ended {
-        /// How.
+        /// The result.
         end: End,
     },
-    /// Another operation marked these nodes in the same moment, and goes on. This one is undone.
+    /// Another operation marked these nodes at the same time and takes precedence. This one is undone.
     Yielded {
         /// The nodes.
         to: Vec<NodeId>,
     },
-    /// Taken up again, by somebody who gave a name.
+    /// The operation was resumed by a named caller.
     ResumedBy {
-        /// Who, such as `ops@bastion`.
+        /// The caller, such as `ops@bastion`.
         by: String,
-        /// When the run before was seen for the last time, if that was after its last record: it may have been killed while it waited.
+        /// The last time that the previous run was seen alive, if that was after its last record. It may have
+        /// been killed during a wait.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         seen: Option<Timestamp>,
     },
@@ -399,7 +401,7 @@ pub enum Record {
 }
 
 impl Record {
-    /// Whether the operation is taken up again here.
+    /// Returns `true` if this record resumes the operation.
     pub fn resumes(&self) -> bool {
         matches!(self, Self::Resumed | Self::ResumedBy { .. } | Self::ResumedTo { .. })
     }

@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use async_trait::async_trait;
 use jiff::Timestamp;
 
-/// The caller's clock, which measures the executor's deadlines. The age of facts is measured on the server's clock, which every answer
-/// includes.
+/// The caller's clock, which measures the executor's deadlines. The age of facts is measured on the server's
+/// clock instead, whose time every answer includes.
 #[async_trait]
 pub trait Clock: Debug + Send + Sync {
     /// Returns the current time. It must never go backwards: read the wall clock once, then add monotonic time.

@@ -20,17 +20,18 @@ pub trait Journal: Debug + Send + Sync {
     async fn records(&self) -> Result<Vec<JournalRecord>, PortError>;
 }
 
-/// Keeps the journals of operations, each by an id that begins with the time.
+/// Stores the journals of operations. Each has an id that begins with a timestamp.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait Journals: Debug + Send + Sync {
-    /// Lists the ids of all journals, the oldest first. One without a record may be left out.
+    /// Lists the ids of all journals, oldest first. Empty journals may be omitted.
     async fn list(&self) -> Result<Vec<String>, PortError>;
 
-    /// Opens a journal. An unknown id names a new one, which is stored with its first record.
+    /// Opens a journal. An unknown id opens a new one, which is created when its first record is appended.
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError>;
 
-    /// Reads the first record of a journal, which holds the plan. `None` if there is none. By default the whole journal is read.
+    /// Returns the first record of a journal, which holds the plan, or `None` if the journal is empty. The
+    /// default reads the whole journal.
     async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError> {
         Ok(self.open(id).await?.records().await?.into_iter().next())
     }

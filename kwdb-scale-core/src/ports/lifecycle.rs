@@ -206,8 +206,8 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 
-    /// Returns the last lines of the log of the node on `host`, for a person who wonders why it has not joined. Read-only. The default
-    /// returns no lines.
+    /// Returns the last lines of the log of the node on `host`, to show why it has not joined. Read-only. The
+    /// default returns no lines.
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
         if let Some(inner) = self.wrapped() {
             return inner.log_end(host).await;
