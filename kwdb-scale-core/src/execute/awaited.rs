@@ -5,17 +5,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::topology::HostName;
 
-/// Lists hosts that have not answered yet; read it after a timeout. Clones are of the same list.
+/// Tracks the hosts that have not answered yet, for reporting after a timeout. Clones share the same list.
 #[derive(Clone, Debug, Default)]
 pub struct Awaited(Arc<Mutex<BTreeMap<HostName, usize>>>);
 
 impl Awaited {
-    /// Those that were asked something and have not answered it. Also after the observation was given up.
+    /// Returns the hosts with unanswered requests. They stay listed if the observation is dropped.
     pub fn hosts(&self) -> Vec<HostName> {
         self.questions().keys().cloned().collect()
     }
 
-    /// Waits for what a host is asked.
+    /// Awaits a request to `host`, and lists the host until the request completes.
     pub(super) async fn answer<T>(&self, host: &HostName, asked: impl Future<Output = T>) -> T {
         *self.questions().entry(host.clone()).or_default() += 1;
         let answer = asked.await;

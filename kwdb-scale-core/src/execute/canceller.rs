@@ -19,14 +19,15 @@ struct CancelCell {
     waker: AtomicWaker,
 }
 
-/// Gives up an operation from anywhere. An act under way is finished first.
+/// A handle that stops, undoes or suspends an operation from any thread. A running action is finished first.
 ///
 /// A request is lost if the process ends before the operation has journalled it. See [`Operation::resume_to`](super::Operation::resume_to)
 /// for a durable one.
 ///
-/// A stop also waits for ranges that give up replicas because a node is marked: while they do, a member that goes down would cost live
-/// replicas, which the operation prevents. That takes seconds, or minutes where servers cannot be asked to look at ranges
-/// ([`Ports::queue`](super::Ports::queue)). A second [`Cancel::Leave`] stops at once.
+/// A stop also waits for ranges that are dropping replicas because a node is marked. If a member went down
+/// during that time, KWDB would drop live replicas, which only a running operation can prevent. The wait
+/// takes seconds, or minutes without access to the replicate queues ([`Ports::queue`](super::Ports::queue)).
+/// A second [`Cancel::Leave`] stops at once.
 #[derive(Clone, Default)]
 pub struct Canceller(Arc<CancelCell>);
 
@@ -37,7 +38,7 @@ impl fmt::Debug for Canceller {
 }
 
 impl Canceller {
-    /// Asks the operation to stop, or to undo. An undo asked for later outweighs a leave.
+    /// Asks the operation to stop or to undo itself. An undo takes precedence over a stop.
     pub fn cancel(&self, how: Cancel) {
         let mut asked = self.0.asked.lock().unwrap_or_else(PoisonError::into_inner);
         if *asked != Some(Cancel::Undo) {
@@ -77,7 +78,7 @@ impl Canceller {
         self.0.asked.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Ready when it is asked for; nothing is taken.
+    /// Waits until a request is pending, without consuming it.
     pub(super) async fn asked(&self) {
         poll_fn(|cx| {
             self.0.waker.register(cx.waker());

@@ -1,4 +1,4 @@
-//! The driver: performs the machine's effects through the ports.
+//! The driver, which performs the state machine's effects through the ports.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -33,13 +33,15 @@ use crate::time::later;
 use crate::topology::HostName;
 use crate::words::panic_message;
 
-/// Rules that [`Operation::begin`] does not ask for: programs adjust the policy of a plan, and its id with it.
+/// Plan rules that [`Operation::begin`] does not enforce, because programs may adjust a plan's policy, which
+/// invalidates its id.
 const LEFT_TO_THE_CALLER: [&str; 2] = ["content-id", "policy-sane"];
 
-/// A poll that starts requests takes the place of a sleep. It waits this long for an answer, so that the next request can follow.
+/// Time that a poll waits for the first answer after it starts requests to move ranges. Such a poll follows
+/// the previous one without a sleep, and an early answer lets it schedule the next request.
 const FIRST_ANSWER: SignedDuration = SignedDuration::from_millis(250);
 
-/// Why an operation could not begin, resume or go on.
+/// The reason why an operation could not begin or resume.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExecuteError {
@@ -49,24 +51,24 @@ pub enum ExecuteError {
     /// The journal cannot be written or read.
     #[error("the journal failed")]
     Journal(#[source] PortError),
-    /// The journal cannot have been written by an operation.
+    /// The journal's records are inconsistent.
     #[error(transparent)]
     OutOfOrder(#[from] OutOfOrder),
-    /// The journal's operation ended, perhaps as it should; there is nothing to resume.
+    /// The operation has already ended, successfully or not, and cannot be resumed.
     #[error("the operation of this journal has ended: {}", for_good(.0))]
     Ended(End),
     /// The plan says that there is nothing to do.
     #[error("the plan is empty: there is nothing to do")]
     EmptyPlan,
-    /// The plan makes certificates, and there is no [`Ports::certificates`].
+    /// The plan creates certificates, but [`Ports::certificates`] is `None`.
     #[error(
         "the plan makes certificates for host {host}, and Ports::certificates is None: give the port with which it was planned"
     )]
     NoCertificates {
-        /// The first host that wants some.
+        /// The first host that needs certificates.
         host: HostName,
     },
-    /// The plan breaks rules that every plan must keep: what would stop a node before it is empty is not begun.
+    /// The plan breaks the rules for plans. For example, it would stop a node before the node is empty.
     #[error("plan {plan} breaks rules; make the plan again: {}", list(.violations))]
     Unsound {
         /// The plan's id.
@@ -77,24 +79,24 @@ pub enum ExecuteError {
     /// The plan clears data, and the consent given is not [the plan's](Plan::consent).
     #[error("the plan clears old data and begins only with the consent {token} of this plan")]
     Consent {
-        /// The consent that is wanted.
+        /// The required consent token.
         token: String,
     },
 }
 
-/// Where an operation stands after [`Operation::advance`].
+/// The state of an operation after [`Operation::advance`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Advance {
     /// The budget is used up; call again.
     Progress,
     /// Nothing to do until then; call again at or after `until`.
     Waiting {
-        /// What is waited for.
+        /// Description of what the operation waits for.
         waiting_for: String,
-        /// When to call again.
+        /// Time of the next call.
         until: Timestamp,
     },
-    /// The end.
+    /// The operation has ended or stopped.
     Ended(End),
 }
 
@@ -112,8 +114,8 @@ impl Stream for EventStream {
 
 /// A running operation.
 ///
-/// Dropping it, or the future of one of its methods, leaves a journal from which it can be resumed. See
-/// [`must_not_be_left`](Self::must_not_be_left) for when not to.
+/// Dropping it, or the future of one of its methods, leaves a journal from which it can be resumed. Do not
+/// drop it while [`must_not_be_left`](Self::must_not_be_left) returns `true`.
 pub struct Operation {
     state: State,
     ports: Ports,
@@ -146,8 +148,8 @@ impl fmt::Debug for Operation {
 }
 
 impl Operation {
-    /// Has the plan judged by [`check`], and takes the lock. Nothing is recorded or touched before the first
-    /// [`advance`](Self::advance), so an operation that is dropped until then leaves nothing to resume.
+    /// Validates the plan with [`check`] and takes the lock. Nothing is recorded or changed before the first
+    /// [`advance`](Self::advance), so dropping the operation before then leaves nothing to resume.
     ///
     /// # Errors
     /// [`ExecuteError::EmptyPlan`], [`ExecuteError::Unsound`], [`ExecuteError::Consent`], [`ExecuteError::Lock`].
@@ -155,7 +157,8 @@ impl Operation {
         Self::begin_with_consent(plan, ports, None).await
     }
 
-    /// The same for a plan that clears old data: `consent` is [`Plan::consent`], said by whoever may say it.
+    /// Like [`begin`](Self::begin), for a plan that clears old data. `consent` must be the token from
+    /// [`Plan::consent`], confirmed by an authorized user.
     ///
     /// # Errors
     /// As [`begin`](Self::begin).
@@ -190,7 +193,7 @@ impl Operation {
         Ok(operation)
     }
 
-    /// Takes up the operation of the journal.
+    /// Resumes the operation that the journal records.
     ///
     /// # Errors
     /// [`ExecuteError::Ended`] when it is done, undone or refused, [`ExecuteError::OutOfOrder`], [`ExecuteError::Journal`],
@@ -199,8 +202,8 @@ impl Operation {
         Self::take_up(ports, Record::Resumed).await
     }
 
-    /// As [`resume`](Self::resume); the journal tells who resumed it, and until when the run before was `seen`, if that was after its last
-    /// record.
+    /// Like [`resume`](Self::resume), but records the caller's name `by`. `seen` is the last time that the
+    /// previous run was seen alive, if that was after its last record.
     ///
     /// # Errors
     /// As [`resume`](Self::resume).
@@ -229,7 +232,7 @@ impl Operation {
         let records = ports.journal.records().await.map_err(ExecuteError::Journal)?;
         let plan = Ledger::replay(records.iter().map(|r| &r.record))?.plan;
         let lock = take_lock(&ports, &plan).await?;
-        // Once more under the lock: until now another process may have been at it.
+        // Read again under the lock, because another process may have appended records.
         let records = ports.journal.records().await.map_err(ExecuteError::Journal)?;
         let mut ledger = Ledger::replay(records.iter().map(|r| &r.record))?;
         let goes_on = |end: &End| matches!(end, End::Stopped(s) if !s.reason.is_final());
@@ -270,7 +273,8 @@ impl Operation {
         format!("{} plan {} cluster {}", plan.kind(), plan.id, plan.cluster_id)
     }
 
-    /// Shows a resumed operation the current members. It needs them if the plan's gateways have all left the cluster.
+    /// Updates a resumed operation with the current members. It needs them if the plan's gateways have all
+    /// left the cluster.
     #[doc(hidden)]
     pub fn see_members(&mut self, observation: &Observation) {
         self.state.roster.update(&self.state.ledger, observation);
@@ -282,7 +286,7 @@ impl Operation {
         self.caller = Some(caller);
     }
 
-    /// Sets what runs the hooks of the plan. Without it, every hook fails.
+    /// Sets the runner for the plan's hooks. Without one, every hook fails.
     pub fn set_hooks(&mut self, runner: Arc<dyn HookRunner>) {
         self.runner = Some(runner);
     }
@@ -312,31 +316,32 @@ impl Operation {
         self.make_way = Mutex::new(Some(undo));
     }
 
-    /// What is known durably.
+    /// Returns the durable state.
     pub fn ledger(&self) -> &Ledger {
         &self.state.ledger
     }
 
-    /// What happens from now on.
+    /// Subscribes to the progress events from now on.
     pub fn events(&mut self) -> EventStream {
         let (sender, receiver) = mpsc::unbounded();
         self.listeners.push(sender);
         EventStream(receiver)
     }
 
-    /// A handle to give up with.
+    /// Returns a handle that stops, undoes or suspends the operation.
     pub fn canceller(&self) -> Canceller {
         self.canceller.clone()
     }
 
-    /// `true` while a mark is set and ranges may still give up replicas: the operation watches over their quorum.
+    /// Returns `true` while a node is marked and ranges may still drop replicas. The operation protects their
+    /// quorum during that time.
     ///
-    /// Drive it on instead of dropping it. To stop, [cancel](Canceller::cancel) it and await its end.
+    /// Keep running it instead of dropping it. To stop, [cancel](Canceller::cancel) it and await its end.
     pub fn must_not_be_left(&self) -> bool {
         self.state.ledger.ended.is_none() && guard::is_needed(&self.state)
     }
 
-    /// Runs to the end.
+    /// Runs the operation until it ends or stops.
     pub async fn run(&mut self) -> End {
         loop {
             if let Advance::Ended(end) = self.advance(Duration::MAX).await {
@@ -439,8 +444,8 @@ impl Operation {
             let shuts_down = asked.is_none() && self.canceller.take_shutdown() && !self.state.run.leaves_soon;
             if let Some(how) = asked.or(shuts_down.then_some(Cancel::Leave)) {
                 self.state.run.shuts_down = shuts_down;
-                // The look or the sleep under way is dropped; an act never is, it was awaited in `perform`, and
-                // what came of it is recorded first.
+                // Abandon the current poll or sleep. An action is never abandoned: `perform` has awaited it,
+                // and its outcome is recorded before the cancellation.
                 self.sleeping = None;
                 if let Some(event @ Event::Acted(_)) = self.event.take() {
                     self.feed(now, event);
@@ -460,7 +465,7 @@ impl Operation {
                 return Advance::Progress;
             }
             match self.sleeping.clone() {
-                // The clock is left alone: a virtual one would race ahead of a hook that takes real time.
+                // Do not sleep on the clock: a virtual one would race ahead of a hook that takes real time.
                 Some(_) if self.state.run.awaits_hook => {
                     select(pin!(self.canceller.asked()), poll_fn(|cx| self.hook.poll(cx))).await;
                 }
@@ -483,7 +488,7 @@ impl Operation {
         if let Event::Looked(looked) = &mut event {
             looked.nudged = self.requests.take_answers();
         }
-        // The records among the effects reach the journal before anything that follows them is done; see `perform`.
+        // `perform` writes each record to the journal before the effects that follow it are performed.
         self.effects.extend(step_on(&mut self.state, now, event));
     }
 
@@ -497,7 +502,7 @@ impl Operation {
         match effect {
             Effect::Record(record) => {
                 if let Err(e) = self.append(record).await {
-                    // What is not recorded must not be done.
+                    // An action that is not recorded must not be performed.
                     self.effects.clear();
                     self.event = None;
                     let end = End::Stopped(Stopped {
@@ -567,7 +572,8 @@ impl Operation {
 
     async fn act(&self, order: &Order) -> ActResult {
         let limit = later(self.ports.clock.now(), order.deadline.saturating_add(ACT_MARGIN));
-        // To take a mark back protects a quorum, and hinders no other operation.
+        // A recommission is allowed even if the lock expires: it protects quorums, and cannot harm another
+        // operation.
         let needs_lock = !matches!(order.act, Act::Recommission { .. });
         if needs_lock && self.lock.held_until().is_some_and(|until| until < limit) {
             return ActResult::Failed {
@@ -587,7 +593,7 @@ impl Operation {
     }
 }
 
-/// Performs a look. If checks judge it, also gathers their inputs and runs them.
+/// Performs a poll. If the poll includes checks, also gathers their inputs and runs them.
 async fn poll(
     ports: &Ports,
     state: &State,
@@ -608,7 +614,7 @@ fn list(violations: &[Violation]) -> String {
     violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-/// How an operation that cannot be resumed has ended.
+/// Describes the end of an operation that cannot be resumed.
 fn for_good(end: &End) -> String {
     match end {
         End::Done(_) => "it is done".to_owned(),

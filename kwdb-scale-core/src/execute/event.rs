@@ -1,4 +1,4 @@
-//! What goes into the machine and what comes out of it.
+//! The inputs and outputs of the state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,100 +22,103 @@ use crate::topology::{Address, HostName, NodeId, RangeId};
 /// Schema id of an event's JSON form.
 pub const EVENT_SCHEMA: &str = "kwdb-scale.event/v1";
 
-/// Something that happened outside.
+/// An input to the state machine.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "there is one at a time, and nearly always it is the largest")]
 pub enum Event {
-    /// Begin, or go on after a replay.
+    /// The operation begins or is resumed.
     Start,
-    /// What a [`Look`] brought.
+    /// The results of a [`Look`].
     Looked(Looked),
-    /// What an act brought.
+    /// The outcome of an action.
     Acted(ActResult),
     /// A sleep ended.
     Woke,
-    /// The caller gives up.
+    /// The caller asks to stop or undo the operation.
     Cancel(Cancel),
 }
 
-/// Something that the driver has to do, in order. At most the last of a batch waits for an [`Event`].
+/// A task for the driver. Effects are performed in order, and only the last of a batch may be answered by an
+/// [`Event`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Make a record durable. When that fails nothing that follows may be done.
+    /// Append a record to the journal. If that fails, the effects that follow must not be performed.
     Record(Record),
-    /// Tell the caller.
+    /// Report progress to the caller.
     Notify(Progress),
-    /// Read; answered by [`Event::Looked`].
+    /// Poll the cluster and the hosts. Answered by [`Event::Looked`].
     Look(Look),
-    /// Change something; answered by [`Event::Acted`].
+    /// Perform an action. Answered by [`Event::Acted`].
     Act(Box<Order>),
     /// Wait; answered by [`Event::Woke`].
     Sleep {
-        /// Until when.
+        /// End of the sleep.
         until: Timestamp,
-        /// What is waited for.
+        /// Description of what the operation waits for.
         waiting_for: String,
     },
 }
 
-/// A port that keeps the deadline it is given answers before this much more has gone by; one that does not is left.
+/// Extra time that a port gets after an action's deadline. After that the driver abandons the call.
 pub(super) const ACT_MARGIN: SignedDuration = SignedDuration::from_secs(30);
 
-/// An act with all that the ports need to do it.
+/// An action, with the arguments that the ports need to perform it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Order {
-    /// The act.
+    /// The action.
     pub act: Act,
-    /// The node that stays, through which it is done.
+    /// The remaining node through which the action is performed.
     pub via: Gateway,
-    /// Another one that is to say the same, for a confirmation; `None` where only one stays.
+    /// A second remaining node, which must agree in an [`Act::Confirm`]. `None` for other actions, or if only
+    /// one node remains.
     pub also: Option<Gateway>,
     /// The node to drain or stop.
     pub target: Option<StopNode>,
-    /// The host whose certificates are made, put back or cleaned up after.
+    /// The host whose certificates are installed, restored or cleaned up.
     pub certify: Option<CertifyHost>,
-    /// How long it may take.
+    /// Time limit.
     pub deadline: SignedDuration,
 }
 
-/// What is to be read.
+/// A poll: everything to read from the cluster and the hosts in one round.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Look {
-    /// Questions with the SQL address to ask.
+    /// Queries, each with the SQL address to run it on.
     pub asks: Vec<(Address, Query)>,
-    /// Hosts to look at.
+    /// Hosts to inspect.
     pub hosts: Vec<HostName>,
-    /// Processes to look for.
+    /// Nodes whose process is checked.
     pub processes: Vec<StopNode>,
     /// RPC addresses of nodes that are asked whether they are ready.
     pub ready: Vec<Address>,
-    /// Certificates to look at.
+    /// Certificates to inspect.
     pub certificates: Vec<CertifyHost>,
-    /// Whether to look at the authority that issues certificates, and what it is compared with on these hosts of
-    /// members.
+    /// If set, the CA is inspected and compared with the certificates on these hosts of members.
     pub authority: Option<Vec<HostName>>,
-    /// Nodes whose status the server is asked for, by the member through which it is asked.
+    /// Decommission status requests: the member to ask, and the nodes to ask about.
     pub statuses: Vec<(Gateway, Vec<NodeId>)>,
-    /// Requests to start. They may outlast this look: report each answer in the [`Looked`] of this look or of a later one.
+    /// Requests to start. They may outlast this poll: report each answer in the [`Looked`] of this poll or of
+    /// a later one.
     pub nudges: Vec<Nudge>,
-    /// How many of these may be under way at once.
+    /// Maximum number of concurrent requests.
     pub nudges_at_once: usize,
-    /// Acts that were begun and whose end is not known: whether they still go on.
+    /// Actions with an unknown outcome. The poll checks whether they are still running.
     pub begun: Vec<(Act, Begun)>,
     /// Ranges whose nudges are to be cancelled, without an answer.
     pub cancelled: Vec<RangeId>,
-    /// The longest time that the scans of an earlier look took.
+    /// The longest time that the scans of an earlier poll took.
     pub(crate) longest_scan: SignedDuration,
     /// Those of `hosts` whose node's log is read too.
     pub(crate) logs: Vec<HostName>,
     /// For some of `hosts`, a member's host and the brpc address to which it tries to connect.
     pub(crate) brpc: BTreeMap<HostName, (HostName, Address)>,
-    /// The checks that judge this poll. Our driver gathers all their inputs, which replace `hosts` and `authority`.
+    /// The checks to run on this poll. Our driver gathers all their inputs, which replace `hosts` and
+    /// `authority`.
     pub(crate) checks: Option<Box<Checks>>,
 }
 
-/// A run of the checks of one moment.
+/// The arguments for running the checks that are due at `when`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Checks {
     pub when: When,
@@ -138,7 +141,7 @@ impl Look {
     }
 }
 
-/// An act whose outcome is unknown; the port that began it can tell whether it goes on.
+/// An action whose outcome is unknown. The port that started it can check whether it is still running.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Begun {
     /// For [`DecommissionControl`](crate::ports::DecommissionControl).
@@ -147,58 +150,59 @@ pub enum Begun {
     Work(BegunWork),
 }
 
-/// A range that a server is to look at, through its replicate queue.
+/// A request to process a range in a server's replicate queue.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Nudge {
-    /// The member through which it is asked.
+    /// The member through which the request is sent.
     pub via: Gateway,
     /// The node that holds the range's lease.
     pub node: NodeId,
     /// The range.
     pub range: RangeId,
-    /// How long it may take.
+    /// Time limit.
     pub deadline: SignedDuration,
 }
 
-/// What became of a [`Nudge`]: the server's answer, or why there is none.
+/// The result of a [`Nudge`]: the server's answer, or the error.
 pub type Nudged = Result<Enqueued, (PortErrorKind, String)>;
 
-/// What the server says of nodes, `None` where the port has no such question; or why there is no answer.
+/// The decommission status of nodes, or the error. `Ok(None)` if the port cannot read the status.
 pub type Statuses = Result<Option<Vec<DecommissionStatus>>, String>;
 
-/// What was read.
+/// The results of a [`Look`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Looked {
-    /// Answers in the order of the questions.
+    /// Replies to the queries, in order.
     pub replies: Vec<Reply>,
-    /// How long the scans of the meta ranges took together.
+    /// Total duration of the scans of the meta ranges.
     pub scan_took: SignedDuration,
-    /// How long it took to look lease holders up, which asks each range.
+    /// Duration of the lease holder lookups, which contact each range.
     pub leases_took: SignedDuration,
-    /// Hosts.
+    /// Facts of the inspected hosts.
     pub hosts: BTreeMap<HostName, Fact<HostFacts>>,
     /// Processes by node.
     pub processes: BTreeMap<NodeId, ProcessState>,
-    /// What nodes say of themselves by their RPC address; `None` where the port cannot ask.
+    /// Readiness that each node reports, by RPC address. `None` if the port cannot ask.
     pub ready: BTreeMap<Address, Fact<Option<Readiness>>>,
     /// Certificates by host.
     pub certificates: BTreeMap<HostName, Fact<CertificateFacts>>,
-    /// The authority that issues certificates.
+    /// Facts of the CA.
     pub authority: Option<Fact<AuthorityFacts>>,
-    /// With what nodes are marked, as the port says.
+    /// The method that the port uses to decommission nodes.
     pub means: Option<Means>,
-    /// Hosts where a node is stopped by what owns its process, as the port says.
+    /// Hosts where a systemd unit or a container owns the node's process.
     pub owned: BTreeSet<HostName>,
-    /// What the server says of nodes, by the SQL address of the member that was asked.
+    /// Decommission statuses, by the SQL address of the member that was asked.
     pub statuses: Vec<(Address, Statuses)>,
-    /// Whether servers can be asked to look at ranges at all.
+    /// `true` if the servers' replicate queues are accessible.
     pub can_nudge: bool,
-    /// The answers to nudges that have arrived since the last look.
+    /// The answers to nudges that have arrived since the last poll.
     pub nudged: Vec<(RangeId, Nudged)>,
-    /// The quickest answer to a question about liveness, which costs the server next to nothing.
+    /// Shortest response time of a liveness query, which costs the server almost nothing.
     pub quickest: Option<SignedDuration>,
-    /// What still goes on of each act that was asked about, for people; known `None` when it is over.
+    /// For each action in [`Look::begun`], a description of what is still running, or `Known(None)` if
+    /// nothing is.
     pub begun: Vec<(Act, Fact<Option<String>>)>,
 }
 
@@ -223,7 +227,7 @@ pub enum WaitReason {
     },
 }
 
-/// What the caller is told while an operation runs.
+/// An event that reports the progress of an operation to the caller.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "event")]
 #[non_exhaustive]
@@ -232,49 +236,49 @@ pub enum Progress {
     StepStarted {
         /// Its number, from 1.
         step: usize,
-        /// How many there are.
+        /// Total number of steps.
         of: usize,
-        /// What it does.
+        /// Description of the step.
         what: String,
     },
-    /// An act is about to be done.
+    /// An action is about to be performed.
     Acting {
-        /// The act.
+        /// The action.
         act: Act,
     },
     /// Replicas are moving off leaving nodes.
     Replicas {
-        /// Replicas left by range descriptors, all leaving nodes together.
+        /// Number of replicas left on all leaving nodes, according to the range descriptors.
         left: u64,
         /// The highest number of replicas that were left during the step.
         of: u64,
-        /// Moved per minute, over the last minutes.
+        /// Replicas moved per minute, over the last few minutes.
         per_minute: f64,
         /// Estimate of the time left; unknown until something moved.
         eta: Option<SignedDuration>,
     },
-    /// Something is waited for.
+    /// The operation is waiting.
     Waiting {
-        /// What.
+        /// Description of what it waits for.
         waiting_for: String,
-        /// When it is looked at again.
+        /// Time of the next poll.
         until: Timestamp,
     },
-    /// Something worth knowing.
+    /// A message for the user.
     Note {
         /// One line.
         text: String,
     },
-    /// A step's end condition is proven.
+    /// A step is complete and verified.
     StepDone {
         /// Its number, from 1.
         step: usize,
-        /// What proves it.
+        /// The evidence.
         note: String,
     },
     /// The operation ended or stopped.
     Ended {
-        /// How.
+        /// The result.
         end: End,
     },
     /// Ranges are moving to new nodes.
@@ -313,7 +317,8 @@ impl Progress {
         ["replicas to ", "replica to ", "an even spread: "].iter().any(|count| words.starts_with(count))
     }
 
-    /// One line of JSON without a newline, in canonical form, with its schema ([`EVENT_SCHEMA`]).
+    /// Serializes the event as one line of canonical JSON, with its schema ([`EVENT_SCHEMA`]) and without a
+    /// newline.
     ///
     /// # Errors
     /// A value that cannot be written as JSON.
@@ -333,10 +338,10 @@ impl Progress {
         canonical::to_string(&value)
     }
 
-    /// Reads what [`to_json`](Self::to_json) wrote.
+    /// Parses the output of [`to_json`](Self::to_json).
     ///
     /// # Errors
-    /// [`ReadError`]: another major version, or no event.
+    /// [`ReadError`] if the text has another major version or is not an event.
     pub fn from_json(text: &str) -> Result<Self, ReadError> {
         schema::read(text, EVENT_SCHEMA)
     }

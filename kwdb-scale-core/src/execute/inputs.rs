@@ -1,4 +1,5 @@
-//! Gathers the inputs of checks. Planning and operations both use this, so that they judge the same facts.
+//! Gathers the inputs of checks. Planning and operations both use this module, so that they check the same
+//! facts.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,9 +23,9 @@ use crate::request::{Finish, Request};
 use crate::time::later;
 use crate::topology::NodeId;
 
-/// The deadline for each command of a stop's trial.
+/// Deadline for each command in the dry run of a stop.
 const TRIAL_COMMAND: Duration = Duration::from_secs(30);
-/// The deadline for a whole trial.
+/// Deadline for the whole dry run.
 const TRIAL: SignedDuration = SignedDuration::from_secs(60);
 
 /// The inputs that only the caller has.
@@ -37,7 +38,7 @@ pub trait Caller: Send + Sync {
     /// Runs the caller's own checks.
     async fn check(&self, observation: &Observation, request: &Request) -> Vec<Finding>;
 
-    /// Returns `true` if a warning of this check refuses.
+    /// Returns `true` if the caller treats a warning of this check as a refusal.
     fn refuses(&self, check: &str) -> bool;
 }
 
@@ -89,7 +90,7 @@ async fn gather(
         caller.add_details(observation, &mut details).await;
     }
     let mut assessment = run_checks(when, observation, Some(&details), request, policy);
-    // A trial runs commands on hosts, and its errors would only repeat other refusals.
+    // The dry run executes commands on hosts, and after another refusal its errors would add nothing.
     if Input::StopTrial.is_needed(when) && !assessment.refused() {
         details.stop_errors = try_stops(ports, observation, request, &assessment.change.remove).await;
         if !details.stop_errors.is_empty() {

@@ -1,8 +1,8 @@
-//! The pure machine: what happened goes in, what is to be done comes out. No async, no clock, no I/O.
+//! The state machine, which turns events into effects. It uses no async code, no clock and no I/O.
 //!
-//! Each step is a small reconciler: look, judge the fresh facts, then act, wait, or be done. Because every
-//! judgement starts from what is true now, taking up an operation after a crash needs nothing special: the journal
-//! is replayed and the step at hand looks again.
+//! Each step is a small reconciler: it polls, evaluates the fresh facts, and then acts, waits or finishes.
+//! Every decision starts from the current facts, so resuming after a crash needs no special code: the journal
+//! is replayed, and the current step polls again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,17 +25,18 @@ use crate::rows::Query;
 use crate::time::later;
 use crate::topology::{Address, NodeId};
 
-/// One step of the machine.
+/// Handles one event, and returns the new state and the effects.
 ///
-/// `at` is the present by the caller's clock. The effects are to be performed in order; the last one, if it is a
-/// look, an act or a sleep, is answered by the next event. An operation has ended when its ledger says so.
+/// `at` is the current time on the caller's clock. Perform the effects in order. If the last one is a poll,
+/// an action or a sleep, pass its result as the next event. The operation has ended when
+/// [`Ledger::ended`](super::Ledger::ended) is set.
 pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) {
     let mut next = state.clone();
     let effects = step_on(&mut next, at, event);
     (next, effects)
 }
 
-/// The same, in place.
+/// Like [`step`], but updates the state in place.
 pub(super) fn step_on(next: &mut State, at: Timestamp, event: Event) -> Vec<Effect> {
     let mut effects = Vec::new();
     if next.ledger.ended.is_some() {
@@ -78,7 +79,7 @@ fn accept_suspension(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>
     }
 }
 
-/// A gateway through which an act failed for want of an answer is left alone for a while.
+/// Avoids a gateway for a while if an action through it failed with a transient error.
 fn rest_after(state: &mut State, at: Timestamp, result: &ActResult) {
     if let ActResult::Failed { kind, .. } = result
         && kind.is_transient()
@@ -193,7 +194,7 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
     look.begun.extend(steps::begun::look(state, at));
     let via = state.gateways(at).first().map(|gateway| gateway.sql_address.clone());
     state.run.requests.add_to(&mut look, at, via.as_ref());
-    // A query that fails ends the queries to its gateway, so those that a step can do without come last.
+    // A failed query skips the later queries to its gateway, so the optional ones come last.
     look.asks.sort_by_key(|(_, query)| {
         matches!(query, Query::Abandoned | Query::Moves { .. } | Query::StoredSettings(_))
     });
@@ -317,7 +318,8 @@ fn needs_recheck(state: &State, obs: &Observation, nodes: &[NodeId]) -> bool {
     state.run.is_resumed && !state.run.is_rechecked && !nodes.iter().all(is_marked)
 }
 
-/// Whether the caller, who wants to leave, can do so now: nothing is left to watch over, or something new would begin.
+/// Returns `true` if a requested stop can take effect now: no quorum needs guarding, or an action other than
+/// a recommission is next.
 fn may_leave(state: &State, verdict: &Verdict) -> bool {
     match verdict {
         Verdict::Stop(_) => false,
@@ -327,11 +329,11 @@ fn may_leave(state: &State, verdict: &Verdict) -> bool {
 }
 
 enum Sight {
-    /// Enough members answered, or there is hope that they will.
+    /// Enough members answered, or it is too early to give up.
     Enough,
-    /// Too few of those asked answered, but others can be asked at once.
+    /// Too few members answered, but others can be asked at once.
     AskOthers,
-    /// Too few answered for the policy's stall time.
+    /// Too few members have answered for the policy's stall time.
     Blind(Stopped),
 }
 
@@ -390,7 +392,7 @@ fn outage(state: &State, looked: &Looked) -> Option<String> {
     ))
 }
 
-/// A gateway none of whose answers came is left alone for a while.
+/// Avoids each gateway for a while if all its queries failed, and clears the backoff of the others.
 fn note_gateways(state: &mut State, at: Timestamp, looked: &Looked) {
     let asked: BTreeSet<&Address> = looked.replies.iter().map(|r| &r.gateway).collect();
     for gateway in asked {
@@ -407,7 +409,7 @@ fn answered(looked: &Looked) -> Option<Address> {
     looked.replies.iter().find(|r| r.result.is_ok()).map(|r| r.gateway.clone())
 }
 
-/// The pause between two looks at a drain that ends soon.
+/// Pause between polls when the leaving nodes are almost empty.
 const NEAR_THE_END: SignedDuration = SignedDuration::from_millis(500);
 /// The shortest pause.
 const LEAST_PAUSE: SignedDuration = SignedDuration::from_millis(20);
@@ -418,7 +420,7 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
         Stage::Step => limits::deadline(state),
         _ => state.policy().join_deadline,
     };
-    // What was begun before has its own time to end.
+    // Allow extra time for interrupted actions to end.
     let limit = limit.saturating_add(steps::begun::patience(state));
     if at >= later(entered, limit) {
         let message = format!("timed out after {limit:#} while waiting for {waiting_for}");
@@ -436,8 +438,8 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
     if state.run.requests.has_due() {
         return look(state, at, effects);
     }
-    // Scans of the meta ranges take at most a tenth of the time. A drain spaces its scans by itself, so that its
-    // cheap questions are asked more often; and when it ends soon that is noticed soon.
+    // Scans of the meta ranges may take at most a tenth of the time. The steps that empty nodes space their
+    // own scans, so they poll more often with cheap queries, and faster still near the end.
     let poll = state.policy().poll;
     let counting =
         |removal: &Removal| if removal.moves.watch.ends_soon(poll) { poll.min(NEAR_THE_END) } else { poll };
@@ -452,14 +454,15 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
         Some(wake) => pause.min(wake.duration_since(at)).max(LEAST_PAUSE),
         None => pause,
     };
-    // Never past the deadline, so that it is noticed in time.
+    // Never sleep past the deadline.
     let until = later(at, pause).min(later(entered, limit));
     let until = state.run.suspend_at.filter(|due| at < *due).map_or(until, |due| due.min(until));
     effects.push(Effect::Notify(Progress::Waiting { waiting_for: waiting_for.clone(), until }));
     effects.push(Effect::Sleep { until, waiting_for });
 }
 
-/// Back before the first act: a node that fell silent just now is drift as soon as its liveness has expired.
+/// Returns to the preflight because the cluster is unhealthy before the first action. If a node has just
+/// died, the preflight reports it as a change from the plan once its liveness has expired.
 fn unfit(state: &mut State, at: Timestamp, why: Vec<String>, effects: &mut Vec<Effect>) {
     let since = *state.run.unfit_since.get_or_insert(at);
     let limit = state.policy().stall_after;

@@ -1,8 +1,8 @@
-//! Carrying out a plan.
+//! Execution of a plan.
 //!
-//! The machine, [`step`], is pure: events in, effects out. The [`Operation`] is its driver: it performs the effects through
-//! the [ports](crate::ports), records intent before each act and outcome after it, and can be resumed from its
-//! journal at any point.
+//! The state machine, [`step`], is a pure function from events to effects. [`Operation`] drives it and
+//! performs the effects through the [ports](crate::ports). It records each action before performing it and
+//! the outcome afterwards, so it can be resumed from its journal at any point.
 
 mod awaited;
 mod canceller;

@@ -1,4 +1,4 @@
-//! Making one full observation through the ports.
+//! Observes the cluster and its hosts through the ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use crate::request::{NodeRef, Request};
 use crate::rows::{Query, Rows};
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 
-/// Views of other gateways that an observation takes.
+/// Number of additional gateways whose view of the membership is read.
 const OTHER_VIEWS: usize = 2;
-/// Hosts of members whose authority is compared with the issuer's.
+/// Number of member hosts whose CA certificate is compared with the issuer's.
 const MEMBER_HOSTS: usize = 2;
-/// Members that are tried as the model of an installation.
+/// Maximum number of members to try as the model of an installation.
 const MODELS: usize = 3;
 
 impl Ports {
-    /// [Observes](observe) the cluster for a request, with all that its checks judge: also whoever issues certificates, and
-    /// by what means nodes are marked.
+    /// [Observes](observe) the cluster with everything that the checks of `request` need, including the CA
+    /// and the method of decommissioning.
     ///
     /// # Errors
     /// As [`observe`].
@@ -44,38 +44,40 @@ impl Ports {
     }
 }
 
-/// What an observation is made for.
+/// Options for [`observe`].
 #[derive(Clone, Debug, Default)]
 pub struct ObserveOptions {
-    /// The request it is made for: its leaving nodes are not asked, its new hosts are looked at.
+    /// The request to observe for. Its leaving nodes are avoided as gateways, and its new hosts are
+    /// inspected.
     pub request: Option<Request>,
-    /// Looked at when the request asks for certificates, which is refused without one, or removes nodes, whose hosts may hold
-    /// the authority's only key.
+    /// The port for inspecting the CA. A request that creates certificates is refused without it. It is also
+    /// used when nodes are removed, because their hosts may hold the only copy of the CA's key.
     pub certificates: Option<Arc<dyn CertificateControl>>,
-    /// Told which hosts have not answered yet, for a caller who stops waiting.
+    /// Tracks the hosts that have not answered yet, for a caller that times out.
     pub awaited: Awaited,
 }
 
-/// Why no observation could be made.
+/// The error when no seed answers.
 #[derive(Debug, thiserror::Error)]
 #[error("the cluster cannot be read{}", through(.tried))]
 #[non_exhaustive]
 pub struct ObserveError {
-    /// Every gateway that was tried, with what it said.
+    /// Every gateway that was tried, with its error.
     pub tried: Vec<(Address, PortErrorKind, String)>,
     /// The last error.
     #[source]
     pub last: PortError,
 }
 
-/// What each gateway said, in short, where there are several. Of a single one the last error tells all.
+/// Summarizes the errors of several gateways. Returns an empty string for a single gateway, whose error is
+/// the source.
 fn through(tried: &[(Address, PortErrorKind, String)]) -> String {
     if tried.len() < 2 {
         return String::new();
     }
     let mut said: Vec<(&str, Vec<&str>)> = Vec::new();
     for (address, _, text) in tried {
-        // Each error names its gateway first, and ends with what may help.
+        // Strip the gateway's address from the start of the message, and the hint from its end.
         let text =
             text.strip_prefix(address.as_str()).map_or(text.as_str(), |rest| rest.trim_start_matches(": "));
         let text = text.split(" (").next().unwrap_or(text);
@@ -87,7 +89,7 @@ fn through(tried: &[(Address, PortErrorKind, String)]) -> String {
     let said: Vec<String> =
         said.into_iter().map(|(text, addresses)| format!("{}: {text}", addresses.join(", "))).collect();
     let is = |kind: PortErrorKind| tried.iter().any(|(_, other, _)| *other == kind);
-    // Some run and cannot answer, others do not run.
+    // If some nodes time out and others are down, the cluster has probably lost its quorum.
     let quorum = match is(PortErrorKind::Deadline) && is(PortErrorKind::Unreachable) {
         true => {
             "; a cluster answers only while more than half of its members run, and not for half a minute after \
@@ -99,28 +101,31 @@ fn through(tried: &[(Address, PortErrorKind, String)]) -> String {
 }
 
 impl ObserveError {
-    /// What to decide by: the kind of the last error.
+    /// Returns the category of the last error.
     pub fn kind(&self) -> PortErrorKind {
         self.last.kind()
     }
 
-    /// This error and all its causes on one line, as [`PortError::chain`].
+    /// Formats this error and all its causes on one line, like [`PortError::chain`].
     pub fn chain(&self) -> String {
         match self.tried.len() {
             0 | 1 => format!("{self}: {}", self.last.chain()),
-            // It has told the last one's too.
+            // The summary already includes the last error.
             _ => self.to_string(),
         }
     }
 }
 
-/// Observes the cluster: everything through one gateway, membership through up to two others. For a request also the hosts
-/// that join, those of all nodes, the control host, and the ways between those that join and the members.
+/// Observes the cluster. Reads everything through one gateway, and the membership through up to two others.
+/// With a request, also inspects the joining hosts, the hosts of all nodes and the control host, and tests
+/// the connections between the joining hosts and the members.
 ///
-/// Only reads. A leaving node of the request is never a gateway. With [`Ports`] at hand [`Ports::observe`] is shorter.
+/// Read-only. A leaving node serves as the gateway only if no other seed answers. If you have [`Ports`],
+/// [`Ports::observe`] is shorter.
 ///
 /// # Errors
-/// [`ObserveError`] when no seed answers the first question. Anything less is an unknown in the observation.
+/// [`ObserveError`] if no seed answers the first query. Any other failure becomes an unknown fact in the
+/// observation.
 pub async fn observe(
     facts: &dyn FactSource,
     lifecycle: Option<&dyn NodeLifecycle>,
@@ -134,7 +139,7 @@ pub async fn observe(
     let mut replies: Vec<Reply> = Vec::new();
     let mut primary: Option<Address> = None;
     let mut fallback: Option<Address> = None;
-    // Those that are to leave come last: where no other answers, the checks say what speaks against that.
+    // Try the leaving nodes last. If only they answer, the checks report that.
     let (leaving, mut seeds): (Vec<Address>, Vec<Address>) =
         facts.seeds().into_iter().partition(|seed| avoid_addresses.contains(seed));
     seeds.extend(leaving);
@@ -153,7 +158,8 @@ pub async fn observe(
             }
             Err(e) => {
                 tried.push((seed.clone(), e.kind(), e.chain()));
-                // Others would say the same. A certificate that has ended, or lacks a name, is that member's alone.
+                // Other seeds would fail in the same way. A server certificate that has expired or lacks a
+                // name is not such an error, because it affects only one member.
                 let definite = matches!(
                     e.kind(),
                     PortErrorKind::Authentication | PortErrorKind::Denied | PortErrorKind::Config
@@ -165,7 +171,7 @@ pub async fn observe(
             }
         }
     }
-    // Better a view of a leaving node than none: the checks then say that no member that stays answered.
+    // Fall back to a leaving node. The checks then report that no remaining member answered.
     let Some(primary) = primary.or(fallback) else {
         return Err(ObserveError { tried, last });
     };
@@ -179,8 +185,8 @@ pub async fn observe(
         replies.push(ask(facts, &primary, query).await);
     }
     let first = Observation::build(&primary, &replies, BTreeMap::new());
-    // A node counts as dead only if no member sees it alive, so all are asked then. One by one the first to leave may be among those
-    // that answer.
+    // Ask all members when removing dead nodes, because a node counts as dead only if no member sees it live.
+    // Do the same in a one-by-one replacement, where the first node to leave may be one of the gateways.
     let most = if is_gone || is_one_by_one { usize::MAX } else { OTHER_VIEWS };
     let further = other_gateways(facts, &first, &primary, &avoid_ids, &avoid_addresses);
     for gateway in further.into_iter().take(most.saturating_add(2)) {
@@ -199,7 +205,8 @@ pub async fn observe(
         }
     }
     if replies.iter().any(|r| r.gateway != primary) {
-        // With the first gateway's time before and after the others' theirs can be judged.
+        // Read the first gateway's time again, so that the other gateways' clocks can be compared with its
+        // times before and after.
         replies.push(ask(facts, &primary, Query::Cluster).await);
     }
     let mut observation = Observation::build(&primary, &replies, BTreeMap::new());
@@ -259,7 +266,8 @@ pub(super) async fn observe_hosts(
     }
 }
 
-/// Adds to the facts of each bare host what has to be installed there. If no model can be copied, the first one's error counts.
+/// Plans the installation for each host without KWDB, and adds it to the host's facts. If no model can be
+/// copied, adds the first model's error.
 async fn plan_installations(lifecycle: &dyn NodeLifecycle, request: &Request, observation: &mut Observation) {
     let (map, change) = (&HostMap::new(observation, &request.inventory), &resolve(observation, request).0);
     let bare = change
@@ -310,10 +318,10 @@ async fn ask(facts: &dyn FactSource, gateway: &Address, query: Query) -> Reply {
     Reply { gateway: gateway.clone(), query, result }
 }
 
-/// Ids and SQL addresses that must not be gateways.
+/// Returns the node ids and SQL addresses to avoid as gateways.
 fn avoided(request: &Request) -> (BTreeSet<NodeId>, BTreeSet<Address>) {
     let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
-    // All may leave, and each is a member like any other until its turn comes.
+    // In a one-by-one replacement all nodes may leave, and each is a normal member until its turn.
     if request.operation.is_one_by_one() {
         return (ids, addresses);
     }
@@ -331,7 +339,7 @@ fn avoided(request: &Request) -> (BTreeSet<NodeId>, BTreeSet<Address>) {
             NodeRef::Id(id) => {
                 ids.insert(*id);
             }
-            // Another machine may have the address of one that is gone.
+            // Another machine may have taken over the dead node's address.
             NodeRef::Host(_) if request.operation.is_gone() => {}
             NodeRef::Host(host) => avoid_host(host),
         }
@@ -339,7 +347,8 @@ fn avoided(request: &Request) -> (BTreeSet<NodeId>, BTreeSet<Address>) {
     (ids, addresses)
 }
 
-/// Other SQL addresses to ask: members' advertised ones first, then seeds that no node advertises.
+/// Returns further SQL addresses to query: first those that members advertise, then seeds that no node
+/// advertises.
 fn other_gateways(
     facts: &dyn FactSource,
     first: &Observation,
@@ -365,8 +374,8 @@ fn other_gateways(
 struct HostsOfInterest {
     /// New hosts of the request.
     joining: BTreeSet<HostName>,
-    /// Hosts with which those are compared, where nodes may be marked, and which may leave: those of all nodes that
-    /// are not removed, and the control host.
+    /// The control host, and the hosts of all nodes that are not removed. New hosts are compared with these,
+    /// decommission commands may run on them, and they may leave.
     others: BTreeSet<HostName>,
 }
 

@@ -1,5 +1,6 @@
-//! What the undo of an operation would take back of what a newer operation has changed. Whoever undoes an operation that
-//! is not the newest asks this first: an [`Operation`](super::Operation) knows its own journal alone.
+//! Finds the changes of a newer operation that undoing an older one would revert. Callers must check this
+//! before they undo any operation but the newest, because an [`Operation`](super::Operation) knows only its
+//! own journal.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,7 +14,7 @@ use crate::topology::{HostName, NodeId};
 pub enum Changed {
     /// A host: its certificates, or a node that was started there.
     Host(HostName),
-    /// A node that was marked or told to stop.
+    /// A node that was marked or sent a stop command.
     Node(NodeId),
     /// A cluster setting, by name.
     Setting(String),
@@ -30,12 +31,12 @@ impl fmt::Display for Changed {
 }
 
 impl Ledger {
-    /// What this operation and a newer one have both changed, so that an undo of this one would take back the newer one's
-    /// work. Empty when the newer one was undone itself.
+    /// Returns what both this operation and a newer one have changed. Undoing this one would revert the newer
+    /// one's work there. Empty if the newer one was itself undone.
     ///
     /// ```
     /// # use kwdb_scale_core::execute::Ledger;
-    /// /// The journals of a cluster, the oldest first: whether the one at `index` may be undone.
+    /// /// Returns `true` if the operation at `index` may be undone. `ledgers` is sorted oldest first.
     /// fn may_be_undone(ledgers: &[Ledger], index: usize) -> bool {
     ///     let (older, newer) = ledgers.split_at(index + 1);
     ///     older.last().is_some_and(|of| newer.iter().all(|n| of.undo_overlap(n).is_empty()))
@@ -46,7 +47,7 @@ impl Ledger {
         if yielded || matches!(newer.ended, Some(End::Undone(_))) {
             return BTreeSet::new();
         }
-        // An undo leaves the hosts that have joined, and the nodes that are removed.
+        // An undo does not touch hosts that have joined, or nodes that are removed.
         let hosts = self.touched_hosts().filter(|host| !self.joined.contains_key(*host));
         let hosts = hosts.filter(|host| self.has_files_on(host) || !newer.is_done());
         let hosts = hosts.filter(|host| newer.touched_hosts().any(|other| other == *host));

@@ -1,4 +1,5 @@
-//! Decides which hook a node is owed. Steps, undos and recommissions all ask here.
+//! Decides which hook matches the current state of a node. Steps, undos and recommissions all use this
+//! module.
 
 use crate::fact::Fact;
 use crate::gone::is_down;
@@ -21,7 +22,8 @@ pub enum Owed {
 }
 
 impl Owed {
-    /// Decides from an observation of liveness and addresses. `address` is the node's own, which the cluster may have forgotten.
+    /// Returns the hook for node `id`, from an observation of liveness and addresses. `address` is the node's
+    /// address, which the cluster may have forgotten.
     pub fn by(obs: &Observation, id: NodeId, address: &Address) -> Fact<Self> {
         let Some(node) = obs.nodes.get(&id) else {
             return Fact::unknown(obs.membership.why_unknown().unwrap_or("it has no liveness record"));

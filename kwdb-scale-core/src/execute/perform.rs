@@ -1,4 +1,4 @@
-//! Looks and acts, done through the ports.
+//! Performs polls and actions through the ports.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -23,17 +23,18 @@ use crate::rows::{Answer, Query};
 use crate::time::later;
 use crate::topology::{Address, HostName, NodeId};
 
-/// For a status, which scans the meta ranges.
+/// Deadline for a decommission status request, which scans the meta ranges.
 const STATUS_DEADLINE: Duration = Duration::from_secs(30);
 
-/// For a node to say whether it is ready.
+/// Deadline for a readiness request.
 const READY_DEADLINE: Duration = Duration::from_secs(5);
 
-/// For a look at certificates, which takes a few of the port's own deadlines: an issuer that hangs must not hold up the rest.
+/// Deadline for inspecting certificates, so that a hung issuer cannot block the poll. It spans several of the
+/// port's own deadlines.
 const CERTIFICATES_DEADLINE: SignedDuration = SignedDuration::from_mins(3);
 
-/// How long a quick question waits for a member while another one has answered all of its own. One that hangs must not
-/// hold up what the others say for as long as a scan may take.
+/// Timeout of a quick query once another member has answered all its queries. Without it, a hung member would
+/// delay the poll by the much longer deadline for scans.
 const LATE: SignedDuration = SignedDuration::from_secs(5);
 
 fn scans(query: &Query) -> bool {
@@ -44,7 +45,8 @@ fn asks_leases(query: &Query) -> bool {
     matches!(query, Query::Moves { .. } | Query::LeasesOf(_))
 }
 
-/// Answered from memory, whatever the size of the cluster. Zones and jobs are tables, which may be long.
+/// Returns `true` if the query is fast in a cluster of any size. Zones and jobs are not: they come from
+/// tables that may be long.
 fn is_quick(query: &Query) -> bool {
     matches!(
         query,
@@ -59,7 +61,8 @@ fn is_quick(query: &Query) -> bool {
     )
 }
 
-/// One question; `others` tells whether another member has answered everything.
+/// Runs one query. A quick query or a lease lookup times out early if `others` is set, which means that
+/// another member has answered all its queries.
 async fn fetch(
     ports: &Ports,
     gateway: &Address,
@@ -104,7 +107,7 @@ pub(super) fn follow_up(replies: &[Reply]) -> Option<Query> {
     replies.iter().find_map(|reply| reply.result.as_ref().ok()?.rows.follow_up())
 }
 
-/// Lets the other questions of a look go on, also where the clock's sleep takes no time.
+/// Yields once, so that the poll's other queries can run even if the clock's sleep returns immediately.
 async fn give_way() {
     let mut given = false;
     poll_fn(|cx| {
@@ -117,7 +120,7 @@ async fn give_way() {
     .await;
 }
 
-/// Gateways are asked side by side, the questions to one of them in order.
+/// Performs a poll. Queries the gateways concurrently, and runs the queries of each gateway in order.
 pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
     let mut gateways: Vec<&Address> = Vec::new();
     for (gateway, _) in &look.asks {
@@ -144,7 +147,7 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
             let failed = result.as_ref().err().map(PortError::kind);
             replies.extend(reply(gateway, query, result));
             if failed.is_some_and(PortErrorKind::is_transient) {
-                // One deadline is enough to know that this gateway does not answer now.
+                // The gateway is not answering, so do not wait for each of its other queries to time out.
                 break;
             }
         }
@@ -179,7 +182,7 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
         }
     });
     looked.statuses = join_all(statuses).await;
-    // They scan the meta ranges, too.
+    // Status requests also scan the meta ranges.
     looked.scan_took += ports.clock.now().duration_since(begun);
     let hosts = look.hosts.iter().map(|host| async move {
         let mut facts = ports.lifecycle.inspect(host).await;
@@ -226,7 +229,7 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
     looked
 }
 
-/// What a port says of certificates, if it says something in time.
+/// Awaits an inspection of certificates for at most `CERTIFICATES_DEADLINE`.
 async fn in_time<T>(
     clock: &dyn Clock,
     looking: impl Future<Output = Result<T, PortError>>,
@@ -247,7 +250,7 @@ fn no_certificates() -> PortError {
     PortError::new(PortErrorKind::Config, text)
 }
 
-/// `None` where no authority is configured.
+/// Inspects the CA. Returns `None` if no CA is configured.
 pub(super) async fn look_at_authority(
     port: Option<&dyn CertificateControl>,
     members: &[HostName],
@@ -265,7 +268,8 @@ fn counted(statuses: Vec<DecommissionStatus>) -> ActResult {
     ActResult::Counted(statuses.into_iter().map(|s| (s.node, s.replicas)).collect::<BTreeMap<_, _>>())
 }
 
-/// The most that anybody counts. Nodes of which not everybody says that they are marked are left out.
+/// Returns the highest replica count that any member reports for each node. Omits a node unless all members
+/// report it as marked.
 fn agreed(nodes: &[NodeId], said: &[Vec<DecommissionStatus>]) -> ActResult {
     let most = |node: &NodeId| {
         let of = |said: &Vec<DecommissionStatus>| {
@@ -291,7 +295,8 @@ pub(super) async fn perform_act(
             .ok_or_else(|| PortError::new(PortErrorKind::Config, "the node to stop is not known"))
     };
     match &order.act {
-        // Setting the old default would keep it after an upgrade.
+        // The setting had no stored value, so reset it. Setting the old default explicitly would keep that
+        // value after an upgrade.
         Act::RestoreSetting { name, value } if ledger.stored.get(name) == Some(&None) => {
             match ports.settings.reset(&via.sql_address, name).await {
                 Err(e) if e.kind() == PortErrorKind::Unsupported => {

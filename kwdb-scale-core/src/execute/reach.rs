@@ -1,4 +1,4 @@
-//! Do the hosts that shall join and the members reach each other?
+//! Tests whether the joining hosts and the members can connect to each other.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::request::{InventoryHost, Request};
 use crate::topology::{Address, HostName, NodeClass};
 use crate::version::Capabilities;
 
-/// For one attempt to connect.
+/// Deadline for one connection attempt.
 pub(super) const DEADLINE: Duration = Duration::from_secs(3);
 
-/// Tries every way between `joining` and the members, all at once: from each new host to the addresses of each member,
-/// and from the host of each member, where the inventory has it, to those of each new host.
+/// Tests all connections concurrently: from each joining host to each member's addresses, and from each
+/// member's host that the inventory lists to each joining host's addresses.
 pub(super) async fn reach(
     lifecycle: &dyn NodeLifecycle,
     observation: &Observation,
@@ -29,7 +29,8 @@ pub(super) async fn reach(
     // Before V3.0.0 nodes have no brpc address.
     let brpc = Capabilities::of(observation.version().known().copied()).brpc_addr;
     let inventory = &request.inventory;
-    // A node that has just died is a member until its liveness expires. No new node has to reach one whose machine is gone.
+    // A node that has just died counts as a member until its liveness expires. New nodes need not reach one
+    // that is being removed as dead.
     let gone = if request.operation.is_gone() { resolve(observation, request).0.remove } else { Vec::new() };
     let members: Vec<&Node> =
         observation.of_class(NodeClass::Member).filter(|node| !gone.contains(&node.id)).collect();
@@ -67,7 +68,8 @@ async fn attempt(lifecycle: &dyn NodeLifecycle, host: &HostName, to: &[(Service,
         .collect()
 }
 
-/// What the cluster says of a member's addresses, and the inventory of its brpc.
+/// Returns a member's RPC and SQL addresses as the cluster reports them, and its brpc address from the
+/// inventory.
 fn addresses_of(node: &Node, map: &HostMap<'_>, brpc: bool) -> Vec<(Service, Address)> {
     let Some(address) = node.address.known() else { return Vec::new() };
     let sql = node.sql_address.known().filter(|sql| *sql != address);

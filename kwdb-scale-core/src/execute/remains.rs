@@ -1,7 +1,7 @@
-//! What operations that were cut off and not taken up again have left of certificates: looked for, and removed.
+//! Finds and removes the temporary certificate files of interrupted operations that were never resumed.
 //!
-//! Private keys lie in it, so whoever begins another operation removes it first. Nothing that a node may run with is
-//! touched: what was only made goes, and what was about to be put in place is left to a resume or an undo.
+//! These files include private keys, so the caller removes them before it begins another operation. Files
+//! that a node may use are not touched, and a half-finished installation is left to a resume or an undo.
 
 use std::collections::BTreeMap;
 
@@ -13,32 +13,33 @@ use crate::journal::{Certification, Ledger};
 use crate::ports::{CertificateControl, CertificateFacts, CertificateState, CertifyHost};
 use crate::topology::HostName;
 
-/// What an operation has left of certificates on a host, and where they are made.
+/// The result of cleaning up an operation's temporary certificate files, on a host and where its certificates
+/// were created.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Remains {
-    /// Nothing.
+    /// No files were found.
     Nothing,
-    /// It was removed: paths, each with its place.
+    /// These files were removed. Each entry has a path and its machine.
     Removed(Vec<String>),
-    /// It is there, or may be.
+    /// Files remain, or may remain.
     Left {
-        /// Paths, each with its place; none where it could not be looked.
+        /// The paths, each with its machine. Empty if the inspection failed.
         what: Vec<String>,
-        /// Why it is there, or what is not known.
+        /// The reason why the files remain or could not be inspected.
         why: String,
     },
 }
 
-/// Removes what an operation has left that is temporary. To be called while the operation lock is held: what an
-/// operation that still runs has there is none.
+/// Removes the temporary certificate files that an operation left behind. Hold the operation lock during the
+/// call, because a running operation still needs its files.
 pub async fn clean_certificates(
     ledger: &Ledger,
     control: &dyn CertificateControl,
     now: Timestamp,
 ) -> BTreeMap<HostName, Remains> {
     let looks = ledger.certified.iter().map(|(host, certification)| async move {
-        // Directories that the operation made are an undo's business.
+        // Only an undo removes the directories that the operation created.
         let job = CertifyHost { made: None, ..certify::job_of(ledger, now, certification) };
         (host.clone(), clean(certification, &job, control).await)
     });
@@ -87,7 +88,7 @@ async fn clean(
     }
 }
 
-/// What a join by the host's own script has, with the authority's private key in it.
+/// Returns the files that belong to a `deploy.sh join`, which include the CA's private key.
 fn joining(certification: &Certification, facts: &CertificateFacts) -> Vec<String> {
     let archive = certification.fresh && facts.present.iter().any(|name| name == ARCHIVE);
     let archive = archive.then(|| format!("{ARCHIVE} on host {}", certification.host));

@@ -14,7 +14,7 @@ use crate::topology::{Gateway, NodeClass, NodeId};
 /// The differences between the plan's members and the cluster's.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Roster {
-    /// The marked nodes, each with `true` if it is up.
+    /// The marked nodes, each mapped to `true` if it is up.
     marked: BTreeMap<NodeId, bool>,
     /// Marked nodes whose decommission is over.
     emptied: BTreeSet<NodeId>,
@@ -31,9 +31,10 @@ impl Roster {
         Self { marked: BTreeMap::new(), emptied, live: Vec::new() }
     }
 
-    /// Takes in a poll. Whatever the poll has not read stays as it was.
+    /// Updates the roster from a poll. Facts that the poll did not read keep their values.
     pub(super) fn update(&mut self, ledger: &Ledger, obs: &Observation) {
-        // A live node that becomes empty while ours are marked may belong to a rival, which waits for the same reason as we do.
+        // While we empty our nodes, another live node that becomes empty may belong to a concurrent operation
+        // that is in the same step, so its decommission is not over yet.
         let is_emptying = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::AwaitEmpty { .. }))
             && ledger.withdrawn.is_empty();
         for node in obs.nodes.values() {
@@ -55,7 +56,8 @@ impl Roster {
         }
         let is_fit =
             |node: &&Node| node.is_healthy() == Fact::Known(true) && node.draining == Fact::Known(false);
-        // Where commands run on the control host, no gateway names a host.
+        // If commands run on the control host, the plan's gateways have no host, and new ones must not get
+        // one.
         let names_hosts = ledger.plan.gateways.iter().any(|gateway| gateway.host.is_some());
         self.live = obs
             .of_class(NodeClass::Member)
@@ -79,9 +81,9 @@ impl Roster {
         self.emptied.contains(&node)
     }
 
-    /// Returns the members through which the current step is judged and done: those of the plan, then any others.
+    /// Returns the gateways for the current step: those of the plan, then other live members.
     pub(super) fn gateways<'a>(&'a self, ledger: &'a Ledger) -> Vec<&'a Gateway> {
-        // A node that joins or leaves is no witness of its own state.
+        // A joining or leaving node must not be asked to confirm its own state.
         let is_joining = |gateway: &Gateway| matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::Join { address, .. }) if *address == gateway.address);
         let is_planned =
             |gateway: &Gateway| ledger.gateways.iter().any(|planned| planned.node == gateway.node);
@@ -91,7 +93,8 @@ impl Roster {
         let (marked, mut list): (Vec<_>, Vec<_>) =
             ledger.gateways.iter().chain(others).partition(|gateway| self.is_marked(gateway.node));
         if list.len() < 2 {
-            // In an undo, nodes that were never marked stay. A marked node still answers while it runs.
+            // Too few gateways. Fall back to leaving nodes that an undo keeps because they were never marked,
+            // then to marked nodes, which answer while they run.
             let stays = |gateway: &&Gateway| {
                 ledger.cancel == Some(Cancel::Undo) && !ledger.marked.contains(&gateway.node)
             };

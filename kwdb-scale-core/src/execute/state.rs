@@ -1,4 +1,4 @@
-//! The state of an operation: the durable part, and what its looks have shown so far.
+//! The state of an operation: the durable part, and the results of its polls so far.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,12 @@ use crate::ports::{Gateway, StopNode};
 use crate::time::later;
 use crate::topology::{Address, NodeId};
 
-/// A gateway that did not answer is not asked for so long. Each further time doubles it, up to [`LONGEST_REST`].
+/// Time for which a gateway is avoided after it fails to answer. Doubles with each further failure, up to
+/// [`LONGEST_REST`].
 const GATEWAY_REST: SignedDuration = SignedDuration::from_secs(15);
 const LONGEST_REST: SignedDuration = SignedDuration::from_mins(4);
 
-/// Until when a gateway that did not answer is not asked.
+/// The backoff of a gateway that did not answer.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Rest {
     until: Timestamp,
@@ -32,7 +33,7 @@ pub(super) struct Rest {
 /// The state of an operation, for [`step`](super::step).
 #[derive(Clone, Debug, PartialEq)]
 pub struct State {
-    /// The durable part. A replay of the journal gives it back.
+    /// The durable part, which replaying the journal restores.
     pub ledger: Ledger,
     pub(super) stage: Stage,
     pub(super) roster: Roster,
@@ -67,15 +68,16 @@ impl Stage {
     }
 }
 
-/// Facts that last from step to step, until the process ends.
+/// State that is kept across steps, but not across a resume.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Run {
     pub resting: BTreeMap<Address, Rest>,
-    /// Since when fewer members answer than must agree.
+    /// Start of the period in which too few members have answered.
     pub blind_since: Option<Timestamp>,
-    /// Since when the cluster is not fit for the first action.
+    /// Start of the period in which the cluster has been too unhealthy for the first action.
     pub unfit_since: Option<Timestamp>,
-    /// The operations that are undone once this repair is admitted. The preflight assumes that they are.
+    /// The operations to undo once this repair passes its preflight. The preflight assumes that they are
+    /// already undone.
     pub displaced: Vec<Ledger>,
     /// The observation and the findings of the last poll, if the driver has gathered the inputs of checks for it.
     pub checked: Option<Box<(Observation, Assessment)>>,
@@ -93,14 +95,14 @@ pub(super) struct Run {
     pub interrupted_hooks: Vec<(Hook, NodeId)>,
     /// The operation has nothing to do until the first of `hooks` has ended.
     pub awaits_hook: bool,
-    /// The operation is suspended as soon as possible from this time on.
+    /// Time from which the operation suspends itself at the next safe point.
     pub suspend_at: Option<Timestamp>,
     /// The nodes whose `leaving` hook, drain or stop began in this run. A suspension lets only these finish.
     pub finishing: BTreeSet<NodeId>,
     /// The longest time that the scans of one poll took.
     pub longest_scan: SignedDuration,
     pub requests: Requests,
-    /// Nodes that were told to stop, or are down.
+    /// Nodes that were sent a stop command, or are down.
     pub down: BTreeMap<NodeId, Down>,
     /// Interrupted actions that are presumed finished, each with the error if that could not be checked.
     pub over: Vec<(Act, Option<String>)>,
@@ -115,7 +117,7 @@ pub(super) struct Pacing {
     /// Number of failed actions, and the time of the first.
     pub tries: u32,
     pub failing_since: Option<Timestamp>,
-    /// Since when a condition for the next action is not met.
+    /// Start of the period in which a precondition of the next action has been unmet.
     pub gate_since: Option<Timestamp>,
     /// The time and the gateway of the last action.
     pub acted_at: Option<Timestamp>,
@@ -128,17 +130,17 @@ pub(super) struct Pacing {
     pub reason: Option<WaitReason>,
     /// The next poll is due at this time, or sooner.
     pub wake: Option<Timestamp>,
-    /// Interrupted actions that show no activity, and since when.
+    /// Interrupted actions that a poll found no longer running, each with the time of that poll.
     pub quiet: Vec<(Act, Timestamp)>,
 }
 
 impl State {
-    /// An operation that begins.
+    /// Creates the state of a new operation.
     pub fn new(plan: Plan) -> Self {
         Self::resume(Ledger::new(plan))
     }
 
-    /// An operation that goes on after a replay.
+    /// Creates the state of an operation from its replayed journal.
     pub fn resume(ledger: Ledger) -> Self {
         let stage = match (ledger.cancel, ledger.admitted) {
             (Some(Cancel::Undo), _) => Stage::Undo,
@@ -148,7 +150,7 @@ impl State {
             (_, false) => Stage::Preflight,
         };
         let work = stage.work(&ledger);
-        // The steps of a repair are done before their hooks have ended.
+        // A repair does not wait for its hooks, so a finished step may have an unfinished hook.
         let is_owed = |run: &&HookRun| {
             stage == Stage::Step && ledger.plan.request.operation.is_gone() && run.result.is_none()
         };
@@ -169,7 +171,7 @@ impl State {
         self.roster.gateways(&self.ledger)
     }
 
-    /// Returns up to two gateways, and prefers those that answered lately.
+    /// Returns up to two gateways, preferring those that have not failed recently.
     pub(super) fn gateways(&self, at: Timestamp) -> Vec<&Gateway> {
         let mut list = self.members();
         list.sort_by_key(|gateway| !self.is_rested(gateway, at));
@@ -177,7 +179,7 @@ impl State {
         list
     }
 
-    /// Returns every gateway that answered lately.
+    /// Returns every gateway that has not failed recently.
     pub(super) fn rested_gateways(&self, at: Timestamp) -> impl Iterator<Item = &Gateway> {
         self.members().into_iter().filter(move |gateway| self.is_rested(gateway, at))
     }
@@ -192,7 +194,7 @@ impl State {
         self.run.resting.insert(address, Rest { until: later(at, length), length });
     }
 
-    /// How many views must agree: two, or as many members as stay.
+    /// Returns the number of members that must agree: two, or one if only one remains.
     pub(super) fn views_needed(&self) -> usize {
         self.ledger.gateways.len().min(2)
     }
@@ -224,7 +226,8 @@ impl State {
     }
 
     pub(super) fn record(&mut self, record: Record, effects: &mut Vec<Effect>) {
-        // The machine makes its own records in order, so none is refused; a bug shows as a stopped operation.
+        // The state machine produces its records in order, so only a bug can make this fail. Stop the
+        // operation in that case.
         if let Err(e) = self.ledger.apply(&record) {
             self.ledger.ended = Some(End::Stopped(Stopped::new(StopReason::Journal, e.to_string())));
             return;
@@ -240,17 +243,17 @@ pub(super) fn scan_pause(state: &State) -> SignedDuration {
     nine_times.min(state.policy().stall_after / 2)
 }
 
-/// A node that was told to stop, or is down. See `steps::down`.
+/// A node that was sent a stop command, or is down. See `steps::down`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Down {
-    /// When its process had started before the stop, by the members that stay.
+    /// Start time of its process before the stop, as the remaining members report it.
     pub started_at: Option<Timestamp>,
-    /// Its stop was done in this run.
+    /// Its stop command succeeded in this run.
     pub is_told: bool,
-    /// Since when its host says that the process has ended, without a break.
+    /// Time since which its host has continuously reported that the process has exited.
     pub ended_since: Option<Timestamp>,
-    /// Since when its liveness has expired, too.
+    /// Time since which its liveness has also been expired.
     pub expired_since: Option<Timestamp>,
-    /// It ran after that.
+    /// It was seen running again after that.
     pub is_back: bool,
 }

@@ -1,4 +1,4 @@
-//! What the journal of a stopped or suspended operation means for the next change.
+//! The effects of a stopped or suspended operation on the next change.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,8 @@ impl Plan {
 }
 
 impl Ledger {
-    /// Returns the removal that the operation marks nodes for next, unless a node joins first or one is marked already.
+    /// Returns a request for the nodes that the operation is about to mark. Returns `None` if another step
+    /// comes first, such as a join, or if one of the nodes is already marked.
     pub fn next_removal(&self) -> Option<Request> {
         let mut ahead = self.plan.steps.iter().skip(self.cursor).skip_while(|step| {
             matches!(step, Step::SetSetting { .. } | Step::Enable { .. } | Step::Hook { .. })

@@ -1,4 +1,4 @@
-//! Ends and progress of operations in words.
+//! Formats the progress and the result of an operation.
 
 use std::fmt;
 
@@ -53,7 +53,7 @@ impl fmt::Display for Stopped {
     }
 }
 
-/// What an act does, such as `drain node 4`.
+/// Describes an action, such as `drain node 4`.
 fn act(act: &Act) -> String {
     match act {
         Act::SetSetting { name, value, .. } => format!("set {name} = {value}"),
@@ -86,10 +86,10 @@ fn act(act: &Act) -> String {
     }
 }
 
-/// How many replicas are left, and for how long.
+/// Describes the number of replicas left, the rate and the estimated time.
 fn replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDuration>) -> String {
     if of == 0 {
-        // Taken up again after the last had moved.
+        // The operation was resumed after the last replica had moved.
         return "0 replicas left".to_owned();
     }
     let mut text = format!("{left} of {of} replicas left");
@@ -105,7 +105,7 @@ fn replicas(left: u64, of: u64, per_minute: f64, eta: Option<SignedDuration>) ->
     text
 }
 
-/// What happened, on one line.
+/// Describes an event in one line.
 fn progress(progress: &Progress) -> String {
     match progress {
         Progress::StepStarted { step, of, what } => format!("[{step}/{of}] {what}"),

@@ -58,7 +58,7 @@ impl Work {
         }
     }
 
-    /// Forgets what was read for an action that has ended.
+    /// Discards the facts that were read before the action that has just ended.
     pub(super) fn acted(&mut self) {
         match self {
             Self::Certify(work) => *work = Certifying::default(),
@@ -89,7 +89,7 @@ pub(super) struct Joining {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Started {
     pub polls: u32,
-    /// The next poll looks at its host.
+    /// The next poll inspects its host.
     pub is_due: bool,
     /// Number of consecutive inspections that found no process.
     pub absences: u32,
@@ -104,7 +104,7 @@ pub(super) struct Balancing {
     /// The replication factors of the ranges. Empty until they were listed.
     pub factors: Factors,
     pub samples: Samples,
-    /// The least unevenness so far, and when it was reached.
+    /// The lowest unevenness so far, and the time when it was reached.
     pub best: Option<(f64, Timestamp)>,
     pub moves: Moves,
     pub rounds: Rounds,
@@ -172,12 +172,12 @@ pub(super) struct Moves {
     pub nudges: Nudges,
     /// Ranges that lacked a replica at the last poll. In a wait for balance, they lack one on a new node.
     pub short: Vec<RangeId>,
-    /// Those ranges have too many replicas instead.
+    /// The ranges in `short` have too many replicas, not too few.
     pub only_drops: bool,
 }
 
 impl Moves {
-    /// Adds the list of the ranges that lack a replica to a poll. It also lists those on `stores`.
+    /// Adds a query for the lease holders of the ranges in `short`, and of those on `stores`, to a poll.
     pub(super) fn ask_for_short(
         &self,
         at: Timestamp,
@@ -197,15 +197,16 @@ pub(super) struct Guard {
     /// `None` before the first count.
     pub left: Option<Shrinking>,
     pub next_count: Option<Timestamp>,
-    /// Members that have not renewed their liveness record since none was left, with its expiration at that time.
+    /// Members that have not renewed their liveness record since the last range finished, each with the
+    /// record's expiration at that time.
     pub unproven: Option<BTreeMap<NodeId, Timestamp>>,
-    /// None is left, and every remaining member was up all the time.
+    /// All ranges have finished dropping replicas, and every remaining member was up throughout.
     pub is_over: bool,
-    /// The marks that were taken back are seen cleared.
+    /// A poll has confirmed the temporary recommission.
     pub is_withdrawn: bool,
-    /// The fewest replicas that ranges have lacked since the marks were taken back.
+    /// The lowest number of missing replicas since the temporary recommission.
     pub least_lacking: Option<usize>,
-    /// The caller was told why a stop has to wait.
+    /// The caller has been notified why a requested stop has to wait.
     pub is_explained: bool,
     pub urgent: Urgent,
     pub rivals: Rivals,
@@ -218,14 +219,15 @@ impl Guard {
     }
 }
 
-/// Marks that others set. See `steps::rivals`.
+/// Marks that another operation or a person has set. See `steps::rivals`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Rivals {
-    /// When they were first seen.
+    /// Time when they were first seen.
     pub since: Option<Timestamp>,
-    /// When they were last seen.
+    /// Time when they were last seen.
     pub last: Option<Timestamp>,
-    /// They appeared so late that no operation set them that looked before.
+    /// They appeared too long after ours to come from an operation that checked for marks before setting its
+    /// own.
     pub are_late: bool,
 }
 
