@@ -55,7 +55,7 @@ pub enum ExecuteError {
     #[error(transparent)]
     OutOfOrder(#[from] OutOfOrder),
     /// The operation has already ended, successfully or not, and cannot be resumed.
-    #[error("the operation of this journal has ended: {}", for_good(.0))]
+    #[error("the operation of this journal has ended: {}", describe_final_end(.0))]
     Ended(End),
     /// The plan says that there is nothing to do.
     #[error("the plan is empty: there is nothing to do")]
@@ -199,7 +199,7 @@ impl Operation {
     /// [`ExecuteError::Ended`] when it is done, undone or refused, [`ExecuteError::OutOfOrder`], [`ExecuteError::Journal`],
     /// [`ExecuteError::Lock`].
     pub async fn resume(ports: Ports) -> Result<Self, ExecuteError> {
-        Self::take_up(ports, Record::Resumed).await
+        Self::resume_with(ports, Record::Resumed).await
     }
 
     /// Like [`resume`](Self::resume), but records the caller's name `by`. `seen` is the last time that the
@@ -212,7 +212,7 @@ impl Operation {
         by: impl Into<String>,
         seen: Option<Timestamp>,
     ) -> Result<Self, ExecuteError> {
-        Self::take_up(ports, Record::ResumedBy { by: by.into(), seen }).await
+        Self::resume_with(ports, Record::ResumedBy { by: by.into(), seen }).await
     }
 
     /// Like [`resume_by`](Self::resume_by), but only to undo or suspend the operation. The journal records that before this returns.
@@ -225,18 +225,18 @@ impl Operation {
         by: impl Into<String>,
         seen: Option<Timestamp>,
     ) -> Result<Self, ExecuteError> {
-        Self::take_up(ports, Record::ResumedTo { purpose, by: by.into(), seen }).await
+        Self::resume_with(ports, Record::ResumedTo { purpose, by: by.into(), seen }).await
     }
 
-    async fn take_up(ports: Ports, record: Record) -> Result<Self, ExecuteError> {
+    async fn resume_with(ports: Ports, record: Record) -> Result<Self, ExecuteError> {
         let records = ports.journal.records().await.map_err(ExecuteError::Journal)?;
         let plan = Ledger::replay(records.iter().map(|r| &r.record))?.plan;
         let lock = take_lock(&ports, &plan).await?;
         // Read again under the lock, because another process may have appended records.
         let records = ports.journal.records().await.map_err(ExecuteError::Journal)?;
         let mut ledger = Ledger::replay(records.iter().map(|r| &r.record))?;
-        let goes_on = |end: &End| matches!(end, End::Stopped(s) if !s.reason.is_final());
-        if let Some(end) = ledger.ended.take_if(|end| !goes_on(end)) {
+        let can_resume = |end: &End| matches!(end, End::Stopped(s) if !s.reason.is_final());
+        if let Some(end) = ledger.ended.take_if(|end| !can_resume(end)) {
             return Err(ExecuteError::Ended(end));
         }
         let next_seq = records.len() as u64 + 1;
@@ -615,7 +615,7 @@ fn list(violations: &[Violation]) -> String {
 }
 
 /// Describes the end of an operation that cannot be resumed.
-fn for_good(end: &End) -> String {
+fn describe_final_end(end: &End) -> String {
     match end {
         End::Done(_) => "it is done".to_owned(),
         End::Undone(_) => "it was undone".to_owned(),

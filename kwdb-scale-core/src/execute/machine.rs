@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::event::{Effect, Event, Looked, Order, Progress};
-use super::standing;
 use super::state::{Stage, State, scan_pause};
 use super::steps::names::name;
 use super::steps::verdict::{self, Ctx, Verdict};
 use super::steps::{self, hook, limits};
+use super::summary;
 use super::work::{Removal, Work};
 use crate::fact::Fact;
 use crate::hook::Hook;
@@ -164,7 +164,7 @@ pub(super) fn stop(state: &mut State, mut stopped: Stopped, effects: &mut Vec<Ef
     if !stopped.reason.is_final() {
         stopped
             .evidence
-            .extend(state.ledger.standing(stopped.reason).into_iter().chain(standing::certificates(state)));
+            .extend(state.ledger.standing(stopped.reason).into_iter().chain(summary::certificates(state)));
     }
     end(state, End::Stopped(stopped), effects);
 }
@@ -191,7 +191,7 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
         return end(state, End::Done(notes), effects);
     }
     let mut look = steps::look(state, at);
-    look.begun.extend(steps::begun::look(state, at));
+    look.begun.extend(steps::interrupted::look(state, at));
     let via = state.gateways(at).first().map(|gateway| gateway.sql_address.clone());
     state.run.requests.add_to(&mut look, at, via.as_ref());
     // A failed query skips the later queries to its gateway, so the optional ones come last.
@@ -247,7 +247,7 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
             notify: &mut notify,
             records: &mut records,
         };
-        steps::begun::judge(&mut ctx).unwrap_or_else(|| steps::judge(&mut ctx, &mut work))
+        steps::interrupted::judge(&mut ctx).unwrap_or_else(|| steps::judge(&mut ctx, &mut work))
     };
     state.work = work;
     effects.extend(notify.into_iter().map(Effect::Notify));
@@ -421,7 +421,7 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
         _ => state.policy().join_deadline,
     };
     // Allow extra time for interrupted actions to end.
-    let limit = limit.saturating_add(steps::begun::patience(state));
+    let limit = limit.saturating_add(steps::interrupted::extra_time(state));
     if at >= later(entered, limit) {
         let message = format!("timed out after {limit:#} while waiting for {waiting_for}");
         let mut stopped = Stopped::new(StopReason::Deadline, message);

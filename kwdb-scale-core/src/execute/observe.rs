@@ -59,7 +59,7 @@ pub struct ObserveOptions {
 
 /// The error when no seed answers.
 #[derive(Debug, thiserror::Error)]
-#[error("the cluster cannot be read{}", through(.tried))]
+#[error("the cluster cannot be read{}", summarize_errors(.tried))]
 #[non_exhaustive]
 pub struct ObserveError {
     /// Every gateway that was tried, with its error.
@@ -71,7 +71,7 @@ pub struct ObserveError {
 
 /// Summarizes the errors of several gateways. Returns an empty string for a single gateway, whose error is
 /// the source.
-fn through(tried: &[(Address, PortErrorKind, String)]) -> String {
+fn summarize_errors(tried: &[(Address, PortErrorKind, String)]) -> String {
     if tried.len() < 2 {
         return String::new();
     }
@@ -398,7 +398,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_gateway_says_its_own_in_short() {
+    fn error_summarizes_the_failure_of_each_gateway() {
         let error = |said: &[(&str, PortErrorKind, &str)]| {
             let tried =
                 said.iter().map(|(at, kind, text)| (Address::new(*at), *kind, format!("{at}: {text}")));

@@ -87,7 +87,7 @@ async fn fetch(
             }
             Either::Right(((), rest)) => fetch = rest,
         }
-        give_way().await;
+        yield_now().await;
     }
 }
 
@@ -108,7 +108,7 @@ pub(super) fn follow_up(replies: &[Reply]) -> Option<Query> {
 }
 
 /// Yields once, so that the poll's other queries can run even if the clock's sleep returns immediately.
-async fn give_way() {
+async fn yield_now() {
     let mut given = false;
     poll_fn(|cx| {
         if std::mem::replace(&mut given, true) {

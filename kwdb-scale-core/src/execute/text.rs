@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_cleared_is_told() {
+    fn clear_action_lists_each_directory() {
         let of = |path: &str, aside: Option<&str>| crate::plan::OldDirectory {
             path: path.to_owned(),
             aside: aside.map(str::to_owned),

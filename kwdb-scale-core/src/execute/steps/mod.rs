@@ -1,7 +1,6 @@
 //! The reconcilers: for each step what to look at and how to judge it.
 
 mod balance;
-pub(super) mod begun;
 mod brpc;
 pub(super) mod certify;
 mod clear;
@@ -12,6 +11,7 @@ mod gone;
 pub(super) mod guard;
 pub(super) mod hook;
 mod install;
+pub(super) mod interrupted;
 mod jobs;
 mod join;
 mod leave;

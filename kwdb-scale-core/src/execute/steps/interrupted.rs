@@ -79,7 +79,7 @@ fn question(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
 }
 
 /// How long it may take until it is known of every such act, or until it had the time to end.
-pub(in super::super) fn patience(state: &State) -> SignedDuration {
+pub(in super::super) fn extra_time(state: &State) -> SignedDuration {
     let acts = open(state);
     let acts = acts.iter().chain(&state.ledger.begun);
     acts.map(|act| limits::act_deadline(state, act).saturating_add(ACT_MARGIN)).max().unwrap_or_default()
