@@ -1,4 +1,4 @@
-//! What a caller configures: seeds, user, security, deadlines.
+//! Configuration of a source: seeds, user, security and timeouts.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use kwdb_scale_tls::Security;
 
 use crate::SqlSource;
 
-/// Makes a [`SqlSource`]. Start with [`SqlSource::builder`].
+/// Builder for a [`SqlSource`], created by [`SqlSource::builder`].
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct SqlSourceBuilder {
@@ -40,68 +40,69 @@ impl SqlSourceBuilder {
         }
     }
 
-    /// The SQL user, `root` unless set. It needs the admin role: the topology tables cannot be read without.
+    /// Sets the SQL user (default: `root`). It needs the admin role to read the topology tables.
     pub fn user(mut self, user: impl Into<String>) -> Self {
         self.user = user.into();
         self
     }
 
-    /// The database, `system` unless set. No statement depends on it.
+    /// Sets the database (default: `system`). No statement depends on it.
     pub fn database(mut self, database: impl Into<String>) -> Self {
         self.database = database.into();
         self
     }
 
-    /// What `SHOW SESSIONS` shows, `kwdb-scale` unless set.
+    /// Sets the application name that `SHOW SESSIONS` shows (default: `kwdb-scale`).
     pub fn application_name(mut self, name: impl Into<String>) -> Self {
         self.application_name = name.into();
         self
     }
 
-    /// How the cluster is reached, [`Security::Insecure`] unless set.
+    /// Sets the TLS configuration and credentials (default: [`Security::Insecure`]).
     pub fn security(mut self, security: impl Into<Security>) -> Self {
         self.security = security.into();
         self
     }
 
-    /// How long one TCP connection may take to be accepted, 5 s unless set.
+    /// Sets the timeout for opening a TCP connection (default: 5 s).
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// How long TLS and log-in may take after that, 5 s unless set. A node that waits for `init`, or that has not
-    /// joined yet, accepts connections and then says nothing.
+    /// Sets the additional time allowed for the TLS handshake and login (default: 5 s). A node that waits for
+    /// `init` or has not joined yet accepts connections but does not respond.
     pub fn startup_timeout(mut self, timeout: Duration) -> Self {
         self.startup_timeout = timeout;
         self
     }
 
-    /// After how long the *server* gives a statement up (`SET statement_timeout`), 15 s unless set. KWDB ignores
-    /// cancel requests, so this is the only thing that ends a statement there. Keep it below the deadline.
+    /// Sets the time after which the *server* aborts a statement (`SET statement_timeout`; default: 15 s).
+    /// KWDB ignores cancel requests, so nothing else ends a statement on the server. Keep it below the
+    /// deadline.
     pub fn statement_timeout(mut self, timeout: Duration) -> Self {
         self.statement_timeout = timeout;
         self
     }
 
-    /// How long one question may take in all, connecting and waiting for an earlier question through the same
-    /// node included; 30 s unless set.
+    /// Sets the total time allowed for one query (default: 30 s). This includes connecting, and waiting for
+    /// earlier queries to the same node.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// After how long an idle connection is probed (TCP keepalive), 15 s unless set.
+    /// Sets the idle time before TCP keepalive probes are sent (default: 15 s).
     pub fn keepalive(mut self, idle: Duration) -> Self {
         self.keepalive = idle;
         self
     }
 
-    /// Reads the certificate files and checks the configuration. Connects to nothing.
+    /// Reads the certificate files and validates the configuration, without connecting.
     ///
-    /// Fails with [`Config`](PortErrorKind::Config) when there is no seed, an address has no port, or a secure
-    /// configuration has neither client certificate nor password; with [`NotFound`](PortErrorKind::NotFound)
-    /// when a file cannot be read. The message names the file.
+    /// Fails with [`Config`](PortErrorKind::Config) if there is no seed, an address has no port, or a secure
+    /// configuration has neither a client certificate nor a password. Fails with
+    /// [`NotFound`](PortErrorKind::NotFound) if a file cannot be read; the message names the file.
     pub fn build(self) -> Result<SqlSource, PortError> {
         if self.seeds.is_empty() {
             return Err(PortError::new(PortErrorKind::Config, "no SQL address is given"));
@@ -113,7 +114,7 @@ impl SqlSourceBuilder {
     }
 }
 
-/// The two parts of an address, or why it cannot be used.
+/// Splits an address into host and port. Fails if either is missing or invalid.
 pub(crate) fn host_and_port(address: &Address) -> Result<(&str, u16), PortError> {
     let host = address.host();
     match address.port() {

@@ -15,7 +15,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use crate::config::{SqlSourceBuilder, host_and_port};
 use crate::error::Peer;
 
-/// How connections are made; shared by all of a source.
+/// Opens the connections of one source, all with the same settings.
 pub(crate) struct Connector {
     base: Config,
     user: String,
@@ -48,7 +48,8 @@ impl Connector {
                     return Err(PortError::new(PortErrorKind::Config, message));
                 }
                 let tls = MakeRustlsConnect::new(secure.client_config()?);
-                // Never `Prefer`: that falls back to plaintext, where the password would be asked for.
+                // Never `Prefer`: it falls back to plaintext, and the server would then ask for the password
+                // unencrypted.
                 base.ssl_mode(SslMode::Require);
                 if let Some(password) = secure.given_password() {
                     base.password(password.expose());
@@ -81,7 +82,7 @@ impl Connector {
         for ip in &found {
             config.host(name).hostaddr(*ip);
         }
-        // A name with several addresses has no more time than one.
+        // The timeout applies to each IP address, so divide it among the addresses of the name.
         config.connect_timeout(self.connect_timeout / u32::try_from(found.len()).unwrap_or(1).max(1));
         let limit = self.connect_timeout.saturating_add(self.startup_timeout);
         let log_in = async {
@@ -99,7 +100,8 @@ impl Connector {
             connection.ask(&set).await.map_err(|e| peer.of_statement(e))?;
             Ok(connection)
         };
-        // The TCP part has its own, shorter timeout, so what ends here is a node that took the connection.
+        // The TCP connect has a shorter timeout of its own. If this one expires, the node did accept the
+        // connection.
         timeout(limit, log_in).await.unwrap_or_else(|_| {
             let text = format!(
                 "the node accepted the connection and then sent nothing for {} s (it waits for init, has not \
@@ -127,7 +129,7 @@ impl Connector {
     }
 }
 
-/// The text of an answer.
+/// A query result, with every value as text.
 #[derive(Debug, Default)]
 pub(crate) struct Text {
     pub(crate) columns: Vec<String>,
@@ -135,13 +137,13 @@ pub(crate) struct Text {
 }
 
 impl Text {
-    /// Bytes of all values.
+    /// Returns the total size of the values in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.rows.iter().flatten().flatten().map(String::len).sum()
     }
 }
 
-/// A connection that is logged in, and the task that moves its bytes.
+/// A logged-in connection, and the task that drives its socket.
 pub(crate) struct Connection {
     client: Client,
     task: JoinHandle<()>,
@@ -162,12 +164,12 @@ impl Connection {
         Self { client, task, asking: false }
     }
 
-    /// Whether the connection can still be used.
+    /// Returns `true` if the connection is open and has no response outstanding.
     pub(crate) fn is_usable(&self) -> bool {
         !self.asking && !self.client.is_closed() && !self.task.is_finished()
     }
 
-    /// Sends a statement by the simple protocol and collects all rows.
+    /// Runs a statement with the simple query protocol and collects all rows.
     pub(crate) async fn ask(&mut self, sql: &str) -> Result<Text, tokio_postgres::Error> {
         self.asking = true;
         let answer = self.client.simple_query(sql).await;
@@ -190,8 +192,8 @@ impl Connection {
 }
 
 impl Drop for Connection {
-    /// An idle connection says good-bye by itself when its client goes. One that still waits for an answer
-    /// would wait for ever at a node that hangs, so it is cut.
+    /// An idle connection closes cleanly when its client is dropped. One that awaits a response would wait
+    /// forever if the node hangs, so its task is aborted.
     fn drop(&mut self) {
         if self.asking {
             self.task.abort();

@@ -1,4 +1,4 @@
-//! What went wrong, told apart: one line that names the address, the reason and the cure.
+//! Converts driver errors into one-line port errors that give the address, the cause and the remedy.
 
 use std::error::Error;
 use std::io;
@@ -7,7 +7,7 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::Address;
 use tokio_postgres::error::DbError;
 
-/// Whom we spoke to, for messages.
+/// The node and user of a connection, for error messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer<'a> {
     pub(crate) address: &'a Address,
@@ -24,11 +24,11 @@ impl Peer<'_> {
         PortError::new(kind, format!("{}: {line}", self.address))
     }
 
-    /// An error from the first byte to the end of log-in.
+    /// Converts an error that occurred while connecting or logging in.
     pub(crate) fn of_connect(&self, error: tokio_postgres::Error) -> PortError {
         if let Some(db) = error.as_db_error() {
             let kind_and_text = match db.code().code() {
-                // KWDB has no SQLSTATE of its own for a refused log-in; it says XXUUU, "uncategorised".
+                // KWDB has no specific SQLSTATE for a rejected login. It sends XXUUU ("uncategorised").
                 "XXUUU" | "28000" | "28P01" if !db.message().contains("SSL connection required") => Some((
                     PortErrorKind::Authentication,
                     format!(
@@ -55,7 +55,8 @@ impl Peer<'_> {
         }
         let causes = causes(&error);
         if causes.contains("password missing") {
-            // Asked for a password that is not there. On a plaintext connection this is a secure node.
+            // The server wants a password and we have none. On a plaintext connection, this means that the
+            // node runs in secure mode.
             return if self.secure {
                 let text = format!(
                     "the node asks for the password of '{}' and none is given (it does not accept the client \
@@ -98,7 +99,7 @@ impl Peer<'_> {
         .with_source(error)
     }
 
-    /// An error of a statement on a connection that was there.
+    /// Converts the error of a statement on an established connection.
     pub(crate) fn of_statement(&self, error: tokio_postgres::Error) -> PortError {
         let Some(db) = error.as_db_error() else {
             let lost = error.is_closed() || cause::<io::Error>(&error).is_some();
@@ -152,12 +153,12 @@ impl Peer<'_> {
     }
 }
 
-/// Whether the statement may simply be sent again through the same node.
+/// Returns `true` for a transaction conflict (SQLSTATE 40001), which can be retried on the same node.
 pub(crate) fn is_serialization_failure(error: &tokio_postgres::Error) -> bool {
     error.code().is_some_and(|c| c.code() == "40001")
 }
 
-/// A user name as SQL takes it.
+/// Quotes a user name as an SQL identifier, if it needs quoting.
 fn ident(name: &str) -> String {
     let plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
@@ -172,7 +173,7 @@ fn is_loss(error: &io::Error) -> bool {
     )
 }
 
-/// The first cause of type `T`, also inside of an `io::Error`.
+/// Returns the first cause of type `T`, including one wrapped in an `io::Error`.
 fn cause<T: Error + 'static>(error: &dyn Error) -> Option<&T> {
     let mut next = error.source();
     while let Some(e) = next {
@@ -188,7 +189,7 @@ fn cause<T: Error + 'static>(error: &dyn Error) -> Option<&T> {
     None
 }
 
-/// The error and its causes on one line.
+/// Formats the error and its causes on one line.
 fn causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();

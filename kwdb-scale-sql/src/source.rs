@@ -1,4 +1,4 @@
-//! The ports over one connection a node.
+//! Implements the fact and settings ports, with one connection per node.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -18,16 +18,18 @@ use crate::config::SqlSourceBuilder;
 use crate::connection::{Connection, Connector, Text};
 use crate::error::is_serialization_failure;
 
-/// Facts and settings of a KWDB cluster over SQL.
+/// Reads the state of a KWDB cluster, and reads and changes its settings, over SQL.
 ///
-/// Cheap to clone; clones share their connections: one a node, kept and used again, made anew when it is lost,
-/// and given up when an answer does not come in time. Questions through one node follow one another.
-/// A connection is closed after two to four minutes without use.
+/// Cloning is cheap, and clones share their connections. Each node has one connection, on which queries run
+/// one at a time. It is reopened if it is lost, and closed after a query times out or after two to four idle
+/// minutes.
 ///
-/// When a seed does not answer at once, the other seeds are connected to meanwhile, so that several silent ones cost the time of one. The
-/// [first question](Query::Cluster) gives a silent seed up after 2 s where another one answers.
+/// If a seed is slow to respond, the source connects to the other seeds in parallel, so several unresponsive
+/// seeds cost no more time than one. The [first query](Query::Cluster) abandons an unresponsive seed after 2
+/// s if another seed responds.
 ///
-/// A question that was dropped is given up at once here; at the server it ends by the statement timeout.
+/// Dropping a query's future cancels it at once on the client. On the server it ends with the statement
+/// timeout.
 #[derive(Clone)]
 pub struct SqlSource {
     inner: Arc<Inner>,
@@ -40,23 +42,23 @@ struct Inner {
     nodes: Mutex<HashMap<Address, Arc<Slot>>>,
 }
 
-/// After so long without an answer a seed is silent, and the others are connected to.
+/// Time without a response from a seed after which the other seeds are connected to in parallel.
 const SILENT: Duration = Duration::from_millis(300);
-/// So long the first question waits for a silent seed where another one answers.
+/// Time that the first query waits for an unresponsive seed if another seed responds.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// So long a failure counts that came before it was asked for.
+/// Time for which the error of a background connection attempt is kept for the next query to that node.
 const REMEMBERED: Duration = Duration::from_secs(10);
 
 /// A connection is closed if it was not used for this long.
 const IDLE: Duration = Duration::from_secs(120);
 
-/// What there is of the way to a node.
+/// The connection state of one node.
 #[derive(Default)]
 struct Way {
     connection: Option<Connection>,
-    /// Why the node could not be connected to while another one was waited for. Told once.
+    /// The time and error of a failed background connection attempt. Returned to at most one query.
     failure: Option<(Instant, PortError)>,
-    /// It was not used since [`close_when_idle`] last ran.
+    /// Set if no query has used this node since [`close_when_idle`] last checked.
     is_idle: bool,
 }
 
@@ -75,7 +77,7 @@ async fn close_when_idle(slot: Weak<Slot>) {
 }
 
 impl SqlSource {
-    /// Begins with the SQL addresses of some nodes, in order of preference.
+    /// Creates a builder from the SQL addresses of some nodes, in order of preference.
     pub fn builder(seeds: impl IntoIterator<Item = impl Into<Address>>) -> SqlSourceBuilder {
         SqlSourceBuilder::new(seeds.into_iter().map(Into::into).collect())
     }
@@ -86,11 +88,11 @@ impl SqlSource {
         Ok(Self { inner: Arc::new(Inner { seeds, connector, deadline, nodes: Mutex::default() }) })
     }
 
-    /// Puts a question through the first of `gateways` that answers.
+    /// Runs a query on the first of `gateways` that responds.
     ///
-    /// Goes on to the next only after an error that is [transient](PortErrorKind::is_transient); any other is the
-    /// same through every node and comes back at once. When nobody answers, the error names every gateway and
-    /// is of kind [`Unreachable`](PortErrorKind::Unreachable), unless one of them was reached.
+    /// Tries the next gateway only after a [transient](PortErrorKind::is_transient) error. Any other error
+    /// would be the same on every node, and is returned at once. If all gateways fail, the error names each
+    /// of them. Its kind is [`Unreachable`](PortErrorKind::Unreachable), unless one of them was reached.
     pub async fn fetch_any(&self, gateways: &[Address], query: &Query) -> Result<Answer, PortError> {
         let mut kind = PortErrorKind::Unreachable;
         let mut failures = Vec::new();
@@ -112,7 +114,7 @@ impl SqlSource {
         })
     }
 
-    /// Asks with which command each node was started, removed nodes included.
+    /// Returns the command that each node was started with, including removed nodes.
     ///
     /// # Errors
     /// As [`fetch`](FactSource::fetch).
@@ -132,12 +134,12 @@ impl SqlSource {
         Arc::clone(slot)
     }
 
-    /// Sends a statement within the deadline.
+    /// Runs a statement within the deadline. `what` names it in logs and errors.
     async fn ask(&self, gateway: &Address, what: &str, sql: &str) -> Result<Text, PortError> {
         let began = Instant::now();
         let deadline = self.inner.deadline;
         let is_first = what == statement::name(&Query::Cluster);
-        // Dropping the future on the way drops the connection that waits, which cuts it.
+        // On timeout, dropping the future also drops and closes the connection that awaits the response.
         let answer = timeout(deadline, self.ask_now(gateway, sql, is_first)).await.unwrap_or_else(|_| {
             let text = format!("no answer within {} s ({what})", deadline.as_secs_f32());
             Err(self.inner.connector.peer(gateway).error(PortErrorKind::Deadline, text))
@@ -152,7 +154,7 @@ impl SqlSource {
         answer
     }
 
-    /// Connects to a node. With `is_first` it is given up when it is silent and another seed answers.
+    /// Connects to a node. With `is_first`, gives up early on an unresponsive seed if another seed responds.
     async fn connect(&self, gateway: &Address, is_first: bool) -> Result<Connection, PortError> {
         let connector = &self.inner.connector;
         let mut connecting = std::pin::pin!(connector.connect(gateway));
@@ -178,11 +180,12 @@ impl SqlSource {
         }
     }
 
-    /// Connects to the seeds to which there is no connection. Tells of each that answers.
+    /// Connects to the other seeds in the background. The channel gets one message for each seed that is or
+    /// becomes connected.
     fn connect_to_others(&self, gateway: &Address) -> mpsc::UnboundedReceiver<()> {
         let (tell, answers) = mpsc::unbounded_channel();
         for seed in self.inner.seeds.iter().filter(|seed| *seed != gateway) {
-            // One that is in use is asked something already.
+            // A locked slot is already running a query.
             let Ok(mut way) = self.slot(seed).try_lock_owned() else { continue };
             if way.connection.as_ref().is_some_and(Connection::is_usable) {
                 let _ = tell.send(());
@@ -214,7 +217,8 @@ impl SqlSource {
         }
         let mut again = 2;
         loop {
-            // Taken out while in use, so that it is never found again with an answer outstanding.
+            // Take the connection out of the slot, so that a cancelled query cannot leave it there with a
+            // response outstanding.
             let kept = way.connection.take().filter(Connection::is_usable);
             let was_kept = kept.is_some();
             let mut connection = match kept {
@@ -235,8 +239,8 @@ impl SqlSource {
             if gone {
                 way.connection = None;
             }
-            // A connection that was kept may have died long ago; a new one tells. Everything sent here may be
-            // repeated.
+            // A reused connection may have died long ago, so retry on a new one. Every statement sent here is
+            // safe to repeat.
             if again == 0 || !(retry || (gone && was_kept)) {
                 return Err(error);
             }
@@ -275,7 +279,7 @@ impl SettingsControl for SqlSource {
     async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError> {
         let name = setting_name(name)?;
         if name == "version" {
-            // The one setting that the table of settings leaves out.
+            // `version` is the only setting that the settings table omits.
             let text = self.ask(gateway, "version", "SHOW CLUSTER SETTING version").await?;
             return Ok(text.rows.into_iter().next().and_then(|row| row.into_iter().next()).flatten());
         }
@@ -284,8 +288,9 @@ impl SettingsControl for SqlSource {
         Ok(rows.into_iter().find(|row| row.name == name).map(|row| row.value))
     }
 
-    /// The value goes as a quoted text, which KWDB reads by the setting's type: `'true'`, `'30m0s'`, `'16 MiB'`,
-    /// `'0.05'`. So what [`get`](Self::get) gave can be set again.
+    /// Sends the value as a string literal, which KWDB parses according to the setting's type: `'true'`,
+    /// `'30m0s'`, `'16 MiB'`, `'0.05'`. Any value that [`get`](Self::get) returned can therefore be set
+    /// again.
     ///
     /// Fails with [`Unsupported`](PortErrorKind::Unsupported) when the release does not have the setting.
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
@@ -299,7 +304,8 @@ impl SettingsControl for SqlSource {
     }
 }
 
-/// Checks the name of a setting, which stands bare in a statement; KWDB's are lower case.
+/// Validates a setting name, which is put into statements unquoted. Returns it in lower case, as KWDB spells
+/// it.
 fn setting_name(name: &str) -> Result<String, PortError> {
     let name = name.to_ascii_lowercase();
     let parts_are_words = name.split('.').all(|part| {

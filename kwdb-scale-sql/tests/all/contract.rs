@@ -1,4 +1,4 @@
-//! The contracts of a fact source and of settings, over the simulated cluster's ports.
+//! Runs the contract tests of `FactSource` and `SettingsControl` against a simulated cluster over TCP.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use kwdb_scale_sim::process::{Listeners, Pace, free_addresses};
 use kwdb_scale_sim::{certs, contract::KillNode};
 use kwdb_scale_sql::{Secure, SqlSource};
 
-/// Four nodes, so that a range whose replica dies still has a quorum.
+/// Runs both suites on four nodes, so that every range keeps its quorum when one node is killed.
 async fn suites(security: Security, certs: Option<&Path>) {
     let addresses = free_addresses(5).unwrap();
     let (nobody, addresses) = addresses.split_last().unwrap();

@@ -1,4 +1,4 @@
-//! Without TLS: answers, errors told apart, lost connections, deadlines, settings, other gateways.
+//! Tests without TLS: queries, error kinds, lost connections, deadlines, settings and fallback gateways.
 use crate::fake;
 
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ fn source(seed: &Address) -> SqlSource {
     SqlSource::builder([seed.clone()]).build().unwrap()
 }
 
-/// For nodes that do not answer.
+/// Returns a source with short timeouts, for nodes that do not respond.
 fn hasty(seed: &Address) -> SqlSource {
     SqlSource::builder([seed.clone()])
         .connect_timeout(Duration::from_millis(300))
@@ -189,7 +189,7 @@ async fn a_node_that_waits_for_init_takes_the_connection_and_stalls() {
     node.wait_for("end").await;
 }
 
-/// The others are connected to while one is waited for.
+/// While it waits for one seed, the source connects to the others.
 #[tokio::test]
 async fn silent_seeds_cost_the_time_of_one() {
     let silent = || async {
@@ -211,7 +211,7 @@ async fn silent_seeds_cost_the_time_of_one() {
     assert_eq!(error.kind(), PortErrorKind::Deadline);
     assert!(begun.elapsed() < Duration::from_secs(6), "three of them took {:?}", begun.elapsed());
 
-    // Where another one answers, a silent one is not waited for to the end.
+    // If another seed responds, the source does not wait out the timeout of the unresponsive one.
     let seeds = [seeds[0].clone(), good.address.clone()];
     let begun = Instant::now();
     let answer = within(seeds.to_vec(), 30).fetch_any(&seeds, &Query::Cluster).await.unwrap();
@@ -288,7 +288,7 @@ async fn a_kept_connection_that_died_is_made_anew() {
                 if number == 1 {
                     let (_, text) = talk.message().await?.unwrap();
                     talk.answer(&text, &rows).await?;
-                    // It goes when the next question comes, so that the client cannot have seen it before.
+                    // Close only when the next query arrives, so that the client cannot notice earlier.
                     talk.message().await?;
                     return talk.send(&farewell).await;
                 }

@@ -1,4 +1,5 @@
-//! With TLS 1.2, as KWDB speaks it: certificates, names, passwords, and what is said when they are wrong.
+//! Tests with TLS 1.2, which KWDB uses: certificates, server names, passwords, and the errors when they are
+//! wrong.
 use crate::fake;
 
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::AsyncReadExt;
 use tokio_rustls::TlsAcceptor;
 
-/// What `kwbase cert` makes: every CA of the same name, keys in PKCS#1.
+/// A CA like those of `kwbase cert`, which gives every CA the same name and writes keys as PKCS#1.
 struct Ca {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
@@ -57,7 +58,7 @@ fn name(common_name: &str) -> DistinguishedName {
     name
 }
 
-/// An RSA key as `kwbase cert` writes it (PKCS#1), and the same for signing.
+/// An RSA key, both as the PKCS#1 PEM that `kwbase cert` writes and as a key pair for signing.
 static RSA: LazyLock<(String, KeyPair)> = LazyLock::new(|| {
     let key = rsa::PrivateKey::new(&mut rand::rng(), 2048).unwrap();
     let pkcs1 = key.to_pkcs1_pem(rsa::pkcs1::LineEnding::LF).unwrap().to_string();
@@ -65,8 +66,8 @@ static RSA: LazyLock<(String, KeyPair)> = LazyLock::new(|| {
     (pkcs1, KeyPair::from_pkcs8_pem_and_sign_algo(&pkcs8, &rcgen::PKCS_RSA_SHA256).unwrap())
 });
 
-/// A node for TLS 1.2 with a certificate of `ca` for `names`. Takes a client certificate of `ca`, or none and asks
-/// for the password `Alice_12345`.
+/// Starts a TLS 1.2 node whose certificate for `names` is signed by `ca`. It accepts a client certificate
+/// signed by `ca`. Without one, it requires the password `Alice_12345`.
 async fn node(ca: &Ca, names: &[&str]) -> Fake {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = CertificateDer::from_pem_slice(ca.sign("node", names, &key).as_bytes()).unwrap();
@@ -97,7 +98,8 @@ async fn node(ca: &Ca, names: &[&str]) -> Fake {
             let stream = match acceptor.accept(plain.stream).into_fallible().await {
                 Ok(stream) => stream,
                 Err((_, mut stream)) => {
-                    // Lets the alert arrive before the reset that unread bytes would bring.
+                    // Drain the socket. Closing with unread bytes would reset the connection before the TLS
+                    // alert arrives.
                     let mut rest = Vec::new();
                     return stream.read_to_end(&mut rest).await.map(drop);
                 }
@@ -133,7 +135,7 @@ fn write(dir: &Path, file: &str, content: &str) -> PathBuf {
     path
 }
 
-/// SEC1 in PEM, out of the PKCS#8 that holds it.
+/// Extracts the SEC1 key from its PKCS#8 wrapper and encodes it as PEM.
 fn sec1(key: &KeyPair) -> String {
     let pkcs8 = key.serialize_der();
     let at = pkcs8.windows(5).position(|w| w == [0x30, 0x6b, 0x02, 0x01, 0x01]).unwrap();
@@ -156,7 +158,7 @@ async fn keys_of_every_form_log_in() {
     let node = node(&ca, &["127.0.0.1", "localhost"]).await;
     write(dir.path(), "ca.crt", &ca.pem());
 
-    // As kwbase cert writes them.
+    // The files that `kwbase cert` writes.
     assert!(RSA.0.starts_with("-----BEGIN RSA PRIVATE KEY-----"));
     write(dir.path(), "client.alice.crt", &ca.sign("alice", &[], &RSA.1));
     write(dir.path(), "client.alice.key", &RSA.0);

@@ -1,5 +1,5 @@
-//! A node that says what a test wants: raw bytes of the PostgreSQL protocol in the form that a KWDB V3.2.1 sends
-//! (no `V` field in errors, `XXUUU` for a refused log-in).
+//! A fake node that tests script. It sends raw PostgreSQL protocol messages as KWDB V3.2.1 does (no `V` field
+//! in errors, `XXUUU` for a rejected login).
 #![allow(dead_code, missing_docs, unreachable_pub)]
 
 use std::collections::HashMap;
@@ -13,7 +13,7 @@ use kwdb_scale_core::topology::Address;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// What a node heard, in order; one line for every message.
+/// Log of the messages that a node received, one line each.
 pub type Heard = Arc<Mutex<Vec<String>>>;
 
 pub struct Fake {
@@ -23,7 +23,7 @@ pub struct Fake {
 }
 
 impl Fake {
-    /// Listens and gives every connection, numbered from 1, to `behave`.
+    /// Starts listening, and passes each connection and its number (from 1) to `behave`.
     pub async fn start<F, B>(behave: B) -> Self
     where
         F: Future<Output = std::io::Result<()>> + Send + 'static,
@@ -51,7 +51,7 @@ impl Fake {
         self.heard.lock().unwrap().clone()
     }
 
-    /// Waits until the node heard a line, which it must within some seconds.
+    /// Waits until `line` is in the log. Panics after five seconds.
     pub async fn wait_for(&self, line: &str) {
         for _ in 0..500 {
             if self.heard().iter().any(|l| l == line) {
@@ -63,13 +63,13 @@ impl Fake {
     }
 }
 
-/// An address at which nothing listens.
+/// Returns an address on which nothing listens.
 pub async fn nobody() -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     Address::new(listener.local_addr().unwrap().to_string())
 }
 
-/// One side of a conversation.
+/// The server's side of a connection.
 pub struct Talk<S> {
     pub stream: S,
     heard: Heard,
@@ -84,7 +84,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
         self.heard.lock().unwrap().push(line.into());
     }
 
-    /// Reads the first message; `None` is a request for TLS.
+    /// Reads the startup message and returns its parameters, or `None` if the client requests TLS.
     pub async fn startup(&mut self) -> std::io::Result<Option<HashMap<String, String>>> {
         let length = self.stream.read_u32().await? as usize;
         let mut body = vec![0; length - 4];
@@ -101,7 +101,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
         Ok(Some(parameters))
     }
 
-    /// Reads the next message and notes it; `None` at the end of the stream.
+    /// Reads and logs the next message. Returns `None` at the end of the stream.
     pub async fn message(&mut self) -> std::io::Result<Option<(char, String)>> {
         let tag = match self.stream.read_u8().await {
             Ok(tag) => char::from(tag),
@@ -123,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
         self.stream.flush().await
     }
 
-    /// What a node says after a good log-in.
+    /// Sends the messages that follow a successful login.
     pub async fn welcome(&mut self) -> std::io::Result<()> {
         let mut bytes = message('R', &[0, 0, 0, 0]);
         for (name, value) in [
@@ -138,7 +138,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
         self.send(&bytes).await
     }
 
-    /// Startup without TLS, log-in and the first `SET`.
+    /// Handles a plaintext startup, the login and the client's first `SET`.
     pub async fn log_in(&mut self) -> std::io::Result<HashMap<String, String>> {
         let parameters = self.startup().await?.expect("no TLS is wanted here");
         self.welcome().await?;
@@ -146,14 +146,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
         Ok(parameters)
     }
 
-    /// Reads `SET statement_timeout` and says yes.
+    /// Reads `SET statement_timeout` and acknowledges it.
     pub async fn set(&mut self) -> std::io::Result<()> {
         let set = self.message().await?;
         assert!(set.is_some_and(|(_, text)| text.starts_with("SET statement_timeout = ")));
         self.send(&done("SET")).await
     }
 
-    /// Answers everything from `rows`, to the end.
+    /// Answers every query from `rows` until the client disconnects.
     pub async fn serve(&mut self, rows: impl Fn(&Query) -> Rows) -> std::io::Result<()> {
         while let Some((tag, text)) = self.message().await? {
             if tag == 'X' {
@@ -174,7 +174,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
     }
 }
 
-/// One message.
+/// Encodes one protocol message.
 pub fn message(tag: char, body: &[u8]) -> Vec<u8> {
     let mut bytes = vec![tag as u8];
     bytes.extend(u32::try_from(body.len() + 4).unwrap().to_be_bytes());
@@ -201,7 +201,7 @@ pub fn done(tag: &str) -> Vec<u8> {
     bytes
 }
 
-/// The rows of a query as a server sends them.
+/// Encodes the rows of a query as a server's response.
 pub fn table(query: &Query, rows: &Rows) -> Vec<u8> {
     let now = "2026-11-23T13:44:29.277952469Z".parse().unwrap();
     let (columns, rows) = statement::encode(query, rows, now);
