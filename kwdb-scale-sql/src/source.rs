@@ -45,16 +45,16 @@ struct Inner {
 /// Time without a response from a seed after which the other seeds are connected to in parallel.
 const SILENT: Duration = Duration::from_millis(300);
 /// Time that the first query waits for an unresponsive seed if another seed responds.
-const PATIENCE: Duration = Duration::from_secs(2);
+const FIRST_QUERY_WAIT: Duration = Duration::from_secs(2);
 /// Time for which the error of a background connection attempt is kept for the next query to that node.
-const REMEMBERED: Duration = Duration::from_secs(10);
+const FAILURE_TTL: Duration = Duration::from_secs(10);
 
 /// A connection is closed if it was not used for this long.
 const IDLE: Duration = Duration::from_secs(120);
 
 /// The connection state of one node.
 #[derive(Default)]
-struct Way {
+struct NodeState {
     connection: Option<Connection>,
     /// The time and error of a failed background connection attempt. Returned to at most one query.
     failure: Option<(Instant, PortError)>,
@@ -62,16 +62,16 @@ struct Way {
     is_idle: bool,
 }
 
-type Slot = tokio::sync::Mutex<Way>;
+type Slot = tokio::sync::Mutex<NodeState>;
 
 async fn close_when_idle(slot: Weak<Slot>) {
     loop {
         tokio::time::sleep(IDLE).await;
         let Some(slot) = slot.upgrade() else { return };
-        if let Ok(mut way) = slot.try_lock()
-            && std::mem::replace(&mut way.is_idle, true)
+        if let Ok(mut state) = slot.try_lock()
+            && std::mem::replace(&mut state.is_idle, true)
         {
-            way.connection = None;
+            state.connection = None;
         }
     }
 }
@@ -166,7 +166,7 @@ impl SqlSource {
         }
         let mut answers = self.connect_to_others(gateway);
         let other_answers = async {
-            let (answer, ()) = tokio::join!(answers.recv(), tokio::time::sleep(PATIENCE - SILENT));
+            let (answer, ()) = tokio::join!(answers.recv(), tokio::time::sleep(FIRST_QUERY_WAIT - SILENT));
             if answer.is_none() || !is_first {
                 std::future::pending::<()>().await;
             }
@@ -174,7 +174,7 @@ impl SqlSource {
         tokio::select! {
             connected = &mut connecting => connected,
             () = other_answers => {
-                let text = format!("no answer within {} s, and another node answers", PATIENCE.as_secs());
+                let text = format!("no answer within {} s, and another node answers", FIRST_QUERY_WAIT.as_secs());
                 Err(connector.peer(gateway).error(PortErrorKind::Deadline, text))
             }
         }
@@ -186,8 +186,8 @@ impl SqlSource {
         let (tell, answers) = mpsc::unbounded_channel();
         for seed in self.inner.seeds.iter().filter(|seed| *seed != gateway) {
             // A locked slot is already running a query.
-            let Ok(mut way) = self.slot(seed).try_lock_owned() else { continue };
-            if way.connection.as_ref().is_some_and(Connection::is_usable) {
+            let Ok(mut state) = self.slot(seed).try_lock_owned() else { continue };
+            if state.connection.as_ref().is_some_and(Connection::is_usable) {
                 let _ = tell.send(());
                 continue;
             }
@@ -195,10 +195,10 @@ impl SqlSource {
             tokio::spawn(async move {
                 match source.inner.connector.connect(&seed).await {
                     Ok(connection) => {
-                        way.connection = Some(connection);
+                        state.connection = Some(connection);
                         let _ = tell.send(());
                     }
-                    Err(error) => way.failure = Some((Instant::now(), error)),
+                    Err(error) => state.failure = Some((Instant::now(), error)),
                 }
             });
         }
@@ -208,10 +208,10 @@ impl SqlSource {
     async fn ask_now(&self, gateway: &Address, sql: &str, is_first: bool) -> Result<Text, PortError> {
         let connector = &self.inner.connector;
         let slot = self.slot(gateway);
-        let mut way = slot.lock().await;
-        way.is_idle = false;
-        if let Some((at, error)) = way.failure.take()
-            && at.elapsed() < REMEMBERED
+        let mut state = slot.lock().await;
+        state.is_idle = false;
+        if let Some((at, error)) = state.failure.take()
+            && at.elapsed() < FAILURE_TTL
         {
             return Err(error);
         }
@@ -219,7 +219,7 @@ impl SqlSource {
         loop {
             // Take the connection out of the slot, so that a cancelled query cannot leave it there with a
             // response outstanding.
-            let kept = way.connection.take().filter(Connection::is_usable);
+            let kept = state.connection.take().filter(Connection::is_usable);
             let was_kept = kept.is_some();
             let mut connection = match kept {
                 Some(connection) => connection,
@@ -227,7 +227,7 @@ impl SqlSource {
             };
             let answer = connection.ask(sql).await;
             if connection.is_usable() {
-                way.connection = Some(connection);
+                state.connection = Some(connection);
             }
             let error = match answer {
                 Ok(text) => return Ok(text),
@@ -237,7 +237,7 @@ impl SqlSource {
             let error = connector.peer(gateway).of_statement(error);
             let gone = matches!(error.kind(), PortErrorKind::ConnectionLost | PortErrorKind::ShuttingDown);
             if gone {
-                way.connection = None;
+                state.connection = None;
             }
             // A reused connection may have died long ago, so retry on a new one. Every statement sent here is
             // safe to repeat.
@@ -326,7 +326,7 @@ mod tests {
     use super::setting_name;
 
     #[test]
-    fn a_name_cannot_carry_a_statement() {
+    fn setting_names_that_could_inject_sql_are_rejected() {
         assert_eq!(setting_name("Server.Time_Until_2").unwrap(), "server.time_until_2");
         for bad in ["", "a b", "a;b", "a = 1; --", "a.'b'", "a..b", ".a", "a.", "1a", "a\n", "a\"b", "é"] {
             assert!(setting_name(bad).is_err(), "{bad}");

@@ -48,12 +48,12 @@ async fn suites(security: Security, certs: Option<&Path>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn insecure() {
+async fn port_contracts_hold_on_an_insecure_cluster() {
     suites(Security::Insecure, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn secure() {
+async fn port_contracts_hold_on_a_secure_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let certs_dir = dir.path().join("certs");
     certs::create(&certs_dir, &["127.0.0.1"], &["root"]).unwrap();

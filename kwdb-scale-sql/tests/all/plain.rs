@@ -55,7 +55,7 @@ async fn good() -> Fake {
 }
 
 #[tokio::test]
-async fn answers_come_over_one_connection() {
+async fn consecutive_queries_reuse_one_connection() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         let parameters = talk.log_in().await?;
@@ -99,7 +99,7 @@ async fn an_idle_connection_is_closed() {
 }
 
 #[tokio::test]
-async fn questions_through_one_node_share_its_connection() {
+async fn concurrent_queries_to_one_node_share_a_connection() {
     let node = good().await;
     let source = source(&node.address);
     let asked: Vec<_> = (1..=8)
@@ -119,7 +119,7 @@ async fn questions_through_one_node_share_its_connection() {
 }
 
 #[tokio::test]
-async fn errors_of_a_statement_are_told_apart() {
+async fn statement_errors_map_to_the_right_error_kind() {
     for (code, text, kind, says) in [
         ("57P01", "server is shutting down", PortErrorKind::ShuttingDown, "draining or shutting down"),
         (
@@ -156,7 +156,7 @@ async fn errors_of_a_statement_are_told_apart() {
 }
 
 #[tokio::test]
-async fn errors_of_the_log_in_are_told_apart() {
+async fn login_errors_map_to_the_right_error_kind() {
     for (code, text, kind) in [
         ("XXUUU", "password authentication failed for user root", PortErrorKind::Authentication),
         ("57P01", "server is not accepting clients", PortErrorKind::ShuttingDown),
@@ -176,7 +176,7 @@ async fn errors_of_the_log_in_are_told_apart() {
 }
 
 #[tokio::test]
-async fn a_node_that_waits_for_init_takes_the_connection_and_stalls() {
+async fn login_to_a_node_that_waits_for_init_times_out_with_a_hint() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
@@ -191,7 +191,7 @@ async fn a_node_that_waits_for_init_takes_the_connection_and_stalls() {
 
 /// While it waits for one seed, the source connects to the others.
 #[tokio::test]
-async fn silent_seeds_cost_the_time_of_one() {
+async fn timeouts_of_unresponsive_seeds_do_not_add_up() {
     let silent = || async {
         Fake::start(|_, stream, _| async move {
             tokio::time::sleep(Duration::from_secs(60)).await;
@@ -220,7 +220,7 @@ async fn silent_seeds_cost_the_time_of_one() {
 }
 
 #[tokio::test]
-async fn a_late_answer_ends_the_connection_and_the_next_question_gets_a_new_one() {
+async fn a_timeout_closes_the_connection_and_the_next_query_reconnects() {
     let node = Fake::start(|number, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
@@ -241,7 +241,7 @@ async fn a_late_answer_ends_the_connection_and_the_next_question_gets_a_new_one(
 }
 
 #[tokio::test]
-async fn a_dropped_question_leaves_no_connection_with_an_answer_outstanding() {
+async fn cancelling_a_query_closes_its_connection() {
     let node = Fake::start(|number, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
@@ -262,7 +262,7 @@ async fn a_dropped_question_leaves_no_connection_with_an_answer_outstanding() {
 }
 
 #[tokio::test]
-async fn an_end_in_the_middle_of_an_answer_is_a_lost_connection() {
+async fn a_truncated_response_is_reported_as_a_lost_connection() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
@@ -278,7 +278,7 @@ async fn an_end_in_the_middle_of_an_answer_is_a_lost_connection() {
 }
 
 #[tokio::test]
-async fn a_kept_connection_that_died_is_made_anew() {
+async fn reconnects_and_retries_when_a_reused_connection_has_died() {
     for farewell in [vec![], error("57P01", "server is shutting down")] {
         let node = Fake::start(move |number, stream, heard| {
             let farewell = farewell.clone();
@@ -304,7 +304,7 @@ async fn a_kept_connection_that_died_is_made_anew() {
 }
 
 #[tokio::test]
-async fn a_serialization_failure_is_sent_again() {
+async fn a_query_is_retried_after_a_serialization_failure() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
@@ -319,7 +319,7 @@ async fn a_serialization_failure_is_sent_again() {
 }
 
 #[tokio::test]
-async fn a_value_that_cannot_be_read_is_named() {
+async fn a_parse_error_names_the_column_and_the_value() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
@@ -336,7 +336,7 @@ async fn a_value_that_cannot_be_read_is_named() {
 }
 
 #[tokio::test]
-async fn a_password_asked_for_in_plaintext_is_not_answered() {
+async fn no_password_is_sent_over_plaintext() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
@@ -352,7 +352,7 @@ async fn a_password_asked_for_in_plaintext_is_not_answered() {
 }
 
 #[tokio::test]
-async fn secure_mode_says_nothing_to_a_node_that_refuses_tls() {
+async fn secure_mode_sends_nothing_to_a_node_that_refuses_tls() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
@@ -376,7 +376,7 @@ async fn secure_mode_says_nothing_to_a_node_that_refuses_tls() {
 }
 
 #[tokio::test]
-async fn nobody_at_home() {
+async fn a_closed_port_or_unknown_host_is_reported_as_unreachable() {
     let dead = nobody().await;
     let e = source(&dead).fetch(&dead, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Unreachable);
@@ -389,7 +389,7 @@ async fn nobody_at_home() {
 }
 
 #[tokio::test]
-async fn what_is_configured_wrongly_is_said_before_any_connection() {
+async fn invalid_addresses_are_rejected_before_connecting() {
     for seeds in [vec![], vec!["127.0.0.1"], vec!["127.0.0.1:0"], vec![":26257"], vec!["/tmp/x:26257"]] {
         let e = SqlSource::builder(seeds.clone()).build().unwrap_err();
         assert_eq!(e.kind(), PortErrorKind::Config, "{seeds:?}");
@@ -401,7 +401,7 @@ async fn what_is_configured_wrongly_is_said_before_any_connection() {
 }
 
 #[tokio::test]
-async fn another_gateway_is_asked_after_transient_errors_only() {
+async fn the_next_gateway_is_tried_only_after_a_transient_error() {
     let (dead, alive) = (nobody().await, good().await);
     let draining = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);

@@ -153,7 +153,7 @@ fn sec1(key: &KeyPair) -> String {
 }
 
 #[tokio::test]
-async fn keys_of_every_form_log_in() {
+async fn login_works_with_pkcs1_pkcs8_and_sec1_keys() {
     let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
     let node = node(&ca, &["127.0.0.1", "localhost"]).await;
     write(dir.path(), "ca.crt", &ca.pem());
@@ -175,7 +175,7 @@ async fn keys_of_every_form_log_in() {
 }
 
 #[tokio::test]
-async fn a_password_goes_under_tls() {
+async fn password_login_over_tls_accepts_only_the_right_password() {
     let ca = Ca::new();
     let node = node(&ca, &["127.0.0.1"]).await;
     let right = Secure::ca_pem(ca.pem()).password(Secret::new("Alice_12345"));
@@ -190,7 +190,7 @@ async fn a_password_goes_under_tls() {
 }
 
 #[tokio::test]
-async fn a_wrong_ca_is_said_and_no_password_given() {
+async fn a_wrong_ca_is_reported_and_no_password_is_sent() {
     let (ca, other) = (Ca::new(), Ca::new());
     let node = node(&ca, &["127.0.0.1"]).await;
     let e = ask(&node.address, Secure::ca_pem(other.pem()).password(Secret::new("Alice_12345")))
@@ -202,7 +202,7 @@ async fn a_wrong_ca_is_said_and_no_password_given() {
 }
 
 #[tokio::test]
-async fn a_wrong_name_is_said_and_can_be_overridden() {
+async fn a_server_name_mismatch_is_reported_and_the_name_can_be_overridden() {
     let ca = Ca::new();
     let node = node(&ca, &["n1.example"]).await;
     let secure = || Secure::ca_pem(ca.pem()).password(Secret::new("Alice_12345"));
@@ -232,7 +232,7 @@ async fn a_client_certificate_of_another_ca_is_refused() {
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_tls_are_said() {
+async fn a_non_tls_response_to_the_handshake_is_a_tls_error() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
@@ -247,7 +247,7 @@ async fn bytes_that_are_no_tls_are_said() {
 }
 
 #[test]
-fn a_configuration_that_cannot_work_is_refused_before_any_connection() {
+fn missing_or_invalid_credentials_are_rejected_before_connecting() {
     let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
     let (key, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let certificate = ca.sign("alice", &[], &key);
@@ -277,7 +277,7 @@ fn a_configuration_that_cannot_work_is_refused_before_any_connection() {
 }
 
 #[test]
-fn neither_password_nor_key_is_shown() {
+fn debug_output_hides_the_password_and_the_key() {
     let ca = Ca::new();
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let builder = SqlSource::builder(["127.0.0.1:26257"]).security(
