@@ -1,4 +1,5 @@
-//! The commands that messages print. A plan is tried on the cluster before it is printed.
+//! Builds the commands that messages suggest. A `plan` command is checked against the cluster before it is
+//! suggested.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -14,33 +15,33 @@ use kwdb_scale_core::topology::NodeId;
 use crate::cli::{Global, change_line, fitting};
 use crate::screen::quoted;
 
-/// A printed plan waits so long for a cluster that is recovering.
+/// Appended to a suggested `plan` command if the cluster is still recovering.
 const WAIT: &str = " --wait-healthy 10m";
 
-/// A command of `kwscale` for the same cluster, to be pasted into a shell. It always names the file: another shell may have another
-/// `KWSCALE_CLUSTER`.
+/// Returns a `kwscale` command for the same cluster, ready to paste into a shell. It always has `--cluster`,
+/// because another shell may have a different `KWSCALE_CLUSTER`.
 pub(crate) fn command(global: &Global, words: impl Display) -> String {
     let cluster = format!("--cluster {}", quoted(&global.cluster));
     let words = words.to_string();
     match words.split_once(' ') {
-        // A change is easier to read before the option.
+        // A `plan` command is easier to read with the change before `--cluster`.
         Some(("plan", _)) | None => format!("kwscale {words} {cluster}"),
         Some((name, rest)) => format!("kwscale {name} {cluster} {rest}"),
     }
 }
 
-/// A [`command`] about an operation. `journal` is its journal, or the directory of it, where the cluster's file does not lead there.
+/// Like [`command`], but adds `--journal` if `journal`, a journal file or directory, is given.
 pub(crate) fn command_in(global: &Global, journal: Option<&Path>, words: impl Display) -> String {
     let option = journal.map(|path| format!(" --journal {}", quoted(path))).unwrap_or_default();
     command(global, words) + &option
 }
 
-/// The words of the command that takes marks back.
+/// Returns the subcommand and arguments that recommission `nodes`.
 pub(crate) fn recommission<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     nodes.into_iter().fold("recommission".to_owned(), |words, node| format!("{words} {}", node.0))
 }
 
-/// The commands that help with findings, without repetition. Plans among them write to `output`.
+/// Returns the commands that resolve the findings, without duplicates. The `plan` commands write to `output`.
 pub(crate) async fn commands(
     global: &Global,
     cluster: &Cluster,
@@ -50,7 +51,7 @@ pub(crate) async fn commands(
     output: Option<&Path>,
 ) -> Vec<String> {
     let refused = assessment.refused();
-    // What helps with a warning would pass for the cure of the refusal.
+    // After a refusal, the remedy for a warning would be mistaken for the remedy for the refusal.
     let is_aside = |f: &Finding| refused && f.severity != Severity::Refuse;
     let same = with_required_options(request.options, assessment)
         .map(|options| Change::from(request.operation.clone()).options(options));
@@ -76,7 +77,7 @@ pub(crate) async fn commands(
         Vec::from_iter(plans.into_iter().flatten()),
         Vec::from_iter(others.iter().map(|words| command(global, words))),
     ];
-    // An unguarded mark is more urgent than any plan.
+    // With `--take-over`, nothing guards the decommission yet, so recommissioning comes before any plan.
     if request.operation.takes_over() {
         lines.reverse();
     }
@@ -88,7 +89,7 @@ pub(crate) async fn commands(
     found
 }
 
-/// The command that plans a change. `None` if it would be refused.
+/// Returns the command that plans `change`, or `None` if it would be refused.
 pub(crate) async fn plan(
     global: &Global,
     cluster: &Cluster,
@@ -99,7 +100,8 @@ pub(crate) async fn plan(
     Some(command(global, format_args!("plan {}{output}", tried(cluster, change).await?)))
 }
 
-/// Plans a change, and adds the options that its refusals ask for. Returns its words, or `None` if it stays refused.
+/// Reviews a change, and adds the options that its refusals ask for. Returns the arguments for `plan`, or
+/// `None` if the change is still refused.
 async fn tried(cluster: &Cluster, change: Change) -> Option<String> {
     let goal = change.goal().clone();
     let mut options = fitting(change.chosen_options(), &goal);

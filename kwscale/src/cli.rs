@@ -37,7 +37,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// The cluster's file unless another one is named.
+/// The default of `--cluster`.
 const DEFAULT_CLUSTER: &str = "cluster.toml";
 
 /// Options of every command.
@@ -54,7 +54,7 @@ pub(crate) struct Global {
     pub(crate) verbose: bool,
 }
 
-/// An empty variable counts as none.
+/// Parses `--cluster`. An empty value, such as an empty `KWSCALE_CLUSTER`, selects the default.
 fn file(text: &str) -> Result<PathBuf, String> {
     Ok(PathBuf::from(if text.is_empty() { DEFAULT_CLUSTER } else { text }))
 }
@@ -155,7 +155,7 @@ impl Command {
     }
 }
 
-/// What `apply` takes.
+/// Arguments of `apply`.
 #[derive(Args, Debug)]
 pub(crate) struct ApplyArgs {
     /// The file that plan -o wrote.
@@ -173,7 +173,7 @@ pub(crate) struct ApplyArgs {
     pub(crate) run: RunArgs,
 }
 
-/// What `resume` takes.
+/// Arguments of `resume`.
 #[derive(Args, Debug)]
 pub(crate) struct ResumeArgs {
     /// Undo the operation as far as possible, instead of continuing it.
@@ -192,7 +192,7 @@ pub(crate) struct ResumeArgs {
     pub(crate) run: RunArgs,
 }
 
-/// What `recommission` takes.
+/// Arguments of `recommission`.
 #[derive(Args, Debug)]
 pub(crate) struct RecommissionArgs {
     /// Node ids or host names.
@@ -203,7 +203,7 @@ pub(crate) struct RecommissionArgs {
     pub(crate) journal: Option<PathBuf>,
 }
 
-/// What `exec` takes.
+/// Arguments of `exec`.
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("work").required(true))]
 pub(crate) struct ExecArgs {
@@ -255,7 +255,7 @@ fn at_once(text: &str) -> Result<usize, String> {
     }
 }
 
-/// Reads the command line. Ends the program if that is wrong, or asks for help.
+/// Parses the command line. Exits if it is invalid or asks for help.
 pub(crate) fn parse() -> Cli {
     Cli::try_parse().unwrap_or_else(|error| hint::explain(error).exit())
 }
@@ -317,7 +317,7 @@ mod tests {
         }
         let (_, message) = refusal("scale-in 4", "--wipe-old-data --certificates issue").unwrap();
         assert!(message.starts_with("--certificates and --wipe-old-data have no effect"), "{message}");
-        // Where they mean something, and their defaults.
+        // The options are accepted where they have an effect, and their default values everywhere.
         for option in joining.iter().chain(&leaving) {
             assert_eq!(refusal("replace 4 --with n5", option), None);
         }

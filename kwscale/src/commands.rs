@@ -1,4 +1,4 @@
-//! What each command of `kwscale` does.
+//! The implementations of the subcommands.
 
 pub(crate) mod apply;
 pub(crate) mod bench;

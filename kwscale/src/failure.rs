@@ -1,4 +1,4 @@
-//! How a command of `kwscale` ends: its exit code and, when it fails, one message.
+//! Exit codes, and the error type of the subcommands.
 
 use std::fmt;
 use std::io;
@@ -10,22 +10,22 @@ use serde_json::Value;
 /// The exit codes of `kwscale`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Exit {
-    /// What was asked for is true.
+    /// The command succeeded, or the answer is yes.
     Done = 0,
-    /// A failure that none of the others names.
+    /// Any failure that has no code of its own.
     Failed = 1,
-    /// Wrong usage; a file or key that is missing or malformed.
+    /// The command line is invalid, or a file or key is missing or malformed.
     Usage = 2,
-    /// Refused by a check, or the cluster cannot be read.
+    /// A check refused the change, or the cluster cannot be read.
     Refused = 3,
-    /// Stopped on the way; `kwscale resume` goes on.
+    /// The operation stopped early, and `kwscale resume` continues it.
     Stopped = 4,
-    /// Stopped on the way; a person has to look first.
+    /// The operation stopped early, and the operator must investigate first.
     NeedsPerson = 5,
 }
 
 impl Exit {
-    /// The word for it in JSON.
+    /// Returns the name that JSON output uses.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Done => "done",
@@ -44,29 +44,28 @@ impl From<Exit> for std::process::ExitCode {
     }
 }
 
-/// Why a command failed.
+/// The error of a subcommand.
 #[derive(Debug)]
 pub(crate) struct Failure {
     /// The exit code.
     pub(crate) exit: Exit,
-    /// One message that names the input, the reason and, where known, the cure.
+    /// A message that names the input, the reason and, if known, the remedy.
     pub(crate) message: String,
-    /// More for a reader of JSON.
+    /// Extra data for JSON output.
     pub(crate) details: Option<Value>,
 }
 
 impl Failure {
-    /// A failure.
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, message: message.into(), details: None }
     }
 
-    /// Wrong usage, or a file that is missing or malformed.
+    /// Creates an error for invalid usage, or for a missing or malformed file.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
     }
 
-    /// A file of the command line that cannot be read.
+    /// Creates an error for an input file that cannot be read.
     pub(crate) fn unreadable(what: &str, path: &Path, error: &io::Error) -> Self {
         let shown = path.display();
         Self::usage(format!(
@@ -74,12 +73,12 @@ impl Failure {
         ))
     }
 
-    /// A file that cannot be written or removed.
+    /// Creates an error for a file that cannot be written or removed.
     pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Self {
         Self::usage(format!("{} cannot be written: {error}; name another file", path.display()))
     }
 
-    /// A failure that none of the other codes names.
+    /// Creates an error with the general exit code 1.
     pub(crate) fn other(message: impl Into<String>) -> Self {
         Self::new(Exit::Failed, message)
     }
@@ -93,7 +92,7 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// The exit code that fits an error of a port.
+/// Returns the exit code for a kind of `PortError`.
 pub(crate) fn exit_of(kind: PortErrorKind) -> Exit {
     use PortErrorKind as Kind;
     match kind {

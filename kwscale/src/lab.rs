@@ -1,6 +1,6 @@
-//! Clusters of real processes on this machine, with the `cluster.toml` that describes them to `kwscale`.
+//! Labs: clusters of processes on this machine, each with a generated `cluster.toml`.
 //!
-//! The processes are [`kwdb_scale_sim::lab`]'s: the twin's, or those of a real kwbase.
+//! [`kwdb_scale_sim::lab`] manages the processes, which are simulated nodes or a real kwbase.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -13,17 +13,17 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_sim::lab::{INSTALL_DIR, Lab, LabError, LabHost, LabInfo, LabOptions, Login, NO_REPORTS};
 use toml::{Table, Value};
 
-/// Name of the file in a lab's directory.
+/// Name of the configuration file in a lab's directory.
 pub(crate) const CLUSTER_FILE: &str = "cluster.toml";
 /// Directory of journals in a lab's directory.
 pub(crate) const JOURNAL_DIR: &str = "kwscale-journal";
 
-/// Makes a lab and writes its [`CLUSTER_FILE`].
+/// Starts a lab and writes its [`CLUSTER_FILE`].
 ///
 /// Blocks until nothing is under-replicated. The executable must call [`kwdb_scale_sim::process::hook`] first.
 ///
 /// # Errors
-/// [`LabError`]; what was started is ended again.
+/// Fails if the lab cannot be started or the file cannot be written. Nodes that were started are stopped.
 pub(crate) fn up(options: LabOptions, flags: Vec<String>) -> Result<Lab, LabError> {
     let lab = Lab::up_with_flags(options, flags)?;
     let written = write_file(&lab);
@@ -36,19 +36,13 @@ pub(crate) fn up(options: LabOptions, flags: Vec<String>) -> Result<Lab, LabErro
     }
 }
 
-/// Prepares one more host and appends it to the [`CLUSTER_FILE`] as the last table. Starts nothing.
-///
-/// # Errors
-/// [`LabError`].
+/// Prepares one more host and appends its table to the [`CLUSTER_FILE`]. Starts no node.
 pub(crate) fn add(lab: &mut Lab) -> Result<LabHost, LabError> {
     let host = lab.add()?;
     describe(lab, host)
 }
 
-/// The same for a machine of its own on which there are no certificates.
-///
-/// # Errors
-/// [`LabError`].
+/// Like [`add`], but the host has its own file system, without certificates.
 pub(crate) fn add_without_certs(lab: &mut Lab) -> Result<LabHost, LabError> {
     let host = lab.add_without_certs()?;
     describe(lab, host)
@@ -65,26 +59,24 @@ fn describe(lab: &Lab, host: LabHost) -> Result<LabHost, LabError> {
     Ok(host)
 }
 
-/// Ends every process of the lab and deletes what [`up`] made, the journals of the lab included.
-///
-/// # Errors
-/// [`LabError`].
+/// Stops all processes of the lab, and deletes its journals and everything that [`up`] created.
 pub(crate) fn down(lab: Lab) -> Result<(), LabError> {
     let dir = lab.info().dir.clone();
     lab.down()?;
     let _ = fs::remove_file(dir.join(CLUSTER_FILE));
     let _ = fs::remove_dir_all(dir.join(JOURNAL_DIR));
-    // Something else may lie there, which is not the lab's.
+    // This fails, and keeps the directory, if it has files that are not the lab's.
     let _ = fs::remove_dir(&dir);
     Ok(())
 }
 
-/// Where the file of a lab is.
+/// Returns the path of a lab's `cluster.toml`.
 pub(crate) fn cluster_file(info: &LabInfo) -> PathBuf {
     info.dir.join(CLUSTER_FILE)
 }
 
-/// Waits that fit a lab: the twin's time goes `speed` times as fast as ours, and a lab's ranges are small.
+/// Returns deadlines and intervals for a lab. Simulated time runs `speed` times faster than real time, and a
+/// lab's ranges are small.
 pub(crate) fn policy(speed: f64, real: bool) -> Policy {
     let base = Policy::default();
     let scaled = |secs: f64, least: f64| {
@@ -102,9 +94,9 @@ pub(crate) fn policy(speed: f64, real: bool) -> Policy {
         balance_deadline: scaled(900.0, 120.0),
         settled_after: scaled(30.0, 3.0),
         poll: scaled(1.0, 0.1),
-        // On the server's clock, which in the twin goes as fast as everything else.
+        // Not scaled: it is measured on the server's clock, which is already fast in simulated nodes.
         sample_spacing: SignedDuration::from_secs(2),
-        // Two gateways are asked one after the other, between which a fast clock goes on.
+        // Two gateways are queried in turn, and a fast clock advances further between the queries.
         max_clock_skew: scaled_up(base.max_clock_skew, if real { 1.0 } else { speed }),
         ..base
     }
@@ -138,7 +130,7 @@ fn text(info: &LabInfo) -> String {
     if info.net.is_some() {
         let _ = writeln!(text, "\n[ssh]\nconfig = \"ssh_config\"");
     }
-    // Before the tables of hosts, of which more are appended.
+    // This comes before the `[[host]]` tables, because `add` appends more of those.
     if let (Some(_), Some(host), Some(dir)) = (&info.net, info.hosts.first(), info.host_certs_dir()) {
         let key = dir.join("ca.key").display().to_string();
         let (host, key) = (string(host.name.as_str()), string(&key));
@@ -181,7 +173,7 @@ fn host_table(info: &LabInfo, host: &LabHost) -> String {
         ("http_addr", host.http_address.as_str().into()),
         ("brpc_addr", host.brpc_address.as_str().into()),
     ]);
-    // Machines of their own have the rest where KWDB's packages put it, which is the default.
+    // Hosts in network namespaces use the paths of KWDB's packages, which are the defaults.
     let is_machine = info.net.is_some();
     let flags =
         flag_keys(host.extra_flags.iter().filter(|flag| !is_machine || !flag.starts_with("--pid-file=")));
@@ -200,7 +192,7 @@ fn host_table(info: &LabInfo, host: &LabHost) -> String {
     if info.net.as_ref().is_some_and(|net| net.login != Login::Root) {
         keys.push(("sudo", true.into()));
     }
-    // Machines of their own have no way out.
+    // Turn off usage reports. Hosts in network namespaces cannot reach the internet anyway.
     if info.real && !is_machine {
         let (name, value) = NO_REPORTS;
         keys.push(("env", Table::from_iter([(name.to_owned(), value.into())]).into()));
@@ -208,7 +200,7 @@ fn host_table(info: &LabInfo, host: &LabHost) -> String {
     keys.iter().fold("\n[[host]]\n".to_owned(), |text, (key, value)| format!("{text}{key} = {value}\n"))
 }
 
-/// Returns the keys of a host that stand for flags of `kwbase start`.
+/// Converts flags of `kwbase start` to the keys of a `[[host]]` table.
 fn flag_keys<'a>(flags: impl Iterator<Item = &'a String>) -> Table {
     let mut keys = Table::new();
     for flag in flags {

@@ -20,7 +20,7 @@ mod when;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // A lab's twin nodes are this executable started again.
+    // Simulated nodes run this same executable. In such a process, this call does not return.
     kwdb_scale_sim::process::hook();
     run::main()
 }

@@ -1,4 +1,4 @@
-//! The cluster that the command line names.
+//! Opens the cluster and the journal directory that the command line names.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,25 +9,25 @@ use kwdb_scale_local::FileJournals;
 use crate::cli::Global;
 use crate::failure::Failure;
 
-/// Opens the cluster of `--cluster`. Connects to nothing.
+/// Opens the cluster of `--cluster`, without connecting to it.
 ///
 /// # Errors
-/// Exit code 2: a file or key is missing or makes no sense.
+/// Fails with exit code 2 if a file or key is missing or invalid.
 pub(crate) async fn open(global: &Global) -> Result<Cluster, Failure> {
     Ok(Cluster::open(&global.cluster).await?)
 }
 
-/// The same with journals in the directory that the command line names, if it does.
+/// Like [`open`], but uses the journal directory `journals` if it is given.
 pub(crate) async fn open_with(global: &Global, journals: Option<&Path>) -> Result<Cluster, Failure> {
     let Some(directory) = journals else { return open(global).await };
     let journals = Arc::new(FileJournals::in_dir(directory));
     Ok(ClusterBuilder::read(&global.cluster)?.journals(journals).build().await?)
 }
 
-/// Makes the directory of journals, and proves that files can be made in it.
+/// Creates the journal directory, and checks that it is writable.
 ///
 /// # Errors
-/// Exit code 2: they cannot.
+/// Fails with exit code 2 if it is not.
 pub(crate) fn journal_dir(
     cluster: &Cluster,
     global: &Global,
@@ -39,7 +39,7 @@ pub(crate) fn journal_dir(
         std::fs::create_dir_all(dir)?;
         tempfile::tempfile_in(dir).map(drop)
     };
-    // The lock is in the cluster's own directory, wherever this journal lies.
+    // The lock file is always in the configured directory, even if `--journal` names another.
     for needed in [dir.as_path(), own] {
         probe(needed).map_err(|e| {
             Failure::usage(format!(
@@ -53,7 +53,7 @@ pub(crate) fn journal_dir(
     Ok(dir)
 }
 
-/// The directory of journals that `--journal` names, by itself or by one of its files.
+/// Returns the directory for a `--journal` argument, which is either a directory or a journal file.
 pub(crate) fn directory_of(given: &Path) -> &Path {
     if !given.is_file() {
         return given;
@@ -61,7 +61,7 @@ pub(crate) fn directory_of(given: &Path) -> &Path {
     given.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// The directory of journals that the description names.
+/// Returns the journal directory that `cluster.toml` configures.
 pub(crate) fn own_journals(cluster: &Cluster) -> &Path {
     cluster.journal_directory().unwrap_or(Path::new("."))
 }

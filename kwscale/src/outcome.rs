@@ -1,4 +1,4 @@
-//! How an operation ended: the text, the JSON and the exit code.
+//! Reports the result of an operation as text, JSON and an exit code.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use crate::screen::{MORE_EVIDENCE, Names, with_room};
 use crate::ui::Ui;
 use crate::ways::Ways;
 
-/// What `apply --format json` and `resume --format json` print.
+/// The output of `apply --format json` and `resume --format json`.
 #[derive(Debug, Serialize)]
 struct Outcome<'a> {
     schema: &'static str,
@@ -21,26 +21,25 @@ struct Outcome<'a> {
     plan: &'a str,
     cluster_id: &'a str,
     journal: Option<String>,
-    /// With what nodes are marked, counted and stopped, and why.
+    /// The method that decommissions and stops nodes, such as the admin RPC, and why it was chosen.
     means: Option<String>,
     end: Option<&'a End>,
-    /// When it began, also when it was resumed since.
+    /// The time of the first start, even if the operation was resumed later.
     began: Option<Timestamp>,
-    /// When it ended.
     ended: Option<Timestamp>,
-    /// How long it took, since it was resumed where it was.
+    /// The duration. For a resumed operation, it counts from the resume.
     seconds: Option<f64>,
-    /// Nodes that joined, by host.
+    /// The ids of the nodes that joined, by host.
     joined: std::collections::BTreeMap<String, u32>,
-    /// Nodes that carry our decommissioning mark, as far as we know.
+    /// Nodes that this operation marked as decommissioning, according to its journal.
     marked: Vec<u32>,
     /// Nodes that we stopped.
     stopped: Vec<u32>,
-    /// Commands that go on from here.
+    /// Commands that resume or undo the operation.
     next: Vec<String>,
 }
 
-/// Says what became of an operation.
+/// Prints the result of an operation in the selected format.
 pub(crate) fn show(
     ui: &Ui,
     operation: &Operation,
@@ -74,16 +73,16 @@ pub(crate) fn show(
     })
 }
 
-/// Says how an operation ended, to people.
+/// Prints the result of an operation as text.
 pub(crate) fn tell(ui: &Ui, ledger: &Ledger, end: &End, ways: &Ways, snapshot: &Snapshot) {
     let (page, verbose) = (ui.page(), ui.verbose);
     let ending = Ending { end, ledger, ways, goal: &snapshot.goal, took: snapshot.duration(), verbose };
-    // Names of hosts stand where a person reads; what goes to a program keeps its words.
+    // On a terminal, show host names for nodes. Piped output stays unchanged, because programs may parse it.
     let names = page.map(|_| Names::of_plan(&ledger.plan)).unwrap_or_default();
     ui.show(with_room(page.filter(|_| !verbose), 1, |evidence| names.put_in(&ending.text(evidence))));
 }
 
-/// Says that an empty plan is done.
+/// Reports success for an empty plan.
 pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
     ui.say("nothing to do: the plan is empty");
     if ui.json() {
@@ -108,7 +107,7 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Nodes that carry our mark, as far as the journal knows.
+/// Returns the nodes that the operation left marked as decommissioning, according to its journal.
 fn marked(ledger: &Ledger, end: &End) -> Vec<u32> {
     let has_yielded = matches!(end, End::Stopped(s) if s.reason == StopReason::Yielded);
     let set =
@@ -116,7 +115,7 @@ fn marked(ledger: &Ledger, end: &End) -> Vec<u32> {
     set.map(|n| n.0).collect()
 }
 
-/// The exit code of an end.
+/// Returns the exit code for the result of an operation.
 pub(crate) fn exit_of(end: &End) -> Exit {
     match end {
         End::Done(_) | End::Undone(_) => Exit::Done,
@@ -126,20 +125,20 @@ pub(crate) fn exit_of(end: &End) -> Exit {
     }
 }
 
-/// How an operation ended, for people.
+/// Renders the result of an operation as text.
 struct Ending<'a> {
     end: &'a End,
     ledger: &'a Ledger,
     ways: &'a Ways,
     goal: &'a str,
-    /// `None` if that is not known.
+    /// The duration, if known.
     took: Option<SignedDuration>,
-    /// With the whole proof.
+    /// If `true`, the text includes the whole proof of success.
     verbose: bool,
 }
 
 impl Ending<'_> {
-    /// With at most so many lines of evidence for why it stopped.
+    /// Returns the text, with at most `evidence` lines about why the operation stopped.
     fn text(&self, evidence: usize) -> String {
         let plan = &self.ledger.plan;
         let took =
@@ -168,7 +167,7 @@ impl Ending<'_> {
         };
         match self.end {
             End::Done(proof) if self.verbose => list("proof:\n", proof),
-            // The note of the last step, and the warnings that follow the notes.
+            // The proof has a note for each step, then warnings. Show the last note and the warnings.
             End::Done(proof) => {
                 list("", proof.get(self.ledger.notes.len().saturating_sub(1)..).unwrap_or_default())
             }

@@ -1,4 +1,4 @@
-//! What a running operation tells: steps and one steady line of progress on a terminal, plain lines otherwise.
+//! Shows the progress of an operation: with a progress bar on a terminal, otherwise as plain lines.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,14 +11,15 @@ use kwdb_scale_core::installation::InstallAction;
 use crate::screen::{cut, safe, width, wrap};
 use crate::ui::Ui;
 
-/// Plain lines of one wait are no closer than this.
+/// Minimum interval between plain lines about the same wait.
 const QUIET: Duration = Duration::from_secs(5);
-/// The very same line comes again only after so long.
+/// Minimum interval before an identical line is repeated.
 const SAME: Duration = Duration::from_secs(60);
-/// The figures beside the bar have so much room, so that it does not jump.
+/// Columns reserved for the numbers beside the bar, so that the bar's width stays constant.
 const FIGURES: usize = 60;
 
-/// With fewer bytes to move, the number of replicas decides how long it takes.
+/// Progress is shown in bytes only from this size on. Below it, the number of replicas determines the
+/// duration.
 const MUCH: u64 = 256 << 20;
 
 /// Shows events until the stream ends.
@@ -38,7 +39,7 @@ async fn on_terminal(ui: Ui, mut events: Events) {
     ui.keep_below(Some(screen.bar.clone()));
     while let Some(event) = events.next().await {
         screen.event(&event, ui.talk_page().map_or(80, |size| size.columns));
-        // Not before the first step: a question may be asked until then.
+        // Animate only from the first step on, because a confirmation prompt may be open until then.
         if matches!(event, Event::Progress { progress: Progress::StepStarted { .. }, .. }) {
             screen.bar.enable_steady_tick(Duration::from_millis(120));
         }
@@ -47,20 +48,21 @@ async fn on_terminal(ui: Ui, mut events: Events) {
     ui.keep_below(None);
 }
 
-/// Steps and what they told stay; below them one line says where the step at hand stands.
+/// The terminal display: permanent lines for the steps and their messages, and below them a status line for
+/// the current step.
 struct Screen {
     bar: ProgressBar,
-    /// Replicas that have moved, how many there are to move, and the same in words.
+    /// Replicas moved, total replicas to move, and the text beside the bar.
     replicas: Option<(u64, u64, String)>,
-    /// The same in bytes, which the bar prefers.
+    /// Like `replicas`, in bytes. The bar shows these if both are set.
     bytes: Option<(u64, u64, String)>,
-    /// What else is done or waited for.
+    /// The current action or wait. It is shown instead of the bar.
     waits: Option<String>,
-    /// The last wait that was too long for the line.
+    /// The last wait that was too long for the status line and was printed above it, without its digits.
     told: String,
-    /// How many steps there are.
+    /// Number of steps in the plan.
     steps: usize,
-    /// The text of the last typed wait, which the bar already shows.
+    /// The text of the last `Progress::WaitReason`, which the bar already conveys.
     counted: String,
     verbose: bool,
 }
@@ -89,7 +91,7 @@ impl Screen {
     }
 
     fn event(&mut self, event: &Event, columns: usize) {
-        // The snapshot at the beginning says nothing that the steps do not.
+        // Skip the initial snapshot: the step events repeat its content.
         let Event::Progress { progress, .. } = event else { return };
         let text = event.to_string();
         match progress {
@@ -107,7 +109,7 @@ impl Screen {
             Progress::WaitReason { .. } => (self.counted, self.waits) = (text, None),
             Progress::Waiting { .. } if self.replicas.is_some() && text == self.counted => self.waits = None,
             Progress::Detail { .. } if !self.verbose => {}
-            // Its step says that.
+            // The title of the step already says this.
             Progress::Acting { act: Act::Mark { .. } | Act::MarkGone { .. } } => {}
             // The bar shows the bytes of the copy.
             Progress::Acting {
@@ -122,14 +124,14 @@ impl Screen {
                 self.waits = Some(text);
             }
             Progress::Ended { .. } => return self.bar.finish_and_clear(),
-            // It is the proof, which follows at once.
+            // Skip the note of the last step: the result, printed next, includes it.
             Progress::StepDone { step, .. } if *step == self.steps => {}
             _ => self.above(&format!("      {text}"), columns),
         }
         self.bar.set_message(cut(&safe(&self.line(columns)), columns.saturating_sub(2)));
     }
 
-    /// Where the step at hand stands.
+    /// Returns the status line of the current step.
     fn line(&self, columns: usize) -> String {
         let has_left = |(moved, of, _): &&(u64, u64, String)| moved < of;
         let bytes =
@@ -148,11 +150,11 @@ impl Screen {
     }
 }
 
-/// One line for each event; those that repeat with other figures are rare.
+/// Prints one line for each event, and rate-limits lines that differ only in their numbers.
 struct Plain {
     ui: Ui,
     last: BTreeMap<String, (String, Instant)>,
-    /// The text of the last typed wait, which the counts already show.
+    /// The text of the last `Progress::WaitReason`, which the printed counts already convey.
     counted: String,
 }
 
@@ -262,7 +264,7 @@ mod tests {
         ]
     }
 
-    /// The screen after each event.
+    /// Returns the terminal's contents after each event that changes them.
     fn screens(progress: Vec<Progress>, columns: u16) -> String {
         let term = InMemoryTerm::new(24, columns);
         let mut screen = Screen::new(ProgressDrawTarget::term_like(Box::new(term.clone())), false, false);

@@ -1,4 +1,4 @@
-//! A cluster as `kwscale status` shows it.
+//! Renders the output of `kwscale status`.
 
 use std::collections::BTreeMap;
 
@@ -26,19 +26,19 @@ const COLUMNS: [&str; 11] = [
     "build",
     "locality",
 ];
-/// Columns that stand below the table where the terminal is too narrow for all, the first ones first.
+/// Columns that move below the table if the terminal is too narrow, in the order in which they move.
 const MOVABLE: [&str; 4] = ["build", "locality", "draining", "available"];
 
-/// Renders a status for people.
+/// Renders a status as text.
 pub(crate) struct Report<'a>(pub(crate) &'a Status);
 
 impl Report<'_> {
-    /// A table of nodes, and what there is to say of ranges and settings.
+    /// Returns a table of nodes, followed by a summary of ranges and settings.
     pub(crate) fn text(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
         self.text_at(global, is_busy, verbose, page().map(|page| page.columns))
     }
 
-    /// The same for a terminal with so many columns, or for anything else.
+    /// Like [`text`](Self::text), for a terminal of the given width. `None` means no limit.
     pub(crate) fn text_at(
         &self,
         global: &Global,
@@ -67,8 +67,8 @@ impl Report<'_> {
         format!("{}{table}{}\n{}", fit(head), fit(below), fit(self.rest(global, is_busy, verbose)))
     }
 
-    /// The table of nodes, and what is said below it because it is too wide. Removed nodes, which KWDB lists for ever, are only
-    /// counted unless `verbose`.
+    /// Returns the table of nodes, and the lines that replace the columns that did not fit. KWDB lists
+    /// removed nodes for ever, so they are only counted unless `verbose` is set.
     fn table(&self, columns: Option<usize>, verbose: bool) -> (String, String) {
         let or = |value: &Option<String>| value.clone().unwrap_or_else(|| "?".to_owned());
         let flag = |value: Option<bool>| value.map_or("?", |v| if v { "yes" } else { "no" }).to_owned();
@@ -92,7 +92,7 @@ impl Report<'_> {
         let nodes: Vec<&NodeStatus> = self.0.nodes.iter().filter(|n| verbose || !is_removed(n)).collect();
         let mut rows: Vec<Vec<String>> = nodes.iter().map(|n| row(n)).collect();
         let mut header = COLUMNS.to_vec();
-        // Who has which value. What is left of removed nodes is no news.
+        // Groups the nodes by their value in a column. Removed nodes are ignored.
         let values = |rows: &[Vec<String>], at: usize| {
             let mut values: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
             let live = nodes.iter().zip(rows).filter(|(node, _)| !is_removed(node));
@@ -101,7 +101,7 @@ impl Report<'_> {
             }
             values
         };
-        // Those that are alike everywhere are missed least.
+        // First move the columns that have the same value for all nodes.
         let mut movable = MOVABLE.map(|name| (name, COLUMNS.iter().position(|column| *column == name)));
         movable.sort_by_key(|(_, at)| at.is_none_or(|at| values(&rows, at).len() > 1));
         let (mut text, mut below, mut alike) = (table(&header, &rows), String::new(), Vec::new());
@@ -134,7 +134,7 @@ impl Report<'_> {
         (text, below)
     }
 
-    /// Names the members that are down, and what helps. `None` if all run.
+    /// Names the members that are down, and says what to do. Returns `None` if all are up.
     fn down(&self, global: &Global) -> Option<String> {
         let down =
             self.0.nodes.iter().filter(|node| node.class == NodeClass::Dead && node.live == Some(false));
@@ -154,7 +154,7 @@ impl Report<'_> {
             ),
         };
         let names = names.join(", ");
-        // Dead nodes are removed all together, and only while every range has a quorum.
+        // All dead nodes must be removed in one operation, and only while every range has a quorum.
         Some(if self.0.ranges.as_ref().is_some_and(|ranges| ranges.unavailable > 0) {
             format!("{names} {start}; no node can be removed while ranges are unavailable\n")
         } else if self.0.nodes.iter().filter(|node| node.class == NodeClass::Member).count() < MIN_MEMBERS {
@@ -171,7 +171,7 @@ impl Report<'_> {
         })
     }
 
-    /// `true` if a marked node still holds replicas.
+    /// Returns `true` if a decommissioning node still holds replicas.
     fn is_removing(&self) -> bool {
         self.0
             .nodes
@@ -181,12 +181,12 @@ impl Report<'_> {
 
     fn rest(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
         let mut text = String::new();
-        // An operation that runs sees to these itself.
+        // A running operation handles down and emptied nodes itself, so give no advice about them.
         if !is_busy {
             let down = self.down(global);
             let unfinished =
                 self.0.last.as_ref().filter(|past| past.why().is_some()).map(|past| past.ledger());
-            // Resuming stops these, after their hooks.
+            // Resuming the unfinished operation stops these nodes, after running their hooks.
             let is_planned = |node: &&NodeId| {
                 unfinished
                     .is_some_and(|ledger| ledger.marked.contains(node) && !ledger.stopped.contains(node))
@@ -195,7 +195,7 @@ impl Report<'_> {
                 text.push_str(&format!(
                     "{node} is decommissioned and empty, but still running: stop its process permanently"
                 ));
-                // Status asks no host, so it leaves the plan to `check`.
+                // `status` contacts no host, so it cannot check a plan. It suggests `check` instead.
                 if down.is_none() && !self.is_removing() {
                     let check = command(global, format_args!("check scale-in {}", node.0));
                     text.push_str(&format!(", or see how to stop it with {check}"));
@@ -247,7 +247,7 @@ impl Report<'_> {
     }
 }
 
-/// Node ids, as a person lists them.
+/// Formats node ids as a comma-separated list.
 pub(crate) fn ids(nodes: &[NodeId]) -> String {
     nodes.iter().map(|n| n.0.to_string()).collect::<Vec<_>>().join(", ")
 }
@@ -270,7 +270,7 @@ mod tests {
             (node.class, node.is_live) = (NodeClass::Dead, Fact::Known(false));
         }
         let mut status = Status::new("orders", &inventory, &observation, &Policy::default());
-        // Its stop would be refused.
+        // No command may be offered to stop this node: it would be refused while members are down.
         status.removed_running.push(NodeId(6));
         for (unavailable, first, offers) in
             [(0, NodeClass::Member, 1), (1, NodeClass::Member, 0), (0, NodeClass::Removed, 0)]

@@ -1,4 +1,4 @@
-//! Runs the command that was asked for, and says what went wrong.
+//! Dispatches the subcommand, and reports its error.
 
 use std::process::ExitCode;
 
@@ -10,20 +10,21 @@ use crate::commands;
 use crate::failure::{Exit, Failure};
 use crate::ui::Ui;
 
-/// The program: reads the command line, runs the command, says what went wrong.
+/// Parses the command line, runs the subcommand, and prints the error if it fails.
 pub(crate) fn main() -> ExitCode {
     let cli = cli::parse();
     let ui = Ui::new(cli.global.format, cli.global.verbose);
     start_log();
     let runtime = match cli.command {
-        // Its work is done elsewhere, often on the same machine: one thread is woken less often than two wake each other.
+        // `exec` mostly waits for other processes, often on this machine. A single thread avoids wake-ups
+        // between threads.
         Command::Exec(_) => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         _ => tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build(),
     };
     let result = match runtime {
         Ok(runtime) => {
             let result = runtime.block_on(run(&cli, &ui));
-            // What still runs in the background was given up.
+            // Do not wait for background tasks: their results are no longer needed.
             runtime.shutdown_background();
             result
         }
@@ -55,7 +56,7 @@ pub(crate) fn main() -> ExitCode {
     };
     match (ui.lost(), exit) {
         (None, exit) => exit.into(),
-        // The other codes say more than that.
+        // Keep an exit code that already reports a failure, because it is more specific.
         (Some(why), exit) => {
             ui.say(format_args!("kwscale: the result was lost: standard output cannot be written: {why}"));
             if exit == Exit::Done { Exit::Failed.into() } else { exit.into() }
@@ -105,7 +106,7 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
     }
 }
 
-/// A log on standard error for those who ask for one with `KWSCALE_LOG` (such as `debug`).
+/// Logs to standard error if `KWSCALE_LOG` is set to a filter, such as `debug`.
 fn start_log() {
     let Ok(filter) = tracing_subscriber::EnvFilter::try_from_env("KWSCALE_LOG") else { return };
     let _ = tracing_subscriber::fmt()

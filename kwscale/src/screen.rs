@@ -1,4 +1,4 @@
-//! What people see: the text of each screen, for the room that their terminal has.
+//! Renders plans, findings and questions as text that fits the terminal.
 
 mod change;
 mod disks;

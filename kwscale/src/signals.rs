@@ -18,12 +18,12 @@ pub(crate) enum StopSignal {
     Hangup,
 }
 
-/// Keeps each signal from its creation on, also while nobody waits for one.
+/// Listens for stop signals. A signal that arrives between calls to `next` is not lost.
 pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Option<Signal>,
-    /// The time of the last signal that counted.
+    /// The time of the last signal that `next` returned.
     last: Option<Instant>,
 }
 
@@ -39,7 +39,8 @@ impl StopSignals {
         })
     }
 
-    /// Waits for the next signal. A closed terminal sends SIGHUP more than once, so SIGHUP counts only as the first.
+    /// Waits for the next signal. A closed terminal sends SIGHUP more than once, so SIGHUP is ignored after
+    /// any first signal.
     pub(crate) async fn next(&mut self) -> StopSignal {
         loop {
             let signal = tokio::select! {

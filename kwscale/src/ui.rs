@@ -1,4 +1,4 @@
-//! Results on standard output, talk on standard error.
+//! Writes results to standard output, and messages to standard error.
 
 use std::fmt::Display;
 use std::io::{ErrorKind, IsTerminal, Write};
@@ -23,29 +23,28 @@ pub(crate) enum Format {
     Json,
 }
 
-/// The first failure to write a result. Standard output is one for the whole process.
+/// The first error in writing to standard output. It is global, like the stream.
 static LOST: OnceLock<String> = OnceLock::new();
 
-/// The line of progress that is on the terminal. Everything else is written above it.
+/// The progress bar that is on the terminal, if any. Messages are written above it.
 static LIVE: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
-/// Where words go, and how they look there.
+/// The output settings: format, verbosity, colours and terminal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ui {
-    /// The form of results.
     pub(crate) format: Format,
-    /// Whether standard error is a terminal: progress bars, and questions when standard input is one too.
+    /// `true` if standard error is a terminal, which enables progress bars.
     pub(crate) terminal: bool,
-    /// Whether questions can be asked.
+    /// `true` if standard input and standard error are terminals, so that the user can confirm.
     pub(crate) can_ask: bool,
-    /// Standing notes, all evidence and the whole proof are printed.
+    /// If `true`, general notes, all evidence and the whole proof of success are printed.
     pub(crate) verbose: bool,
     colour_out: bool,
     colour_err: bool,
 }
 
 impl Ui {
-    /// Looks at the standard streams and at `NO_COLOR`.
+    /// Detects which standard streams are terminals, and reads `NO_COLOR`.
     pub(crate) fn new(format: Format, verbose: bool) -> Self {
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty());
         let terminal = std::io::stderr().is_terminal();
@@ -59,27 +58,27 @@ impl Ui {
         }
     }
 
-    /// Whether results are JSON.
     pub(crate) fn json(&self) -> bool {
         self.format == Format::Json
     }
 
-    /// Whether standard error takes colours.
+    /// Returns `true` if standard error may use colours.
     pub(crate) fn colour(&self) -> bool {
         self.colour_err
     }
 
-    /// How much of results fits on the terminal. `None` if they go elsewhere: nothing is wrapped or left out then.
+    /// Returns the terminal size of standard output. `None` if it is no terminal: nothing is then wrapped or
+    /// omitted.
     pub(crate) fn page(&self) -> Option<Size> {
         page()
     }
 
-    /// The same for talk.
+    /// Returns the terminal size of standard error.
     pub(crate) fn talk_page(&self) -> Option<Size> {
         size_of(std::io::stderr())
     }
 
-    /// A line of talk.
+    /// Prints a message to standard error.
     pub(crate) fn say(&self, text: impl Display) {
         let text = for_screen(&clipped(&text.to_string()), self.talk_page(), self.colour_err);
         let live = LIVE.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -90,17 +89,17 @@ impl Ui {
         }
     }
 
-    /// Keeps this line of progress below everything that is said. `None` when it is over.
+    /// Registers the progress bar that must stay below all messages. `None` unregisters it.
     pub(crate) fn keep_below(&self, bar: Option<ProgressBar>) {
         *LIVE.lock().unwrap_or_else(PoisonError::into_inner) = bar;
     }
 
-    /// A result for people on standard output; long lines are wrapped on a terminal.
+    /// Prints text to standard output. On a terminal, long lines are wrapped.
     pub(crate) fn show(&self, text: impl Display) {
         self.write(&for_screen(&text.to_string(), self.page(), self.colour_out));
     }
 
-    /// Text on standard output, its lines as they are, a newline added where there is none.
+    /// Prints text to standard output without wrapping, and adds a final newline if it lacks one.
     pub(crate) fn print(&self, text: impl Display) {
         let text = text.to_string();
         self.write(&if self.page().is_some() { safe(&text) } else { text });
@@ -111,20 +110,17 @@ impl Ui {
         let mut out = std::io::stdout().lock();
         match write!(out, "{text}{end}").and_then(|()| out.flush()) {
             Err(e) if e.kind() != ErrorKind::BrokenPipe => drop(LOST.set(e.to_string())),
-            // A reader that went away (`| head`) is no failure.
+            // A closed pipe, as with `| head`, is not an error.
             _ => {}
         }
     }
 
-    /// Why a result did not reach standard output, if one did not: a full disk, for example.
+    /// Returns the first error in writing to standard output, such as a full disk.
     pub(crate) fn lost(&self) -> Option<&'static str> {
         LOST.get().map(String::as_str)
     }
 
-    /// A JSON value on standard output.
-    ///
-    /// # Errors
-    /// A value that cannot be written as JSON.
+    /// Prints a value to standard output as JSON.
     pub(crate) fn print_json(&self, value: &impl Serialize) -> Result<(), Failure> {
         let text = serde_json::to_string_pretty(value)
             .map_err(|e| Failure::other(format!("the result cannot be written as JSON: {e}")))?;
@@ -132,17 +128,17 @@ impl Ui {
         Ok(())
     }
 
-    /// Asks for a yes on the terminal.
+    /// Asks a yes-or-no question on the terminal. Returns `true` for yes.
     ///
     /// # Errors
-    /// Usage, when there is no terminal to ask on.
+    /// Fails with exit code 2 if there is no terminal.
     pub(crate) fn confirm(&self, question: &str) -> Result<bool, Failure> {
         if !self.can_ask {
             return Err(Failure::usage(format!(
                 "{question} There is no terminal to answer on: pass --yes to confirm"
             )));
         }
-        // What was typed before the question was there does not answer it.
+        // Discard input that was typed before the question appeared.
         let _ = tcflush(std::io::stdin(), QueueSelector::IFlush);
         let question = for_screen(&format!("{question} [y/N]"), self.talk_page(), false);
         let mut err = std::io::stderr().lock();
@@ -154,19 +150,20 @@ impl Ui {
     }
 }
 
-/// How much of standard output fits on the terminal. `None` if it goes elsewhere.
+/// Returns the terminal size of standard output, or `None` if it is no terminal.
 pub(crate) fn page() -> Option<Size> {
     size_of(std::io::stdout())
 }
 
 fn size_of(stream: impl AsFd) -> Option<Size> {
     let size = tcgetwinsize(stream).ok()?;
-    // A terminal that does not tell is as wide and high as the first ones were.
+    // Assume 80 by 24 if the terminal reports a size of zero.
     let or = |told: u16, usual| if told == 0 { usual } else { usize::from(told) };
     Some(Size { columns: or(size.ws_col, 80), lines: or(size.ws_row, 24) })
 }
 
-/// Cuts the middle out of very long lines, such as an error that quotes a whole file. The cure is at the end.
+/// Cuts the middle out of very long lines, such as an error that quotes a whole file. The end is kept because
+/// it has the advice.
 fn clipped(text: &str) -> String {
     const KEPT: usize = 1500;
     let clip = |line: &str| match (line.char_indices().nth(KEPT), line.char_indices().nth_back(KEPT)) {
@@ -185,7 +182,7 @@ fn for_screen(text: &str, size: Option<Size>, colour: bool) -> String {
     if colour { text.split_inclusive('\n').map(painted).collect() } else { text }
 }
 
-/// Paints the word with which a finding begins.
+/// Colours the severity at the start of a finding.
 fn painted(line: &str) -> String {
     let words = [("refused", 31), ("warning", 33), ("info", 36)];
     let found = words.iter().find_map(|(word, colour)| Some((word, colour, line.strip_prefix(word)?)));
@@ -195,9 +192,9 @@ fn painted(line: &str) -> String {
     }
 }
 
-/// A table of columns, each as wide as it needs to be.
+/// Formats a table. Each column is as wide as its widest cell.
 pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
-    // A name with a new line in it makes no new row.
+    // A newline in a cell must not start a new row.
     let one_line =
         |row: &Vec<String>| row.iter().map(|cell| safe(&cell.replace(['\n', '\t'], " "))).collect();
     let rows: Vec<Vec<String>> = rows.iter().map(one_line).collect();

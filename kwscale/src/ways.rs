@@ -12,10 +12,10 @@ use kwdb_scale_core::plan::Plan;
 use crate::advice::{command_in, recommission};
 use crate::cli::Global;
 
-/// The deadline for reading the cluster in a command that can do without it.
+/// Deadline for reading the cluster when the command can also work without the result.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The actions that are possible with an operation.
+/// The user's options for an unfinished operation.
 #[derive(Debug, Default)]
 pub(crate) struct Ways {
     /// Actions that have no command.
@@ -25,7 +25,7 @@ pub(crate) struct Ways {
 }
 
 impl Ways {
-    /// The commands name `journal` if it is given.
+    /// Renders `outlook`. The commands include `--journal` if `journal` is given.
     pub(crate) fn new(global: &Global, journal: Option<&Path>, plan: &Plan, outlook: &Outlook) -> Self {
         // `recommission` undoes the newest operation, which may not be the named one. Dead nodes are never recommissioned by name.
         let by_node =

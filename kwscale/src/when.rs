@@ -1,4 +1,4 @@
-//! Times as the clock on the wall shows them.
+//! Formats and parses times in the local time zone.
 
 use std::fs;
 use std::path::Path;
@@ -7,12 +7,12 @@ use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-/// The time of day, with the date unless it is today.
+/// Formats the time of day, with the date unless it is today.
 pub(crate) fn clock(at: Timestamp) -> String {
     clock_in(&zone(), at, Timestamp::now())
 }
 
-/// Date and time to the second.
+/// Formats the date and the time, to the second.
 pub(crate) fn date_and_time(at: Timestamp) -> String {
     at.to_zoned_datetime(zone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
 }
@@ -44,14 +44,14 @@ fn clock_in(zone: &TimeZone, at: Timestamp, now: Timestamp) -> String {
     at.strftime(form).to_string()
 }
 
-/// The time zone of `TZ`, or of this machine. UTC if neither can be read.
+/// Returns the time zone in `TZ`, or else this machine's. Falls back to UTC.
 fn zone() -> TimeZone {
     let Ok(name) = std::env::var("TZ") else { return file(Path::new("/etc/localtime")) };
     let name = name.trim_start_matches(':');
     match TimeZone::posix(name) {
         Ok(zone) => zone,
         Err(_) if name.is_empty() => TimeZone::UTC,
-        // An absolute path stands for itself.
+        // If `name` is an absolute path, `join` returns it unchanged.
         Err(_) => file(&Path::new("/usr/share/zoneinfo").join(name)),
     }
 }

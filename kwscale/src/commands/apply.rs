@@ -1,4 +1,4 @@
-//! `apply` and `resume`: carry out a plan, and say what became of it.
+//! `apply` and `resume`: carry out a plan and report the result.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -70,7 +70,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     }
     journal_dir(&cluster, global, args.journal.as_deref())?;
     if args.run.detach {
-        // The very plan that was shown, whatever becomes of its file.
+        // Pass the confirmed plan on standard input, because its file may change meanwhile.
         let json =
             plan.to_json().map_err(|e| Failure::other(format!("the plan cannot be passed on: {e}")))?;
         let mut words: Vec<OsString> = vec!["apply".into(), "/dev/stdin".into()];
@@ -97,10 +97,8 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     Ok(exit)
 }
 
-/// Checks that no operation runs.
-///
-/// # Errors
-/// Exit code 3, with where it stands and how to follow it.
+/// Fails with exit code 3 if an operation is running. The message gives its progress and the command to
+/// follow it.
 fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
     let Some(running) = cluster.running()? else { return Ok(()) };
     Err(Failure::new(
@@ -113,14 +111,14 @@ fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
     ))
 }
 
-/// The cluster with its journals, where `given` or the description says that they lie.
+/// Opens the cluster and its journals, which are in `given` or else in the configured directory.
 async fn cluster_with(global: &Global, given: Option<&Path>) -> Result<(Cluster, FileJournals), Failure> {
     let cluster = open_with(global, given).await?;
     let journals = FileJournals::in_dir(given.unwrap_or_else(|| own_journals(&cluster)));
     Ok((cluster, journals))
 }
 
-/// Why a plan is not begun, with the commands of this program.
+/// Converts an error that prevents a plan from starting, and adds advice about `kwscale`'s options.
 fn refused(ui: &Ui, global: &Global, plan: &Plan, args: &ApplyArgs, error: Error) -> Failure {
     let message = match &error {
         Error::Consent { wanted, .. } => {
@@ -143,7 +141,8 @@ fn refused(ui: &Ui, global: &Global, plan: &Plan, args: &ApplyArgs, error: Error
     Failure { message, ..error.into() }
 }
 
-/// What starts the nodes of machines that are gone, and their stores, as the cluster's file describes them.
+/// Lists the service and the stores that `cluster.toml` configures for each host that the plan removes with
+/// `--gone`.
 fn gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
     let hosts = plan.gone().into_iter().filter_map(|node| plan.leaving(node)?.host.clone());
     hosts
@@ -162,14 +161,15 @@ fn gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
         .collect()
 }
 
-/// Names what must never run again, once its nodes are removed.
+/// After a successful removal with `--gone`, names the services and stores that must never be started again.
 fn say_gone(ui: &Ui, exit: Exit, machines: &[String]) {
     if exit == Exit::Done {
         machines.iter().for_each(|line| ui.say(format_args!("never start again: {line}")));
     }
 }
 
-/// With what the plan's nodes are marked and stopped, or asked whether they are ready; a sentence.
+/// Returns a sentence about the method that decommissions and stops the plan's nodes, or checks that new
+/// nodes are ready.
 fn with_what(plan: &CorePlan, means: &Means) -> String {
     match means {
         Means::AdminRpc { .. } if plan.leaving.is_empty() => {
@@ -183,7 +183,8 @@ fn with_what(plan: &CorePlan, means: &Means) -> String {
     }
 }
 
-/// What older operations have left of certificates on hosts, once one has ended well: its own result says that it left none.
+/// After a successful operation, cleans up and reports the certificate files that older operations left on
+/// hosts. The operation's own result covers only its own files.
 async fn left_by_others(ui: &Ui, global: &Global, cluster: &Cluster, journals: &FileJournals, exit: Exit) {
     if exit != Exit::Done {
         return;
@@ -211,7 +212,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     if args.run.own_session {
         leave_terminal();
     }
-    // A journal may be named itself, or its directory.
+    // `--journal` names either a journal file or a directory.
     let named = args.journal.as_deref().filter(|path| path.is_file());
     let dir = args.journal.as_deref().map(directory_of);
     if let Some(dir) = dir.filter(|dir| !dir.exists()) {
@@ -305,18 +306,19 @@ async fn survey<'a>(
     journals: FileJournals,
 ) -> Result<Survey<'a>, Failure> {
     if journals.list().await?.is_empty() {
-        // Nothing to ask the cluster for.
+        // Without journals, there is no need to contact the cluster.
         return Ok(Survey::new(global, journals, History::default()));
     }
     let mut survey = Survey::new(global, journals, cluster.history().await?);
-    // Only the list of older operations needs the marks: an undo does not wait for them.
+    // Only the list of older operations needs the nodes' current state. Skip the read otherwise, so that it
+    // does not delay an undo.
     if matches!(survey.newest(), Ok(None)) {
         survey.ask(cluster).await;
     }
     Ok(survey)
 }
 
-/// The operation that is named by its journal, or the newest one.
+/// Returns the operation in the journal file `named`, or else the newest operation if it is unfinished.
 async fn to_resume(survey: &Survey<'_>, named: Option<&Path>) -> Result<Past, Failure> {
     if let Some(file) = named {
         let id = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
@@ -351,10 +353,11 @@ async fn to_resume(survey: &Survey<'_>, named: Option<&Path>) -> Result<Past, Fa
     Err(Failure::usage(format!("there is no operation to resume in {dir}; {more}")))
 }
 
-/// Undoes an operation as far as it can be: its mark and its settings. Its journal has ended then.
+/// Undoes an operation as far as possible: recommissions its nodes, restores its settings and ends its
+/// journal. Returns a line for each result.
 ///
 /// # Errors
-/// With exit code 4 or 5 when the undo stopped on the way; what it came to otherwise.
+/// Fails with exit code 4 or 5 if the undo stops early.
 pub(crate) async fn undo(
     ui: &Ui,
     global: &Global,
@@ -374,7 +377,7 @@ pub(crate) async fn undo(
     }
 }
 
-/// Shows an operation to its end. Stops it on Ctrl-C, and pauses it at `until`.
+/// Shows the progress of an operation until it ends. Stops it on Ctrl-C, and pauses it at `until`.
 pub(crate) async fn run(
     ui: &Ui,
     operation: &Operation,
@@ -426,9 +429,11 @@ async fn drive(
     Ok(exit)
 }
 
-/// The first signal asks the operation to stop and leaves its mark; the second ends the program.
+/// Handles signals. The first asks the operation to stop, which leaves its nodes decommissioning. The second
+/// exits.
 ///
-/// A planned pause ends with this process. If the terminal closes before it, the operation therefore pauses at once.
+/// A pause scheduled with `--until` needs this process. If the terminal closes before that time, the
+/// operation therefore pauses at once.
 fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), Failure> {
     let mut signals = StopSignals::watch()?;
     tokio::spawn(async move {

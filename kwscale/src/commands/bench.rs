@@ -1,7 +1,8 @@
-//! `bench`: the documented commands beside `apply`, on the same data of a real cluster that is made for it.
+//! `bench`: compares KWDB's documented commands with `apply`, on a temporary real cluster.
 //!
-//! The nodes are started and filled, and left alone until nothing moves. Then they are killed, and their stores are copied. Each way
-//! begins from that copy, while the ranges are listed every second and a client measures its latency.
+//! The nodes are started and loaded with data. Once no replicas move, they are killed and their stores are
+//! copied. Each run starts from that copy. During a run, the ranges are listed every second and a client
+//! measures its latency.
 
 mod load;
 mod program;
@@ -81,7 +82,7 @@ async fn make_lab(ui: &Ui, args: &BenchArgs, nodes: usize, signals: &mut StopSig
     made.map(drop)
 }
 
-/// Runs both ways `--runs` times. Returns the median run of each by `key`, and all runs.
+/// Runs both methods `--runs` times. Returns the median run of each by `key`, and all runs.
 async fn compare<W: Clone>(
     ui: &Ui,
     rig: &Rig<'_>,

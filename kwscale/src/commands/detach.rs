@@ -1,4 +1,4 @@
-//! `--detach`: a process of its own carries the operation out, which needs no terminal.
+//! `--detach`: runs the operation in a background process that needs no terminal.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -20,21 +20,23 @@ use crate::failure::{Exit, Failure};
 use crate::open::{directory_of, own_journals};
 use crate::ui::Ui;
 
-/// What the process says; of the newest operation only.
+/// The log of the background process. Each detached operation overwrites it.
 const LOG: &str = "operation.log";
-/// What it prints with `--format json`.
+/// The standard output of the background process with `--format json`.
 const RESULT: &str = "operation.json";
 const POLL: Duration = Duration::from_millis(100);
-/// The comparison with the plan is over by then, whatever the cluster's state.
+/// Deadline for the background process to compare the cluster with the plan. It suffices in any state of the
+/// cluster.
 const PATIENCE: Duration = Duration::from_secs(900);
 
-/// Leaves the terminal, so that neither its end nor its Ctrl-C reaches this process.
+/// Starts a new session, so that neither Ctrl-C nor closing the terminal affects this process.
 pub(crate) fn leave_terminal() {
-    // It fails only where that is so already.
+    // This fails only if the process already leads its own process group.
     let _ = setsid();
 }
 
-/// Starts `kwscale` with these words and returns when its operation has begun or has ended, refused perhaps. `input` is what it reads.
+/// Starts `kwscale` in the background with the arguments `words`, and `input` as its standard input. Returns
+/// when the operation has begun, or the process has exited, as it does after a refusal.
 pub(crate) async fn detach(
     ui: &Ui,
     global: &Global,
@@ -62,7 +64,7 @@ pub(crate) async fn detach(
     let mut child = command.spawn().map_err(|e| failed("kwscale cannot be started", &e))?;
     let until = Instant::now() + PATIENCE;
     loop {
-        // Asked first, so that an end that comes now is found by the next round.
+        // Read the progress before the exit status, so that an exit in between is not missed.
         let stands = cluster
             .running()?
             .filter(|running| running.pid == child.id() && has_begun(running, input.is_some()));
@@ -106,9 +108,10 @@ fn outliving_login(program: PathBuf) -> Result<Command, Failure> {
     Ok(command)
 }
 
-/// The cluster was compared with the plan, and still fits. An undo begins without that.
+/// Returns `true` once the cluster was found to match the plan. An undo needs no such comparison. `is_new` is
+/// `true` for `apply`.
 fn has_begun(running: &Snapshot, is_new: bool) -> bool {
-    // Before a repair, the same process undoes an older operation.
+    // Before it removes dead nodes, `apply` may undo an older operation. That undo does not count.
     if running.undoing { !is_new } else { running.doing.is_some() }
 }
 
@@ -146,7 +149,7 @@ fn begun_text(running: &Snapshot, watch: &str, log: &Path) -> String {
     )
 }
 
-/// It is over already: passes on what it said.
+/// Relays the output and the exit code of a background process that has already exited.
 fn ended(ui: &Ui, status: ExitStatus, log: &Path, result: &Path) -> Result<Exit, Failure> {
     let read = |path: &Path| fs::read(path).map(|text| String::from_utf8_lossy(&text).into_owned());
     ui.say(read(log).unwrap_or_default().trim_end());

@@ -1,4 +1,5 @@
-//! `exec`: one script, command or file for every host, over connections that stay open between rounds.
+//! `exec`: runs a script or command on every host, or copies a file to them. Connections stay open between
+//! rounds.
 
 use std::path::{Path, PathBuf};
 use std::string::FromUtf8Error;
@@ -20,25 +21,28 @@ use crate::failure::{Exit, Failure};
 use crate::signals::StopSignals;
 use crate::ui::Ui;
 
-/// What an encrypted key file is opened with: never on a command line, which others can read.
+/// The environment variable with the passphrase of a key file. It is not an option, because other users can
+/// read command lines.
 const PASSPHRASE: &str = "KWSCALE_KEY_PASSPHRASE";
-/// How long the hosts have to confirm that interrupted commands ended. The transports give up sooner, unless a connection is stuck.
+/// Deadline for the hosts to confirm that interrupted commands have ended. The transports time out sooner,
+/// unless a connection is stuck.
 const ENDING: Duration = Duration::from_secs(30);
-/// Kept of each of a command's two outputs, on each host. Outputs of all hosts are in memory together.
+/// Limit for each of a command's standard output and standard error, per host. The output of all hosts may be
+/// in memory at once.
 const OUTPUT_MIB: usize = 4;
-/// A script or file is held in memory, once.
+/// Maximum size of a script or file. One copy of it is held in memory.
 const LARGEST: u64 = 256 << 20;
-/// A longer script is not an argument of the host's shell but its input: Linux takes arguments of 128 KiB, and every
-/// quote in it takes four bytes.
+/// A longer script goes to the host's shell on standard input instead of as an argument. Linux limits an
+/// argument to 128 KiB, and each quote takes four bytes once escaped.
 const LONGEST_TEXT: usize = 24 << 10;
 
-/// What is done on every host.
+/// The task for every host.
 enum Work {
     Run(Command),
     Put { content: Vec<u8>, path: String, mode: u32 },
 }
 
-/// What came of it on one host.
+/// The result of one round on one host.
 struct Outcome {
     host: HostName,
     result: Result<Option<CommandOutput>, PortError>,
@@ -89,7 +93,7 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
     Ok(worst)
 }
 
-/// Waits while the transport ends the commands that were dropped, and says if some may still run.
+/// Waits until the transport has ended the cancelled commands, and warns if some may still be running.
 async fn wait_for_ends(ui: &Ui, fleet: &dyn HostTransport, mut signals: StopSignals) {
     ui.say("kwscale: interrupted; ending the commands (interrupt again to exit at once)");
     let idle = tokio::select! {
@@ -103,8 +107,8 @@ async fn wait_for_ends(ui: &Ui, fleet: &dyn HostTransport, mut signals: StopSign
     }
 }
 
-/// A host's rounds, one after the other, which wait for no other host's. The last is the one in which the host could not
-/// be reached, or not be logged in to: each further one would cost its deadline again, and tell nothing new.
+/// Runs the rounds of one host in sequence, independently of other hosts. Stops after a failure to connect or
+/// log in, because each further round would fail the same way, possibly only at its deadline.
 fn rounds<'a>(
     fleet: &'a dyn HostTransport,
     host: HostName,
@@ -134,8 +138,8 @@ async fn one(fleet: &dyn HostTransport, host: HostName, work: &Work) -> Outcome 
 }
 
 impl Outcome {
-    /// A host that answers and whose command fails, or whose output is not all here, is 1, one that cannot be reached
-    /// is 3, and a key of ours that cannot be used, or is not there, is 2.
+    /// Returns the exit code: 1 if the command failed or its output was truncated, 2 if the local key is
+    /// missing or unusable, and 3 if connecting or logging in failed.
     fn exit(&self) -> Exit {
         use PortErrorKind as Kind;
         match &self.result {
@@ -152,17 +156,18 @@ impl Outcome {
         }
     }
 
-    /// Whether further rounds would come to the same.
+    /// Returns `true` if further rounds would fail in the same way.
     fn ends_here(&self) -> bool {
         matches!(self.exit(), Exit::Refused | Exit::Usage)
     }
 
-    /// Whether the command printed anything.
+    /// Returns `true` if the command printed anything.
     fn printed(&self) -> bool {
         matches!(&self.result, Ok(Some(output)) if !output.stdout.is_empty() || !output.stderr.is_empty())
     }
 
-    /// Why it failed, and what helps; one line. `above` tells whether what the command printed stands above that line.
+    /// Returns one line with the error and its remedy. `above` is `true` if the command's output is printed
+    /// above that line.
     fn failure(&self, above: bool) -> Option<String> {
         use PortErrorKind as Kind;
         let (why, cure) = match &self.result {
@@ -186,7 +191,7 @@ impl Outcome {
                         "set KWSCALE_KEY_PASSPHRASE for an encrypted key given with --key; otherwise add the \
                          key to an agent"
                     }
-                    // What was not trusted, not let in or not understood says itself what helps.
+                    // These errors already include their remedy.
                     Kind::Authentication | Kind::Config | Kind::Unsupported => return Some(plain(&why)),
                     Kind::ConnectionLost => "it may have completed: check the host before trying again",
                     Kind::Deadline => "give a longer --deadline, or a command that terminates",
@@ -200,7 +205,7 @@ impl Outcome {
         Some(plain(&format!("{why}; cure: {cure}")))
     }
 
-    /// Every line behind the host's name, so that hosts cannot be mistaken for each other.
+    /// Prints the output and the error, with the host's name on every line.
     fn print(&self, ui: &Ui) {
         let host = &self.host;
         let prefixed = |text: &str| {
@@ -249,14 +254,14 @@ impl Outcome {
     }
 }
 
-/// Whether more was printed than is kept. Where something may be missing, but less than that was kept, an output was
-/// only still open after the command's end, as a daemon leaves it that the command started: that is no failure.
+/// Returns `true` if the output exceeded the limit. `truncated` is also set if the output was still open when
+/// the command ended, as when it started a daemon. That is not a failure.
 fn cut(output: &CommandOutput) -> bool {
-    // Bytes that are no UTF-8 never get fewer by being replaced.
+    // Replacing invalid UTF-8 never shortens the output, so its length can be compared with the limit.
     output.truncated && output.stdout.len().max(output.stderr.len()) >= OUTPUT_MIB << 20
 }
 
-/// One line that does nothing to a terminal.
+/// Escapes control characters other than tabs, so that a line cannot manipulate the terminal.
 fn plain(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     for c in text.strip_suffix('\r').unwrap_or(text).chars() {
@@ -269,7 +274,7 @@ fn plain(text: &str) -> String {
     plain
 }
 
-/// Reads what is to be done. Everything local is wrong before any host is asked.
+/// Builds the task from the arguments. Local errors are thus reported before any host is contacted.
 fn work(args: &ExecArgs) -> Result<Work, Failure> {
     let deadline = Duration::try_from(args.deadline)
         .map_err(|_| Failure::usage(format!("--deadline {:#} is not a positive duration", args.deadline)))?;
@@ -292,7 +297,7 @@ fn work(args: &ExecArgs) -> Result<Work, Failure> {
     if let Some(file) = &args.put {
         let (content, mode) = read("the file", file)?;
         let path = args.to.clone().unwrap_or_default();
-        // A relative one would be looked for where the login begins, which is another directory with sudo.
+        // A relative path would depend on the login directory, which is different with sudo.
         if !path.starts_with('/') || path.ends_with('/') || path.contains('\0') {
             return Err(Failure::usage(format!(
                 "--to '{}' is not the absolute path of a file: write its full path on the hosts, starting with /",
@@ -312,7 +317,7 @@ fn work(args: &ExecArgs) -> Result<Work, Failure> {
     }
 }
 
-/// The bytes of a local file and its permission bits.
+/// Returns the content and the permission bits of a local file.
 fn read(what: &str, path: &Path) -> Result<(Vec<u8>, u32), Failure> {
     use std::os::unix::fs::PermissionsExt as _;
     let shown = path.display();
@@ -323,15 +328,15 @@ fn read(what: &str, path: &Path) -> Result<(Vec<u8>, u32), Failure> {
     Ok((read_once(what, path)?, found.permissions().mode() & 0o777))
 }
 
-/// The bytes of whatever can be read to its end: a file, a pipe of the shell, a terminal. Waits for as long as nobody
-/// ends a pipe; Ctrl-C ends the process meanwhile, because nothing takes it before the hosts are asked.
+/// Reads a file, pipe or terminal to its end. Blocks until the writer closes a pipe. Ctrl-C still works
+/// meanwhile, because the signal handlers are installed later.
 fn read_once(what: &str, path: &Path) -> Result<Vec<u8>, Failure> {
     use std::io::Read as _;
     let mut content = Vec::new();
     let reading = std::fs::File::open(path).and_then(|file| {
         let size = file.metadata()?.len();
         if size <= LARGEST {
-            // Longer by one than what is taken, so that more is seen.
+            // Read one byte more than the limit, to detect input that exceeds it.
             file.take(LARGEST + 1).read_to_end(&mut content)?;
         }
         Ok(size)
@@ -346,7 +351,7 @@ fn read_once(what: &str, path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(content)
 }
 
-/// The hosts of the file, or of the cluster, in their order.
+/// Returns the transport, and the hosts of `--hosts-file` or else of `cluster.toml`, in file order.
 async fn fleet(global: &Global, args: &ExecArgs) -> Result<(Arc<dyn HostTransport>, Vec<HostName>), Failure> {
     let Some(file) = &args.hosts_file else {
         let or = |e: Error| {
@@ -415,11 +420,12 @@ fn host_keys(files: &[PathBuf]) -> Result<HostKeyPolicy, Failure> {
     })
 }
 
-/// A file that is named must be there: an absent one would make every host fail. A pipe would do for one host only.
+/// Checks that a file is readable, because otherwise every host would fail. Rejects pipes, because the file
+/// is read again for each connection.
 fn readable(what: &str, path: &Path) -> Result<(), Failure> {
     use std::os::unix::fs::FileTypeExt as _;
     let shown = path.display();
-    // Looked at before it is opened, because opening a named pipe waits for its writer.
+    // Check the type first, because opening a named pipe blocks until it has a writer.
     let kind = std::fs::metadata(path).map_err(|e| Failure::unreadable(what, path, &e))?.file_type();
     if kind.is_dir() {
         return Err(Failure::usage(format!("{what} {shown} is a directory: name the file")));
@@ -457,7 +463,7 @@ mod tests {
         assert_eq!(error(PortErrorKind::Authentication).exit(), Exit::Refused);
         let failure = error(PortErrorKind::Unreachable).failure(true).unwrap();
         assert!(failure.starts_with("why; cure: ") && !failure.contains('\n'), "{failure}");
-        // These say it themselves.
+        // These errors already include their remedy.
         for kind in [PortErrorKind::Authentication, PortErrorKind::Config, PortErrorKind::Unsupported] {
             assert_eq!(error(kind).failure(true).unwrap(), "why");
         }
@@ -496,7 +502,7 @@ mod tests {
         assert_eq!(cut.json(1)["truncated"], true);
         let failure = cut.failure(true).unwrap();
         assert!(failure.starts_with("its output was cut at 4 MiB; cure: "), "{failure}");
-        // What the command itself says comes first.
+        // The command's own failure takes precedence over the truncation.
         let failure = printed(CommandEnd::Exit(7), cap, true).failure(true).unwrap();
         assert!(failure.starts_with("exit code 7"), "{failure}");
         let open = printed(success, cap - 1, true);
@@ -513,7 +519,7 @@ mod tests {
         let to = pipe.clone();
         let writer = std::thread::spawn(move || {
             let mut pipe = std::fs::OpenOptions::new().write(true).open(to).unwrap();
-            // More than a pipe holds.
+            // More than the pipe's buffer holds.
             (0..30_000).for_each(|_| pipe.write_all(b"true\n").unwrap());
         });
         assert!(read_once("the script", &pipe).unwrap() == b"true\n".repeat(30_000));
@@ -579,7 +585,7 @@ mod tests {
         let object = ended(CommandEnd::Exit(3)).json(2);
         assert_eq!(object["round"], 2);
         assert_eq!((&object["end"], &object["stdout"]), (&"exit code 3".into(), &"out\n".into()));
-        // Nothing stands above it there.
+        // In JSON, the message does not refer to output above it.
         assert_eq!(object["message"], "exit code 3");
         assert!(!object.to_string().contains('\n'));
     }

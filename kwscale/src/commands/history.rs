@@ -1,4 +1,5 @@
-//! `history`: the operations of a cluster. Also how one of them is told, for `status` and `watch`.
+//! `history`: lists the operations of a cluster. `status` and `watch` also use this module to describe an
+//! operation.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -30,11 +31,11 @@ pub(crate) struct Entry {
     goal: String,
     by: Option<String>,
     began: Timestamp,
-    /// Each time it was taken up again.
+    /// One entry for each resume.
     resumed: Vec<Resumption>,
-    /// Null while it runs, and if it was cut off.
+    /// Null while the operation runs, and if its process died.
     ended: Option<Timestamp>,
-    /// How long it ran, without pauses.
+    /// The running time, without pauses.
     seconds: i64,
     /// `running`, `done`, `undone`, `refused`, `yielded`, `stopped` or `cut_off`.
     result: &'static str,
@@ -49,20 +50,20 @@ pub(crate) struct Entry {
     steps_done: usize,
     steps: usize,
     journal: String,
-    /// Commands that go on from here.
+    /// Commands that resume or undo the operation.
     next: Vec<String>,
 }
 
-/// The operations of one cluster, with the one that runs.
+/// The past operations of a cluster, and the running one.
 pub(crate) struct Record<'a> {
     pub(crate) survey: Survey<'a>,
     pub(crate) running: Option<Snapshot>,
-    /// `true` unless the command line names another directory.
+    /// `true` if the journals are in the configured directory, because `--journal` was not given.
     is_own: bool,
 }
 
 impl<'a> Record<'a> {
-    /// Reads it without asking the cluster. `given` is the directory that the command line names.
+    /// Reads the journals without contacting the cluster. `given` is the directory in `--journal`.
     pub(crate) async fn read(
         global: &'a Global,
         given: Option<&Path>,
@@ -77,24 +78,24 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// One without operations, where they cannot be read.
+    /// Returns a record without operations, as a fallback if the journals cannot be read.
     pub(crate) fn empty(global: &'a Global, cluster: &Cluster) -> Self {
         let journals = FileJournals::in_dir(own_journals(cluster));
         let survey = Survey::new(global, journals, History::default());
         Self { survey, running: None, is_own: true }
     }
 
-    /// Where the journals lie.
+    /// Returns the journal directory.
     pub(crate) fn directory(&self) -> &Path {
         self.survey.journals.dir()
     }
 
-    /// What a person has to know first: the newest operation that has not ended, else the one that ended last.
+    /// Returns the most relevant operation: the newest unfinished one, or else the one that ended last.
     pub(crate) fn last(&self) -> Option<&Past> {
         self.survey.history.last()
     }
 
-    /// Tells of the [last](Self::last) operation, or that there is none.
+    /// Describes the [last](Self::last) operation, or says that there is none.
     pub(crate) fn last_text(&self) -> String {
         match self.last() {
             Some(past) => format!("last operation: {}", self.text(past)),
@@ -102,7 +103,8 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// The nodes that the operations recorded here have removed, but for those whose hosts have joined again.
+    /// Returns the names of the nodes that the recorded operations removed, except those whose hosts have
+    /// joined again.
     pub(crate) fn removed(&self) -> Vec<String> {
         let mut removed: Vec<(Option<HostName>, String)> = Vec::new();
         let operations: Vec<&Past> = self.survey.history.operations().collect();
@@ -121,7 +123,7 @@ impl<'a> Record<'a> {
         past.why() == Some(Why::Running)
     }
 
-    /// How long an operation took, or has been running.
+    /// Returns how long an operation took, or has been running.
     fn took(&self, past: &Past) -> SignedDuration {
         let more = match self.runs(past) {
             true => Timestamp::now().duration_since(past.last_seen()),
@@ -130,7 +132,7 @@ impl<'a> Record<'a> {
         past.duration().saturating_add(more)
     }
 
-    /// Returns the journal that commands must name, unless they find the operation without it.
+    /// Returns the path that commands need in `--journal`, or `None` if they find the operation without it.
     fn journal(&self, past: &Past) -> Option<PathBuf> {
         let newest = self.survey.history.newest_unfinished().ok().flatten();
         (!self.is_own || newest.is_none_or(|newest| newest.id() != past.id())).then(|| self.survey.path(past))
@@ -170,7 +172,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// How an operation ended, and the commands that go on with it on lines of their own.
+    /// Describes how an operation ended, followed by lines with the commands that resume or undo it.
     pub(crate) fn text(&self, past: &Past) -> String {
         let entry = self.entry(past);
         let at = clock(past.ended().unwrap_or(past.last_seen()));
@@ -198,13 +200,13 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Where an operation stands that runs, who runs it and since when.
+/// Describes the progress of a running operation, its user and its start time.
 pub(crate) fn running(snapshot: &Snapshot) -> String {
     let by = snapshot.by.as_deref().unwrap_or("somebody");
     format!("{snapshot}; {by} since {}", clock(snapshot.since))
 }
 
-/// Who began an operation and, if that was somebody else, who took it up last.
+/// Names the user who began an operation, and the user who last resumed it if they differ.
 fn people(past: &Past) -> Option<String> {
     match (past.by(), last_by(past).filter(|last| Some(*last) != past.by())) {
         (Some(began), Some(last)) => Some(format!("{began}, resumed by {last}")),
@@ -213,12 +215,12 @@ fn people(past: &Past) -> Option<String> {
     }
 }
 
-/// Who took an operation up last, or began it.
+/// Returns the user who last resumed an operation, or else the one who began it.
 fn last_by(past: &Past) -> Option<&str> {
     past.resumed().last().and_then(|resumed| resumed.by.as_deref()).or(past.by())
 }
 
-/// What became of an operation that does not run.
+/// Returns the JSON `result` of an operation that is not running.
 fn result(past: &Past) -> &'static str {
     match &past.ledger().ended {
         Some(End::Done(_)) => "done",
@@ -232,7 +234,7 @@ fn result(past: &Past) -> &'static str {
     }
 }
 
-/// Returns the state of an operation for people. JSON keeps `stopped` for a paused one.
+/// Returns the state of an operation for text output. Unlike JSON, it distinguishes `paused` from `stopped`.
 fn words(past: &Past) -> &'static str {
     match (past.why(), &past.ledger().ended) {
         (Some(Why::Running), _) => "running",
@@ -249,7 +251,7 @@ pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Res
     for journal in record.survey.history.damaged() {
         ui.say(format_args!("warning: {}", super::unfinished::damage(journal)));
     }
-    // The table has no commands.
+    // Only commands need the cluster's current state, and the table shows none.
     if args.id.is_some() || ui.json() {
         record.survey.ask(&cluster).await;
     }
@@ -259,7 +261,7 @@ pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Res
     }
 }
 
-/// Leaves out the operations of other clusters, where there are some in the directory.
+/// Filters out the operations of other clusters that share the journal directory.
 async fn of_one(ui: &Ui, cluster: &Cluster, history: History) -> History {
     let ids: BTreeSet<&ClusterId> = history.operations().map(|past| &past.ledger().plan.cluster_id).collect();
     if ids.len() < 2 {
@@ -289,7 +291,7 @@ fn list(ui: &Ui, record: &Record<'_>) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// A line for each operation. On a terminal, goals are cut to fit.
+/// Formats a table with a row for each operation. On a terminal, the goals are truncated to fit.
 fn list_text(record: &Record<'_>, page: Option<Size>) -> String {
     const HEADER: [&str; 6] = ["", "began", "took", "by", "operation", "result"];
     const GOAL: usize = 4;
@@ -306,7 +308,7 @@ fn list_text(record: &Record<'_>, page: Option<Size>) -> String {
                 (count - index).to_string(),
                 clock(past.began()),
                 in_words(record.took(past)),
-                // Who knows most of it.
+                // The last user knows most about the operation's state.
                 last_by(past).unwrap_or("?").to_owned(),
                 entry.goal,
                 words(past).to_owned(),
@@ -323,7 +325,8 @@ fn list_text(record: &Record<'_>, page: Option<Size>) -> String {
     table(&HEADER, &rows)
 }
 
-/// The operation with that number, which counts from the oldest so that it stays, or whose id or plan's id begins so.
+/// Finds an operation by its number, or by a prefix of its id or of its plan's id. Numbers count from the
+/// oldest operation, so they do not change.
 fn find<'a>(record: &'a Record<'_>, id: &str) -> Result<&'a Past, Failure> {
     let history = &record.survey.history;
     let index = id.parse().ok().and_then(|number| history.operations().count().checked_sub(number));
@@ -413,7 +416,7 @@ mod tests {
     use super::*;
     use crate::screen::tests::{a_ledger, a_snapshot, global, keep, sample};
 
-    /// Writes zeros for dates and times, which depend on the machine's time zone.
+    /// Replaces the digits of dates and times with zeros, because they depend on the machine's time zone.
     fn timeless(text: &str) -> String {
         let is_time = |word: &str| {
             word.bytes().take(2).all(|b| b.is_ascii_digit())

@@ -1,4 +1,4 @@
-//! `hosts`: what each host is and has, by one look at each. Changes nothing.
+//! `hosts`: inspects each host once and prints the facts. Changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +57,7 @@ pub(crate) async fn hosts(ui: &Ui, global: &Global, names: &[String]) -> Result<
     Ok(Exit::Refused)
 }
 
-/// Lines of a name and a text each, the texts below one another.
+/// The text for one host: labels and values in two aligned columns.
 struct Section(String);
 
 impl Section {
@@ -85,7 +85,7 @@ fn section(name: &HostName, facts: &Fact<HostFacts>) -> String {
     out.0
 }
 
-/// What is known, shown; what is not is left to the last line.
+/// Adds a line for a fact if it is known. Unknown facts are listed at the end of the section.
 fn shown<T>(out: &mut Section, name: &str, fact: &Fact<T>, show: impl FnOnce(&T) -> String) {
     if let Fact::Known(value) = fact {
         out.line(name, show(value));
@@ -111,7 +111,7 @@ fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
         c.as_ref().map_or_else(|| "no kaiwudb-container".to_owned(), container)
     });
     shown(out, "nodes", &machine.processes, |list| {
-        // On a machine of several hosts the others' nodes are only counted.
+        // Several hosts may share a machine. The nodes of the other hosts are only counted.
         let is_own =
             |p: &&NodeProcess| p.stores.iter().any(|s| facts.stores.iter().any(|own| own.path == *s));
         let own: Vec<String> = list.iter().filter(is_own).map(process).collect();

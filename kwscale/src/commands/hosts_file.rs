@@ -1,4 +1,5 @@
-//! The file of hosts that `exec` takes: one `host`, `host:port` or `[address]:port` a line, comments after `#`.
+//! Parses the file of `exec --hosts-file`. Each line has one `host`, `host:port` or `[address]:port`, and `#`
+//! starts a comment.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -10,7 +11,7 @@ use kwdb_scale_local::read_text_up_to;
 
 use crate::failure::Failure;
 
-/// A host of the file.
+/// A host in the file.
 #[derive(Debug)]
 pub(crate) struct Target {
     /// A DNS name or an IP address, without brackets.
@@ -19,7 +20,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// What it is called in results: as the file writes it.
+    /// Returns the host's name for results: its address, with the port if the file gives one.
     pub(crate) fn name(&self) -> HostName {
         HostName::new(match self.port {
             None => self.host.clone(),
@@ -28,7 +29,8 @@ impl Target {
         })
     }
 
-    /// Equal for two spellings of one host. A port that is left out counts as 0, because `--port` chooses it.
+    /// Returns a normalized address, for detecting duplicates. A missing port counts as 0, because `--port`
+    /// chooses it.
     fn address(&self) -> Address {
         Address::new(format!("[{}]:{}", self.host, self.port.unwrap_or_default()))
     }
@@ -40,7 +42,8 @@ impl Target {
             {
                 (host, None)
             }
-            // Skipping it would run the command on the hosts of all groups.
+            // An inventory group such as `[db]`. Ignoring the line would run the command on the hosts of all
+            // groups.
             Some(Some((_, ""))) => {
                 return Err("it looks like a group of an inventory, and groups are not supported");
             }
@@ -52,7 +55,7 @@ impl Target {
                 _ => (text, None),
             },
         };
-        // Nothing that a shell, an option parser or a known_hosts file could take for something else.
+        // Reject characters that are special to a shell, an option parser or a known_hosts file.
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '%');
         if text.contains('@') {
             return Err("the user is given with --user");
@@ -69,7 +72,7 @@ impl Target {
     }
 }
 
-/// Reads the file; the error names it, the line, the reason and the cure.
+/// Reads and parses the file. An error names the file, the line, the reason and the remedy.
 pub(crate) fn read(path: &Path) -> Result<Vec<Target>, Failure> {
     let shown = path.display();
     let text = read_text_up_to(path, 4).map_err(|e| match e.kind() {

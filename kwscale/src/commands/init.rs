@@ -1,4 +1,4 @@
-//! `init`: writes the description of a running cluster. `completions`: prints a script for a shell.
+//! `init` writes `cluster.toml` for a running cluster. `completions` prints a completion script for a shell.
 
 use std::collections::BTreeSet;
 use std::fs::Permissions;
@@ -20,7 +20,7 @@ use crate::ui::Ui;
 
 pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Exit, Failure> {
     let file = global.cluster.as_path();
-    // Before anybody is asked.
+    // Fail early, before contacting the cluster.
     if file.symlink_metadata().is_ok() {
         return Err(exists(file));
     }
@@ -29,7 +29,7 @@ pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Ex
     let draft = Cluster::builder(seed(args, &dir)).directory(&dir).draft().await.map_err(|error| {
         let is_tls = matches!(&error, Error::Unreadable(e) if e.kind() == PortErrorKind::Tls);
         let mut failure = Failure::from(error);
-        // With certificates, the error names its own cure.
+        // With `--certs`, the error already includes its remedy.
         if is_tls && args.certs.is_none() {
             failure.message.push_str("; for a secure cluster add --certs DIR");
         }
@@ -40,7 +40,8 @@ pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Ex
     Ok(Exit::Done)
 }
 
-/// What is known of the cluster before it is asked. Relative paths of the file start at its directory, those of the command line here.
+/// Builds the initial configuration from the arguments. Paths are converted, because the file's are relative
+/// to `dir` and the command line's to the working directory.
 fn seed(args: &InitArgs, dir: &Path) -> ClusterSpec {
     let place = |path: &PathBuf| {
         let whole = std::path::absolute(path).unwrap_or_else(|_| path.clone());
@@ -62,7 +63,7 @@ fn exists(file: &Path) -> Failure {
     Failure::usage(format!("{shown} already exists and is not overwritten; name another file with --cluster"))
 }
 
-/// Writes a file that is not there yet, whole or not at all.
+/// Creates a file atomically. Fails if it exists.
 fn write_new(file: &Path, text: &str) -> Result<(), Failure> {
     let fail = |e: &std::io::Error| Failure::unwritable(file, e);
     let mut part = tempfile::NamedTempFile::new_in(must_have_directory(file)?).map_err(|e| fail(&e))?;
@@ -95,7 +96,7 @@ fn tell(ui: &Ui, global: &Global, draft: &Draft) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the result and the advice. `open` names the hosts of which something is unknown.
+/// Returns the result and the advice. `open` lists the hosts for which a value could not be determined.
 fn texts(global: &Global, hosts: &[&str], open: BTreeSet<&str>) -> [String; 2] {
     let result = format!("{} lists {} hosts: {}", global.cluster.display(), hosts.len(), hosts.join(", "));
     let open = match Vec::from_iter(open).as_slice() {

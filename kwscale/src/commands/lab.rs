@@ -35,10 +35,10 @@ impl From<LabError> for Failure {
     }
 }
 
-/// The twin's model does not keep up with more.
+/// Maximum of `--speed`. The simulator cannot keep up with more.
 const FASTEST: f64 = 10_000.0;
 
-/// Labs block.
+/// Runs a blocking lab function on a separate thread.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, LabError> + Send + 'static,
 ) -> Result<T, Failure> {
@@ -130,7 +130,7 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
             format!("\n  kwscale plan scale-in {} -o in.json\n  kwscale apply in.json", info.hosts.len())
         }
     };
-    // The script makes certificates itself, of the authority's key.
+    // `deploy.sh` issues the new node's certificates itself, so it needs the CA key from the archive.
     let archive = if deploy && args.secure { " --certificates archive" } else { "" };
     ui.say(format_args!(
         "{} nodes are up. Try:\n  export KWSCALE_CLUSTER={}\n  kwscale status\n  kwscale lab add --dir {dir}\n  \
@@ -141,7 +141,7 @@ pub(crate) async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Makes a lab; what was started is ended again when that is interrupted.
+/// Starts a lab. On a signal, stops whatever has been started.
 pub(super) async fn make(
     options: LabOptions,
     flags: Vec<String>,
@@ -152,13 +152,13 @@ pub(super) async fn make(
     tokio::select! {
         made = &mut making => made,
         _ = signals.next() => {
-            // It ends what it has made, unless it is too slow for a person who insists.
+            // Cancel and wait for the cleanup. A second signal ends the wait.
             cancel.store(true, Ordering::Relaxed);
             tokio::select! {
                 _ = making => {}
                 _ = signals.next() => {}
             }
-            // What was started so far is not left behind.
+            // Remove whatever that cleanup left.
             if let Ok(lab) = Lab::open(&dir) {
                 blocking(move || lab::down(lab)).await?;
             }
@@ -201,7 +201,8 @@ pub(crate) async fn down(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
     done(ui, &dir.display().to_string(), "ended")
 }
 
-/// Hosts and what runs on them, from the lab's own files and the processes of this machine: no node is asked.
+/// Lists the hosts and whether each runs a node. Uses only the lab's files and this machine's processes, and
+/// contacts no node.
 pub(crate) fn status(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
     let lab = Lab::open(dir)?;
     let info = lab.info();
@@ -241,7 +242,7 @@ pub(crate) fn status(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Becomes the command, whose exit code is then ours.
+/// Replaces this process with a command that runs on a host of the lab.
 pub(crate) fn run(args: &LabRun) -> Result<Exit, Failure> {
     use std::os::unix::process::CommandExt;
     let mut command = Lab::open(&args.dir)?.command_on(&args.name)?;

@@ -52,7 +52,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
         cluster.suspend_running(&past).await?;
         ui.say(format_args!("pausing the {}", past.goal()));
         let mut said = None;
-        // Each of its waits has a deadline.
+        // This loop needs no timeout, because every wait of the operation has a deadline.
         while let Some(running) = cluster.running()? {
             let words =
                 running.waiting_for.as_ref().map(|text| text.replace(|c: char| c.is_ascii_digit(), ""));

@@ -22,16 +22,16 @@ use crate::screen::quoted;
 use crate::screen::{self, Checked, Names, called, with_room};
 use crate::ui::Ui;
 
-/// What `check --format json` prints, and `plan --format json` when it refuses.
+/// The output of `check --format json`, and of `plan --format json` after a refusal.
 #[derive(Debug, Serialize)]
 struct Report<'a> {
     schema: &'static str,
     refused: bool,
     change: &'a Resolved,
     findings: &'a [Finding],
-    /// What may help, to be pasted into a shell.
+    /// Commands that may resolve the findings, ready to paste into a shell.
     commands: &'a [String],
-    /// What the change costs. Left out where there is none, or it is refused.
+    /// The estimated cost of the change. Omitted if nothing changes or the change is refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     forecast: Option<&'a Forecast>,
 }
@@ -64,11 +64,11 @@ pub(crate) async fn plan(
     let planned = make(ui, global, options, change).await;
     if let Some(file) = &options.output
         && !matches!(planned, Ok(Exit::Done))
-        // To read a pipe would wait for ever.
+        // Reading a pipe could block for ever.
         && file.is_file()
         && read_plan(file).is_ok()
     {
-        // Whoever goes on with `apply` would carry out what was not asked for.
+        // Remove the earlier plan, or a following `apply` would carry out the wrong change.
         std::fs::remove_file(file).map_err(|e| Failure::unwritable(file, &e))?;
         ui.say(format_args!("{} held an earlier plan, and was removed", file.display()));
     }
@@ -98,7 +98,7 @@ async fn make(
             review.forecast.iter().flat_map(|cost| [lines(cost), screen::disks(&cost.disks)].concat()),
         );
         forecast.extend(gives_way(&review));
-        // The command that carries it out follows.
+        // With `-o`, reserve lines for the `apply` command that is printed below the plan.
         let taken = if options.output.is_some() { 4 } else { 1 };
         let shown =
             CorePlan { findings: with_options(&plan.findings, &review.assessment), ..CorePlan::clone(plan) };
@@ -119,7 +119,7 @@ async fn make(
     Ok(Exit::Done)
 }
 
-/// Names the unfinished operations that the removal of dead nodes ends.
+/// Describes each unfinished operation that is ended before dead nodes are removed.
 pub(crate) fn gives_way(review: &Review) -> impl Iterator<Item = String> {
     review.gives_way.iter().map(|past| {
         format!(
@@ -134,7 +134,7 @@ pub(crate) fn change_of(plan: &Plan) -> Change {
     Change::from(plan.request.operation.clone()).options(plan.request.options)
 }
 
-/// Returns why `apply` would not begin a plan: a stopped operation has settings to put back.
+/// Returns why `apply` would refuse to start the plan, if a stopped operation must first restore settings.
 async fn barred(
     global: &Global,
     cluster: &Cluster,
@@ -143,14 +143,14 @@ async fn barred(
 ) -> Option<String> {
     let mut record = Record::read(global, None, cluster).await.ok()?;
     record.survey.see(observation);
-    // The question takes the operation lock for a moment, so it is asked only with a reason.
+    // `may_start` briefly takes the operation lock, so call it only if there are settings to restore.
     record.survey.newest().ok()?.filter(|past| !past.ledger().restorable().is_empty())?;
     let order = plan.clone().approve(plan.consent().unwrap_or_default());
     let Err(Error::Unfinished { id, settings }) = cluster.may_start(&order).await else { return None };
     Some(record.survey.left_settings(&id, &settings))
 }
 
-/// Returns the commands that help after `apply` has refused the plan of a file.
+/// Returns the commands to suggest after `apply` has refused the plan in `file`.
 pub(crate) async fn after_drift(global: &Global, cluster: &Cluster, plan: &Plan, file: &Path) -> Vec<String> {
     let change = change_of(plan);
     let Ok(review) = cluster.review(change.clone()).await else { return Vec::new() };
@@ -173,7 +173,7 @@ pub(crate) fn show(ui: &Ui, file: &Path) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Shows a plan, below which `taken` lines follow.
+/// Prints a plan, and leaves room on the terminal for `taken` more lines.
 fn print(ui: &Ui, plan: &CorePlan, cluster: &str, forecast: &[String], taken: usize) {
     let page = ui.page().filter(|_| !ui.verbose);
     ui.show(with_room(page, taken, |evidence| screen::plan(plan, cluster, forecast, ui.verbose, evidence)));
@@ -183,10 +183,10 @@ fn lines(forecast: &Forecast) -> Vec<String> {
     forecast.to_string().lines().map(str::to_owned).collect()
 }
 
-/// Says what the plan of a file will do and what that costs now, and asks whether to do it.
+/// Shows the plan with a current forecast, and asks for confirmation.
 pub(crate) async fn confirmed(ui: &Ui, cluster: &Cluster, plan: &Plan, file: &Path) -> Result<bool, Failure> {
     let mut forecast = Vec::new();
-    // If the review fails, so does the preflight, which says why.
+    // Ignore a failed review: the checks at the start of the operation will fail too, and report why.
     if let Ok(review) = cluster.review(change_of(plan)).await {
         forecast.extend(review.forecast.iter().flat_map(lines));
     }
@@ -196,13 +196,12 @@ pub(crate) async fn confirmed(ui: &Ui, cluster: &Cluster, plan: &Plan, file: &Pa
     ui.confirm(&question)
 }
 
-/// Says again what the plan of a file will do, as far as there is room.
+/// Prints the summary of a plan that `confirmed` shows, without the forecast and the question.
 pub(crate) fn shown_again(ui: &Ui, plan: &Plan, file: &Path) {
     let (text, _) = screen::question(plan, file, &called(None), &[], ui.verbose, ui.talk_page());
     ui.say(text.trim_end());
 }
 
-/// Reads a plan file.
 pub(crate) fn read_plan(file: &Path) -> Result<Plan, Failure> {
     let text = read_text(file).map_err(|e| {
         Failure::usage(format!("{} cannot be read: {e}; make a plan with plan -o", file.display()))
@@ -263,7 +262,8 @@ async fn review(
     Ok((cluster, review))
 }
 
-/// The commands that help with findings. An operation that runs, or has not ended, comes before any other change.
+/// Returns the commands that resolve the findings. If an operation is running or unfinished, returns the
+/// commands for that operation instead.
 async fn what_helps(
     global: &Global,
     cluster: &Cluster,
@@ -280,7 +280,7 @@ async fn what_helps(
     commands(global, cluster, observation, request, assessment, output).await
 }
 
-/// Says what the checks found.
+/// Prints the findings of the checks.
 fn report(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), Failure> {
     let Review { request, observation, assessment, .. } = review;
     let (change, findings, forecast) = (&assessment.change, review.findings(), review.forecast.as_ref());
@@ -290,19 +290,19 @@ fn report(ui: &Ui, review: &Review, commands: &[String]) -> Result<(), Failure> 
         return ui.print_json(&Report { schema, refused, change, findings, commands, forecast });
     }
     let names = Names::of(observation, &request.inventory);
-    // A request that was refused because its names make no sense has no change to show.
+    // A request that names invalid nodes or hosts has no change to summarize.
     let title = match change.kind {
         OperationKind::Nothing if refused => "the request names no possible change".to_owned(),
         _ => change.summary(|id| names.of_node(*id)),
     };
-    // Names of hosts stand where a person reads; what goes to a program keeps its words.
+    // On a terminal, show host names for nodes. Piped output stays unchanged, because programs may parse it.
     let page = ui.page();
     let names = if page.is_some() { names } else { Names::default() };
     let forecast = &forecast.map(lines).unwrap_or_default();
     let (title, findings, verbose) = (&title, &with_options(findings, assessment), ui.verbose);
     let room = page.filter(|_| !verbose);
     let checked = Checked { title, findings, commands, forecast, names: &names, verbose, room };
-    // Behind a forecast follows the command that plans the change.
+    // After a forecast, reserve lines for the `plan` command that `check` prints.
     ui.show(with_room(room, if forecast.is_empty() { 1 } else { 4 }, |evidence| checked.text(evidence)));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `recommission`: take back the decommissioning mark.
+//! `recommission`: cancels the decommissioning of nodes.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,8 @@ use crate::ui::Ui;
 
 pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
-    // The way back is not barred by a full or a missing disk: an operation that runs stops when it sees it.
+    // A full or missing disk must not prevent a recommission. It is safe without the lock, because a running
+    // operation stops when it sees the recommission.
     if let Err(e) = journal_dir(&cluster, global, args.journal.as_deref()) {
         ui.say(format_args!("warning: {e}; recommissioning without the lock"));
     }
@@ -36,11 +37,12 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     for id in &clear {
         ui.say(format_args!("node {} is not marked: nothing to do for it", id.0));
     }
-    // The operation that set the mark is undone by its own journal, so that it has ended and is not gone on with.
+    // Undo the operation that marked the nodes, so that its journal ends and it cannot be resumed.
     let mut undone = Vec::new();
     if let Some(past) = marked_by(ui, &cluster, &named).await {
         let ledger = past.ledger();
-        // Those that it marked; before the mark, those that were to leave. Who is gone already is not named any more.
+        // The operation's nodes: those it marked or, if it stopped before that, those it planned to remove.
+        // Removed nodes need not be named.
         let is_there = |id: &NodeId| observation.nodes.get(id).is_some_and(|n| n.class != NodeClass::Removed);
         let mut ours = ledger.marked.clone();
         if ours.is_empty() && !ledger.restorable().is_empty() {
@@ -48,7 +50,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
         }
         ours.retain(is_there);
         if !ours.is_empty() && ours.is_subset(&named) {
-            // An undo leaves an adopted mark.
+            // An undo does not clear a mark that the operation took over, so clear it here.
             let adopted = Vec::from_iter(
                 ids.iter().copied().filter(|id| ledger.plan.adopts(*id) && !ledger.stopped.contains(id)),
             );
@@ -70,7 +72,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     if !ids.is_empty() {
         cluster.recommission(&ids.iter().copied().collect::<Vec<_>>()).await?;
     }
-    // An undo leaves out who was told to stop and is on the way.
+    // An undo does not recommission nodes that were already told to stop. Find out which those are.
     let mut going = BTreeSet::new();
     if !undone.is_empty() {
         let after = cluster.observe().await?;
@@ -105,7 +107,7 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     Ok(if going.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
-/// Returns what an undo has put back, and the result.
+/// Returns the message about the undo and the list of recommissioned nodes, each if there is one.
 fn texts(undone: &[String], recommissioned: &[NodeId]) -> [Option<String>; 2] {
     [
         (!undone.is_empty()).then(|| format!("the stopped operation was undone: {}", undone.join("; "))),
@@ -114,7 +116,8 @@ fn texts(undone: &[String], recommissioned: &[NodeId]) -> [Option<String>; 2] {
     ]
 }
 
-/// A node that is gone is no member again because its mark is cleared: it would count as a dead one.
+/// Fails if the node is removed or its state is unknown. A removed node would count as a dead member once
+/// recommissioned.
 async fn can_come_back(
     global: &Global,
     cluster: &Cluster,

@@ -1,4 +1,4 @@
-//! `ok-to-stop` and `safe-to-wipe`: a question, answered with evidence.
+//! `ok-to-stop` and `safe-to-wipe`: answer yes or no, with evidence.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::open::open;
 use crate::screen::{self, Names};
 use crate::ui::Ui;
 
-/// What `--format json` prints.
+/// The output of `--format json`.
 #[derive(Debug, Serialize)]
 struct Said<'a> {
     schema: &'static str,
@@ -44,7 +44,7 @@ pub(crate) async fn ask(
     let mut nodes = Vec::new();
     for name in names {
         let (current, removed) = named(&observation, &inventory, name, Exit::Usage)?;
-        // A host's disks also hold what its removed nodes left.
+        // A host's disks also hold the data of its removed nodes.
         let meant = if question == Question::SafeToWipe { [removed, current].concat() } else { current };
         if meant.is_empty() {
             return Err(runs_no_node(name));
@@ -77,7 +77,8 @@ pub(crate) async fn ask(
     Ok(if answer.is_yes() { Exit::Done } else { Exit::Refused })
 }
 
-/// A member that died a moment ago counts as live until its record expires, so the others are asked whether they answer.
+/// Queries each of the other members, and adds an objection for any that fails to reply. A member that has
+/// just died counts as live until its liveness record expires.
 async fn asked_of_members(cluster: &Cluster, observation: &Observation, mut answer: Answer) -> Answer {
     let facts = cluster.ports().facts;
     let others = observation.of_class(NodeClass::Member).filter(|node| !answer.nodes.contains(&node.id));
@@ -101,8 +102,9 @@ async fn asked_of_members(cluster: &Cluster, observation: &Observation, mut answ
     answer
 }
 
-/// Where the members hold nodes for removed, their hosts are asked whether they run all the same, for one may be cut off, and
-/// whether a process uses their directories. Where another node has the address by now, what runs there is that one.
+/// Checks on the hosts that the removed nodes are not running, and that no process uses their directories. A
+/// node that is cut off from the network may run although the cluster considers it removed. If another node
+/// now has the address, the process there is taken to be that node.
 async fn asked_of_hosts(
     cluster: &Cluster,
     observation: &Observation,
@@ -133,7 +135,8 @@ async fn asked_of_hosts(
         if looked_at.insert(host) {
             answer = answer.with_directories(observation, &facts);
         }
-        // A node that runs there is told with its directories: it may be another one, which nobody should end.
+        // A node that runs there was already reported with the directories. It may be another node, so do not
+        // advise stopping it.
         let has_node = facts.users.known().is_some_and(|users| users.iter().any(DirectoryUser::is_node));
         if has_node || !map.nodes_on(host).is_empty() {
             continue;
@@ -146,7 +149,8 @@ async fn asked_of_hosts(
             deadline: Duration::ZERO,
         };
         let process = hosts.process(&node).await.unwrap_or(ProcessState::Unknown);
-        // A host that cannot see every process proves no stop. The directories have that objection already.
+        // If the host cannot see every process, `Stopped` proves nothing. `with_directories` has already
+        // objected to that.
         if process == ProcessState::Stopped && facts.users.known().is_none() {
             continue;
         }
@@ -155,10 +159,10 @@ async fn asked_of_hosts(
     answer
 }
 
-/// Returns the nodes that a node id or a host name stands for: the current ones, and a host's removed ones.
+/// Resolves a node id or a host name. Returns the current nodes and, for a host, its removed nodes.
 ///
 /// # Errors
-/// With `exit` if the host is not configured.
+/// Fails with the exit code `exit` if the host is not configured.
 pub(super) fn named(
     observation: &Observation,
     inventory: &Inventory,

@@ -1,4 +1,4 @@
-//! `status` and `observe`: look, and change nothing.
+//! `status` and `observe`: print the state of the cluster. They change nothing.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,7 +33,7 @@ pub(crate) async fn status(
         ui.say(format_args!("warning: the operations of this cluster cannot be read: {e}"));
         Record::empty(global, &cluster)
     });
-    // Known at once, and also while the cluster cannot be read.
+    // Print the running operation first: it is known even if the cluster is slow or unreachable.
     if let Some(snapshot) = record.running.as_ref().filter(|_| !ui.json()) {
         ui.show(format_args!("{}\n\n", running(snapshot)));
     }
@@ -57,7 +57,8 @@ pub(crate) async fn status(
     if ui.json() {
         let mut shown = json!(status);
         if let Some(fields) = shown.as_object_mut() {
-            // The program also knows the journal's path, and the commands that continue the operation.
+            // Add what the library's status lacks: the journal paths, and the commands that continue
+            // operations.
             fields.insert("last".to_owned(), json!(record.last().map(|past| record.entry(past))));
             let entries = Vec::from_iter(unfinished.iter().map(|past| record.entry(past)));
             fields.insert("unfinished".to_owned(), json!(entries));
@@ -69,7 +70,7 @@ pub(crate) async fn status(
     let holder = cluster.ports().lock.holder().await.ok().flatten();
     match (&record.running, &holder) {
         (Some(_), _) => {}
-        // It has just begun, or an older version runs it.
+        // The lock is held without progress data: the operation has just begun, or an older version runs it.
         (None, Some(holder)) => ui.show(format_args!("{holder}\n\n")),
         (None, None) => print_last(ui, &record),
     }
@@ -103,12 +104,12 @@ pub(crate) async fn status(
     Ok(Exit::Done)
 }
 
-/// Says how the last operation ended, and what continues it.
+/// Prints how the last operation ended, and how to continue it.
 fn print_last(ui: &Ui, record: &Record<'_>) {
     ui.show(format_args!("{}\n\n", record.last_text()));
 }
 
-/// What the script and its helpers say on one host, or why they cannot be asked.
+/// The status that `deploy.sh` and its helpers report on one host, or the reason why it is unavailable.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Said {
@@ -197,10 +198,10 @@ pub(crate) async fn observe(ui: &Ui, global: &Global, output: Option<&Path>) -> 
     Ok(Exit::Done)
 }
 
-/// The directory of a file that is to be written.
+/// Returns the parent directory of an output file.
 ///
 /// # Errors
-/// Exit code 2: it does not exist.
+/// Fails with exit code 2 if the directory does not exist.
 pub(crate) fn must_have_directory(file: &Path) -> Result<&Path, Failure> {
     let dir = file.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if dir.is_dir() {
@@ -213,10 +214,10 @@ pub(crate) fn must_have_directory(file: &Path) -> Result<&Path, Failure> {
     )))
 }
 
-/// Writes a file, whole or not at all; through a link, and into what is no plain file (a device, a pipe), as it is.
+/// Replaces a file atomically, following symbolic links. Devices and pipes are written directly.
 pub(crate) fn write(file: &Path, text: &str) -> Result<(), Failure> {
     let fail = |e: std::io::Error| {
-        // Without the name of a temporary file that the message may hold.
+        // Use only the OS error, because the full message may name the temporary file.
         let bare = e.raw_os_error().or_else(|| e.get_ref()?.downcast_ref::<std::io::Error>()?.raw_os_error());
         let why = bare
             .map_or_else(|| e.kind().to_string(), |code| std::io::Error::from_raw_os_error(code).to_string());
@@ -232,7 +233,7 @@ pub(crate) fn write(file: &Path, text: &str) -> Result<(), Failure> {
         _ => {}
     }
     let dir = must_have_directory(&target)?;
-    // Removed again when anything fails.
+    // The temporary file is deleted on drop if a later call fails.
     let mut part = tempfile::NamedTempFile::new_in(dir).map_err(fail)?;
     part.write_all(text.as_bytes()).map_err(fail)?;
     let mode = std::fs::metadata(&target).map_or(0o644, |found| found.permissions().mode());

@@ -1,4 +1,4 @@
-//! Operations that have not ended: which there are, and the commands that go on with each.
+//! Describes unfinished operations, with the commands that resume or undo them.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::ui::Ui;
 use crate::ways::{PATIENCE, Ways};
 
-/// A journal that cannot be read, with its path.
+/// Returns the error for an unreadable journal.
 pub(crate) fn damage(journal: &Damaged) -> Failure {
     Failure::usage(format!(
         "{}; if you move it elsewhere it blocks nothing, but its operation can no longer be resumed or undone",
@@ -21,7 +21,7 @@ pub(crate) fn damage(journal: &Damaged) -> Failure {
     ))
 }
 
-/// What an operation was and how far it came: one line.
+/// Describes an operation and its progress in one line.
 fn describe(past: &Past) -> String {
     let ledger = past.ledger();
     let plan = &ledger.plan;
@@ -42,7 +42,7 @@ fn describe(past: &Past) -> String {
     )
 }
 
-/// The operations of a cluster with the commands that go on with them.
+/// The history of a cluster, with the context that is needed to suggest commands for its operations.
 pub(crate) struct Survey<'a> {
     pub(crate) global: &'a Global,
     pub(crate) journals: FileJournals,
@@ -52,12 +52,12 @@ pub(crate) struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
-    /// Knows the journals alone.
+    /// Creates a survey from the journals, without reading the cluster.
     pub(crate) fn new(global: &'a Global, journals: FileJournals, history: History) -> Self {
         Self { global, journals, history, observation: None }
     }
 
-    /// Reads the journals of this cluster, and what has become of their marks.
+    /// Reads the journals of this cluster, and the current state of the nodes if an operation is unfinished.
     pub(crate) async fn read(
         global: &'a Global,
         cluster: &Cluster,
@@ -68,7 +68,8 @@ impl<'a> Survey<'a> {
         Ok(survey)
     }
 
-    /// Asks the cluster what has become of the marks of unfinished operations.
+    /// Observes the cluster if an operation is unfinished, to learn which nodes are still decommissioning.
+    /// Errors are ignored.
     pub(crate) async fn ask(&mut self, cluster: &Cluster) {
         if !self.history.unfinished().is_empty() {
             self.observation =
@@ -76,7 +77,8 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Takes the marks from an observation, and leaves out the operations of other clusters.
+    /// Like [`ask`](Self::ask), with an existing observation. Also filters out the operations of other
+    /// clusters.
     pub(crate) fn see(&mut self, observation: &Observation) {
         if let Some(id) = observation.cluster_id.known() {
             self.history = std::mem::take(&mut self.history).only(id);
@@ -88,10 +90,10 @@ impl<'a> Survey<'a> {
         self.journals.path(past.id())
     }
 
-    /// The newest operation, unless it has ended for good.
+    /// Returns the newest operation if it is unfinished.
     ///
     /// # Errors
-    /// Exit code 2: a journal that may be the one is damaged.
+    /// Fails with exit code 2 if a journal that may be the newest is damaged.
     pub(crate) fn newest(&self) -> Result<Option<&Past>, Failure> {
         self.history.newest_unfinished().map_err(damage)
     }
@@ -149,7 +151,8 @@ impl<'a> Survey<'a> {
         why.map(|why| format!("it cannot be resumed: {why}"))
     }
 
-    /// Returns the possible actions on new, indented lines. Before them it says if resuming is impossible or continues an undo.
+    /// Returns the possible actions on new, indented lines. A first line says if resuming is impossible or
+    /// would continue an undo.
     pub(crate) fn lines(&self, of: &Past, journal: Option<&Path>) -> String {
         let undoing = (of.ledger().cancel == Some(Cancel::Undo))
             .then(|| "it is being undone; resuming continues the undo".to_owned());
@@ -163,7 +166,7 @@ impl<'a> Survey<'a> {
         self.lines(of, Some(&self.path(of))) + &barred.unwrap_or_default()
     }
 
-    /// Says that the operation of this id has settings to put back, which bars any other.
+    /// Returns the message that operation `id` must restore `settings` before another operation can start.
     pub(crate) fn left_settings(&self, id: &str, settings: &[String]) -> String {
         format!(
             "an operation was stopped before its end ({}): {}{}",
@@ -189,7 +192,7 @@ impl<'a> Survey<'a> {
         self.history.unfinished().iter().filter(is_new).map(text).collect()
     }
 
-    /// Says what has not ended, before another operation begins.
+    /// Warns about unfinished operations before another one begins.
     pub(crate) fn warn(&self, ui: &Ui) {
         // A damaged journal that may be the newest is reported as an error instead.
         if self.newest().is_ok() {
@@ -197,14 +200,15 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Names the journals that cannot be read.
+    /// Warns about each journal that cannot be read.
     pub(crate) fn warn_of_damage(&self, ui: &Ui) {
         for journal in self.history.damaged() {
             ui.say(format_args!("warning: {}", damage(journal)));
         }
     }
 
-    /// The same, but for one that was told already.
+    /// Warns about damaged journals and unfinished operations, except `told`, which the caller has already
+    /// reported.
     pub(crate) fn warn_but(&self, ui: &Ui, told: Option<&Past>) {
         self.warn_of_damage(ui);
         for text in self.texts_but(told) {

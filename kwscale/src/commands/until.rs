@@ -17,7 +17,7 @@ pub(super) fn must_be_pausable(plan: &Plan) -> Result<(), Failure> {
     }
 }
 
-/// Checks `--until`, and says what it will do.
+/// Checks that the plan can be paused, and prints when `--until` will pause it.
 pub(crate) fn announce(ui: &Ui, plan: &Plan, args: RunArgs) -> Result<(), Failure> {
     let Some(until) = args.until else { return Ok(()) };
     must_be_pausable(plan)

@@ -1,4 +1,4 @@
-//! Advice for a decommission that no operation guards.
+//! Advice for a decommission that no running operation monitors.
 
 use std::path::Path;
 

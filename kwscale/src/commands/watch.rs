@@ -1,4 +1,4 @@
-//! `watch`: follows the operation that runs, and ends with it. Also how events are shown.
+//! `watch`: follows the running operation until it ends. `apply` also uses this module to show events.
 
 use kwdb_scale::{Event, Events, Snapshot};
 use kwdb_scale_core::execute::Progress;
@@ -12,7 +12,7 @@ use crate::outcome::{self, exit_of};
 use crate::progress;
 use crate::ui::Ui;
 
-/// Shows an operation to its end.
+/// Shows the events of an operation until it ends.
 pub(crate) async fn show(ui: &Ui, mut events: Events, form: Option<EventsArg>) {
     match form {
         None => progress::follow(*ui, events).await,
@@ -24,7 +24,7 @@ pub(crate) async fn show(ui: &Ui, mut events: Events, form: Option<EventsArg>) {
     }
 }
 
-/// The last line of `--events json`.
+/// Prints the last line of `--events json`.
 pub(crate) fn last_event(ui: &Ui, exit: Exit, snapshot: Option<&Snapshot>) {
     ui.print(json!({
         "event": "exit",
@@ -39,7 +39,7 @@ pub(crate) fn last_event(ui: &Ui, exit: Exit, snapshot: Option<&Snapshot>) {
 
 pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
-    // Both tell the same, from the beginning: one is shown, the other tells how it ended.
+    // Both streams have all events from the start. One is displayed, and the other yields the result.
     let (shown, heard) = (cluster.follow().await?, cluster.follow().await?);
     let mut last = None;
     if let (Some(shown), Some(heard)) = (shown, heard) {
@@ -68,7 +68,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
     let end = last.as_ref().and_then(|last| last.end.as_ref());
     let exit = match (end.or(past.and_then(|past| past.ledger().ended.as_ref())), past) {
         (Some(end), _) => exit_of(end),
-        // It was cut off.
+        // The operation's process died without recording a result.
         (None, Some(_)) => Exit::Stopped,
         (None, None) if last.is_some() => Exit::Stopped,
         (None, None) => {
@@ -86,7 +86,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
             ui.show(record.text(past));
             past.ledger().stream_gaps.iter().for_each(|gap| ui.show(gap));
         }
-        // Its journal is elsewhere.
+        // The operation's journal is in another directory.
         (None, Some(last)) if ui.json() => ui.print_json(last)?,
         (None, Some(last)) => ui.show(last),
         (None, None) => {}
@@ -94,7 +94,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
     Ok(exit)
 }
 
-/// Where the operation stood when its events ended.
+/// Consumes the events, and returns the initial snapshot with the operation's result added.
 async fn last_word(mut events: Events) -> Option<Snapshot> {
     let Some(Event::Snapshot(mut snapshot)) = events.next().await else { return None };
     while let Some(event) = events.next().await {
