@@ -1,4 +1,4 @@
-//! What `bench` takes.
+//! Arguments of `bench`.
 
 use std::path::PathBuf;
 
@@ -46,7 +46,7 @@ pub(crate) struct BenchArgs {
     pub(crate) secure: bool,
 }
 
-/// KWDB splits a range at 512 MiB.
+/// Parses `--range-size`. The maximum is below 512 MiB, at which KWDB splits a range.
 fn range_size(text: &str) -> Result<u64, String> {
     parse_size(text)
         .filter(|bytes| (1 << 20..=500 << 20).contains(bytes))

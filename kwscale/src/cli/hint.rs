@@ -1,4 +1,4 @@
-//! Explains the right form where the command line is wrong. A tip has a command only if `kwscale` accepts that command.
+//! Adds tips to command-line errors. A tip suggests only commands that `kwscale` accepts.
 
 use clap::Parser as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -7,22 +7,23 @@ use kwdb_scale_core::topology::{Address, PORT};
 
 use super::{Cli, Command};
 
-/// Flags of `apply`, `kwbase` and other tools that mean nothing for a plan.
+/// Flags of `apply`, `kwbase` and other tools that are dropped from a suggested `plan` command.
 const IDLE_FLAGS: [&str; 8] =
     ["--dry-run", "--dryrun", "--yes", "-y", "--force", "-f", "--detach", "--insecure"];
-/// The same with a value. The `--host` of `kwbase` names the gateway, never a node to remove.
+/// Like `IDLE_FLAGS`, for options with a value. The `--host` of `kwbase` names the gateway, never a node to
+/// remove.
 const IDLE_OPTIONS: [&str; 7] = ["--host", "--port", "--certs-dir", "--user", "--url", "--wait", "--journal"];
-/// Words that people put before names.
+/// Words that users may type before a node or host name, as in `remove node 5`.
 const BEFORE_NAMES: [&str; 6] = ["--node", "--nodes", "node", "nodes", "host", "hosts"];
 
-/// Adds to an error of the command line what was probably meant.
+/// Adds tips about the probably intended command to a parse error.
 pub(super) fn explain(error: clap::Error) -> clap::Error {
     let words: Vec<String> =
         std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     with_tips(error, &words)
 }
 
-/// `words` are the arguments of the program.
+/// Adds tips to `error`. `words` are the program's arguments.
 fn with_tips(mut error: clap::Error, words: &[String]) -> clap::Error {
     let text = |kind: ContextKind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.clone(),
@@ -36,7 +37,7 @@ fn with_tips(mut error: clap::Error, words: &[String]) -> clap::Error {
         _ => Vec::new(),
     };
     if !tips.is_empty() {
-        // A word that only looks alike would mislead.
+        // Remove clap's own suggestion: it is based on similar spelling, and would mislead.
         for guess in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg] {
             error.remove(guess);
         }
@@ -46,12 +47,13 @@ fn with_tips(mut error: clap::Error, words: &[String]) -> clap::Error {
     error
 }
 
-/// `true` if the sub-command is one of those that take a change.
+/// Returns `true` if the arguments include `plan` or `check`.
 fn takes_change(words: &[String]) -> bool {
     words.iter().any(|word| word == "plan" || word == "check")
 }
 
-/// Takes options out of the words. Returns the other words, and the last value.
+/// Removes the options `names` and their values from `words`. Returns the remaining words, and the last
+/// value.
 fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
     let (mut others, mut found) = (Vec::new(), None);
     let mut words = words.iter().map(String::as_str);
@@ -59,7 +61,7 @@ fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
         match word.split_once('=') {
             Some((name, value)) if names.contains(&name) => found = Some(value),
             _ if names.contains(&word) => found = words.next(),
-            // A short option may touch its value.
+            // A short option may have its value attached, as in `-ofile`.
             _ if word.get(..2).is_some_and(|name| names.contains(&name)) => found = word.get(2..),
             _ => others.push(word.to_owned()),
         }
@@ -67,8 +69,9 @@ fn without(names: &[&str], words: &[String]) -> (Vec<String>, Option<String>) {
     (others, found.map(str::to_owned))
 }
 
-/// Returns the line for a shell and what it means, or `None` if `kwscale` would reject it. The options `kept` are added as they were
-/// `typed`, and `--cluster` always: without it the command would act on another cluster.
+/// Returns a command as a shell line and in parsed form, or `None` if `kwscale` would reject it. Copies the
+/// options `kept` from the `typed` arguments. Always copies `--cluster`, or the command would act on another
+/// cluster.
 fn accepted(command: &[impl AsRef<str>], kept: &[&str], typed: &[String]) -> Option<(String, Cli)> {
     let mut words = vec!["kwscale".to_owned()];
     words.extend(command.iter().map(|word| word.as_ref().to_owned()));
@@ -98,7 +101,7 @@ fn of_command(wrong: &str, typed: &[String]) -> Vec<String> {
             accepted(command, &["--journal"], typed).map(|(line, _)| format!("{what} with: {line}")),
         )
     };
-    // As kwbase has it.
+    // Accept kwbase's form, such as `node decommission`.
     let (wrong, rest) = match (wrong, rest) {
         ("node", [verb, rest @ ..]) => (verb.as_str(), rest),
         other => other,
@@ -124,7 +127,7 @@ fn of_command(wrong: &str, typed: &[String]) -> Vec<String> {
         .unwrap_or_else(|| vec![format!("see how to write this change with: kwscale plan {change} --help")])
 }
 
-/// Leaves out the options that mean nothing here.
+/// Removes the options and filler words that do not apply to a change.
 fn needed(words: &[String]) -> Vec<String> {
     let name = |word: String| match word.split_once('=') {
         Some((option, names)) if BEFORE_NAMES.contains(&option) => names.to_owned(),
@@ -134,12 +137,13 @@ fn needed(words: &[String]) -> Vec<String> {
     without(&IDLE_OPTIONS, words).0.into_iter().filter(|word| !is_idle(word)).map(name).collect()
 }
 
-/// Rewrites a change from the words `before` and behind its name. Returns `None` where that would take a guess.
+/// Builds tips with the correct command for a change, from the words `before` and after its name. Returns
+/// `None` if the intent is ambiguous.
 fn of_change(change: &str, before: &[String], rest: &[String], typed: &[String]) -> Option<Vec<String>> {
     let options = before.iter().filter(|word| !["plan", "check", "apply"].contains(&word.as_str()));
     let (mut words, output) =
         without(&["-o", "--output"], &needed(&Vec::from_iter(rest.iter().chain(options).cloned())));
-    // Without its `=`, the value would pass for a host.
+    // `--wipe-old-data delete` lacks its `=`, so `delete` would be parsed as a host.
     if without(&["--wipe-old-data"], &words)
         .1
         .is_some_and(|how| ["aside", "delete"].contains(&&*how) && words.contains(&how))
@@ -164,7 +168,7 @@ fn of_change(change: &str, before: &[String], rest: &[String], typed: &[String])
         return Some(vec![format!("write: {line}")]);
     }
     let mut tips = vec![format!("plan the change first, which changes nothing yet: {line}")];
-    // Such a plan needs a consent, and prints the command that has it.
+    // A plan that clears data needs a consent token, and prints its own `apply` command.
     if !words.iter().any(|word| word.starts_with("--wipe-old-data")) {
         tips.push(format!("then carry it out: {}", accepted(&["apply", &output?], &["--journal"], typed)?.0));
     }
@@ -172,7 +176,7 @@ fn of_change(change: &str, before: &[String], rest: &[String], typed: &[String])
 }
 
 fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
-    // A change in place of a plan's file.
+    // `apply` was given a change, such as `scale-in n4`, instead of a plan file.
     if !wrong.starts_with('-')
         && let Some(change) = words.iter().skip_while(|word| *word != "apply").nth(1)
     {
@@ -209,7 +213,7 @@ fn of_option(wrong: &str, words: &[String]) -> Vec<String> {
     vec![tip.to_owned()]
 }
 
-/// Turns the options by which `kwbase` reaches a node into the command that writes the cluster's file.
+/// Returns a tip that converts `kwbase`'s connection options into an `init` command.
 fn of_connection(words: &[String]) -> String {
     let file = "the configuration defines how the cluster is reached";
     let value = |names: &[&str]| without(names, words).1;
@@ -221,7 +225,7 @@ fn of_connection(words: &[String]) -> String {
     let mut init = vec!["init", "--seed", &seed];
     init.extend(certs.iter().flat_map(|dir| ["--certs", dir]));
     match accepted(&init, &["--user"], words) {
-        // `init` writes over no file.
+        // `init` would refuse to overwrite the file.
         Some((_, cli)) if cli.global.cluster.exists() => {
             format!("{file}: leave this option out, or name another file with --cluster")
         }
@@ -245,7 +249,7 @@ fn of_missing(missing: &str, words: &[String]) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// What is told of a command line that is wrong.
+    /// Returns the error message, with tips, for an invalid command line.
     fn told(line: &str) -> String {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let error =

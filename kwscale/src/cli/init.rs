@@ -1,4 +1,4 @@
-//! What `init` and `completions` take.
+//! Arguments of `init` and `completions`.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use clap::Args;
 use clap_complete::Shell;
 use kwdb_scale_core::topology::Address;
 
-/// What `init` takes.
+/// Arguments of `init`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The file is written to --cluster, and an existing file is never overwritten. The hosts are inspected for their \
@@ -42,7 +42,7 @@ fn address(text: &str) -> Result<Address, String> {
     }
 }
 
-/// What `completions` takes.
+/// Arguments of `completions`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 To have them in every new shell:

@@ -1,4 +1,4 @@
-//! What `lab` takes.
+//! Arguments of `lab`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -33,7 +33,7 @@ pub(crate) enum LabCommand {
     Down(LabDir),
 }
 
-/// What `lab up` takes.
+/// Arguments of `lab up`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct UpArgs {
     /// A directory that is absent or empty.
@@ -80,7 +80,7 @@ pub(crate) struct UpArgs {
     pub(crate) method: MethodArg,
 }
 
-/// With what nodes of a lab are started, marked and stopped.
+/// The method that starts, decommissions and stops a lab's nodes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(crate) enum MethodArg {
     /// The command line of kwbase.
@@ -90,7 +90,7 @@ pub(crate) enum MethodArg {
     DeploySh,
 }
 
-/// What a lab's host is.
+/// The kind of a lab's hosts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(crate) enum HostsArg {
     /// A directory and loopback ports of this machine.
@@ -99,7 +99,7 @@ pub(crate) enum HostsArg {
     Netns,
 }
 
-/// The user whom sshd lets in.
+/// The user for SSH logins to a lab's hosts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(crate) enum LoginArg {
     /// root itself.

@@ -1,11 +1,11 @@
-//! What the commands take that run, follow and list operations.
+//! Arguments of the commands that run, follow and list operations.
 
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 
-/// How events are printed.
+/// The output format of events.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum EventsArg {
     /// One JSON object a line, on standard output.
@@ -40,7 +40,7 @@ pub(crate) struct PauseArgs {
     pub(crate) journal: Option<PathBuf>,
 }
 
-/// What `watch` takes.
+/// Arguments of `watch`.
 #[derive(Args, Debug)]
 pub(crate) struct WatchArgs {
     /// Print each event instead of progress and the result. The last event has the exit code.
@@ -51,7 +51,7 @@ pub(crate) struct WatchArgs {
     pub(crate) journal: Option<PathBuf>,
 }
 
-/// What `history` takes.
+/// Arguments of `history`.
 #[derive(Args, Debug)]
 pub(crate) struct HistoryArgs {
     /// The operation to show: its number in the list, or a prefix of its id or of its plan's id.

@@ -1,4 +1,5 @@
-//! What is asked for: the change of `plan`, and the choices that the KWDB page leaves to the operator.
+//! Arguments of `plan` and `check`: the change, and the choices that KWDB's scaling page leaves to the
+//! operator.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use kwdb_scale_core::topology::HostName;
 
 use crate::failure::Failure;
 
-/// Longer waits are mistakes.
+/// The longest accepted duration. Anything longer is assumed to be a mistake.
 const LONGEST: SignedDuration = SignedDuration::from_hours(366 * 24);
 
 /// The choices that the KWDB page leaves to the operator.
@@ -61,7 +62,7 @@ pub(crate) struct RequestOptions {
     pub(crate) streams: StreamsArg,
 }
 
-/// A time to wait: positive, and at most a year.
+/// Parses a positive duration of at most one year.
 pub(super) fn wait(text: &str) -> Result<SignedDuration, String> {
     match text.parse::<SignedDuration>() {
         Ok(wait) if wait.is_positive() && wait <= LONGEST => Ok(wait),
@@ -212,7 +213,8 @@ impl ChangeCommand {
 }
 
 impl RequestOptions {
-    /// Whoever gives an option that means nothing for the change expects something that would not be done.
+    /// Rejects options that have no effect on `change`, because the user expects something that would not
+    /// happen.
     pub(crate) fn must_fit(&self, change: &ChangeCommand) -> Result<(), Failure> {
         let (kind, why) = match change {
             ChangeCommand::ScaleOut { .. } => ("scale-out", "no node leaves"),
@@ -289,7 +291,7 @@ impl RequestOptions {
     }
 }
 
-/// Resets the options that mean nothing for a goal.
+/// Resets the options that have no effect on `goal` to their defaults.
 pub(crate) fn fitting(mut options: Options, goal: &Goal) -> Options {
     let Options { finish, drain, batch, certificates, old_data, await_balance, .. } = Options::default();
     if goal.is_gone() || matches!(goal.base(), Goal::ScaleOut { .. }) {
@@ -304,7 +306,7 @@ pub(crate) fn fitting(mut options: Options, goal: &Goal) -> Options {
     options
 }
 
-/// Writes a change as `plan` and `check` take it, quoted for a shell.
+/// Formats a change as the arguments of `plan` and `check`, quoted for a shell.
 pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
     let hosts =
         |hosts: &[HostName]| hosts.iter().map(|host| quote(host.as_str())).collect::<Vec<_>>().join(" ");
@@ -334,7 +336,7 @@ pub(crate) fn change_line(goal: &Goal, options: Options) -> String {
     words.join(" ")
 }
 
-/// Writes the options that differ from their defaults, each with its value.
+/// Formats the options that differ from their defaults, each with its value.
 fn written(options: Options) -> Vec<String> {
     let Options { redistribution, finish, await_balance, drain, old_data, certificates, pace, batch } =
         options;

@@ -1,4 +1,4 @@
-//! A plan, and the question before it is carried out.
+//! Renders a plan, and the confirmation prompt of `apply`.
 
 use std::path::Path;
 
@@ -9,19 +9,19 @@ use super::findings::{add_what_fits, not_shown, one};
 use super::text::quoted;
 use super::{Names, Size, fits, with_room};
 
-/// The label of a cluster whose file gives it none: it is not shown.
+/// The default label of a cluster. It is never shown.
 pub(crate) const NO_LABEL: &str = "cluster";
-/// So many steps are shown where there is no room for all.
+/// Number of steps that are shown if not all fit the terminal.
 const FEW_STEPS: usize = 6;
 
-/// What to call a cluster: `'orders'`, or `the cluster`.
+/// Returns the cluster's name for messages: `'orders'`, or `the cluster` if it has no label.
 pub(crate) fn called(label: Option<&str>) -> String {
     label
         .filter(|label| *label != NO_LABEL)
         .map_or_else(|| "the cluster".to_owned(), |label| format!("'{label}'"))
 }
 
-/// What a plan changes, its steps, and what the checks said.
+/// Renders a plan's purpose, steps, forecast and findings.
 pub(crate) fn plan(
     plan: &Plan,
     cluster: &str,
@@ -42,7 +42,7 @@ pub(crate) fn plan(
     text
 }
 
-/// What a person needs for a yes, and the question itself. The plan is that of the file.
+/// Returns the summary to show before the confirmation, and the question. `file` is the plan's file.
 pub(crate) fn question(
     plan: &Plan,
     file: &Path,
@@ -57,7 +57,7 @@ pub(crate) fn question(
     let question = format!("{first}{}?", letters.as_str());
     let asked =
         size.map_or(1, |size| super::wrap(&format!("{question} [y/N] "), size.columns).lines().count());
-    // One line more for the command itself.
+    // Reserve one more line, so that the user's command stays on the screen.
     let size = size.filter(|_| !verbose);
     let text = with_room(size, asked + 1, |evidence| {
         let short = size
@@ -70,9 +70,9 @@ pub(crate) fn question(
     (text, question)
 }
 
-/// Where a screen has no room for the whole plan.
+/// The limits for shortening a plan that does not fit the terminal.
 struct Short<'a> {
-    /// The plan's file, which shows the rest.
+    /// The plan's file, for the `kwscale show` command that prints the rest.
     file: &'a Path,
     room: Size,
 }
@@ -83,7 +83,7 @@ impl Short<'_> {
     }
 }
 
-/// Steps, forecast and findings, or as much of them as there is room for.
+/// Appends the steps, the forecast and the findings. With `short`, appends only as many as fit.
 fn body(
     text: &mut String,
     plan: &Plan,
@@ -92,7 +92,7 @@ fn body(
     evidence: usize,
     short: Option<&Short<'_>>,
 ) {
-    // A single one more takes no more room than to say so.
+    // Never omit just one step: the line that says so would take the same room.
     let shown = match short {
         Some(_) if plan.steps.len() > FEW_STEPS + 1 => FEW_STEPS,
         _ => plan.steps.len(),
@@ -109,10 +109,10 @@ fn body(
     let names = Names::of_plan(plan);
     let (standing, mut findings): (Vec<&Finding>, Vec<&Finding>) =
         plan.findings.iter().partition(|finding| finding.is_standing() && !verbose);
-    // What is only good to know gives way first.
+    // Put informational findings last, so that they are omitted first.
     findings.sort_by_key(|finding| finding.severity == Severity::Info);
     let texts = findings.iter().map(|finding| one(finding, &names, evidence, verbose));
-    // Below stand two lines that tell what is left out.
+    // Reserve two lines for the counts of omitted findings and notes.
     let left = add_what_fits(text, texts, |_, text| short.is_none_or(|short| fits(text, short.room, 2)));
     if let (Some(short), 1..) = (short, left) {
         text.push_str(&short.rest(left, "findings"));

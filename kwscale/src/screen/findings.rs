@@ -1,33 +1,34 @@
-//! What the checks say, in the order in which a person needs it.
+//! Renders the findings of checks, the most important first.
 
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::safety::Answer;
 
 use super::{Names, Size, fits};
 
-/// What is only good to know has so many lines of evidence, however much room there is.
+/// Maximum lines of evidence for an informational finding, unless the output is verbose.
 const GOOD_TO_KNOW: usize = 2;
-/// Ends evidence that was cut. A count of lines would pass for one of ranges.
+/// The last line of truncated evidence. It has no count, which could be mistaken for a number of ranges.
 pub(crate) const MORE_EVIDENCE: &str = "and more: --verbose shows it";
 
-/// What the checks say of a change that is asked for.
+/// The result of checking a change, ready to be rendered.
 pub(crate) struct Checked<'a> {
     /// The change, in a few words.
     pub(crate) title: &'a str,
     pub(crate) findings: &'a [Finding],
     /// Commands that may help.
     pub(crate) commands: &'a [String],
-    /// How much will move, and how long that takes.
+    /// The estimates of the data to move and of the duration.
     pub(crate) forecast: &'a [String],
     pub(crate) names: &'a Names,
     pub(crate) verbose: bool,
-    /// Where it is shown. `None` for anything but a terminal, and for a verbose text.
+    /// The terminal size to fit. `None` if the output is verbose or does not go to a terminal.
     pub(crate) room: Option<Size>,
 }
 
 impl Checked<'_> {
-    /// Refusals stand alone and first: what refuses, why, the cure, and commands that may help. Each finding has at most `evidence`
-    /// lines of evidence. Where there is no room even for findings without it, the last ones are only counted.
+    /// Renders refusals first, with their remedies and suggested commands, then the other findings. Each
+    /// finding has at most `evidence` lines of evidence. If the findings do not fit even without evidence,
+    /// the last ones are only counted.
     pub(crate) fn text(&self, evidence: usize) -> String {
         let refused = self.is_refused();
         let mut text = match refused {
@@ -56,8 +57,8 @@ impl Checked<'_> {
         self.findings.iter().any(|f| f.severity == Severity::Refuse)
     }
 
-    /// Adds the findings of a kind, as far as there is room for them and for what follows. On a terminal, warnings beside a refusal are
-    /// only counted.
+    /// Appends the findings of one severity, as many as fit together with the text in `follows`. On a
+    /// terminal, warnings are only counted if there is a refusal.
     fn add(&self, text: &mut String, severity: Severity, evidence: usize, follows: &str) {
         let shown = |f: &&Finding| f.severity == severity && (self.verbose || !f.is_standing());
         let findings: Vec<&Finding> = self.findings.iter().filter(shown).collect();
@@ -65,8 +66,8 @@ impl Checked<'_> {
         let stands_back = severity != Severity::Refuse && self.is_refused() && self.room.is_some();
         let texts = findings.iter().map(|finding| one(finding, self.names, evidence, self.verbose));
         let left = add_what_fits(text, texts, |index, text| {
-            // The first reason is always there. Below stand the numbers of refusals, of warnings and of notes that are left out, and the
-            // next command.
+            // Always show the first refusal. Reserve four lines: for the counts of omitted refusals, warnings
+            // and notes, and for the next command.
             index == 0 && severity == Severity::Refuse
                 || !stands_back && room.is_none_or(|room| fits(&format!("{text}{follows}"), room, 4))
         });
@@ -83,7 +84,7 @@ impl Checked<'_> {
     }
 }
 
-/// Adds texts up to the first with which the whole does not fit. Returns how many are left out.
+/// Appends `texts` until one does not fit. Returns the number that were omitted.
 pub(super) fn add_what_fits(
     text: &mut String,
     texts: impl ExactSizeIterator<Item = String>,
@@ -101,13 +102,13 @@ pub(super) fn add_what_fits(
     0
 }
 
-/// The answer to a question about nodes, with its evidence.
+/// Renders the answer of `ok-to-stop` or `safe-to-wipe`, with its evidence.
 pub(crate) fn answer(answer: &Answer, names: &Names) -> String {
     names.put_in(&answer.to_string())
 }
 
-/// A finding with at most so many lines of evidence. The name of its check stands with what is only good to know in a
-/// verbose text alone. Where there is no room for evidence, what does not refuse is said in one sentence.
+/// Renders a finding with at most `evidence` lines of evidence. An informational finding shows the name of
+/// its check only if `verbose` is set. If `evidence` is 0, only refusals keep their remedy.
 pub(super) fn one(finding: &Finding, names: &Names, evidence: usize, verbose: bool) -> String {
     let is_plain = finding.severity == Severity::Info && !verbose;
     let evidence = if is_plain { evidence.min(GOOD_TO_KNOW) } else { evidence };
@@ -127,7 +128,7 @@ pub(super) fn one(finding: &Finding, names: &Names, evidence: usize, verbose: bo
     format!("{}\n", names.put_in(&lines.join("\n    ")))
 }
 
-/// One line for notes that are left out.
+/// Returns the line that counts the omitted notes, or an empty string if none were omitted.
 pub(super) fn not_shown(notes: usize, verbose: bool) -> String {
     match notes {
         _ if verbose => String::new(),

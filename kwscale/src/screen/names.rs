@@ -1,4 +1,4 @@
-//! Nodes by the names that people use.
+//! Adds host names to node ids in text.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
-/// The described hosts of nodes.
+/// The configured host name of each node.
 #[derive(Debug, Default)]
 pub(crate) struct Names(BTreeMap<NodeId, String>);
 
@@ -17,19 +17,20 @@ impl Names {
         Self(plan.fingerprint.nodes.keys().filter_map(host).collect())
     }
 
-    /// Removed nodes have none: another node may be at their address by now.
+    /// Maps the observed nodes to hosts. Skips removed nodes, because another node may now have their
+    /// address.
     pub(crate) fn of(observation: &Observation, inventory: &Inventory) -> Self {
         let nodes = observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
         let map = HostMap::new(observation, inventory);
         Self(nodes.filter_map(|node| Some((node.id, map.host_of(node)?.to_string()))).collect())
     }
 
-    /// `n5 (node 6)`, or `node 6`.
+    /// Formats a node as `n5 (node 6)`, or as `node 6` if its host is unknown.
     pub(crate) fn of_node(&self, node: NodeId) -> String {
         self.0.get(&node).map_or_else(|| node.to_string(), |host| format!("{host} ({node})"))
     }
 
-    /// Writes the host in front of every `node 6` that stands without one.
+    /// Rewrites each `node 6` in `text` as `n5 (node 6)`, unless it already has that form.
     pub(crate) fn put_in(&self, text: &str) -> String {
         let (mut out, mut rest) = (String::new(), text);
         while let Some((before, after)) = rest.split_once("node ") {

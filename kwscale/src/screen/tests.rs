@@ -1,4 +1,5 @@
-//! Every screen on a terminal of 80 and of 120 columns, from files that `kwscale` wrote on simulated clusters.
+//! Snapshot tests of the output at 80 and 120 columns. The inputs are files that `kwscale` wrote on simulated
+//! clusters.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +17,7 @@ use crate::cli::Global;
 use crate::report::Report;
 use crate::ui::Format;
 
-/// The terminal on which everything that matters is seen at once, and a wide one.
+/// The smallest terminal that the output must fit without scrolling, and a wide one.
 const SIZES: [Size; 2] = [Size { columns: 80, lines: 24 }, Size { columns: 120, lines: 40 }];
 
 pub(crate) fn sample(name: &str) -> String {
@@ -28,13 +29,13 @@ pub(crate) fn a_plan(name: &str) -> Plan {
     Plan::from_json(&sample(name)).unwrap()
 }
 
-/// What the first records of a journal tell; all of them where there are fewer.
+/// Replays up to `records` records of a sample journal.
 pub(crate) fn a_ledger(name: &str, records: usize) -> Ledger {
     let all = decode(&sample(name)).unwrap();
     Ledger::replay(all.iter().take(records).map(|r| &r.record)).unwrap()
 }
 
-/// A scale-in whose replicas move.
+/// Returns the snapshot of a scale-in that is moving replicas.
 pub(crate) fn a_snapshot() -> kwdb_scale::Snapshot {
     let began = "2020-06-01T02:14:00Z";
     let fields = serde_json::json!({
@@ -48,7 +49,7 @@ pub(crate) fn global() -> Global {
     Global { cluster: PathBuf::from("orders.toml"), format: Format::Text, verbose: false }
 }
 
-/// Writes a screen for both terminals. On the small one nothing may have been scrolled away.
+/// Renders a screen for both terminal sizes, asserts that it fits, and compares it with its snapshot.
 #[track_caller]
 pub(crate) fn keep(name: &str, write: impl Fn(Size) -> String) {
     for size in SIZES {
@@ -94,7 +95,7 @@ fn questions() {
     ] {
         let mut made = a_plan(file);
         if name == "question_much_to_know" {
-            // As for many hosts with old data.
+            // Repeat the findings, as if many hosts had old data.
             made.findings = std::iter::repeat_n(made.findings, 5).flatten().collect();
         }
         let forecast = ["moves 4.2 GiB of data; the fullest disk is then 61 % full", "takes about 12 min"];
@@ -113,7 +114,8 @@ fn questions() {
     }
 }
 
-/// Findings of a scale-in by three of five nodes. They are written out, because the words of checks change.
+/// Uses the findings of removing three of five nodes. They are literals, so that rewording a check does not
+/// change the snapshot.
 #[test]
 fn a_refusal() {
     let finding = |check: &str, severity, message: &str, evidence: &[&str], cure: &str| {

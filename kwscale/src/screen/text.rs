@@ -1,25 +1,25 @@
-//! Text as a terminal takes it: nothing from outside controls it, and lines break at words.
+//! Escapes, wraps and truncates text for a terminal.
 
 use std::path::Path;
 
 use kwdb_scale_core::kwbase::quote::quote;
 
-/// How much a terminal shows.
+/// The size of a terminal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Size {
     pub(crate) columns: usize,
     pub(crate) lines: usize,
 }
 
-/// Sub-commands of `kwbase`, by which a command is told from a sentence.
+/// Subcommands of `kwbase`. They distinguish a command from a sentence that mentions `kwbase`.
 const KWBASE: [&str; 7] = ["cert", "init", "node", "quit", "sql", "start", "version"];
 
-/// Replaces every character that would control a terminal by its code, such as `\u001b`: names, localities and errors come from
-/// clusters and files. New lines and tabs pass. JSON keeps its meaning.
+/// Replaces control characters with escapes such as `\u001b`, because names, localities and errors come from
+/// untrusted clusters and files. Newlines and tabs are kept. JSON stays valid and keeps its meaning.
 pub(crate) fn safe(text: &str) -> String {
     let controls = |c: char| {
         c.is_control() && !matches!(c, '\n' | '\t')
-            // These turn the order of what follows.
+            // Bidirectional marks, which reorder the text after them.
             || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
     let mut out = String::with_capacity(text.len());
@@ -32,8 +32,8 @@ pub(crate) fn safe(text: &str) -> String {
     out
 }
 
-/// Breaks lines that are wider than `columns` at words. What follows stands below the text of its line. A command that is to be pasted
-/// stays on one line, however long it is.
+/// Wraps lines that are wider than `columns` at spaces, and indents the continuations. A command is never
+/// split, so that it can be pasted.
 pub(crate) fn wrap(text: &str, columns: usize) -> String {
     let mut out = String::new();
     for line in text.split_inclusive('\n') {
@@ -72,7 +72,8 @@ fn wrap_line(line: &str, columns: usize, out: &mut String) {
     }
 }
 
-/// The indent of a line, with its number or the columns in front of the last one.
+/// Splits a line into a prefix and the text to wrap. The prefix is the indent, plus a list number or all
+/// table columns but the last.
 fn head_of(line: &str) -> (&str, &str) {
     const FURTHEST: usize = 40;
     let text = line.trim_start_matches(' ');
@@ -88,10 +89,11 @@ fn head_of(line: &str) -> (&str, &str) {
     line.split_at_checked(end).unwrap_or(("", line))
 }
 
-/// Words, and commands as a whole.
+/// Splits text into the pieces that must not be broken: words and whole commands.
 fn pieces(text: &str) -> Vec<String> {
     let mut pieces: Vec<String> = Vec::new();
-    // What ends the command at hand: its last character, or the word behind it.
+    // While inside a command, the characters that end it. "and" or "or" also ends one, unless it is in
+    // backticks.
     let mut within: Option<&[char]> = None;
     let mut words = text.split(' ').filter(|word| !word.is_empty()).peekable();
     while let Some(word) = words.next() {
@@ -119,7 +121,7 @@ fn pieces(text: &str) -> Vec<String> {
     pieces
 }
 
-/// How many columns a text takes. Chinese characters take two.
+/// Returns the display width of a text. Chinese characters take two columns.
 pub(crate) fn width(text: &str) -> usize {
     let columns = |c: char| match u32::from(c) {
         0x300..=0x36f | 0x200b..=0x200d | 0xfe00..=0xfe0f => 0,
@@ -130,7 +132,7 @@ pub(crate) fn width(text: &str) -> usize {
     text.chars().map(columns).sum()
 }
 
-/// The text, or as much as fits with a sign that there was more.
+/// Truncates a text to `columns`, ending it with an ellipsis if it was cut.
 pub(crate) fn cut(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.to_owned();
@@ -146,23 +148,23 @@ pub(crate) fn cut(text: &str, columns: usize) -> String {
     out
 }
 
-/// Whether a text fits, and `below` lines after it.
+/// Returns `true` if the wrapped text and `below` more lines fit the terminal.
 pub(crate) fn fits(text: &str, size: Size, below: usize) -> bool {
     wrap(text, size.columns).lines().count() + below <= size.lines
 }
 
-/// Writes a text with as much evidence as a screen has room for, besides `taken` lines. `write` takes how many lines of evidence each
-/// finding may have.
+/// Renders a text with as much evidence as fits the terminal, leaving `taken` lines free. `write` gets the
+/// maximum lines of evidence for each finding.
 pub(crate) fn with_room(size: Option<Size>, taken: usize, write: impl Fn(usize) -> String) -> String {
     let Some(size) = size else { return write(usize::MAX) };
     let fits = |text: &String| fits(text, size, taken);
     [usize::MAX, 6, 3, 1].into_iter().map(&write).find(fits).unwrap_or_else(|| write(0))
 }
 
-/// A path as a word of a shell.
+/// Quotes a path for a shell.
 pub(crate) fn quoted(path: &Path) -> String {
     let path = path.display().to_string();
-    // It would pass for an option.
+    // A path that starts with a dash would be parsed as an option.
     quote(&if path.starts_with('-') { format!("./{path}") } else { path })
 }
 
@@ -175,7 +177,7 @@ mod tests {
         let name = "n5\u{1b}[2J\r\u{9b}1mroot\u{7f}\u{202e}";
         assert_eq!(safe(name), "n5\\u001b[2J\\u000d\\u009b1mroot\\u007f\\u202e");
         assert_eq!(safe("region=华北\tz\n"), "region=华北\tz\n");
-        // What serde lets through in a string means the same afterwards.
+        // serde leaves some control characters unescaped. Escaping them must not change the JSON value.
         let json = serde_json::to_string(name).unwrap();
         assert_eq!(serde_json::from_str::<String>(&safe(&json)).unwrap(), name);
     }

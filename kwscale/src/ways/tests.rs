@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::commands::unfinished::Survey;
 use crate::screen::tests::global;
 
-/// What has happened after a scale-in of n5 marked its node.
+/// The event that follows after a scale-in has marked n5 as decommissioning.
 #[derive(Clone, Copy, Debug)]
 enum Then {
     Nothing,

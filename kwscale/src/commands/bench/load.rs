@@ -24,7 +24,7 @@ fn sql(lab: &Lab, statements: &[String]) -> Result<(), LabError> {
     lab.kwbase(&Vec::from_iter(["sql", &host].into_iter().chain(words)), LONGEST).map(drop)
 }
 
-/// Repeats a statement with which KWDB's own balancing can interfere.
+/// Runs a relocation statement, with two retries, because KWDB's own balancing can interfere with it.
 fn relocate(lab: &Lab, statement: String) -> Result<(), LabError> {
     let run = || sql(lab, std::slice::from_ref(&statement));
     run().or_else(|_| run()).or_else(|_| run())
@@ -34,7 +34,8 @@ fn store(node: u64) -> String {
     format!("(SELECT store_id FROM kwdb_internal.kv_store_status WHERE node_id = {node})")
 }
 
-/// Spreads the leases of the large ranges over the remaining nodes. After a restart, the first node to be asked would get them all.
+/// Spreads the leases of the large ranges over the remaining nodes. Otherwise the first node to be queried
+/// after a restart would get them all.
 pub(super) fn spread_leases(lab: &Lab, ranges: u32, range_size: u64) -> Result<(), LabError> {
     let statement = |range: u64| {
         format!(
@@ -92,7 +93,8 @@ impl Latencies {
     }
 }
 
-/// Writes and reads a row in turn. Returns only if that fails.
+/// Alternately writes and reads a row, and records the latencies. Returns only on an error. Does nothing on a
+/// secure cluster.
 pub(super) async fn client(info: &LabInfo, gateway: &Address, latencies: &mut Latencies) -> Failure {
     if info.certs_dir.is_some() {
         return std::future::pending().await;

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::LONGEST;
 use crate::failure::Failure;
 
-/// The times of a program that has succeeded.
+/// The timestamps of a successful run of a program.
 pub(super) struct Finished {
     /// When it ended.
     pub at: Instant,

@@ -1,4 +1,4 @@
-//! The cluster of a benchmark, which can be put back to the same data before each run.
+//! The cluster of a benchmark, which is restored to the same data before each run.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::lab;
 use crate::ui::Ui;
 
-/// Replica counts that do not change for so long have settled.
+/// The cluster counts as settled once its replica counts have not changed for this long.
 const SETTLED: Duration = Duration::from_secs(30);
 /// Deadline for a started cluster to accept the change.
 const FIT: &str = "5m";
@@ -109,7 +109,7 @@ impl<'a> Rig<'a> {
         &self,
         change: Change,
     ) -> Result<(Forecast, impl Future<Output = Result<Finished, Failure>>), Failure> {
-        // The forecast must not rest on an earlier run.
+        // Delete the journals, so that the forecast does not use the timings of an earlier run.
         let _ = self.cluster.journal_directory().map(std::fs::remove_dir_all);
         let change = self.args.rate.into_iter().fold(change.pace(self.args.pace.into()), Change::rate);
         let review = self.cluster.review(change).await?;
@@ -131,7 +131,8 @@ impl<'a> Rig<'a> {
         format!("kwscale, pace {}", pace.as_ref().map_or("", |value| value.get_name()))
     }
 
-    /// Runs `work` beside the client. Passes each list of the ranges to `see`, which returns the pause before the next one.
+    /// Runs `work` while the client runs and the ranges are polled. Passes each list of ranges to `see`,
+    /// which returns the delay before the next poll.
     pub(super) async fn watch<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -178,7 +179,7 @@ fn plan_file(info: &LabInfo) -> PathBuf {
     info.dir.join("bench-plan.json")
 }
 
-/// Waits until replica counts stay as they are; gives the number of ranges.
+/// Waits until the replica counts stop changing. Returns the number of ranges.
 pub(super) async fn settle(cluster: &Cluster) -> Result<usize, Failure> {
     let begun = Instant::now();
     let mut last: Option<(Vec<u64>, Instant)> = None;
@@ -200,7 +201,7 @@ pub(super) async fn settle(cluster: &Cluster) -> Result<usize, Failure> {
     Err(Failure::other(format!("replicas still move after {} s", LONGEST.as_secs())))
 }
 
-/// Kills what runs.
+/// Kills all running nodes.
 async fn stop(info: &LabInfo) -> Result<(), Failure> {
     let (dir, hosts) = (info.dir.clone(), info.hosts.clone());
     blocking(move || {

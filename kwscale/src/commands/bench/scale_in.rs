@@ -13,20 +13,20 @@ use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
 use crate::failure::Failure;
 use crate::ui::Ui;
 
-/// With this few replicas left, the ranges are listed at this shorter interval.
+/// Once at most this many replicas are left, the ranges are polled at this shorter interval.
 const CLOSE: (u64, Duration) = (32, Duration::from_millis(200));
 
-/// One way to scale in, in seconds since its beginning.
+/// The measurements of one scale-in. Times are in seconds since its start.
 #[derive(Clone, Debug, Serialize)]
 struct Way {
     /// When the count of replicas on the leaving node was first seen to be zero.
     empty_s: Option<f64>,
-    /// When kwscale said that none is left, before it proves that.
+    /// When kwscale first reported zero replicas, before confirming it.
     #[serde(skip_serializing_if = "Option::is_none")]
     noticed_s: Option<f64>,
-    /// When it was told that the node is empty (documented), or everything was done and proven.
+    /// When `node decommission` returned or, for kwscale, when `apply` ended.
     told_s: f64,
-    /// When the node was stopped, too.
+    /// When all commands had ended, including the one that stops the node.
     whole_s: f64,
     /// The fewest replicas that any range had.
     fewest_replicas: Option<usize>,
@@ -34,7 +34,7 @@ struct Way {
     replicas: Option<u64>,
     /// The 99th percentile of a client's latency until the node was empty. Not measured on a secure cluster.
     client_p99_ms: Option<f64>,
-    /// What the plan forecast.
+    /// The plan's forecast.
     #[serde(skip_serializing_if = "Option::is_none")]
     forecast: Option<Forecast>,
 }
@@ -45,7 +45,7 @@ struct Report {
     ranges: usize,
     documented: Way,
     kwscale: Way,
-    /// Of the whole times.
+    /// kwscale's total time divided by that of the documented commands.
     ratio: f64,
     /// The uncompressed bytes on the leaving node.
     bytes: Option<u64>,

@@ -17,17 +17,17 @@ use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
 use crate::failure::Failure;
 use crate::ui::Ui;
 
-/// The data counts as spread when the new node has this part of its share of the replicas.
+/// The data counts as spread when the new node has this fraction of its even share of the replicas.
 const SPREAD: f64 = 0.9;
 
-/// One way to scale out, in seconds since its beginning.
+/// The measurements of one scale-out. Times are in seconds since its start.
 #[derive(Clone, Debug, Serialize)]
 struct Way {
     /// When the new node had 90 % of its share of the replicas. `None` if the moves ended before that.
     spread_s: Option<f64>,
     /// When the command ended. `kwbase start` does not wait for any data.
     whole_s: f64,
-    /// Number of replicas that were added to any store until nothing moved any more.
+    /// Number of replicas that were added to any store before the cluster settled.
     moves: usize,
     /// The uncompressed bytes on the new node at that time.
     bytes: Option<u64>,
@@ -98,7 +98,8 @@ impl Report {
     }
 }
 
-/// Runs `work`, and follows the replicas until nothing moves any more. `rate` is the limit that `work` sets.
+/// Runs `work`, and tracks the replicas until the cluster settles. `rate` is the rate limit that `work` sets,
+/// if any.
 async fn watched<T>(
     rig: &Rig<'_>,
     rate: Option<u64>,
