@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_choice_has_an_option() {
+    fn every_choice_in_a_remedy_maps_to_an_option_or_key() {
         assert!(Choice::ALL.into_iter().all(|choice| option(choice).is_some()));
     }
 }

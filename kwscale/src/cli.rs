@@ -269,12 +269,12 @@ mod tests {
     use crate::failure::Exit;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn options_may_stand_before_or_behind() {
+    fn accepts_options_before_or_after_the_subcommand() {
         let line =
             "kwscale plan scale-in 4 n2 -o p.json --wait-healthy 30s --format json --cluster c.toml --drain";
         let cli = Cli::try_parse_from(line.split(' ')).unwrap();
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn an_option_that_means_nothing_for_the_change_is_refused() {
+    fn rejects_options_that_have_no_effect_on_the_change() {
         let refusal = |change: &str, option: &str| {
             let cli =
                 Cli::try_parse_from(format!("kwscale plan {change} {option}").split_whitespace()).unwrap();
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_written_as_it_is_read() {
+    fn formatting_a_parsed_change_gives_the_same_arguments() {
         for line in [
             "scale-in 4 n5 --finish leave-drained --drain --redistribution off --pace server --batch 2",
             "scale-in 4 --gone --redistribution off-during --pace full --rate 128MiB",
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_of_none_is_told_in_words() {
+    fn invalid_batch_size_reports_the_valid_range() {
         for batch in ["0", "-1", "x", "4294967296"] {
             let line = ["kwscale", "plan", "scale-in", "4", &format!("--batch={batch}")];
             let error = Cli::try_parse_from(line).unwrap_err().to_string();
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn rejects_invalid_command_lines() {
         for line in [
             "kwscale",
             "kwscale plan scale-in",

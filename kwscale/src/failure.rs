@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_cause_is_printed_once() {
+    async fn error_message_includes_its_cause_only_once() {
         let dir = tempfile::tempdir().unwrap();
         let error = kwdb_scale::Cluster::open(dir.path().join("missing.toml")).await.unwrap_err();
         assert_eq!(Failure::from(error).message.matches("No such file").count(), 1);

@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_shrink_with_speed_and_never_to_nothing() {
+    fn lab_intervals_shrink_with_speed_but_stay_positive() {
         let slow = policy(1.0, false);
         let fast = policy(20.0, false);
         assert!(fast.poll < slow.poll && fast.settled_after < slow.settled_after);

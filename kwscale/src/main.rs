@@ -1,5 +1,6 @@
 //! `kwscale`: see what a KWDB cluster is made of, and change its membership safely.
 
+mod actions;
 mod advice;
 mod choices;
 mod cli;
@@ -14,7 +15,6 @@ mod run;
 mod screen;
 mod signals;
 mod ui;
-mod ways;
 mod when;
 
 use std::process::ExitCode;

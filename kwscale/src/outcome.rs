@@ -7,10 +7,10 @@ use kwdb_scale::{Operation, Plan, Snapshot, in_words};
 use kwdb_scale_core::execute::{End, Ledger, StopReason, Stopped};
 use serde::Serialize;
 
+use crate::actions::Actions;
 use crate::failure::{Exit, Failure};
 use crate::screen::{MORE_EVIDENCE, Names, with_room};
 use crate::ui::Ui;
-use crate::ways::Ways;
 
 /// The output of `apply --format json` and `resume --format json`.
 #[derive(Debug, Serialize)]
@@ -45,13 +45,13 @@ pub(crate) fn show(
     operation: &Operation,
     end: &End,
     journal: &Path,
-    ways: &Ways,
+    actions: &Actions,
 ) -> Result<(), Failure> {
     let ledger = &*operation.ledger();
     let exit = exit_of(end);
     let snapshot = operation.snapshot();
     if !ui.json() {
-        tell(ui, ledger, end, ways, &snapshot);
+        tell(ui, ledger, end, actions, &snapshot);
         return Ok(());
     }
     ui.print_json(&Outcome {
@@ -69,14 +69,14 @@ pub(crate) fn show(
         joined: ledger.joined.iter().map(|(h, n)| (h.to_string(), n.0)).collect(),
         marked: marked(ledger, end),
         stopped: ledger.stopped.iter().map(|n| n.0).collect(),
-        next: ways.commands(),
+        next: actions.commands(),
     })
 }
 
 /// Prints the result of an operation as text.
-pub(crate) fn tell(ui: &Ui, ledger: &Ledger, end: &End, ways: &Ways, snapshot: &Snapshot) {
+pub(crate) fn tell(ui: &Ui, ledger: &Ledger, end: &End, actions: &Actions, snapshot: &Snapshot) {
     let (page, verbose) = (ui.page(), ui.verbose);
-    let ending = Ending { end, ledger, ways, goal: &snapshot.goal, took: snapshot.duration(), verbose };
+    let ending = Ending { end, ledger, actions, goal: &snapshot.goal, took: snapshot.duration(), verbose };
     // On a terminal, show host names for nodes. Piped output stays unchanged, because programs may parse it.
     let names = page.map(|_| Names::of_plan(&ledger.plan)).unwrap_or_default();
     ui.show(with_room(page.filter(|_| !verbose), 1, |evidence| names.put_in(&ending.text(evidence))));
@@ -129,7 +129,7 @@ pub(crate) fn exit_of(end: &End) -> Exit {
 struct Ending<'a> {
     end: &'a End,
     ledger: &'a Ledger,
-    ways: &'a Ways,
+    actions: &'a Actions,
     goal: &'a str,
     /// The duration, if known.
     took: Option<SignedDuration>,
@@ -184,11 +184,11 @@ impl Ending<'_> {
                     let state = Some(recorded).filter(|lines: &Vec<String>| !lines.is_empty());
                     list("current state:\n", &state.unwrap_or_else(|| self.ledger.standing(stopped.reason)));
                 }
-                list("what to do:\n", &self.ways.advice);
+                list("what to do:\n", &self.actions.advice);
             }
         }
-        list("continue with:\n", self.ways.resume.as_slice());
-        list("undo with:\n", self.ways.undo.as_slice());
+        list("continue with:\n", self.actions.resume.as_slice());
+        list("undo with:\n", self.actions.undo.as_slice());
         text
     }
 }
@@ -215,15 +215,15 @@ mod tests {
             outlook.cures = vec![Cure::Resume(String::new()), Cure::Undo(String::new())];
             outlook.marked = ledger.marked.iter().copied().collect();
         }
-        let ways = Ways::new(&global(), None, &ledger.plan, &outlook);
+        let actions = Actions::new(&global(), None, &ledger.plan, &outlook);
         let took = Some(SignedDuration::from_secs(192));
         let goal = if ledger.plan.leaving.is_empty() { "scale-out by n5" } else { "scale-in of n6" };
-        let ending = Ending { end, ledger, ways: &ways, goal, took, verbose: false };
+        let ending = Ending { end, ledger, actions: &actions, goal, took, verbose: false };
         Names::of_plan(&ledger.plan).put_in(&ending.text(evidence))
     }
 
     #[test]
-    fn ends_on_terminals() {
+    fn operation_results_match_snapshots() {
         let done = a_ledger("memory/journal-scale-out.jsonl", usize::MAX);
         let proof = End::Done(done.notes.clone());
         keep("ending", |_| ending(&done, &proof, usize::MAX));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn every_end_has_its_exit_code() {
+    fn maps_each_operation_result_to_its_exit_code() {
         use StopReason as Why;
         let stopped = |reason| {
             End::Stopped(Stopped { reason, message: String::new(), evidence: Vec::new(), next: Vec::new() })

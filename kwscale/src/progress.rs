@@ -20,7 +20,7 @@ const FIGURES: usize = 60;
 
 /// Progress is shown in bytes only from this size on. Below it, the number of replicas determines the
 /// duration.
-const MUCH: u64 = 256 << 20;
+const MIN_BYTES_SHOWN: u64 = 256 << 20;
 
 /// Shows events until the stream ends.
 pub(crate) async fn follow(ui: Ui, mut events: Events) {
@@ -103,7 +103,7 @@ impl Screen {
                 self.replicas = Some((of.saturating_sub(*left), *of, text));
             }
             Progress::Bytes { left, of, .. } => {
-                self.bytes = (*of >= MUCH).then_some((of.saturating_sub(*left), *of, text))
+                self.bytes = (*of >= MIN_BYTES_SHOWN).then_some((of.saturating_sub(*left), *of, text))
             }
             Progress::Spread { ranges, of } => self.replicas = Some((*ranges, *of, text)),
             Progress::WaitReason { .. } => (self.counted, self.waits) = (text, None),
@@ -168,7 +168,7 @@ impl Plain {
                 self.ui.say(text);
             }
             Progress::Replicas { left, .. } => self.passing("replicas", &text, *left == 0),
-            Progress::Bytes { of, .. } if *of < MUCH => {}
+            Progress::Bytes { of, .. } if *of < MIN_BYTES_SHOWN => {}
             Progress::Bytes { .. } => self.passing("bytes", &text, false),
             Progress::Spread { .. } => self.passing("spread", &text, false),
             Progress::WaitReason { .. } => self.counted = text,
@@ -282,13 +282,13 @@ mod tests {
     }
 
     #[test]
-    fn a_scale_in_on_terminals() {
+    fn scale_in_progress_matches_snapshots() {
         insta::assert_snapshot!("progress_80", screens(a_scale_in(), 80));
         insta::assert_snapshot!("progress_120", screens(a_scale_in(), 120));
     }
 
     #[test]
-    fn a_scale_out_on_a_terminal() {
+    fn scale_out_progress_matches_snapshots() {
         insta::assert_snapshot!("progress_of_a_scale_out", screens(a_scale_out(), 80));
         insta::assert_snapshot!("progress_of_a_scale_out_120", screens(a_scale_out(), 120));
     }

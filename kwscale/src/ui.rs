@@ -227,13 +227,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_line_up_and_lines_have_no_tail() {
+    fn table_aligns_columns_without_trailing_spaces() {
         let rows = vec![vec!["1".to_owned(), "member".to_owned()], vec!["10".to_owned(), "?".to_owned()]];
         assert_eq!(table(&["id", "class"], &rows), "id  class\n1   member\n10  ?\n");
     }
 
     #[test]
-    fn only_a_terminal_gets_colours_and_short_lines() {
+    fn colours_and_wraps_text_only_for_a_terminal() {
         let text = "refused [x] a\u{1b}[2J b\nrefusedly\n";
         assert_eq!(for_screen(text, None, true), "refused [x] a\\u001b[2J b\nrefusedly\n");
         let size = Some(Size { columns: 20, lines: 24 });
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_very_long_line_keeps_its_beginning_and_its_end() {
+    fn clips_the_middle_of_a_very_long_line() {
         let text = clipped(&format!("short\nerror: {}; cure\nshort", "数".repeat(1_000_000)));
         assert!(
             text.starts_with("short\nerror: 数")

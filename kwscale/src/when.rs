@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn until_is_the_next_such_time() {
+    fn until_resolves_to_the_next_matching_local_time() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         // 23:00 local time, in the night in which the clocks go forward.
         let until =
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn the_date_is_shown_from_the_next_day_on() {
+    fn clock_shows_the_date_only_if_it_is_not_today() {
         let zone = TimeZone::posix("CST-8").unwrap();
         let at: Timestamp = "2026-12-21T18:14:00Z".parse().unwrap();
         let on = |now: &str| clock_in(&zone, at, now.parse().unwrap());

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn likely_slips_are_told_the_right_form() {
+    fn common_mistakes_get_a_tip_with_the_correct_command() {
         for (line, tip) in [
             ("scale-in n4", "kwscale plan scale-in n4 -o plan.json"),
             ("scale-in n5,n6 --dry-run", "kwscale plan scale-in n5,n6 -o plan.json"),
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_takes_a_guess_leads_to_its_help() {
+    fn ambiguous_change_only_suggests_help() {
         for line in [
             "remove",
             "remove --host n4",
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_made_up() {
+    fn gives_no_tip_for_unrelated_commands_or_control_characters() {
         assert!(!told("node drain 4").contains("scale-in"), "a drained node stays a member");
         assert!(!told("lab remove n4").contains("plan"));
         assert!(!told("frobnicate").contains("tip"));

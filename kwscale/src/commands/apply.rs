@@ -16,6 +16,7 @@ use super::plan::{after_drift, change_of, confirmed, gives_way, read_plan, shown
 use super::unfinished::{self, Survey};
 use super::until;
 use super::watch;
+use crate::actions::Actions;
 use crate::advice::{command, command_in};
 use crate::cli::{ApplyArgs, EventsArg, Global, ResumeArgs, RunArgs};
 use crate::failure::{Exit, Failure};
@@ -23,7 +24,6 @@ use crate::open::{directory_of, journal_dir, open_with, own_journals};
 use crate::outcome::{self, exit_of, nothing_to_do};
 use crate::signals::{StopSignal, StopSignals};
 use crate::ui::Ui;
-use crate::ways::Ways;
 use crate::when::clock;
 
 pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<Exit, Failure> {
@@ -371,7 +371,7 @@ pub(crate) async fn undo(
     match end {
         End::Done(what) | End::Undone(what) => Ok(what),
         End::Stopped(stopped) => {
-            let lines = Ways::new(global, journal, &past.ledger().plan, &outlook).lines();
+            let lines = Actions::new(global, journal, &past.ledger().plan, &outlook).lines();
             Err(Failure::new(exit, format!("the undo stopped: {}{lines}", stopped.message)))
         }
     }
@@ -413,8 +413,8 @@ async fn drive(
     if args.events.is_some() {
         watch::last_event(ui, exit, Some(&operation.snapshot()));
     } else {
-        let ways = Ways::new(global, given, &operation.ledger().plan, &outlook);
-        outcome::show(ui, &operation, &end, &journals.path(&operation.id()), &ways)?;
+        let actions = Actions::new(global, given, &operation.ledger().plan, &outlook);
+        outcome::show(ui, &operation, &end, &journals.path(&operation.id()), &actions)?;
     }
     if let (Some(until), End::Stopped(stopped)) = (args.until, &end)
         && stopped.reason != StopReason::Suspended

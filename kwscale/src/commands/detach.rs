@@ -193,7 +193,7 @@ mod tests {
     use crate::screen::tests::{a_snapshot, global, keep};
 
     #[test]
-    fn on_terminals() {
+    fn detach_message_matches_snapshots() {
         let (watch, log) = (command_in(&global(), None, "watch"), Path::new("kwscale-journal/operation.log"));
         keep("detached", |_| begun_text(&a_snapshot(), &watch, log));
     }

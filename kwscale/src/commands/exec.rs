@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_command_is_one_and_a_host_out_of_reach_three() {
+    fn exit_code_is_1_for_a_failed_command_and_3_for_a_failed_login() {
         assert_eq!(ended(CommandEnd::Exit(0)).exit(), Exit::Done);
         assert_eq!(ended(CommandEnd::Exit(3)).exit(), Exit::Failed);
         assert_eq!(ended(CommandEnd::Signal(9)).exit(), Exit::Failed);
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_has_a_cure() {
+    fn unreadable_files_are_usage_errors_with_advice() {
         let none = Path::new("/nonexistent/file");
         let cases = [
             read_once("the script", none).err(),
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn an_output_that_was_cut_is_a_failure_and_one_left_open_is_not() {
+    fn output_over_the_limit_fails_but_output_left_open_does_not() {
         let printed = |end, length, truncated| {
             let (stdout, stderr) = ("x".repeat(length), String::new());
             of(Ok(Some(CommandOutput { end, stdout, stderr, truncated })))
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_may_come_from_a_pipe_and_a_file_may_not() {
+    fn only_the_script_may_be_read_from_a_pipe() {
         use std::io::Write as _;
         let dir = tempfile::tempdir().unwrap();
         let pipe = dir.path().join("pipe");
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_goes_to_an_absolute_path() {
+    fn put_requires_an_absolute_destination_path() {
         #[derive(clap::Parser)]
         struct Line {
             #[command(flatten)]
@@ -563,7 +563,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_command_points_to_what_it_printed_where_it_printed_something() {
+    fn error_refers_to_the_commands_output_only_if_there_is_any() {
         let mut outcome = ended(CommandEnd::Exit(3));
         assert!(outcome.printed());
         assert_eq!(outcome.failure(true).unwrap(), "exit code 3; cure: read what it printed above");
@@ -575,13 +575,13 @@ mod tests {
     }
 
     #[test]
-    fn what_hosts_print_does_nothing_to_a_terminal() {
+    fn escapes_control_characters_in_host_output() {
         assert_eq!(plain("a\tb\r"), "a\tb");
         assert_eq!(plain("\u{1b}[2Jx\ry\u{7f}\u{9b}"), "\\u{1b}[2Jx\\ry\\u{7f}\\u{9b}");
     }
 
     #[test]
-    fn json_holds_it_as_it_is() {
+    fn json_has_the_round_the_exit_status_and_the_raw_output() {
         let object = ended(CommandEnd::Exit(3)).json(2);
         assert_eq!(object["round"], 2);
         assert_eq!((&object["end"], &object["stdout"]), (&"exit code 3".into(), &"out\n".into()));

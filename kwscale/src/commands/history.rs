@@ -12,6 +12,7 @@ use kwdb_scale_local::FileJournals;
 use serde::Serialize;
 
 use super::unfinished::Survey;
+use crate::actions::{Actions, PATIENCE};
 use crate::advice::command_in;
 use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
@@ -19,7 +20,6 @@ use crate::open::{open_with, own_journals};
 use crate::outcome::{causes, exit_of};
 use crate::screen::{Size, cut, width};
 use crate::ui::{Ui, table};
-use crate::ways::{PATIENCE, Ways};
 use crate::when::{clock, date_and_time};
 
 /// An operation in JSON.
@@ -138,8 +138,8 @@ impl<'a> Record<'a> {
         (!self.is_own || newest.is_none_or(|newest| newest.id() != past.id())).then(|| self.survey.path(past))
     }
 
-    pub(crate) fn ways(&self, past: &Past) -> Ways {
-        self.survey.ways(past, self.journal(past).as_deref())
+    pub(crate) fn actions(&self, past: &Past) -> Actions {
+        self.survey.actions(past, self.journal(past).as_deref())
     }
 
     pub(crate) fn entry(&self, past: &Past) -> Entry {
@@ -168,7 +168,7 @@ impl<'a> Record<'a> {
             steps_done: ledger.cursor.min(ledger.plan.steps.len()),
             steps: ledger.plan.steps.len(),
             journal: self.survey.path(past).display().to_string(),
-            next: self.ways(past).commands(),
+            next: self.actions(past).commands(),
         }
     }
 
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn operations_on_terminals() {
+    async fn history_output_matches_snapshots() {
         let dir = tempfile::tempdir().unwrap();
         let mut spec = ClusterSpec::insecure("orders", []);
         spec.cluster.seeds = Some(vec!["127.0.0.1:1".into()]);

@@ -254,7 +254,7 @@ mod tests {
     use crate::screen::tests::keep;
 
     #[test]
-    fn on_terminals() {
+    fn host_report_matches_snapshots() {
         let facts = serde_json::from_str(include_str!("../../tests/data/host-of-a-lab.json")).unwrap();
         keep("hosts", |_| section(&"n2".into(), &facts));
     }

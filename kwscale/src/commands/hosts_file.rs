@@ -115,14 +115,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_in_their_order() {
+    fn parses_hosts_in_file_order() {
         let text = "# the fleet\ndb1\n  10.0.0.2:2222 # second\r\n\n[fd00::1]:22\nfe80::1%eth0\n[::1]";
         let names: Vec<String> = parse(text).unwrap().iter().map(|t| t.name().to_string()).collect();
         assert_eq!(names, ["db1", "10.0.0.2:2222", "[fd00::1]:22", "fe80::1%eth0", "::1"]);
     }
 
     #[test]
-    fn every_mistake_names_its_line() {
+    fn parse_errors_name_the_line_and_the_reason() {
         for (text, why) in [
             ("", "names no host"),
             ("# none\n", "names no host"),

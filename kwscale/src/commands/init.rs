@@ -121,7 +121,7 @@ mod tests {
     use crate::screen::tests::{global, keep};
 
     #[test]
-    fn on_terminals() {
+    fn init_output_matches_snapshots() {
         keep("init", |_| texts(&global(), &["db1", "db2", "db3"], ["db3"].into()).join("\n"));
     }
 }

@@ -254,26 +254,26 @@ pub(crate) fn run(args: &LabRun) -> Result<Exit, Failure> {
 }
 
 pub(crate) async fn cut(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
-    befall(ui, args, "cut", Lab::cut).await
+    act_on_host(ui, args, "cut", Lab::cut).await
 }
 
 pub(crate) async fn heal(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
-    befall(ui, args, "healed", Lab::heal).await
+    act_on_host(ui, args, "healed", Lab::heal).await
 }
 
 pub(crate) async fn stop_sshd(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
-    befall(ui, args, "sshd_stopped", Lab::stop_sshd).await
+    act_on_host(ui, args, "sshd_stopped", Lab::stop_sshd).await
 }
 
 pub(crate) async fn start_sshd(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
-    befall(ui, args, "sshd_started", Lab::start_sshd).await
+    act_on_host(ui, args, "sshd_started", Lab::start_sshd).await
 }
 
 pub(crate) async fn rekey(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
-    befall(ui, args, "rekeyed", Lab::rekey).await
+    act_on_host(ui, args, "rekeyed", Lab::rekey).await
 }
 
-async fn befall(
+async fn act_on_host(
     ui: &Ui,
     args: &LabNode,
     how: &'static str,

@@ -275,7 +275,7 @@ async fn what_helps(
         let (Cure::Resume(id) | Cure::Undo(id)) = first else { return vec![command(global, "watch")] };
         let Ok(mut record) = Record::read(global, None, cluster).await else { return Vec::new() };
         record.survey.see(observation);
-        return record.survey.history.get(id).map(|past| record.ways(past).commands()).unwrap_or_default();
+        return record.survey.history.get(id).map(|past| record.actions(past).commands()).unwrap_or_default();
     }
     commands(global, cluster, observation, request, assessment, output).await
 }

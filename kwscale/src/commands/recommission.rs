@@ -192,7 +192,7 @@ mod tests {
     use crate::screen::tests::{a_ledger, keep};
 
     #[test]
-    fn on_terminals() {
+    fn recommission_output_matches_snapshots() {
         let ledger = a_ledger("memory/journal-undone.jsonl", usize::MAX);
         let Some(kwdb_scale_core::execute::End::Undone(undone)) = &ledger.ended else {
             panic!("{:?}", ledger.ended)

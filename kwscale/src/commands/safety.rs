@@ -24,7 +24,7 @@ use crate::ui::Ui;
 
 /// The output of `--format json`.
 #[derive(Debug, Serialize)]
-struct Said<'a> {
+struct JsonAnswer<'a> {
     schema: &'static str,
     yes: bool,
     #[serde(flatten)]
@@ -69,7 +69,7 @@ pub(crate) async fn ask(
         }
     };
     if ui.json() {
-        ui.print_json(&Said { schema: "kwscale.answer/v1", yes: answer.is_yes(), answer: &answer })?;
+        ui.print_json(&JsonAnswer { schema: "kwscale.answer/v1", yes: answer.is_yes(), answer: &answer })?;
     } else {
         let names = ui.page().map(|_| Names::of(&observation, &inventory)).unwrap_or_default();
         ui.show(screen::answer(&answer, &names));

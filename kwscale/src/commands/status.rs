@@ -112,7 +112,7 @@ fn print_last(ui: &Ui, record: &Record<'_>) {
 /// The status that `deploy.sh` and its helpers report on one host, or the reason why it is unavailable.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Said {
+enum DeployStatus {
     Unknown(String),
     Known {
         running: Option<bool>,
@@ -124,15 +124,15 @@ enum Said {
     },
 }
 
-async fn scripts(cluster: &Cluster) -> BTreeMap<HostName, Said> {
+async fn scripts(cluster: &Cluster) -> BTreeMap<HostName, DeployStatus> {
     let Some((script, hosts)) = cluster.deploy_script() else { return BTreeMap::new() };
     let hosts = hosts.iter().map(|host| host.name.clone());
     let ask = |host: HostName| async move {
         let said = match script.show(&host).await {
-            Err(e) => Said::Unknown(e.chain()),
+            Err(e) => DeployStatus::Unknown(e.chain()),
             Ok(shown) => {
                 let nodes = |rows: &[StatusRow]| rows.iter().map(|row| row.node_id).collect();
-                Said::Known {
+                DeployStatus::Known {
                     running: shown.running,
                     decommission_progress: shown.progress,
                     cluster_status: nodes(&shown.cluster),
@@ -145,7 +145,7 @@ async fn scripts(cluster: &Cluster) -> BTreeMap<HostName, Said> {
     futures_util::future::join_all(hosts.map(ask)).await.into_iter().collect()
 }
 
-impl fmt::Display for Said {
+impl fmt::Display for DeployStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (running, progress, cluster, kw) = match self {
             Self::Unknown(why) => return write!(f, "  unknown: {why}"),
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_replaced_and_nothing_else_is() {
+    fn write_replaces_files_but_keeps_symlinks_and_devices() {
         let dir = tempfile::tempdir().unwrap();
         let (file, link) = (dir.path().join("plan.json"), dir.path().join("link"));
         write(&file, "one").unwrap();

@@ -7,11 +7,11 @@ use kwdb_scale_core::execute::{Cancel, End, StopReason};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_local::FileJournals;
 
+use crate::actions::{Actions, PATIENCE};
 use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::Failure;
 use crate::ui::Ui;
-use crate::ways::{PATIENCE, Ways};
 
 /// Returns the error for an unreadable journal.
 pub(crate) fn damage(journal: &Damaged) -> Failure {
@@ -135,8 +135,8 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the possible actions. The commands name `journal` if it is given.
-    pub(crate) fn ways(&self, of: &Past, journal: Option<&Path>) -> Ways {
-        Ways::new(self.global, journal, &of.ledger().plan, &self.outlook(of))
+    pub(crate) fn actions(&self, of: &Past, journal: Option<&Path>) -> Actions {
+        Actions::new(self.global, journal, &of.ledger().plan, &self.outlook(of))
     }
 
     /// Returns why an operation cannot be resumed, if it cannot.
@@ -157,7 +157,7 @@ impl<'a> Survey<'a> {
         let undoing = (of.ledger().cancel == Some(Cancel::Undo))
             .then(|| "it is being undone; resuming continues the undo".to_owned());
         undoing.or_else(|| self.bars_resume(of)).map(|line| format!("\n  {line}")).unwrap_or_default()
-            + &self.ways(of, journal).lines()
+            + &self.actions(of, journal).lines()
     }
 
     /// Like [`lines`](Self::lines), but names the journal, and adds why the operation cannot be undone.
@@ -183,8 +183,8 @@ impl<'a> Survey<'a> {
 
     fn texts_but(&self, told: Option<&Past>) -> Vec<String> {
         let text = |past: &&Past| {
-            let ways = self.explain(past);
-            format!("{}\n  its journal is {}{ways}", describe(past), self.path(past).display())
+            let actions = self.explain(past);
+            format!("{}\n  its journal is {}{actions}", describe(past), self.path(past).display())
         };
         let is_new = |past: &&&Past| {
             past.why() != Some(Why::Running) && told.is_none_or(|told| told.id() != past.id())

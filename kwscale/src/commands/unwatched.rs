@@ -62,7 +62,7 @@ mod tests {
     use crate::screen::tests::{global, keep};
 
     #[test]
-    fn only_our_own_removal_can_be_resumed() {
+    fn advice_to_resume_or_take_over_matches_snapshots() {
         let text = |way| warning(&[NodeId(5)], 38) + &advice(&global(), None, &[NodeId(5)], way);
         keep("unwatched", |_| [Way::Resume, Way::TakeOver].map(text).join("\n\n"));
     }

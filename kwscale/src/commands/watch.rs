@@ -51,7 +51,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
                 ui.say("Ctrl-C ends watch, not the operation");
             }
         }
-        last = tokio::join!(show(ui, shown, args.events), last_word(heard)).1;
+        last = tokio::join!(show(ui, shown, args.events), final_snapshot(heard)).1;
     }
     let mut record = Record::read(global, args.journal.as_deref(), &cluster).await?;
     if args.events.is_none() {
@@ -80,7 +80,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
         _ if args.events.is_some() => last_event(ui, exit, last.as_ref()),
         (Some(past), _) if ui.json() => ui.print_json(&record.entry(past))?,
         (Some(past), Some(last)) if let Some(end) = end => {
-            outcome::tell(ui, past.ledger(), end, &record.ways(past), last);
+            outcome::tell(ui, past.ledger(), end, &record.actions(past), last);
         }
         (Some(past), _) => {
             ui.show(record.text(past));
@@ -95,7 +95,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
 }
 
 /// Consumes the events, and returns the initial snapshot with the operation's result added.
-async fn last_word(mut events: Events) -> Option<Snapshot> {
+async fn final_snapshot(mut events: Events) -> Option<Snapshot> {
     let Some(Event::Snapshot(mut snapshot)) = events.next().await else { return None };
     while let Some(event) = events.next().await {
         if let Event::Progress { at, progress: Progress::Ended { end } } = event {

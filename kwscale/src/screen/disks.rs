@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_show_what_is_added_and_freed() {
+    fn disk_bars_show_added_and_freed_space() {
         let all = [
             disk("db1", "stays", 40, 50),
             disk("db2", "stays", 73, 90),

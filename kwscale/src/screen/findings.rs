@@ -6,7 +6,7 @@ use kwdb_scale_core::safety::Answer;
 use super::{Names, Size, fits};
 
 /// Maximum lines of evidence for an informational finding, unless the output is verbose.
-const GOOD_TO_KNOW: usize = 2;
+const INFO_EVIDENCE: usize = 2;
 /// The last line of truncated evidence. It has no count, which could be mistaken for a number of ranges.
 pub(crate) const MORE_EVIDENCE: &str = "and more: --verbose shows it";
 
@@ -111,7 +111,7 @@ pub(crate) fn answer(answer: &Answer, names: &Names) -> String {
 /// its check only if `verbose` is set. If `evidence` is 0, only refusals keep their remedy.
 pub(super) fn one(finding: &Finding, names: &Names, evidence: usize, verbose: bool) -> String {
     let is_plain = finding.severity == Severity::Info && !verbose;
-    let evidence = if is_plain { evidence.min(GOOD_TO_KNOW) } else { evidence };
+    let evidence = if is_plain { evidence.min(INFO_EVIDENCE) } else { evidence };
     let mut finding = finding.clone();
     if evidence == 0 && finding.severity != Severity::Refuse {
         finding.cure = None;

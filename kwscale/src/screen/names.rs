@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_gets_the_name_of_its_host_once() {
+    fn adds_the_host_name_only_to_node_ids_that_lack_it() {
         let names = Names([(NodeId(6), "n5".to_owned())].into());
         let text =
             "node 6 at 10.0.0.5:26257 is down, node 61 is not; n5 (node 6) was marked; node decommission";

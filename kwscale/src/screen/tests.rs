@@ -64,7 +64,7 @@ pub(crate) fn keep(name: &str, write: impl Fn(Size) -> String) {
 }
 
 #[test]
-fn plans() {
+fn plans_match_snapshots() {
     for (name, file) in [
         ("plan_scale_in", "lab/plan-scale-in.json"),
         ("plan_scale_out", "lab/plan-scale-out.json"),
@@ -83,7 +83,7 @@ fn plans() {
 }
 
 #[test]
-fn questions() {
+fn confirmation_prompts_match_snapshots() {
     for (name, file) in [
         ("question_scale_in", "lab/plan-scale-in.json"),
         ("question_two_one_by_one", "memory/plan-scale-in.json"),
@@ -117,7 +117,7 @@ fn questions() {
 /// Uses the findings of removing three of five nodes. They are literals, so that rewording a check does not
 /// change the snapshot.
 #[test]
-fn a_refusal() {
+fn refusals_match_snapshots() {
     let finding = |check: &str, severity, message: &str, evidence: &[&str], cure: &str| {
         let finding = Finding::new(check, severity, message).cure(cure);
         Finding { evidence: evidence.iter().map(|line| (*line).to_owned()).collect(), ..finding }
@@ -185,7 +185,7 @@ fn a_refusal() {
 }
 
 #[test]
-fn answers() {
+fn ok_to_stop_and_safe_to_wipe_answers_match_snapshots() {
     let observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
     let names = Names::of(&observation, &a_plan("lab/plan-scale-in.json").request.inventory);
     let after = Observation::from_json(&sample("memory/observation-clear-data.json")).unwrap();
@@ -201,7 +201,7 @@ fn answers() {
 }
 
 #[test]
-fn a_status() {
+fn status_matches_snapshots() {
     let observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
     let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
     let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());

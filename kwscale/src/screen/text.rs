@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_from_outside_controls_a_terminal() {
+    fn escapes_terminal_control_characters() {
         let name = "n5\u{1b}[2J\r\u{9b}1mroot\u{7f}\u{202e}";
         assert_eq!(safe(name), "n5\\u001b[2J\\u000d\\u009b1mroot\\u007f\\u202e");
         assert_eq!(safe("region=华北\tz\n"), "region=华北\tz\n");
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_break_at_words_below_their_text() {
+    fn wraps_at_spaces_and_indents_continuation_lines() {
         let text = "  12. wait until the data is spread evenly, or stops moving\n  store      /data/kwdb/one: in use, and much more\nshort\n";
         assert_eq!(
             wrap(text, 34),
@@ -193,13 +193,13 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_a_table_keep_their_columns() {
+    fn wraps_a_table_row_within_its_last_column() {
         let row = "2  06:02:53  13 s  wait until n5 holds no data";
         assert_eq!(wrap(row, 36), "2  06:02:53  13 s  wait until n5\n                  holds no data");
     }
 
     #[test]
-    fn commands_stay_whole() {
+    fn wrapping_never_splits_a_command() {
         let text = "it has not ended; go on with it by kwscale resume --cluster c.toml --journal x, or take it back by kwscale resume --undo and then look";
         let lines = wrap(text, 30);
         assert!(lines.lines().any(|l| l.trim() == "kwscale resume --cluster c.toml --journal x,"), "{lines}");
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_cut() {
+    fn truncates_wide_text_with_an_ellipsis() {
         assert_eq!(cut("节点 5 stops", 6), "节点 …");
         assert_eq!(cut("node 5", 6), "node 5");
     }

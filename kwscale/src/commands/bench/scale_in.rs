@@ -18,7 +18,7 @@ const CLOSE: (u64, Duration) = (32, Duration::from_millis(200));
 
 /// The measurements of one scale-in. Times are in seconds since its start.
 #[derive(Clone, Debug, Serialize)]
-struct Way {
+struct Measurement {
     /// When the count of replicas on the leaving node was first seen to be zero.
     empty_s: Option<f64>,
     /// When kwscale first reported zero replicas, before confirming it.
@@ -43,18 +43,18 @@ struct Way {
 struct Report {
     schema: &'static str,
     ranges: usize,
-    documented: Way,
-    kwscale: Way,
+    documented: Measurement,
+    kwscale: Measurement,
     /// kwscale's total time divided by that of the documented commands.
     ratio: f64,
     /// The uncompressed bytes on the leaving node.
     bytes: Option<u64>,
     /// The documented commands and kwscale in each run.
-    runs: Vec<(Way, Way)>,
+    runs: Vec<(Measurement, Measurement)>,
 }
 
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
-    let key = |way: &Way| way.empty_s.unwrap_or(way.whole_s);
+    let key = |way: &Measurement| way.empty_s.unwrap_or(way.whole_s);
     let (documented, kwscale, runs) =
         compare(ui, rig, async || documented(rig).await, async || ours(rig).await, key).await?;
     let ratio = kwscale.whole_s / documented.whole_s.max(f64::MIN_POSITIVE);
@@ -69,7 +69,7 @@ pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
 
 impl Report {
     fn text(&self, rig: &Rig<'_>) -> String {
-        let line = |name: &str, way: &Way| {
+        let line = |name: &str, way: &Measurement| {
             format!(
                 "{name:<24}{:>12}{:>12}{:>12}{:>12}{:>18}\n",
                 seconds(way.empty_s),
@@ -112,7 +112,7 @@ impl Report {
 async fn watched(
     rig: &Rig<'_>,
     work: impl Future<Output = Result<Finished, Failure>>,
-) -> Result<Way, Failure> {
+) -> Result<Measurement, Failure> {
     let observation = rig.cluster.observe().await?;
     let store = observation.nodes.values().next_back().and_then(|node| node.stores.keys().next().copied());
     let store =
@@ -130,7 +130,7 @@ async fn watched(
     };
     let (told, latencies) = rig.watch(work, see).await?;
     let since = |at: Instant| at.duration_since(begun).as_secs_f64();
-    Ok(Way {
+    Ok(Measurement {
         client_p99_ms: latencies.p99_ms(empty),
         forecast: None,
         empty_s: empty.map(since),
@@ -143,7 +143,7 @@ async fn watched(
 }
 
 /// Runs the steps of KWDB's manual: `node decommission`, `node status` and `quit`.
-async fn documented(rig: &Rig<'_>) -> Result<Way, Failure> {
+async fn documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let (host, leaving) = (format!("--host={}", rig.first.address), format!("--host={}", rig.last.address));
     let security = match &rig.info.certs_dir {
         Some(dir) => format!("--certs-dir={}", dir.display()),
@@ -161,7 +161,7 @@ async fn documented(rig: &Rig<'_>) -> Result<Way, Failure> {
     watched(rig, work).await
 }
 
-async fn ours(rig: &Rig<'_>) -> Result<Way, Failure> {
+async fn ours(rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let (forecast, apply) = rig.plan(Change::remove([HOSTS.to_string().as_str()])).await?;
-    Ok(Way { forecast: Some(forecast), ..watched(rig, apply).await? })
+    Ok(Measurement { forecast: Some(forecast), ..watched(rig, apply).await? })
 }

@@ -22,7 +22,7 @@ const SPREAD: f64 = 0.9;
 
 /// The measurements of one scale-out. Times are in seconds since its start.
 #[derive(Clone, Debug, Serialize)]
-struct Way {
+struct Measurement {
     /// When the new node had 90 % of its share of the replicas. `None` if the moves ended before that.
     spread_s: Option<f64>,
     /// When the command ended. `kwbase start` does not wait for any data.
@@ -43,16 +43,16 @@ struct Way {
 struct Report {
     schema: &'static str,
     ranges: usize,
-    documented: Way,
-    kwscale: Way,
+    documented: Measurement,
+    kwscale: Measurement,
     /// Ratio of the times until the data was spread.
     ratio: Option<f64>,
     /// The documented command and kwscale in each run.
-    runs: Vec<(Way, Way)>,
+    runs: Vec<(Measurement, Measurement)>,
 }
 
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
-    let key = |way: &Way| way.spread_s.unwrap_or(f64::INFINITY);
+    let key = |way: &Measurement| way.spread_s.unwrap_or(f64::INFINITY);
     let (documented, kwscale, runs) =
         compare(ui, rig, async || documented(rig).await, async || ours(rig).await, key).await?;
     let ratio = kwscale.spread_s.zip(documented.spread_s).map(|(ours, theirs)| ours / theirs);
@@ -71,7 +71,7 @@ impl Report {
             let cells = cells.map(|cell| format!("{cell:>12}")).concat();
             format!("{name:<24}{}\n", cells.trim_end())
         };
-        let cells = |way: &Way| {
+        let cells = |way: &Measurement| {
             let bytes = way.bytes.map_or("-".to_owned(), size);
             [
                 seconds(way.spread_s),
@@ -104,7 +104,7 @@ async fn watched<T>(
     rig: &Rig<'_>,
     rate: Option<u64>,
     work: impl Future<Output = Result<T, Failure>>,
-) -> Result<Way, Failure> {
+) -> Result<Measurement, Failure> {
     let observation = rig.cluster.observe().await?;
     let old: BTreeSet<StoreId> =
         observation.nodes.values().flat_map(|node| node.stores.keys().copied()).collect();
@@ -128,7 +128,7 @@ async fn watched<T>(
     };
     let (whole, latencies) = rig.watch(work, see).await?;
     let bytes = rig.bytes_on_last().await?;
-    Ok(Way {
+    Ok(Measurement {
         spread_s: spread.map(|at| at.duration_since(begun).as_secs_f64()),
         whole_s: whole.as_secs_f64(),
         moves,
@@ -140,13 +140,13 @@ async fn watched<T>(
 }
 
 /// Runs the step of KWDB's manual: `kwbase start --join`.
-async fn documented(rig: &Rig<'_>) -> Result<Way, Failure> {
+async fn documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let (dir, name) = (rig.info.dir.clone(), rig.last.name.clone());
     watched(rig, None, blocking(move || Lab::open(&dir)?.restart(name.as_str()))).await
 }
 
-async fn ours(rig: &Rig<'_>) -> Result<Way, Failure> {
+async fn ours(rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let (forecast, apply) = rig.plan(Change::add([rig.last.name.as_str()])).await?;
     let rate = rig.args.rate.map(|rate| rate.bytes_per_second());
-    Ok(Way { forecast: Some(forecast), ..watched(rig, rate, apply).await? })
+    Ok(Measurement { forecast: Some(forecast), ..watched(rig, rate, apply).await? })
 }

@@ -120,17 +120,17 @@ async fn the_library_and_the_program_offer_the_same_actions() {
             assert_eq!(listed.as_deref(), past.why().map(|_| expected), "{case}");
 
             let global = global();
-            let ways =
-                Survey::read(&global, &cluster, FileJournals::in_dir("j")).await.unwrap().ways(past, None);
-            assert_eq!(ways.resume.is_some(), expected.contains('r'), "{case}");
-            assert_eq!(ways.undo.is_some(), expected.contains('u'), "{case}");
-            assert_eq!(ways.advice.len(), expected.matches(['p', 'g']).count(), "{case}");
+            let actions =
+                Survey::read(&global, &cluster, FileJournals::in_dir("j")).await.unwrap().actions(past, None);
+            assert_eq!(actions.resume.is_some(), expected.contains('r'), "{case}");
+            assert_eq!(actions.undo.is_some(), expected.contains('u'), "{case}");
+            assert_eq!(actions.advice.len(), expected.matches(['p', 'g']).count(), "{case}");
         }
     }
 }
 
 #[test]
-fn the_table_has_every_reason() {
+fn expected_actions_cover_every_stop_reason_in_the_schema() {
     fn reasons(schema: &Value) -> Option<&Vec<Value>> {
         let own = schema["enum"].as_array().filter(|words| words.contains(&"gate_closed".into()));
         let children = schema.as_object().into_iter().flat_map(|object| object.values());
@@ -144,7 +144,7 @@ fn the_table_has_every_reason() {
 }
 
 #[tokio::test]
-async fn an_operation_that_another_process_runs_is_not_interrupted() {
+async fn operation_counts_as_running_while_another_process_holds_its_lock() {
     let (world, records) = marked().await;
     let Record::Begun { plan } = records[0].clone() else { panic!("a journal starts with its plan") };
     let lock = MemLock::default();

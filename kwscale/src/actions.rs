@@ -17,36 +17,38 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The user's options for an unfinished operation.
 #[derive(Debug, Default)]
-pub(crate) struct Ways {
+pub(crate) struct Actions {
     /// Actions that have no command.
     pub(crate) advice: Vec<String>,
     pub(crate) resume: Option<String>,
     pub(crate) undo: Option<String>,
 }
 
-impl Ways {
+impl Actions {
     /// Renders `outlook`. The commands include `--journal` if `journal` is given.
     pub(crate) fn new(global: &Global, journal: Option<&Path>, plan: &Plan, outlook: &Outlook) -> Self {
         // `recommission` undoes the newest operation, which may not be the named one. Dead nodes are never recommissioned by name.
         let by_node =
             !outlook.marked.is_empty() && !journal.is_some_and(Path::is_file) && plan.gone().is_empty();
-        let mut ways = Self::default();
+        let mut actions = Self::default();
         for cure in &outlook.cures {
             match cure {
-                Cure::Person(advice) => ways.advice.push(advice.clone()),
-                Cure::Resume(_) => ways.resume = Some(command_in(global, journal, "resume")),
-                Cure::Undo(_) if by_node && ways.resume.is_some() => {
-                    ways.undo = Some(command_in(global, journal, recommission(&outlook.marked)));
+                Cure::Person(advice) => actions.advice.push(advice.clone()),
+                Cure::Resume(_) => actions.resume = Some(command_in(global, journal, "resume")),
+                Cure::Undo(_) if by_node && actions.resume.is_some() => {
+                    actions.undo = Some(command_in(global, journal, recommission(&outlook.marked)));
                 }
-                Cure::Undo(_) => ways.undo = Some(command_in(global, journal, "resume --undo")),
+                Cure::Undo(_) => actions.undo = Some(command_in(global, journal, "resume --undo")),
                 Cure::ReplaceIfGone(nodes) => {
                     let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-                    ways.advice.push(format!("if a machine is lost for good: replace {nodes} with --gone"));
+                    actions
+                        .advice
+                        .push(format!("if a machine is lost for good: replace {nodes} with --gone"));
                 }
                 _ => {}
             }
         }
-        ways
+        actions
     }
 
     pub(crate) fn commands(&self) -> Vec<String> {
