@@ -3,10 +3,11 @@
 use jiff::SignedDuration;
 use kwdb_scale_core::ports::Clock;
 
-/// Time never steps back; a sleep ends at its time or later, at once when that is past; giving one up does nothing.
+/// Checks that time never goes back, that a sleep never ends early, that a sleep until a past time returns
+/// immediately, and that dropping a sleep has no effect.
 ///
 /// # Panics
-/// When the clock does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn clock(clock: &dyn Clock) {
     let mut last = clock.now();
     for _ in 0..1000 {
@@ -26,7 +27,7 @@ pub async fn clock(clock: &dyn Clock) {
         let now = clock.now();
         assert!(now >= until, "a sleep until {until} ended at {now}");
     }
-    // Never polled, so that a virtual clock does not run ahead either.
+    // The future is never polled, so a virtual clock must not advance either.
     drop(clock.sleep_until(clock.now() + SignedDuration::from_hours(1000)));
     assert!(clock.now() < last + SignedDuration::from_hours(1), "a sleep that was given up moved the clock");
 }

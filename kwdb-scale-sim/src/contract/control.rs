@@ -10,42 +10,46 @@ use kwdb_scale_core::topology::{Address, NodeId, StoreId};
 
 use super::wait::{bits, fails, in_time, liveness, must, rows};
 
-/// A healthy multi-replica cluster of which two nodes may leave, and a way to mark them.
+/// A healthy multi-replica cluster with two nodes that can be decommissioned.
 #[derive(Debug)]
 pub struct ControlFixture<'a> {
-    /// What is tried out.
+    /// The implementation under test.
     pub control: &'a dyn DecommissionControl,
-    /// What proves it: another way to the same cluster.
+    /// Independent access to the same cluster, used to verify the results.
     pub facts: &'a dyn FactSource,
-    /// By which the cluster's time passes.
+    /// The clock that the cluster runs on.
     pub clock: &'a dyn Clock,
-    /// A member that stays.
+    /// A remaining node, through which the calls are made.
     pub via: Gateway,
-    /// Two members that may leave; enough others stay for every range.
+    /// Two nodes to decommission. The remaining nodes must be enough to hold every range.
     pub leaving: [NodeId; 2],
     /// A loopback address at which nothing listens.
     pub nobody: Address,
 }
 
-/// Ids that no cluster of a test has.
+/// A node id that no test cluster has.
 const NO_NODE: NodeId = NodeId(999_999);
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Refuses the empty list; marks several nodes in one call, and again; counts what the meta ranges say, down to zero;
-/// clears the bits, and again; an unknown id is `UnknownNode`; a gateway where nobody listens is `Unreachable`; the
-/// status, where there is one, only reads.
+/// Checks the contract of a `DecommissionControl` on a multi-replica cluster.
 ///
-/// The nodes are drained on the way and recommissioned at the end.
+/// * An empty list of nodes fails with `Config`, an unknown id with `UnknownNode`, and a gateway that does
+///   not listen with `Unreachable`.
+/// * One call can mark or recommission several nodes, and can be repeated.
+/// * The reported replica counts follow the meta ranges down to zero.
+/// * `status`, if implemented, changes nothing.
+///
+/// The two nodes are emptied during the test and recommissioned at the end.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn decommission_control(f: &ControlFixture<'_>) {
     refusals(f).await;
     let one = [f.leaving[0]];
     status(f, &one, false).await;
     none_is_marked(f, &[]).await;
 
-    // Marked and taken back before much has moved.
+    // Mark the nodes, and recommission them before many replicas have moved.
     let marked = must("marking two nodes", f.control.mark(&f.via, &f.leaving, DEADLINE).await);
     answered(&f.leaving, &marked, true);
     assert!(marked.iter().all(|s| s.is_live && !s.draining), "they live and serve: {marked:?}");
@@ -68,11 +72,11 @@ pub async fn decommission_control(f: &ControlFixture<'_>) {
     seen(f, &f.leaving, false).await;
 }
 
-/// On a cluster of `start-single-replica` nothing can be marked: `SingleReplica`. The fixture's second node is not
-/// used.
+/// Checks that marking a node of a `start-single-replica` cluster fails with `SingleReplica`. The fixture's
+/// second node is not used.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn decommission_control_single_replica(f: &ControlFixture<'_>) {
     let marked = f.control.mark(&f.via, &f.leaving[..1], DEADLINE).await;
     let error = fails("marking on a single-replica cluster", marked);
@@ -107,7 +111,8 @@ async fn refusals(f: &ControlFixture<'_>) {
     none_is_marked(f, &[]).await;
 }
 
-/// Each node asked about is answered once, and nobody else.
+/// Asserts that `found` has exactly one entry for each node in `asked`, with `decommissioning` equal to
+/// `bit`.
 fn answered(asked: &[NodeId], found: &[DecommissionStatus], bit: bool) {
     let mut ids: Vec<NodeId> = found.iter().map(|s| s.node).collect();
     ids.sort();
@@ -121,14 +126,14 @@ async fn seen(f: &ControlFixture<'_>, nodes: &[NodeId], bit: bool) {
     bits(f.clock, f.facts, &f.via.sql_address, nodes, bit).await;
 }
 
-/// No node but these has the bit.
+/// Asserts that no node outside `but` is marked as decommissioning.
 async fn none_is_marked(f: &ControlFixture<'_>, but: &[NodeId]) {
     let rows = liveness(f.facts, &f.via.sql_address).await;
     let others = rows.iter().filter(|r| !but.contains(&r.node_id) && r.decommissioning != Some(false));
     assert_eq!(others.collect::<Vec<_>>(), Vec::<&kwdb_scale_core::rows::LivenessRow>::new(), "nobody else");
 }
 
-/// A status, where there is one, says the same and changes nothing.
+/// Checks that `status`, if implemented, reports the expected mark and does not set one.
 async fn status(f: &ControlFixture<'_>, nodes: &[NodeId], bit: bool) {
     let found = must("asking the status", f.control.status(&f.via, nodes, DEADLINE).await);
     if let Some(found) = found {
@@ -139,7 +144,8 @@ async fn status(f: &ControlFixture<'_>, nodes: &[NodeId], bit: bool) {
     }
 }
 
-/// Marked, the nodes become empty, by the answers and by the rows; no answer is below the rows.
+/// Marks the nodes and waits until both `mark` and the SQL rows show them empty. `mark` must never report
+/// fewer replicas than the rows.
 async fn drained(f: &ControlFixture<'_>) {
     let via = &f.via.sql_address;
     let Rows::Stores(stores) = rows(f.facts, via, &Query::Stores).await else { panic!("stores") };
@@ -158,9 +164,9 @@ async fn drained(f: &ControlFixture<'_>) {
         answered(&f.leaving, &marked, true);
         for (i, node) in f.leaving.iter().enumerate() {
             let said = marked.iter().find(|s| s.node == *node).map(|s| s.replicas);
-            // The server counts every replica of a descriptor. `ranges_no_leases` leaves those out that a joint
-            // configuration is about to remove (V3.2.1: voters that are full or incoming, and learners), so the
-            // answer may be above the rows, never below.
+            // The server counts every replica of a descriptor. `ranges_no_leases` omits those that a joint
+            // configuration is about to remove (V3.2.1 lists full and incoming voters, and learners). So
+            // `mark` may report more replicas than the rows, but never fewer.
             let least = before[i].min(after[i]);
             assert!(
                 said.is_some_and(|s| s >= least),

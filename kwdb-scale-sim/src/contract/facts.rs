@@ -10,20 +10,21 @@ use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
 
 use super::wait::{fails, in_time, liveness, must, nodes, ranges, rows};
 
-/// Ends the node at a gateway.
+/// A function that kills the node at the given gateway address.
 pub type KillNode<'a> = Box<dyn FnOnce(&Address) + Send + 'a>;
 
-/// A healthy cluster and a way to ask it.
+/// A healthy cluster and a `FactSource` that queries it.
 pub struct FactsFixture<'a> {
-    /// What is tried out.
+    /// The implementation under test.
     pub source: &'a dyn FactSource,
     /// SQL addresses of at least two live nodes.
     pub gateways: Vec<Address>,
     /// A loopback address at which nothing listens.
     pub nobody: Address,
-    /// By which the cluster's time passes.
+    /// The clock that the cluster runs on.
     pub clock: &'a dyn Clock,
-    /// Ends the last gateway's node for good, without which its part is left out. The cluster must go on without it.
+    /// Kills the last gateway's node permanently. The cluster must keep working without it. With `None`, the
+    /// checks of a dead gateway are skipped.
     pub kill: Mutex<Option<KillNode<'a>>>,
 }
 
@@ -39,12 +40,16 @@ impl fmt::Debug for FactsFixture<'_> {
 const NO_STORE: StoreId = StoreId(2_000_000_000);
 const NO_RANGE: RangeId = RangeId(9_000_000_000);
 
-/// Every question of the closed set is answered by the gateway that was asked and no other, with its time and with
-/// rows of the question's kind; counts and lists agree with the ranges; what is NULL or absent stays unknown;
-/// a gateway where nobody listens is `Unreachable`, and one that died fails while its rows stay.
+/// Checks the contract of a `FactSource`.
+///
+/// * Every query is answered by the requested gateway, with that server's time and the matching kind of rows.
+/// * Replica counts and lists of ranges agree with `Query::Ranges`.
+/// * NULL and absent values stay unknown.
+/// * A gateway that does not listen fails with `Unreachable`.
+/// * Queries through a dead node fail, and the other nodes keep its liveness row.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn fact_source(f: &FactsFixture<'_>) {
     assert!(f.gateways.len() >= 2, "the suite needs two gateways");
     assert!(!f.source.seeds().is_empty(), "a source has at least one seed");
@@ -111,7 +116,8 @@ fn matches(query: &Query, answer: &Answer, gateway: &Address) {
     assert!(fits, "{query:?} through {gateway} was answered with {:?}", answer.rows);
 }
 
-/// Ids stand once; the gateway knows itself, at the address at which it was asked, and for live.
+/// Checks that node ids are unique, and that the gateway lists itself as live at the address that was
+/// queried.
 async fn membership(f: &FactsFixture<'_>, gateway: &Address, own: NodeId) {
     let answer = must("liveness", f.source.fetch(gateway, &Query::Liveness).await);
     let Rows::Liveness(live) = &answer.rows else { panic!("{answer:?}") };
@@ -139,7 +145,7 @@ async fn stores(f: &FactsFixture<'_>, gateway: &Address) -> Vec<StoreId> {
     ids.into_iter().collect()
 }
 
-/// The server's time, not a constant and not ours; it never goes back.
+/// Checks that the reported server time advances and never goes back.
 async fn time_moves(f: &FactsFixture<'_>, gateway: &Address) {
     let time = async || must("liveness", f.source.fetch(gateway, &Query::Liveness).await).server_time;
     let first = time().await;
@@ -155,7 +161,8 @@ fn on(range: &RangeRow, store: StoreId) -> bool {
     range.replicas.contains(&store) || range.learners.contains(&store)
 }
 
-/// `ReplicaCounts` and `RangesOn` say what `Ranges` says. Ranges may move in between: then they are read again.
+/// Checks that the queries for replica counts, ranges on stores and leases agree with `Ranges`. Retries if a
+/// range moves between the queries.
 async fn counts(f: &FactsFixture<'_>, gateway: &Address) {
     let mut stores = stores(f, gateway).await;
     stores.push(NO_STORE);
@@ -186,7 +193,7 @@ async fn counts(f: &FactsFixture<'_>, gateway: &Address) {
         let mut expected: Vec<_> = before.iter().filter(|r| on(r, stores[0])).cloned().collect();
         expected.sort_by_key(|r| r.range_id);
         assert_eq!(all, Rows::Ranges(expected.clone()), "the ranges on {some:?}, lowest id first");
-        // Those that are being copied are nobody's to ask for.
+        // The lease queries skip ranges that have a learner, since those are already being copied.
         let still: Vec<_> = expected.iter().filter(|r| r.learners.is_empty()).take(2).cloned().collect();
         expected.truncate(2);
         let Rows::Leases(leases) = leases else { panic!("leases") };
@@ -205,7 +212,8 @@ async fn counts(f: &FactsFixture<'_>, gateway: &Address) {
     .await;
 }
 
-/// A NULL is `None`, never an empty word or a number; a name that the server does not know has no row.
+/// Checks that a NULL becomes `None` rather than an empty string or a number, and that an unknown setting has
+/// no row.
 async fn unknown_stays_unknown(f: &FactsFixture<'_>, gateway: &Address) {
     let names = vec!["kwdb_scale.no_such_setting".to_owned(), "server.time_until_store_dead".to_owned()];
     let Rows::Settings(found) = rows(f.source, gateway, &Query::Settings(names)).await else {

@@ -11,34 +11,39 @@ use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 
 use super::wait::{fails, in_time, known, liveness, must, nodes};
 
-/// A healthy multi-replica cluster, and hosts on which a node runs, none runs, and none can be started.
+/// A healthy multi-replica cluster, with a member's host, a fresh host and optionally a misconfigured host.
 #[derive(Debug)]
 pub struct LifecycleFixture<'a> {
-    /// What is tried out.
+    /// The implementation under test.
     pub lifecycle: &'a dyn NodeLifecycle,
-    /// What proves it.
+    /// Access to the cluster, used to verify the results.
     pub facts: &'a dyn FactSource,
-    /// By which the cluster's time passes.
+    /// The clock that the cluster runs on.
     pub clock: &'a dyn Clock,
-    /// A member that stays, with its host.
+    /// A remaining node. Its `host` must be set.
     pub via: Gateway,
     /// RPC addresses of members.
     pub join: Vec<Address>,
     /// A host with an empty or absent store, and the address that its node will have.
     pub fresh: (HostName, Address),
-    /// A host that is configured wrongly, such as with another node's port: a start there fails.
+    /// A host on which a start fails, for example because it is configured with another node's port.
     pub broken: Option<HostName>,
-    /// For an implementation that stops only what is marked and empty: how it is marked.
+    /// Marks the node. Set this if the implementation only stops nodes that are marked and empty.
     pub control: Option<&'a dyn DecommissionControl>,
 }
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// A host is looked at without changing it; a start without anybody to join is refused, one that fails says why, and
-/// one on a fresh host makes a new member; drain and stop may be repeated; what runs is told from what does not.
+/// Checks the contract of a `NodeLifecycle`.
+///
+/// * Inspecting a host does not change it.
+/// * A start with an empty join list is refused, and a failed start reports its cause.
+/// * A start on a fresh host adds one member.
+/// * `drain` and `stop` can be repeated.
+/// * `process` distinguishes a running node from a stopped one.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn node_lifecycle(f: &LifecycleFixture<'_>) {
     looks(f).await;
     refused(f).await;
@@ -80,7 +85,7 @@ async fn looks(f: &LifecycleFixture<'_>) {
     }
     assert_eq!(known("what listens", &first.listening), &Vec::<Address>::new());
     let second = must("looking again", f.lifecycle.inspect(&f.fresh.0).await);
-    // Time, room and processes of the machine change by themselves.
+    // Ignore the machine's time, free space and processes, which change on their own.
     let lasting = |mut facts: HostFacts| {
         facts.machine = None;
         facts
@@ -113,7 +118,7 @@ async fn members(f: &LifecycleFixture<'_>) -> BTreeSet<NodeId> {
     liveness(f.facts, &f.via.sql_address).await.iter().map(|r| r.node_id).collect()
 }
 
-/// Starts the node on the fresh host; its id.
+/// Starts a node on the fresh host, waits until it has joined, and returns its id.
 async fn joins(f: &LifecycleFixture<'_>) -> NodeId {
     let before = members(f).await;
     let outcome = must("starting a node", f.lifecycle.start(&start(f, &f.fresh.0)).await);

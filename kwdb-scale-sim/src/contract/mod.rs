@@ -1,7 +1,8 @@
-//! What every implementation of a port must do, as functions that try one out and panic with a clear message.
+//! Test suites that check an implementation of a port against its requirements, and panic if it breaks one.
 //!
-//! Write an implementation of a port of `kwdb-scale-core`, make the suite's fixture of it in a test, and call the
-//! suite. The implementations of this library pass the same functions, on the simulated cluster and on a real KWDB.
+//! To test your implementation of a port of `kwdb-scale-core`, put it in the suite's fixture and call the
+//! suite from a test. This library's own implementations pass the same suites, on the simulated cluster and
+//! on a real KWDB.
 //!
 //! | port | suite | what it needs |
 //! |---|---|---|
@@ -14,8 +15,8 @@
 //! | `OperationLock` | [`operation_lock`] | two handles on one lock |
 //! | `Clock` | [`clock`](fn@clock) | nothing |
 //!
-//! A suite that waits does so by the fixture's clock: virtual time passes at once. Limits are generous; only a failure
-//! reaches them.
+//! Suites wait on the fixture's clock, so waiting takes no real time with a virtual clock. Timeouts are
+//! generous, and only a failing test reaches them.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() {

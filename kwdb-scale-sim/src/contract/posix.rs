@@ -15,10 +15,10 @@ use super::TransportFixture;
 use super::wait::{PATIENCE, fails, until};
 use crate::process::refusing_address;
 
-/// Every exit code comes back, with both streams; bytes that are no UTF-8 are replaced.
+/// Checks that the exit code and both output streams are returned, and that invalid UTF-8 is replaced.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn exit_code_and_streams(f: &TransportFixture) {
     for code in [0, 1, 3, 255] {
         let script = format!("echo out; echo err >&2; exit {code}");
@@ -35,19 +35,19 @@ pub async fn exit_code_and_streams(f: &TransportFixture) {
     assert_eq!(output.stdout, "a\u{fffd}b", "invalid UTF-8 is replaced");
 }
 
-/// The end by a signal is told, with what was said before it.
+/// Checks that a command killed by a signal reports the signal and its output so far.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn end_by_signal(f: &TransportFixture) {
     let output = f.run(&Command::new(["sh", "-c", "echo before; kill -9 $$"])).await;
     assert_eq!((output.end, output.stdout.as_str()), (CommandEnd::Signal(9), "before\n"));
 }
 
-/// A program that is not there is `NotFound`, by name as by path.
+/// Checks that a missing program fails with `NotFound`, whether given by name or by path.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn missing_program(f: &TransportFixture) {
     for program in ["kwdb-scale-no-such-program".to_owned(), f.path("absent")] {
         let error = f.transport.run(&f.host, &Command::new([program.clone()])).await.unwrap_err();
@@ -58,10 +58,11 @@ pub async fn missing_program(f: &TransportFixture) {
     assert_eq!(f.transport.run(&f.host, &none).await.unwrap_err().kind(), PortErrorKind::Config);
 }
 
-/// Standard input arrives whole, more than a pipe holds; without bytes it is empty.
+/// Checks that standard input larger than a pipe's buffer arrives complete, and that it is empty if none is
+/// given.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn standard_input(f: &TransportFixture) {
     // Far more than a pipe holds, in both directions at once.
     let text: String = (0..300_000).map(|i| format!("{i}\n")).collect();
@@ -74,20 +75,20 @@ pub async fn standard_input(f: &TransportFixture) {
     assert_eq!(f.run(&command).await.stdout, "", "without bytes the input is empty");
 }
 
-/// A command that does not read its input still ends as it ends.
+/// Checks that a command that does not read its input still returns its own exit code.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn unread_standard_input(f: &TransportFixture) {
     let mut command = Command::new(["sh", "-c", "exec <&-; exit 4"]);
     command.stdin = Some(vec![b'x'; 4 << 20]);
     assert_eq!(f.run(&command).await.end, CommandEnd::Exit(4));
 }
 
-/// Both streams at once, each more than a pipe holds.
+/// Checks that both output streams are captured when each is larger than a pipe's buffer.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn large_outputs(f: &TransportFixture) {
     let script = "head -c 3000000 /dev/zero | tr '\\0' b >&2; head -c 3000000 /dev/zero | tr '\\0' a";
     let output = f.run(&Command::new(["sh", "-c", script])).await;
@@ -95,10 +96,10 @@ pub async fn large_outputs(f: &TransportFixture) {
     assert!(!output.truncated);
 }
 
-/// What exceeds the cap is read and dropped.
+/// Checks that output beyond the cap is read and discarded.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn output_cap(f: &TransportFixture) {
     let mut command = Command::new(["sh", "-c", "head -c 200000 /dev/zero | tr '\\0' a; exit 5"]);
     command.output_cap = 1000;
@@ -109,10 +110,10 @@ pub async fn output_cap(f: &TransportFixture) {
     assert_eq!((output.stdout.len(), output.truncated), (200_000, false), "exactly the cap is not cut");
 }
 
-/// The environment is what was asked for, without `KWBASE_*` and with `LC_ALL=C`.
+/// Checks that a command gets the requested variables and `LC_ALL=C`, and inherits no `KWBASE_*` variable.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn environment(f: &TransportFixture) {
     let mut command = Command::new(["env"]);
     command.env.insert("KWDB_SCALE_CONTRACT".into(), "a b\t$(c)'\"".into());
@@ -126,10 +127,10 @@ pub async fn environment(f: &TransportFixture) {
     assert!(output.lines().any(|l| l == "KWBASE_CONTRACT=asked for"), "{output}");
 }
 
-/// Arguments arrive as they are, whatever a shell would make of them.
+/// Checks that arguments arrive unchanged, even if they contain shell syntax.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn hostile_arguments(f: &TransportFixture) {
     let hostile = [
         "",
@@ -172,12 +173,12 @@ pub async fn hostile_arguments(f: &TransportFixture) {
     assert_eq!(f.ok(&[&f.path(name), "a 'b'"]).await, "a 'b'");
 }
 
-/// The deadline ends a command and what it started, also when they do not listen.
+/// Checks that the deadline kills a command and its descendants, even if they ignore SIGTERM.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn deadline_ends_descendants(f: &TransportFixture) {
-    // What it started does not listen to the polite signal; then neither does the command itself.
+    // In the first script only the child ignores SIGTERM. In the second, the command ignores it too.
     let deaf_child = format!("(trap '' TERM; {}) & wait", f.beat("first"));
     let deaf = format!("trap '' TERM; ({}) & wait; sleep 300", f.beat("second"));
     tokio::join!(ends_at_the_deadline(f, &deaf_child), ends_at_the_deadline(f, &deaf));
@@ -194,10 +195,10 @@ async fn ends_at_the_deadline(f: &TransportFixture, script: &str) {
     assert!(!error.chain().contains("hunter2"), "it does not show arguments: {}", error.chain());
 }
 
-/// Giving the call up ends the command and what it started.
+/// Checks that dropping the future of `run` kills the command and its descendants.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn dropped_run_ends_the_command(f: &TransportFixture) {
     let script = format!("({}) & wait", f.beat("beat"));
     let command = Command::new(["sh", "-c", &script]).deadline(Duration::from_secs(300));
@@ -208,10 +209,10 @@ pub async fn dropped_run_ends_the_command(f: &TransportFixture) {
     f.beat_stops("beat").await;
 }
 
-/// A process that stays and holds the output open does not keep the call.
+/// Checks that `run` returns even if a background process keeps the output pipes open.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn descendant_that_holds_the_pipes(f: &TransportFixture) {
     let start = Instant::now();
     let output = f.run(&Command::new(["sh", "-c", "sleep 25 & echo said; exit 6"])).await;
@@ -219,10 +220,10 @@ pub async fn descendant_that_holds_the_pipes(f: &TransportFixture) {
     assert_eq!((output.end, output.stdout.as_str()), (CommandEnd::Exit(6), "said\n"));
 }
 
-/// Large files with their mode bits, hostile names, the limit.
+/// Checks `put` and `get` with large files, mode bits, names that need quoting, and the size limit.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn put_and_get(f: &TransportFixture) {
     let every_byte: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
     for (name, mode, shown) in
@@ -235,17 +236,17 @@ pub async fn put_and_get(f: &TransportFixture) {
     }
     f.put("sp ace's", b"", 0o600).await;
     assert_eq!(f.get("sp ace's").await.unwrap(), b"");
-    // Exactly the limit is no error, one more is.
+    // A file of exactly the limit can be read. One more byte is an error.
     f.put("four", b"1234", 0o600).await;
     let path = f.path("four");
     assert_eq!(f.transport.get(&f.host, &path, 4).await.unwrap(), b"1234");
     assert_eq!(f.transport.get(&f.host, &path, 3).await.unwrap_err().kind(), PortErrorKind::Malformed);
 }
 
-/// The file takes the place of another and leaves nothing else behind.
+/// Checks that `put` replaces an existing file instead of writing into it, and leaves no temporary file.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn put_replaces_atomically(f: &TransportFixture) {
     f.put("file", b"old", 0o400).await;
     f.ok(&["ln", &f.path("file"), &f.path("kept")]).await;
@@ -256,10 +257,10 @@ pub async fn put_replaces_atomically(f: &TransportFixture) {
     assert_eq!(f.ok(&["ls", "-A", &f.scratch]).await, "file\nkept\n", "nothing is left behind");
 }
 
-/// Absent directories and files, and a directory where a file should be.
+/// Checks that a missing directory or file is `NotFound`, and that reading a directory is `Malformed`.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn put_and_get_failures(f: &TransportFixture) {
     let absent = f.path("absent/file");
     let kind = |e: kwdb_scale_core::ports::PortError| e.kind();
@@ -270,11 +271,11 @@ pub async fn put_and_get_failures(f: &TransportFixture) {
     assert_eq!(directory.map_err(kind), Err(PortErrorKind::Malformed), "a directory is no file");
 }
 
-/// A directory, a named pipe and links to them are neither replaced nor written to; a link to a file, or to nothing, is
-/// replaced.
+/// Checks that `put` refuses a directory, a named pipe and symlinks to them, but replaces a symlink to a file
+/// and a dangling symlink.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn put_replaces_files_only(f: &TransportFixture) {
     f.ok(&["mkdir", &f.path("dir")]).await;
     f.ok(&["mkfifo", &f.path("pipe")]).await;
@@ -304,10 +305,10 @@ pub async fn put_replaces_files_only(f: &TransportFixture) {
     assert_eq!(f.get("nothing").await, None);
 }
 
-/// A detached command that ends within the wait says how.
+/// Checks that a detached command that ends within the wait reports its exit code or signal.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn detached_that_ends(f: &TransportFixture) {
     let ended = f.spawn(&["sh", "-c", "exit 7"], "out", PATIENCE).await;
     assert_eq!(ended, Spawned::Ended(CommandEnd::Exit(7)));
@@ -315,10 +316,10 @@ pub async fn detached_that_ends(f: &TransportFixture) {
     assert_eq!(ended, Spawned::Ended(CommandEnd::Signal(9)));
 }
 
-/// Its output is appended, its input empty, its environment clean.
+/// Checks that a detached command appends to its output file, has empty input, and runs with `LC_ALL=C`.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn detached_output(f: &TransportFixture) {
     let script = "cat; echo out; echo err >&2; printf '%s\\n' \"$1\"; env | grep -c '^LC_ALL=C$'";
     for _ in 0..2 {
@@ -330,7 +331,7 @@ pub async fn detached_output(f: &TransportFixture) {
     assert!(f.ok(&["ls", "-l", &f.path("log")]).await.starts_with("-rw-------"));
 }
 
-/// Runs until the file `stop` appears and then says so.
+/// Returns a script that runs until the file `stop` appears, then prints `finished`.
 fn waits_for_stop(f: &TransportFixture) -> String {
     let (dir, stop) = (&f.scratch, f.path("stop"));
     format!("echo up; while [ -d '{dir}' ] && [ ! -e '{stop}' ]; do sleep 0.05; done; echo finished")
@@ -341,10 +342,10 @@ async fn finishes(f: &TransportFixture) {
     until("it has finished", async || (f.get("log").await? == b"up\nfinished\n").then_some(())).await;
 }
 
-/// One that does not end is left alone, and its process id told.
+/// Checks that a detached command that outlasts the wait keeps running, and that its process id is returned.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn detached_stays(f: &TransportFixture) {
     let wait = Duration::from_millis(300);
     let start = Instant::now();
@@ -355,10 +356,10 @@ pub async fn detached_stays(f: &TransportFixture) {
     finishes(f).await;
 }
 
-/// Giving the call up leaves it alone.
+/// Checks that dropping the future of `spawn` leaves the command running.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn dropped_spawn_leaves_it(f: &TransportFixture) {
     let detached = f.detached(&["sh", "-c", &waits_for_stop(f)], "log", Duration::from_secs(300));
     tokio::select! {
@@ -368,10 +369,10 @@ pub async fn dropped_spawn_leaves_it(f: &TransportFixture) {
     finishes(f).await;
 }
 
-/// What cannot be started is an error.
+/// Checks that `spawn` fails if the program or the output file is missing or invalid.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn detached_failures(f: &TransportFixture) {
     let kind = async |argv: &[&str], output_file: String| {
         let command = Command::new(argv.iter().copied());
@@ -388,10 +389,10 @@ async fn probe(f: &TransportFixture, address: impl Into<Address>, deadline: Dura
     f.transport.probe(&f.host, &address.into(), deadline).await.unwrap()
 }
 
-/// An address at which something listens is open, and one that is only taken is closed.
+/// Checks that a listening port is `Open`, and that a bound port without a listener is `Closed`.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn probe_open_and_closed(f: &TransportFixture) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -402,12 +403,12 @@ pub async fn probe_open_and_closed(f: &TransportFixture) {
     assert_eq!(no_port.unwrap_err().kind(), PortErrorKind::Config);
 }
 
-/// Silence is no answer, neither open nor closed.
+/// Checks that a port that neither accepts nor refuses the connection is `NoAnswer`.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn probe_no_answer(f: &TransportFixture) {
-    // A listener whose queue is full drops what comes: nothing is accepted and nothing refused.
+    // A listener with a full backlog drops new connection attempts without accepting or refusing them.
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let listener = socket.listen(1).unwrap();

@@ -12,21 +12,21 @@ fn record(seq: u64) -> JournalRecord {
     JournalRecord { seq, at, record: Record::StepDone { step: seq as usize, note } }
 }
 
-/// An empty journal takes records 1 to 5 and gives them back in order, at every moment.
+/// Appends records 1 to 5 to an empty journal, and checks after each that all are read back in order.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn journal(journal: &dyn Journal) {
     let found = must("reading a new journal", journal.records().await);
     assert!(found.is_empty(), "a new journal holds nothing, and held {found:?}");
     extend(journal, 1..=5).await;
 }
 
-/// The same journal, opened anew after [`journal`](fn@journal) as an operation that is resumed opens it: it holds
-/// records 1 to 5, and takes 6 to 8.
+/// Checks that a journal filled by [`journal`](fn@journal) and then reopened, as for a resume, still holds
+/// records 1 to 5 and accepts records 6 to 8.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn journal_reopened(journal: &dyn Journal) {
     extend(journal, 6..=8).await;
 }
@@ -42,12 +42,13 @@ async fn extend(journal: &dyn Journal, seqs: std::ops::RangeInclusive<u64>) {
     }
 }
 
-/// One holder at a time, whoever asks; refused at once with the holder's label; given back by dropping.
+/// Checks that the lock has one holder at a time, that another attempt fails immediately and names the
+/// holder, and that dropping the guard releases the lock.
 ///
-/// `first` and `second` are two handles on one lock that is free, such as two processes would have.
+/// `first` and `second` are two handles on the same free lock, as two processes would have.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn operation_lock(first: &dyn OperationLock, second: &dyn OperationLock) {
     for round in 0..2 {
         let label = format!("scale-in of n{round}");

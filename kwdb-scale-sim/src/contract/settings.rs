@@ -5,15 +5,18 @@ use kwdb_scale_core::ports::{PortErrorKind, SettingsControl};
 use super::FactsFixture;
 use super::wait::{fails, in_time, must};
 
-/// A setting that every release has, whose value does no harm for the while of a test.
+/// A setting that every release has, and that is safe to change during a test.
 const NAME: &str = "server.time_until_store_dead";
 const NO_NAME: &str = "kwdb_scale.no_such_setting";
 
-/// Reads, sets, repeats and puts back `server.time_until_store_dead` on the cluster of the fixture, whose first
-/// gateway is asked; the other gateways hear of it. A setting that does not exist has no value and cannot be set.
+/// Checks that a setting can be read, set repeatedly and restored through the fixture's first gateway, and
+/// that the other gateways see the new value. An unknown setting must have no value, and setting it must
+/// fail.
+///
+/// The setting used is `server.time_until_store_dead`.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn settings_control(settings: &dyn SettingsControl, f: &FactsFixture<'_>) {
     let first = &f.gateways[0];
     let get = async || must(&format!("reading {NAME}"), settings.get(first, NAME).await);
@@ -22,7 +25,7 @@ pub async fn settings_control(settings: &dyn SettingsControl, f: &FactsFixture<'
     assert_eq!(none, None, "a setting that does not exist has no value");
     fails("setting what does not exist", settings.set(first, NO_NAME, "1").await);
 
-    // What is set may be shown in another form (75s as 1m15s), so the form shown is what is compared.
+    // The server may normalize a value (75s to 1m15s), so set one that is already in normal form.
     for _ in 0..2 {
         must("setting a value, and again", settings.set(first, NAME, "21m0s").await);
     }

@@ -1,7 +1,7 @@
-//! The contract of a `HostTransport`, as far as it needs nothing of the host but one command.
+//! The part of the contract of a `HostTransport` that needs no shell on the host.
 //!
-//! [`posix`](super::posix) goes on from here for hosts with a shell. Both are called by
-//! [`transport_contract!`](crate::transport_contract).
+//! [`posix`](super::posix) adds cases for hosts with a shell.
+//! [`transport_contract!`](crate::transport_contract) runs both.
 
 use std::any::Any;
 use std::time::Duration;
@@ -16,20 +16,20 @@ use super::wait::{PATIENCE, fails, must, until};
 
 /// A transport, one of its hosts and an empty directory on that host.
 pub struct TransportFixture {
-    /// What is tried out.
+    /// The implementation under test.
     pub transport: Box<dyn HostTransport>,
-    /// A host that it knows. It does not know one called `no-such-host`.
+    /// A host that the transport knows. The transport must not know a host called `no-such-host`.
     pub host: HostName,
-    /// Absolute path of an empty directory there.
+    /// Absolute path of an empty directory on that host.
     pub scratch: String,
-    /// A command that ends with success and says more than three characters on standard output, nothing on standard
-    /// error, the same each time.
+    /// A command that succeeds and prints the same output each time: more than three characters on standard
+    /// output, and nothing on standard error.
     pub says: Vec<String>,
-    /// A command that ends with a failure.
+    /// A command that fails.
     pub fails: Vec<String>,
-    /// An address at which something listens, seen from the host, and one at which nothing does.
+    /// Two addresses as seen from the host: one that accepts connections and one that refuses them.
     pub open_and_closed: (Address, Address),
-    /// Whatever must live as long as the test.
+    /// Resources that must live as long as the test, such as a temporary directory.
     pub keep: Box<dyn Any + Send + Sync>,
 }
 
@@ -48,7 +48,7 @@ impl TransportFixture {
         must(&format!("running {:?}", command.argv), self.transport.run(&self.host, command).await)
     }
 
-    /// Runs a command that must succeed without a word on stderr.
+    /// Runs a command and returns its stdout. Panics if it fails or writes to stderr.
     pub(super) async fn ok(&self, argv: &[&str]) -> String {
         let output = self.run(&Command::new(argv.iter().copied())).await;
         assert_eq!((output.end, output.stderr.as_str()), (CommandEnd::Exit(0), ""), "{argv:?}");
@@ -77,12 +77,13 @@ impl TransportFixture {
         Detached { command: Command::new(argv.iter().copied()), output_file: self.path(output), wait }
     }
 
-    /// A shell text that appends to the file `name` several times a second until its directory is gone.
+    /// Returns a shell loop that appends to the file `name` several times a second, until the directory is
+    /// removed.
     pub(super) fn beat(&self, name: &str) -> String {
         format!("while echo x >>'{}'; do sleep 0.1; done", self.path(name))
     }
 
-    /// Waits until the file `name` no longer grows, that is until the process that beats is gone.
+    /// Waits until the file `name` stops growing, which shows that the `beat` loop has ended.
     pub(super) async fn beat_stops(&self, name: &str) {
         until("the process is gone", async || {
             let before = self.get(name).await.expect("it has beaten");
@@ -93,13 +94,15 @@ impl TransportFixture {
     }
 }
 
-/// Makes one test of each case of the contract of a `HostTransport`.
+/// Defines one test for each case of the contract of a `HostTransport`.
 ///
-/// `transport_contract!(any, fixture)` takes the cases of [`contract::transport`](crate::contract::transport);
-/// `transport_contract!(posix, fixture)` those and the ones of [`contract::posix`](crate::contract::posix), for hosts
-/// with a POSIX shell and the usual tools. `fixture` is an expression that makes a
-/// [`TransportFixture`](crate::contract::TransportFixture) of its own for each test. The calling crate
-/// needs tokio with `macros` and `rt-multi-thread`. Attributes before the first argument, such as `#[ignore]`, apply to each test.
+/// `transport_contract!(any, fixture)` covers the cases of
+/// [`contract::transport`](crate::contract::transport). `transport_contract!(posix, fixture)` adds those of
+/// [`contract::posix`](crate::contract::posix), for hosts with a POSIX shell and the usual tools.
+///
+/// `fixture` is an expression that creates a [`TransportFixture`](crate::contract::TransportFixture). It is
+/// evaluated once for each test. Attributes before the first argument, such as `#[ignore]`, apply to each
+/// test. The calling crate needs tokio with `macros` and `rt-multi-thread`.
 #[macro_export]
 macro_rules! transport_contract {
     ($(#[$attribute:meta])* any, $fixture:expr) => {
@@ -127,10 +130,10 @@ macro_rules! transport_contract {
     };
 }
 
-/// Every call refuses a host that the transport does not know.
+/// Checks that every method fails with `Config` for an unknown host.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn unknown_host(f: &TransportFixture) {
     let stranger = HostName::from("no-such-host");
     let command = Command::new(f.says.clone());
@@ -150,10 +153,10 @@ pub async fn unknown_host(f: &TransportFixture) {
     }
 }
 
-/// Success and failure of a command are both `Ok`.
+/// Checks that `run` returns `Ok` whether the command succeeds or fails.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn command_ends(f: &TransportFixture) {
     for _ in 0..2 {
         let said = f.run(&Command::new(f.says.clone())).await;
@@ -164,10 +167,10 @@ pub async fn command_ends(f: &TransportFixture) {
     assert!(!failed.end.success(), "{failed:?}");
 }
 
-/// What exceeds the cap is cut and flagged; the cap itself is no cut.
+/// Checks that output beyond the cap is truncated and flagged, and that output of exactly the cap is not.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn output_is_cut(f: &TransportFixture) {
     let mut command = Command::new(f.says.clone());
     let whole = f.run(&command).await;
@@ -179,10 +182,11 @@ pub async fn output_is_cut(f: &TransportFixture) {
     assert_eq!(f.run(&command).await, whole, "exactly the cap is not cut");
 }
 
-/// A program that is not there is `NotFound` and named; no program at all is `Config`.
+/// Checks that a missing program fails with a `NotFound` that names it, and an empty command line with
+/// `Config`.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn no_such_program(f: &TransportFixture) {
     let argv = ["kwdb-scale-no-such-program", "hunter2"];
     let detached = f.detached(&argv, "log", PATIENCE);
@@ -200,10 +204,10 @@ pub async fn no_such_program(f: &TransportFixture) {
     assert_eq!(error.kind(), PortErrorKind::Config, "{}", error.chain());
 }
 
-/// A detached command that ends says how; its output is appended to the file.
+/// Checks that a detached command reports how it ended, and that its output is appended to the file.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn detached_ends(f: &TransportFixture) {
     let says: Vec<&str> = f.says.iter().map(String::as_str).collect();
     let fail: Vec<&str> = f.fails.iter().map(String::as_str).collect();
@@ -219,11 +223,11 @@ pub async fn detached_ends(f: &TransportFixture) {
     assert_eq!(error.kind(), PortErrorKind::Config, "{}", error.chain());
 }
 
-/// Files come back byte for byte; a new one takes the place of the old; one that is longer than the limit is
-/// `Malformed`, an absent one `NotFound`.
+/// Checks that files are read back byte for byte, and that `put` replaces an existing file. `get` must fail
+/// with `Malformed` for a file over the limit, and with `NotFound` for a missing one.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn files(f: &TransportFixture) {
     let every_byte: Vec<u8> = (0..=255).cycle().take(1 << 16).collect();
     for content in [&every_byte[..], b"", b"1234"] {
@@ -240,10 +244,10 @@ pub async fn files(f: &TransportFixture) {
     assert_eq!(error.kind(), PortErrorKind::NotFound, "{}", error.chain());
 }
 
-/// An address at which something listens is open, another closed.
+/// Checks that `probe` distinguishes an open port from a closed one.
 ///
 /// # Panics
-/// When it does otherwise.
+/// Panics if the implementation breaks the contract.
 pub async fn probes(f: &TransportFixture) {
     let (open, closed) = &f.open_and_closed;
     for (address, expected) in [(open, PortState::Open), (closed, PortState::Closed)] {

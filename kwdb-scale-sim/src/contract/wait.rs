@@ -1,4 +1,4 @@
-//! Waiting in the suites: by the fixture's clock, or by real time.
+//! Helpers for the suites: polling, queries and assertions.
 
 use std::time::{Duration, Instant};
 
@@ -9,15 +9,15 @@ use kwdb_scale_core::ports::{Clock, FactSource, PortError};
 use kwdb_scale_core::rows::{LivenessRow, NodeRow, Query, RangeRow, Rows};
 use kwdb_scale_core::topology::{Address, NodeId};
 
-/// Longer than anything takes on a busy machine; only a failure waits for so long.
+/// Timeout in real time. Long enough for a busy machine, so only a failing test reaches it.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
-/// For what a cluster does by itself.
+/// Timeout for the cluster's background work, such as moving replicas.
 pub(super) const CLUSTER: SignedDuration = SignedDuration::from_mins(10);
-/// Between two looks.
+/// Interval between two polls of the cluster.
 const PAUSE: SignedDuration = SignedDuration::from_millis(250);
 
-/// Real time on tokio, for fixtures over real ports. A small clock for tests: `kwdb-scale-local` has the one for
-/// programs.
+/// A real-time clock on tokio, for tests that use network ports. Programs should use the clock of
+/// `kwdb-scale-local`.
 #[derive(Clone, Copy, Debug)]
 pub struct WallClock {
     wall: Timestamp,
@@ -42,7 +42,7 @@ impl Clock for WallClock {
     }
 }
 
-/// Asks again, by real time, until there is an answer.
+/// Polls `ask` in real time until it returns a value. Panics after `PATIENCE`.
 pub(super) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
@@ -54,7 +54,7 @@ pub(super) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>
     }
 }
 
-/// Asks again, by the clock given, until there is an answer.
+/// Polls `ask` on `clock` until it returns a value. Panics after `CLUSTER`.
 pub(super) async fn in_time<T>(clock: &dyn Clock, what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let end = clock.now() + CLUSTER;
     loop {
@@ -66,12 +66,12 @@ pub(super) async fn in_time<T>(clock: &dyn Clock, what: &str, mut ask: impl Asyn
     }
 }
 
-/// The result, or a panic that says what was done and every cause.
+/// Unwraps `result`, or panics with `what` and the error's chain of causes.
 pub(super) fn must<T>(what: &str, result: Result<T, PortError>) -> T {
     result.unwrap_or_else(|e| panic!("{what}: {:?}: {}", e.kind(), e.chain()))
 }
 
-/// The error, or a panic that shows what came instead.
+/// Returns the error of `result`. Panics if the call succeeded, or if the message is not a single line.
 pub(super) fn fails<T: std::fmt::Debug>(what: &str, result: Result<T, PortError>) -> PortError {
     match result {
         Ok(value) => panic!("{what} must fail, and gave {value:?}"),
@@ -111,7 +111,7 @@ pub(super) async fn ranges(facts: &dyn FactSource, gateway: &Address) -> Vec<Ran
     }
 }
 
-/// Waits until a gateway says of the nodes that their decommissioning bit is so.
+/// Waits until `gateway` reports that the decommissioning flag of every node in `of` equals `marked`.
 pub(super) async fn bits(
     clock: &dyn Clock,
     facts: &dyn FactSource,
