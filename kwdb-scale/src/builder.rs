@@ -118,7 +118,7 @@ impl ClusterBuilder {
         Self { world: Some(world.clone()), ..Self::new(ClusterSpec::default()) }
     }
 
-    /// The same way to the hosts, for another description.
+    /// Returns a builder with the same directory, credentials and transport, and an empty configuration.
     pub(crate) fn with_hosts_alone(&self) -> Self {
         Self {
             directory: self.directory.clone(),
@@ -296,8 +296,8 @@ impl ClusterBuilder {
     }
 }
 
-/// The names of checks of the caller's own are not known. One that is nearly that of another check is a slip, which would switch off a
-/// safety rule.
+/// Rejects a name that looks like a misspelled built-in check, because the typo would silently disable a
+/// safety rule. Other unknown names are accepted: they may belong to custom checks.
 fn is_check(name: &str) -> Result<(), Error> {
     let names = || catalogue().iter().filter(|check| !check.is_run_by_caller()).map(|check| check.name);
     match spec::meant(name, names()).filter(|_| catalogue().iter().all(|check| check.name != name)) {
@@ -309,10 +309,11 @@ fn is_check(name: &str) -> Result<(), Error> {
     }
 }
 
-/// How many of the newest journals are looked at for members.
+/// Number of recent journals that [`last_members`] searches.
 const JOURNALS: usize = 3;
 
-/// SQL addresses of the members that stayed in the last operation. None where no journal can be read: nothing depends on it.
+/// Returns the SQL addresses of the remaining members of the last operation, for use as fallback seeds.
+/// Returns an empty list if no journal can be read.
 async fn last_members(journals: &dyn Journals) -> Vec<Address> {
     for id in journals.list().await.unwrap_or_default().iter().rev().take(JOURNALS) {
         if let Ok(Some(JournalRecord { record: Record::Begun { plan }, .. })) = journals.first(id).await {

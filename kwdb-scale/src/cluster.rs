@@ -1,4 +1,4 @@
-//! The handle of a cluster, and observing through it.
+//! The [`Cluster`] handle, and the methods that observe a cluster.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,18 +27,18 @@ use crate::hooks::Runner;
 use crate::progress::Last;
 use crate::text;
 
-/// The deadline for a read that only improves advice.
+/// The deadline for optional reads, whose results only improve advice.
 pub(crate) const OPTIONAL: Duration = Duration::from_secs(5);
 
 type WrapPorts = Arc<dyn Fn(Ports) -> Ports + Send + Sync>;
 type Check = Arc<dyn Fn(&Observation, &Request) -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
 
-/// What the caller has added.
+/// The port wrappers, checks and hooks that the caller set on the builder.
 #[derive(Clone, Default)]
 pub(crate) struct Extras {
     pub(crate) wrap: Vec<WrapPorts>,
     pub(crate) checks: Vec<Check>,
-    /// Checks whose warnings refuse.
+    /// Names of the checks whose warnings count as refusals.
     pub(crate) refuse: Vec<String>,
     pub(crate) hooks: Option<Runner>,
 }
@@ -135,7 +135,7 @@ impl Cluster {
         tokio::time::timeout(OPTIONAL, self.observe()).await.ok()?.ok()
     }
 
-    /// The ports for acts, with the members that stay.
+    /// Returns the ports that change the cluster through `gateways`, which must be remaining members.
     pub(crate) async fn acting(
         &self,
         gateways: &[Gateway],
@@ -192,7 +192,7 @@ impl Cluster {
             }
             let leave = resolve(&observation, request).0.remove.into_iter().collect();
             let gateways = gateways(&observation, request, &leave);
-            // Without anybody to ask, the checks say what is the matter.
+            // If there is no gateway, the checks report why.
             if !gateways.is_empty() {
                 observation.means = self.acting(&gateways, no_journal()).await?.control.means();
             }

@@ -86,7 +86,7 @@ impl Cure {
             Remedy::Replace => {
                 let change =
                     Change::replace(goal.leaving().to_vec(), free_hosts(&map, goal.leaving().len())?);
-                // Two members must remain to prove the others empty.
+                // Two old members must remain to confirm that the leaving nodes are empty.
                 let in_turn =
                     observation.counted_members() < goal.leaving().len() + 2 || goal.is_one_by_one();
                 Self::Plan(as_requested(if in_turn { change.one_by_one() } else { change }))

@@ -182,7 +182,7 @@ impl Error {
         Self::Port { what: what.into(), error }
     }
 
-    /// What an answer of the cluster to a question means.
+    /// Creates an [`Error::Unreadable`].
     pub(crate) fn unreadable(kind: PortErrorKind, why: impl Into<String>) -> Self {
         Self::Unreadable(PortError::new(kind, why))
     }
@@ -220,7 +220,7 @@ impl fmt::Display for Error {
     }
 }
 
-/// The readable text, because `main` prints it.
+/// Prints the readable message, because an error returned from `main` is printed with `Debug`.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

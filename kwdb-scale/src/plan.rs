@@ -79,7 +79,7 @@ impl From<Plan> for Start {
     }
 }
 
-/// Has a plan judged by the checker, which trusts no planner.
+/// Checks a plan against the safety rules, independently of the planner that made it.
 pub(crate) fn sound(plan: &CorePlan, observation: Option<&Observation>) -> Result<(), Error> {
     let violations = check_plan(plan, observation);
     if violations.is_empty() {

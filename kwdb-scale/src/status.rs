@@ -164,7 +164,7 @@ impl Cluster {
         status.running = running;
         status.findings = self.check_spec(observation, None).await;
         let ranges = shrinking(observation).known().map_or(0, |found| found.ranges.len());
-        // An error is no proof that an operation holds the lock.
+        // If the lock cannot be read, assume that no operation guards these ranges.
         if ranges > 0 && !matches!(self.ports().lock.holder().await, Ok(Some(_))) {
             status.unwatched = Some(Unwatched {
                 nodes: observation.of_class(NodeClass::Leaving).map(|node| node.id).collect(),
@@ -235,7 +235,7 @@ fn node_status(
     hosts: &HostMap<'_>,
     unknown: &mut Unknowns,
 ) -> NodeStatus {
-    // What nobody knows any more of a removed node is no news.
+    // Facts about a removed node are expected to be unknown, so they are not reported.
     let removed = node.class == NodeClass::Removed;
     let mut silent = Unknowns(Vec::new());
     let unknown = if removed { &mut silent } else { unknown };
@@ -252,7 +252,7 @@ fn node_status(
     let address = unknown.take(&name("address"), node.address.clone());
     NodeStatus {
         id: node.id,
-        // A removed node's address may be another's by now.
+        // Another node may have taken over a removed node's address.
         host: hosts.host_of(node).filter(|_| !removed).cloned(),
         address: address.map(|a| a.to_string()),
         class: node.class,

@@ -1,14 +1,14 @@
-//! Operations in words.
+//! Text helpers for messages.
 
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::request::{Inventory, InventoryHost};
 
-/// What a plan is for, such as `scale-in of n4 (node 4)`.
+/// Returns the goal of a plan, such as `scale-in of n4 (node 4)`.
 pub(crate) fn goal(plan: &Plan) -> String {
     plan.change.summary(|node| plan.name_of(*node))
 }
 
-/// Puts the names of described hosts in front of their SQL addresses.
+/// Replaces each SQL address of a configured host in `text` with `name (address)`.
 pub(crate) fn with_hosts(text: &str, inventory: &Inventory) -> String {
     let host = |word: &str| {
         let at =

@@ -23,20 +23,20 @@ pub(crate) use transport::Hosts;
 use crate::error::Error;
 use crate::spec::{Resolved, Sql};
 
-/// How long a log-in may take after the connection was made.
+/// The deadline for the SQL login after the TCP connection is established.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The commands of hosts, by `deploy.sh` where that is a host's method, else by kwbase.
+/// Runs commands on hosts, with `deploy.sh` if that is the host's method, and otherwise with `kwbase`.
 pub(crate) type Commands = DeployScript<dyn HostTransport>;
 
-/// Where the ports of a cluster come from.
+/// The source of a cluster's ports: real servers or a simulation.
 pub(crate) enum Access {
     Real(Box<Real>),
     #[cfg(feature = "sim")]
     Simulated(Box<simulated::Simulated>),
 }
 
-/// A cluster of servers.
+/// The configuration and clients of a real cluster.
 pub(crate) struct Real {
     pub(crate) resolved: Resolved,
     pub(crate) commands: Arc<Commands>,
@@ -44,7 +44,7 @@ pub(crate) struct Real {
     credentials: Option<Secure>,
 }
 
-/// The journal of ports that only read.
+/// A placeholder for ports that are used outside an operation. Appending to it fails.
 #[derive(Debug)]
 struct NoJournal;
 
@@ -64,7 +64,8 @@ pub(crate) fn no_journal() -> Arc<dyn Journal> {
 }
 
 impl Access {
-    /// Reads the files that the description names, and the `ssh_config`. `last` are members that were seen last. Connects to nothing.
+    /// Reads the files that the configuration names, and the `ssh_config`. Does not connect. `last` lists the
+    /// SQL addresses of the last operation's members.
     pub(crate) async fn of(
         resolved: Resolved,
         credentials: Option<Secure>,
@@ -77,7 +78,7 @@ impl Access {
             (None, Some(dir)) => Some(security(dir, &resolved.sql)),
             (None, None) => None,
         };
-        // Where no seed answers any more, a host of the description may, or a member of the last operation.
+        // If no seed answers, fall back to the configured hosts, then to the members of the last operation.
         let mut seeds = resolved.seeds.clone();
         for other in resolved.hosts.iter().filter_map(KwbaseHost::sql_address).chain(last) {
             if !seeds.contains(&other) {
@@ -87,14 +88,15 @@ impl Access {
         let mut builder = SqlSource::builder(seeds)
             .user(resolved.sql.user.clone())
             .connect_timeout(resolved.sql.connect_timeout)
-            // A node that does not answer, as all do without a quorum, is given up after 8 s.
+            // Without a quorum, nodes accept connections but never answer. With the default connect timeout,
+            // such a node is skipped after at most 8 s.
             .startup_timeout(STARTUP_TIMEOUT)
             .statement_timeout(resolved.sql.statement_timeout)
             .deadline(resolved.sql.deadline);
         if let Some(secure) = credentials.clone().filter(|_| resolved.secure) {
             builder = builder.security(secure);
         }
-        // Everything that can be wrong before the first connection is wrong in the description or in what it names.
+        // Nothing has connected yet, so any error here comes from the configuration or a file that it names.
         let sql = builder.build().map_err(|e| wrong(e.chain()))?;
         let transport: Arc<dyn HostTransport> =
             Arc::new(Hosts::of(&resolved, custom).await.map_err(|e| wrong(e.chain()))?);
@@ -113,7 +115,7 @@ impl Access {
         Ok(Self::Real(Box::new(Real { commands: Arc::new(commands), sql, credentials, resolved })))
     }
 
-    /// The ports for reading.
+    /// Returns the ports for observing the cluster. They have no journal.
     pub(crate) fn reading(&self) -> Ports {
         match self {
             Self::Real(real) => real.ports(no_journal()),
@@ -122,7 +124,8 @@ impl Access {
         }
     }
 
-    /// The ports for acts. `gateways` are members that stay: they are asked whether they take the admin RPC.
+    /// Returns the ports for changing the cluster. `gateways` are remaining members, which are probed to
+    /// decide between the admin RPC and the command line.
     pub(crate) async fn acting(
         &self,
         gateways: &[Gateway],
@@ -151,7 +154,7 @@ impl Access {
         }
     }
 
-    /// `None` for a simulation.
+    /// Returns the real cluster, or `None` for a simulation.
     pub(crate) fn real(&self) -> Option<&Real> {
         match self {
             Self::Real(real) => Some(real),
@@ -164,7 +167,7 @@ impl Access {
         self.real().map_or("simulation", |real| &real.resolved.label)
     }
 
-    /// How long one observation may take.
+    /// Returns the deadline for one observation.
     pub(crate) fn observe_deadline(&self) -> Duration {
         match self {
             Self::Real(real) => real.resolved.sql.observe_deadline,
@@ -173,7 +176,7 @@ impl Access {
         }
     }
 
-    /// The SQL user.
+    /// Returns the name of the SQL user.
     pub(crate) fn user(&self) -> &str {
         match self {
             Self::Real(real) => &real.resolved.sql.user,
@@ -182,7 +185,7 @@ impl Access {
         }
     }
 
-    /// How messages name the description.
+    /// Returns the name of the configuration, for messages.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Real(real) => real.resolved.name(),
@@ -202,7 +205,7 @@ impl Access {
 }
 
 impl Real {
-    /// With which command each node was started.
+    /// Returns the command line that each node was started with.
     pub(crate) async fn start_commands(&self, gateway: &Address) -> Result<Vec<StartCommand>, Error> {
         self.sql.start_commands(gateway).await.map_err(|e| Error::unreadable(e.kind(), e.chain()))
     }
@@ -214,7 +217,7 @@ impl Real {
             .filter_map(|secure| secure?.client_certificate())
     }
 
-    /// With the command line on hosts for every act.
+    /// Returns ports that perform every action with the command line on hosts.
     fn ports(&self, journal: Arc<dyn Journal>) -> Ports {
         Ports {
             facts: Arc::new(self.sql.clone()),
@@ -239,7 +242,7 @@ impl Real {
         if let Some(secure) = self.rpc_credentials() {
             builder = builder.security(secure);
         }
-        // deploy.sh wants to be asked itself.
+        // If `deploy.sh` manages any host, decommission through the hosts so that the script takes part.
         let prefer = Prefer::new(builder.build(), self.commands.clone())
             .with_marks_on_hosts(!self.resolved.deploy.is_empty());
         let whose = match &self.resolved.file {
@@ -273,7 +276,8 @@ impl Real {
         Ok(self.ports(journal))
     }
 
-    /// The admin RPC takes the client certificate of root, whoever logs in to SQL.
+    /// Returns the credentials for the admin RPC, which needs root's client certificate regardless of the SQL
+    /// user.
     fn rpc_credentials(&self) -> Option<Secure> {
         let Some(dir) = &self.resolved.certs else { return self.credentials.clone() };
         let secure = Secure::certs_dir(dir, "root");

@@ -1,4 +1,4 @@
-//! How the commands of each host are run: on this machine, over SSH, or by a transport of the caller's.
+//! Runs the commands of each host: on this machine, over SSH, or through a custom transport.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use kwdb_scale_local::LocalTransport;
 
 use crate::spec::{Reach, Resolved};
 
-/// Sends each host's commands the way that its description says.
+/// Routes each command to the transport that is configured for its host.
 #[derive(Clone, Debug)]
 pub(crate) struct Hosts {
     local: LocalTransport,
@@ -24,12 +24,12 @@ pub(crate) struct Hosts {
 }
 
 impl Hosts {
-    /// Reads the `ssh_config` of the hosts that are reached over SSH. Connects to nothing. A host that cannot be reached as it says fails by
-    /// itself, whatever is asked of it.
+    /// Reads the `ssh_config` entries of the SSH hosts. Does not connect. If one host's entry is unusable,
+    /// only the calls to that host fail.
     ///
     /// # Errors
-    /// What is wrong for every host alike: `ssh -G` cannot be run or does not like its configuration, or there is no transport for a
-    /// host.
+    /// Fails if `ssh -G` cannot be run or rejects its configuration, or if a host needs a transport that is
+    /// not available.
     pub(crate) async fn of(
         resolved: &Resolved,
         custom: Option<Arc<dyn HostTransport>>,
@@ -66,7 +66,7 @@ impl Hosts {
             #[cfg(feature = "ssh")]
             (Some(Reach::Ssh { .. }), _) => self.ssh.to(host),
             (Some(Reach::Custom), Some(custom)) => Ok(custom.as_ref()),
-            // It also tells of a host that it does not know.
+            // The local transport also returns the error for an unknown host.
             _ => Ok(&self.local),
         }
     }
@@ -127,14 +127,14 @@ mod ssh {
 
     use crate::spec::{Reach, Resolved};
 
-    /// How many hosts are looked up in the `ssh_config` at once.
+    /// Number of hosts that are looked up in the `ssh_config` concurrently.
     const AT_ONCE: usize = 8;
 
     /// The hosts that are reached over SSH.
     #[derive(Clone, Debug)]
     pub(super) struct SshHosts {
         pub(super) transport: SshTransport,
-        /// Those that cannot be reached as their ssh_config says, and why.
+        /// The hosts whose `ssh_config` entry is unusable, each with its error.
         unusable: BTreeMap<HostName, (PortErrorKind, String)>,
     }
 
@@ -157,7 +157,7 @@ mod ssh {
                 };
                 looks.push(async move { (name, host(read, name, destination, privilege).await) });
             }
-            // Each starts an `ssh -G`.
+            // Each lookup spawns `ssh -G`, so limit how many run at once.
             let found: Vec<_> = stream::iter(looks).buffered(AT_ONCE).collect().await;
             let (mut usable, mut unusable) = (Vec::new(), BTreeMap::new());
             for (name, found) in found {
@@ -180,7 +180,7 @@ mod ssh {
         }
     }
 
-    /// A host as the `ssh_config` has it, and as the transport takes it.
+    /// Looks a host up in the `ssh_config`, and checks that the transport supports its settings.
     async fn host(
         read: &SshConfig,
         name: &HostName,

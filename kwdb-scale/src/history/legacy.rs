@@ -1,4 +1,5 @@
-//! Reads the English in journals that eec158e and c5fa08c wrote. No other code may match the text of our own messages.
+//! Recognizes the advice text in journals of the releases eec158e and c5fa08c. No other code may match the
+//! text of our own messages.
 
 /// Returns `true` for a line of `Stopped::next` that needs no person: an offer to resume or recommission, or a changed setting.
 pub(crate) fn is_generic_advice(line: &str) -> bool {

@@ -22,7 +22,7 @@ pub(crate) use read::damaged;
 use crate::progress::Snapshot;
 use crate::text;
 
-/// No longer name is kept.
+/// Maximum length of an initiator's name in a journal. Longer names are truncated.
 const LONGEST_NAME: usize = 64;
 
 /// The reason why an operation has not ended.
@@ -136,17 +136,18 @@ pub struct Overlap {
 #[derive(Clone, Debug, Default)]
 pub struct History(Vec<Found>);
 
-/// How an operation counts.
+/// The state of an operation, as far as it matters for finding unfinished ones.
 enum Standing {
-    /// Nothing was done.
+    /// It was refused, and changed nothing.
     Refused,
-    /// It has ended for good.
+    /// It has ended and cannot be resumed.
     Over,
     Unfinished,
 }
 
 impl Past {
-    /// The operation of a journal. `None` if nothing was recorded, so nothing was done.
+    /// Reads the operation in a journal. Returns `None` for an empty journal, whose operation changed
+    /// nothing.
     pub(crate) async fn read(journals: &dyn Journals, id: &str) -> Result<Option<Self>, PortError> {
         let records = journals.open(id).await?.records().await?;
         let (Some(first), Some(last)) = (records.first(), records.last()) else { return Ok(None) };
@@ -265,17 +266,18 @@ pub(crate) fn id(plan: &Plan, began: Timestamp, by: &str, older: &[String]) -> S
     format!("{}-{}-{}-{}", time.strftime("%Y%m%dT%H%M%S.%3fZ"), plan.kind(), plan.id, name(by))
 }
 
-/// A name as journals keep it.
+/// Truncates an initiator's name, and replaces the characters that a journal id cannot contain.
 pub(crate) fn name(by: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-@".contains(c) { c } else { '-' };
     by.chars().take(LONGEST_NAME).map(plain).collect()
 }
 
-/// How long an operation ran, and when it did what.
+/// Returns an operation's running time and the times of its steps. The time between a stop and a resume is
+/// excluded.
 fn times(ledger: &Ledger, records: &[JournalRecord]) -> (SignedDuration, Vec<PastStep>) {
     let (mut ran, mut steps) = (SignedDuration::ZERO, Vec::new());
     let between = |from: Timestamp, to: Timestamp| to.duration_since(from).max(SignedDuration::ZERO);
-    // When the step at hand began, and how long the operation had run then.
+    // The start of the current step, and the operation's running time at that point.
     let mut at_hand = None;
     let mut last: Option<Timestamp> = None;
     for JournalRecord { at, record, .. } in records {
@@ -320,7 +322,7 @@ impl Serialize for Past {
     }
 }
 
-/// Its id and one line: the whole is in [`ledger`](Past::ledger).
+/// Prints the id and a one-line summary. Use [`ledger`](Past::ledger) for the details.
 impl fmt::Debug for Past {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Past({}: {self})", self.id)
@@ -344,7 +346,8 @@ impl fmt::Display for Past {
 }
 
 impl History {
-    /// Reads the journals of one cluster, or of all: clusters may share a place for journals.
+    /// Reads the journals of `cluster`, or all journals if it is `None`. Several clusters may share a journal
+    /// store.
     pub(crate) async fn read(
         journals: &dyn Journals,
         cluster: Option<&ClusterId>,
@@ -362,7 +365,8 @@ impl History {
         Ok(Self(found))
     }
 
-    /// Takes in when an operation that has not ended was seen for the last time.
+    /// Updates an operation's times from the event log, which can be newer than its journal. `last` is the
+    /// log's final snapshot and the time of its last event.
     pub(crate) fn seen(mut self, last: Option<(Snapshot, Timestamp)>) -> Self {
         let Some((Snapshot { id, last_progress, .. }, at)) = last else { return self };
         for found in &mut self.0 {
@@ -435,7 +439,7 @@ impl History {
             match found {
                 Found::Damaged(damaged) => return Err(damaged),
                 Found::Operation(past) => match past.standing() {
-                    // What was begun before it and left is overtaken.
+                    // A newer operation that has ended supersedes older unfinished ones.
                     Standing::Over => return Ok(None),
                     Standing::Refused => {}
                     Standing::Unfinished => return Ok(Some(past)),
@@ -467,8 +471,8 @@ impl History {
         list
     }
 
-    /// All that did not come to their own end, and may have left something. One that is overtaken and had changed nothing is not
-    /// among them.
+    /// Returns the operations that did not end and may have left changes behind. Omits those that never
+    /// passed their preflight if a newer operation has ended.
     pub(crate) fn left(&self) -> Vec<&Past> {
         let mut overtaken = false;
         let mut list = Vec::new();
@@ -482,7 +486,7 @@ impl History {
         list
     }
 
-    /// Those that were begun after this one, the newest first.
+    /// Returns the journals that are newer than `id`, newest first.
     fn newer<'a>(&'a self, id: &str) -> impl Iterator<Item = &'a Found> + use<'a> {
         let position =
             self.0.iter().position(|found| matches!(found, Found::Operation(past) if past.id == id));

@@ -1,4 +1,4 @@
-//! Decides what can be done next with an operation. The library and `kwscale` both use this one answer.
+//! Decides what can be done next with an operation. The library and `kwscale` both use this logic.
 
 use std::collections::BTreeSet;
 
@@ -60,7 +60,7 @@ impl History {
         match (why, &ledger.ended) {
             (Some(Why::Running), _) => outlook.cures.push(Cure::WHILE_ONE_RUNS),
             (Some(why), _) => self.fill(&mut outlook, id, ledger, why, observation),
-            // A new plan would be refused too.
+            // It cannot be resumed, and a new plan would be refused while another operation is unfinished.
             (None, Some(End::Stopped(_))) if matches!(self.newest_unfinished(), Ok(Some(_))) => {
                 outlook.cures.push(Cure::Person("resume or undo the unfinished operation first".to_owned()));
             }
@@ -95,7 +95,7 @@ impl History {
                 true => Some(Obstacle::Superseded),
                 false => recommissioned(ledger, observation).map(Obstacle::Recommissioned),
             };
-            // Only an undo ends an operation whose node was recommissioned.
+            // If one of its nodes was recommissioned, the operation can only be undone.
             let is_void = why == Why::Stopped(StopReason::Recommissioned)
                 || recommissioned(ledger, observation).is_some();
             let mut ahead = ledger.plan.steps.iter().skip(ledger.cursor);
@@ -126,7 +126,7 @@ impl History {
         if let Some(observation) = observation
             .filter(|observation| can_resume && !dead.is_empty() && can_replace(ledger, observation))
         {
-            // Dead nodes are replaced together.
+            // All dead nodes must be replaced in one change, including those that this plan already removes.
             let all = Vec::from_iter(&dead | &(&BTreeSet::from_iter(ledger.plan.gone()) - &removed));
             outlook.cures.push(Cure::ReplaceIfGone(name_dead(&all, observation, &ledger.plan.request)));
         }
@@ -152,7 +152,7 @@ fn of_class(observation: Option<&Observation>, class: NodeClass) -> BTreeSet<Nod
     observation.into_iter().flat_map(|observation| observation.of_class(class)).map(|node| node.id).collect()
 }
 
-/// Returns what the step that stopped asks of a person.
+/// Returns the manual actions that the stopped step recommends.
 fn advice(ledger: &Ledger) -> Vec<Cure> {
     let Some(End::Stopped(stopped)) = &ledger.ended else { return Vec::new() };
     stopped.next.iter().filter(|line| !legacy::is_generic_advice(line)).cloned().map(Cure::Person).collect()

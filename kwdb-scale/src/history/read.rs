@@ -45,7 +45,8 @@ impl Cluster {
 
     async fn read_history(&self, cluster: Option<&ClusterId>) -> Result<History, Error> {
         let history = History::read(&*self.0.journals, cluster).await;
-        // It tells more exactly when an operation was cut off. Nothing depends on it.
+        // The event log shows more precisely when an operation was interrupted. It is optional, so ignore
+        // errors.
         let last = self.journal_directory().and_then(|dir| Reader::last_seen(dir).ok().flatten());
         history.map(|history| history.seen(last)).map_err(|e| Error::port("the journals", e))
     }

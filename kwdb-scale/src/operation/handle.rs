@@ -26,9 +26,9 @@ use crate::error::Error;
 use crate::history::{Outlook, Why};
 use crate::progress::{self, Backlog, Event, Events, Live, Shared, Snapshot};
 
-/// How long core works at a time before others of the runtime have their turn.
+/// The time for which the executor runs before it yields to other tasks.
 const SLICE: Duration = Duration::from_millis(200);
-/// A disk that hangs holds up the end of an operation for so long at most.
+/// The longest wait for the last write to the event log, in case the disk hangs.
 const LAST_WRITE: Duration = Duration::from_secs(1);
 
 /// The evidence that an operation reached its end state, as reported by the remaining members. For an undo, the list of what was restored.
@@ -68,7 +68,7 @@ pub struct Stopped {
     id: String,
     end: End,
     outlook: Arc<Outlook>,
-    /// Why an undo could not begin.
+    /// The error that kept an undo from starting.
     cause: Option<Arc<Error>>,
 }
 
@@ -131,7 +131,7 @@ impl fmt::Display for Stopped {
     }
 }
 
-/// The readable text, because `main` prints it.
+/// Prints the readable message, because an error returned from `main` is printed with `Debug`.
 impl fmt::Debug for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -178,12 +178,12 @@ pub(crate) struct Run {
     pub(crate) operation: CoreOperation,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) means: Option<Means>,
-    /// When it began, also when it was resumed since.
+    /// The time of its first start. Resuming does not change it.
     pub(crate) began: Timestamp,
-    /// When it last made progress.
+    /// The time of its last progress.
     pub(crate) progressed: Timestamp,
     pub(crate) by: String,
-    /// These are told first.
+    /// Messages to publish before the operation's first event.
     pub(crate) notes: Vec<String>,
 }
 
@@ -192,7 +192,8 @@ impl Operation {
         Self(Arc::new(Handle { shared, cluster: cluster.clone(), outlook: OnceCell::new() }))
     }
 
-    /// Runs it as a task. Other processes can follow it by a file beside the journals.
+    /// Spawns the operation's task. Other processes can follow it through the event log in the journal
+    /// directory.
     pub(crate) fn run(run: Run, cluster: &Cluster) -> Self {
         let Run { id, operation, clock, means, began, progressed, by, notes } = run;
         let ledger = Arc::new(operation.ledger().clone());
@@ -248,7 +249,7 @@ impl Operation {
         self.0.shared.live().listeners.clear();
     }
 
-    /// One that has nothing to do, and is done.
+    /// Returns an operation that is already done, for an empty plan.
     pub(crate) fn nothing(plan: Plan, now: Timestamp, cluster: &Cluster) -> Self {
         let end = End::Done(Vec::new());
         let mut snapshot = Snapshot::new(plan.id.clone(), &plan, now, now);
@@ -480,11 +481,11 @@ impl Operation {
             let why = Why::of(&ledger);
             let history = tokio::time::timeout(OPTIONAL, cluster.history_of(&ledger.plan.cluster_id)).await;
             let history = history.ok().and_then(Result::ok).unwrap_or_default();
-            // A pause before any mark depends on nothing in the cluster.
+            // If it was paused or interrupted before it marked a node, the outlook needs no observation.
             let depends = why.is_some_and(|why| {
                 !matches!(why, Why::Paused | Why::Interrupted) || !ledger.marked.is_empty()
             });
-            // The port would probably panic again.
+            // Do not observe after a panic: the port would probably panic again.
             let depends = depends && why != Some(Why::Stopped(StopReason::Panicked));
             let observation = if depends { cluster.observe_briefly().await } else { None };
             Arc::new(history.outlook_of(&id, &ledger, why, observation.as_ref()))
@@ -541,19 +542,19 @@ async fn drive(
         budget = match advance {
             Advance::Ended(end) => break end,
             Advance::Progress => SLICE,
-            // Core sleeps itself, and wakes when it is asked to stop.
+            // The executor sleeps within `advance`, and wakes early if it is asked to stop.
             Advance::Waiting { until, .. } => {
                 let wait = until.duration_since(clock.now()).max(SignedDuration::ZERO);
                 wait.unsigned_abs().saturating_add(SLICE)
             }
         };
-        // A simulated clock never waits.
+        // Sleeping on a simulated clock never yields, so yield here.
         tokio::task::yield_now().await;
     };
     if shared.live().snapshot.end.is_none() {
         shared.tell(clock.now(), Progress::Ended { end: end.clone() });
     }
-    // Whoever waits for the end may start another operation at once.
+    // Release the lock before reporting the end, because the caller may start another operation at once.
     drop(operation);
     let snapshot = {
         let mut live = shared.live();
@@ -563,7 +564,7 @@ async fn drive(
     };
     let took = snapshot.duration().map(|took| took.as_secs());
     tracing::info!(operation = %snapshot.id, ended = ?snapshot.ended, seconds = took, "{snapshot}");
-    // The process may end at once, and other processes are to see the end.
+    // Wait for the event log to record the end, because the process may exit as soon as the end is reported.
     if let Some(recording) = recording {
         let _ = tokio::time::timeout(LAST_WRITE, recording).await;
     }

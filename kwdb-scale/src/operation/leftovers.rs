@@ -31,7 +31,7 @@ impl Cluster {
             return Ok(Vec::new());
         }
         let _held = self.lock("what older operations have left").await?;
-        // Once more under the lock: until now another process may have been at it.
+        // Read the history again under the lock, because another process may have run an operation meanwhile.
         let history = self.history_of(&self.id().await?).await?;
         Ok(self.clean(&history).await)
     }

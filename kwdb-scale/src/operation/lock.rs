@@ -1,4 +1,4 @@
-//! The operation lock, once it has been taken.
+//! Takes the operation lock and shares it with the executor.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ impl Cluster {
         self.ports().lock.acquire(label).await.map(HeldLock::new).map_err(|e| self.lock_error(e))
     }
 
-    /// Converts an error of the lock. Only a lock that is held makes the cluster busy.
+    /// Converts an error from taking the lock. Returns [`Error::Busy`] only if another operation holds it.
     pub(super) fn lock_error(&self, error: PortError) -> Error {
         match self.running() {
             _ if error.kind() != PortErrorKind::Denied => {

@@ -34,12 +34,12 @@ pub(super) fn may_suspend(ledger: &Ledger) -> Result<(), Error> {
     }
 }
 
-/// Removes a request that was meant for an earlier run. Returns `true` if there was one.
+/// Removes the request file. Returns `true` if there was one.
 pub(super) fn forget(directory: &Path) -> bool {
     fs::remove_file(directory.join(FILE_NAME)).is_ok()
 }
 
-/// Passes requests of other processes on to an operation.
+/// Polls for a pause request from another process, and suspends the operation when one appears.
 pub(super) async fn listen(directory: Option<&Path>, canceller: &Canceller) -> Infallible {
     let Some(directory) = directory else { return std::future::pending().await };
     loop {

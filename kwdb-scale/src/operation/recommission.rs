@@ -32,7 +32,8 @@ impl Cluster {
     /// policy's deadline for actions. It also returns that if the hook fails, and the nodes are recommissioned then.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
         let ports = self.ports();
-        // The way back is not barred by a full disk: an operation that runs stops when it sees it.
+        // Continue without the lock if it cannot be taken, for example on a full disk. This is safe, because
+        // a running operation stops when it sees that its node was recommissioned.
         let _held = match ports.lock.acquire("recommission").await {
             Err(e) if e.kind() == PortErrorKind::Denied => return Err(self.lock_error(e)),
             held => held.inspect_err(|e| tracing::warn!(error = %e.chain(), "cannot take the lock")).ok(),
@@ -52,7 +53,7 @@ impl Cluster {
         let deadline = policy.act_deadline;
         let done = acting.control.recommission(&gateway, nodes, deadline.unsigned_abs()).await;
         done.map_err(|e| Error::port("recommission failed", e))?;
-        // The mark travels by gossip.
+        // The decommissioning flag spreads by gossip, so poll until it is seen as cleared.
         let until = ports.clock.now().checked_add(deadline).unwrap_or(Timestamp::MAX);
         loop {
             let after = self.observe().await?;

@@ -1,4 +1,4 @@
-//! Ends the unfinished operations that hinder the removal of dead nodes.
+//! Undoes the unfinished operations that block a repair, which is the removal of dead nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::history::{Past, Why};
 
 /// A repair waits this long for an older operation to be undone.
 const GIVING_WAY: Duration = Duration::from_secs(180);
-/// The deadline for each hook of that operation.
+/// The deadline for each hook during that undo.
 const HOOKS: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    /// Returns the operations that hinder a repair and are not running, newest first.
+    /// Returns the unfinished operations that block a repair and are not running, newest first.
     pub(crate) async fn hindering(&self, observation: &Observation) -> Vec<Past> {
         let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
         let history = self.with_running(self.history_of(cluster).await.unwrap_or_default()).await;
@@ -29,7 +29,8 @@ impl Cluster {
         history.unfinished().into_iter().filter(hinders).cloned().collect()
     }
 
-    /// Arranges for a repair to undo the operations that hinder it, once it is admitted. `id` is the repair's own.
+    /// Makes a repair undo the operations that block it, after its preflight checks have passed. `id` is the
+    /// repair's journal id.
     ///
     /// Does nothing for other operations, and for a repair that has begun or is no longer needed.
     pub(crate) async fn displace_for(

@@ -117,7 +117,7 @@ impl Cluster {
         self.take_up(past, Some(Purpose::Undo), ResumeOptions::default()).await
     }
 
-    /// Runs a stopped operation as a task: to its end, or only for `purpose`.
+    /// Runs a stopped operation as a task. With a `purpose`, it is undone or suspended instead of continued.
     pub(super) async fn take_up(
         &self,
         past: &Past,

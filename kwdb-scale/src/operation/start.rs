@@ -94,7 +94,8 @@ impl Cluster {
         });
         self.0.access.may_certify(certified)?;
         self.check_again(&plan.request, &plan.findings, clean).await?;
-        // An operation that runs has a journal like one that was cut off, so the lock is held while they are read.
+        // Read the journals under the lock, because a running operation's journal looks like an interrupted
+        // one's.
         let lock = self.lock(&CoreOperation::lock_label(plan)).await?;
         let history = self.history_of(&plan.cluster_id).await?;
         if let Some(past) =
@@ -122,8 +123,8 @@ impl Cluster {
         Err(Error::Refused(Refusal::new(vec![finding], |_| vec![Cure::Person(cure.to_owned())])))
     }
 
-    /// Runs the checks that refuse with an error instead of in the preflight: the caller's own and, with `configuration`, those of the
-    /// configuration.
+    /// Repeats the caller's checks and, if `configuration` is `true`, the checks of the configuration. Their
+    /// refusals are returned as an error, before the operation and its preflight start.
     pub(super) async fn check_again(
         &self,
         request: &Request,
@@ -166,7 +167,8 @@ impl Cluster {
         self.0.journals.open(id).await.map_err(|e| Error::port(format!("the journal {id}"), e))
     }
 
-    /// An operation that was stopped and would put a setting back is not silently forgotten for another one.
+    /// Fails if a stopped operation still has to restore a cluster setting, which would be forgotten if
+    /// another operation started.
     async fn nothing_to_restore(&self, past: &Past, settings: &dyn SettingsControl) -> Result<(), Error> {
         let mut left = Vec::new();
         for (name, saved) in past.ledger().restorable() {
@@ -177,7 +179,8 @@ impl Cluster {
                     break;
                 }
             }
-            // Somebody may have put it back by hand. What is not known is not taken for that.
+            // An operator may have restored it by hand. If it cannot be read, assume that it is still
+            // changed.
             if now.is_none_or(|now| now.as_deref() == Some(saved.ours.as_str())) {
                 let old = saved.old.as_deref().unwrap_or("what it was");
                 left.push(format!("{name} is {} and must be restored to {old}", saved.ours));
@@ -201,7 +204,7 @@ impl Cluster {
     /// ```
     pub async fn shutdown(&self) {
         if let Some(operation) = self.running_here() {
-            // The journal has the result.
+            // The result can be ignored, because the journal records it.
             let _ = operation.shutdown().await;
         }
     }

@@ -65,7 +65,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The beginning of a run.
+    /// Creates the snapshot for the start of a run.
     pub(crate) fn new(id: String, plan: &Plan, began: Timestamp, since: Timestamp) -> Self {
         Self {
             id,
@@ -159,7 +159,7 @@ impl fmt::Display for Snapshot {
             (None, Some(doing)) => write!(f, ", {doing}")?,
             (None, None) => {}
         }
-        // The figures say that already.
+        // Omit the reason for a normal wait if the replica counts already show it.
         match self.waiting_for.as_ref().filter(|_| self.replicas.is_none() || self.wait_reason.is_none()) {
             Some(what) => write!(f, ", waiting: {what}"),
             None => Ok(()),

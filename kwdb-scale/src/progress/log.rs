@@ -1,8 +1,9 @@
-//! The operation that runs, for other processes of the machine.
+//! The event log, through which other processes on this machine follow the running operation.
 //!
-//! The process that runs it writes its events into a small file beside the operation lock, and holds a lock on that file as long as the
-//! operation runs. The operating system gives this lock back however the process ends, so that nothing looks alive after a crash.
-//! Nothing depends on the file: an operation whose events cannot be written runs all the same.
+//! The operation's process writes its events to a small file beside the operation lock, and locks that file
+//! while the operation runs. The operating system releases the file lock when the process ends, so a crashed
+//! operation never appears to be running. The log is optional: an operation continues if it cannot be
+//! written.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -17,14 +18,14 @@ use tokio::task::spawn_blocking;
 
 use super::event::{Event, Events, Snapshot};
 
-/// Its name does not end like a journal's.
+/// The name of the event log. Its extension differs from a journal's, so it is not listed as one.
 const FILE_NAME: &str = "operation.events";
-/// The file never becomes much longer: it begins anew with a snapshot.
+/// The size in bytes at which the log is truncated and restarted with a snapshot.
 const LONGEST: u64 = 1 << 20;
-/// How often a reader looks for more.
+/// The interval at which a follower polls for new events.
 const POLL: Duration = Duration::from_millis(200);
 
-/// Writes what an operation tells, until it has ended.
+/// Writes an operation's events to the log until the channel closes.
 pub(crate) async fn record(
     directory: PathBuf,
     beginning: Snapshot,
@@ -54,11 +55,12 @@ struct Writer {
 }
 
 impl Writer {
-    /// Takes the place of the file of the operation before, which its readers keep open.
+    /// Creates the log. It replaces the previous operation's log by a rename, so that readers of that file
+    /// are not disturbed.
     fn create(directory: &Path, beginning: Snapshot) -> io::Result<Self> {
         let part = directory.join(format!("{FILE_NAME}.part"));
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
-        // Before anybody can see it.
+        // Lock before the rename, so that no reader sees the file unlocked.
         file.try_lock()?;
         let mut writer = Self { file, length: 0, snapshot: beginning };
         writer.begin()?;
@@ -87,7 +89,8 @@ impl Writer {
         }
         let begun = if self.length < LONGEST { Ok(()) } else { self.begin() };
         if begun.and_then(|()| self.put(event)).is_err() {
-            // The disk may be full. Part of a line may be there, so the file begins anew when there is room again.
+            // The disk may be full, and a partial line may have been written. Make the next write restart the
+            // file.
             self.length = LONGEST;
         }
     }
@@ -95,27 +98,28 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Closing would do unless a process being started by another thread holds a copy of the descriptor just now.
+        // Unlock explicitly. Closing is not enough if another thread is spawning a process, which briefly
+        // inherits the descriptor.
         let _ = self.file.unlock();
     }
 }
 
-/// Reads what an operation tells that runs in any process of this machine.
+/// Reads the event log of an operation that runs in any process on this machine.
 pub(crate) struct Reader {
     file: File,
     at: u64,
-    /// The beginning of a line whose end is not written yet.
+    /// An incomplete last line, kept until the rest is written.
     rest: Vec<u8>,
 }
 
 impl Reader {
-    /// `None` if no operation runs.
+    /// Opens the log of the running operation. Returns `None` if no operation is running.
     pub(crate) fn open(directory: &Path) -> io::Result<Option<Self>> {
         let Some(reader) = Self::of_last(directory)? else { return Ok(None) };
         Ok(reader.is_written()?.then_some(reader))
     }
 
-    /// Of the operation that ran last, whether it still does or not.
+    /// Opens the log of the most recent operation, even if that has ended.
     fn of_last(directory: &Path) -> io::Result<Option<Self>> {
         match File::open(directory.join(FILE_NAME)) {
             Ok(file) => Ok(Some(Self { file, at: 0, rest: Vec::new() })),
@@ -124,7 +128,8 @@ impl Reader {
         }
     }
 
-    /// The operation that ran last, whether it still does or not, and when it told something for the last time.
+    /// Returns the last snapshot of the most recent operation, even if that has ended, and the time of its
+    /// last event.
     pub(crate) fn last_seen(directory: &Path) -> io::Result<Option<(Snapshot, Timestamp)>> {
         let Some(mut reader) = Self::of_last(directory)? else { return Ok(None) };
         let mut seen = None;
@@ -141,7 +146,7 @@ impl Reader {
         Ok(seen)
     }
 
-    /// `true` while the process lives that writes the file, and its operation runs.
+    /// Returns `true` if the writer still holds its lock, which means that the operation is running.
     fn is_written(&self) -> io::Result<bool> {
         match self.file.try_lock_shared() {
             Ok(()) => self.file.unlock().map(|()| false),
@@ -150,7 +155,7 @@ impl Reader {
         }
     }
 
-    /// What was written since the last call.
+    /// Returns the events that were written since the last call.
     fn read(&mut self) -> io::Result<Vec<Event>> {
         if self.file.metadata()?.len() < self.at {
             self.at = 0;
@@ -164,7 +169,7 @@ impl Reader {
         Ok(events.filter_map(|value| Event::from_json(value).ok()).collect())
     }
 
-    /// Where the operation stands. `None` if it has just ended.
+    /// Returns the operation's current progress, or `None` if it has just ended.
     pub(crate) fn snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let mut snapshot: Option<Snapshot> = None;
         for event in self.read()? {
@@ -177,12 +182,12 @@ impl Reader {
         Ok(snapshot.filter(|snapshot| snapshot.end.is_none()))
     }
 
-    /// Follows the operation to its end, as a task.
+    /// Spawns a task that forwards the events until the operation ends.
     pub(crate) fn follow(mut self) -> io::Result<Option<Events>> {
         let mut told = self.read()?.into_iter();
         let Some(Event::Snapshot(first)) = told.next() else { return Ok(None) };
         let (sender, rest) = mpsc::unbounded_channel();
-        // A file that began anew in the middle of a step does not say that the step began.
+        // If the log was truncated during a step, its `StepStarted` event is gone, so recreate it.
         let step = first.doing.clone().map(|what| Event::Progress {
             at: first.since,
             progress: Progress::StepStarted { step: first.step, of: first.of, what },
@@ -190,7 +195,8 @@ impl Reader {
         let mut told: Vec<Event> = step.into_iter().chain(told).collect();
         tokio::spawn(async move {
             loop {
-                // Before the last look, so that the last words are not missed.
+                // Check the lock before reading, so that events written just before the writer exits are not
+                // missed.
                 let is_written = self.is_written().unwrap_or(false);
                 told.extend(self.read().unwrap_or_default());
                 for event in told.drain(..).filter(|event| matches!(event, Event::Progress { .. })) {
@@ -259,7 +265,7 @@ mod tests {
         writer.write(&step(2));
         assert_eq!(stands(dir.path()).unwrap(), "scale-in of n5: step 2 of 4, do 2");
         let events = Reader::open(dir.path()).unwrap().unwrap().follow().unwrap().unwrap();
-        // As after a kill: the operating system gives the lock back, and there is no last word.
+        // Simulate a killed process: the lock is released, and no `Ended` event is written.
         drop(writer);
         assert_eq!(stands(dir.path()), None);
         assert!(Reader::open(dir.path()).unwrap().is_none());

@@ -14,13 +14,13 @@ pub(crate) struct Live {
     pub(crate) snapshot: Snapshot,
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) listeners: Vec<mpsc::UnboundedSender<Event>>,
-    /// Writes everything down for other processes.
+    /// The channel to the event log, which other processes read.
     pub(crate) recorder: Option<mpsc::UnboundedSender<Event>>,
-    /// Everything since the beginning, for the first subscriber.
+    /// All events since the start, kept for the first subscriber.
     pub(crate) backlog: Option<Backlog>,
 }
 
-/// An operation without a subscriber keeps so many events.
+/// Maximum number of events in the backlog. A longer backlog is discarded.
 const LONGEST_BACKLOG: usize = 1000;
 
 pub(crate) struct Backlog {
@@ -35,11 +35,11 @@ pub(crate) struct Shared {
     pub(crate) means: Option<Means>,
     pub(crate) ended: watch::Receiver<Option<End>>,
     pub(crate) task: Mutex<Option<JoinHandle<()>>>,
-    /// It was taken up to be undone.
+    /// `true` if this run was started to undo the operation.
     pub(crate) is_undo: bool,
 }
 
-/// The operation that a cluster's handles have started last, as long as somebody has it.
+/// A weak reference to the operation that a [`Cluster`](crate::Cluster) or its clones started last.
 #[derive(Default)]
 pub(crate) struct Last(Mutex<Weak<Shared>>);
 
@@ -51,7 +51,7 @@ impl Last {
     /// Returns that operation if it is running.
     pub(crate) fn running(&self) -> Option<Arc<Shared>> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade()?;
-        // The sender is its task's, and goes with that.
+        // The task owns the sender, so a closed channel means that the task has ended or was aborted.
         let runs = last.ended.has_changed().is_ok() && last.live().snapshot.end.is_none();
         runs.then_some(last)
     }
@@ -62,7 +62,8 @@ impl Shared {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes in what happened, and tells everybody, in one go: no subscriber misses an event or sees one twice.
+    /// Updates the snapshot and sends the event to all subscribers. Both happen under one lock, so that no
+    /// subscriber misses an event or sees it twice.
     pub(crate) fn tell(&self, at: Timestamp, progress: Progress) {
         let mut live = self.live();
         live.snapshot.take(at, &progress);

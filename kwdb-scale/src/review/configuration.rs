@@ -77,7 +77,8 @@ impl Cluster {
             config.seeds.clone_from(&spec.seeds);
         }
         let inventory = self.inventory();
-        // Names matter only if an address may match no node.
+        // DNS is needed only to match explicit seeds, or hosts without a known node, with the nodes'
+        // addresses.
         if spec.names_seeds || HostMap::new(observation, &inventory).free_hosts().next().is_some() {
             let hosts =
                 inventory.hosts.values().flat_map(|host| [Some(&host.address), host.sql_address.as_ref()]);
@@ -109,7 +110,8 @@ mod tests {
     use crate::Change;
     use crate::draft::tests::observed;
 
-    /// The findings on a new host with these keys, beside three members with this locality.
+    /// Returns the findings for a new host with the TOML `keys`, when the three members have the locality
+    /// `of_members`.
     async fn told(keys: &str, of_members: Option<&str>) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.toml");

@@ -10,7 +10,9 @@ use crate::error::{Error, Refusal};
 use crate::history::Why;
 
 impl Cluster {
-    /// Why a change is refused. While an operation runs, its marks are not to be taken back; one that was cut off can be resumed.
+    /// Turns a refusal into an error, and adjusts its cures to other operations. If one is running, waiting
+    /// replaces recommissioning its nodes. If an unfinished one caused the refusal, resuming or undoing it
+    /// comes first.
     pub(crate) async fn refusal(
         &self,
         mut refusal: Refusal,
@@ -27,7 +29,8 @@ impl Cluster {
             Some((first @ (Cure::Resume(_) | Cure::Undo(_)), starting)) => {
                 let joins = starting.iter().any(|host| request.operation.joining().contains(host));
                 if joins {
-                    // The files or the process that a person would be told to remove belong to that operation.
+                    // Do not advise removing the host's files or process: they belong to the unfinished
+                    // operation.
                     refusal.cures.retain(|cure| !matches!(cure, Cure::Person(_)));
                 }
                 if joins || takes_back {

@@ -10,11 +10,11 @@ use kwdb_scale_core::topology::ClusterId;
 
 use crate::cluster::Cluster;
 
-/// How many of the newest journals are read.
+/// Number of recent journals that are searched for earlier removals.
 const JOURNALS: usize = 20;
-/// Two clocks that are further apart may go at different speeds.
+/// If the servers' clock differs from ours by more than this, its speed is measured.
 const APART: SignedDuration = SignedDuration::from_secs(10);
-/// Between two looks at the servers' clock.
+/// The interval between the two readings that measure the speed of the servers' clock.
 const BETWEEN: SignedDuration = SignedDuration::from_millis(300);
 
 impl Cluster {
@@ -29,7 +29,7 @@ impl Cluster {
         forecast(observation, plan, Some(&measured.with_clock(self.clock(observation).await)))
     }
 
-    /// The last removals of nodes, the newest first. A journal that cannot be read tells nothing.
+    /// Returns the measurements of recent removals, newest first. Skips unreadable journals.
     async fn removals(&self, cluster: &ClusterId) -> Vec<Former> {
         let journals = &self.0.journals;
         let ids = journals.list().await.unwrap_or_default();
@@ -42,7 +42,8 @@ impl Cluster {
         found
     }
 
-    /// Seconds of the servers' clocks in one of ours. Only the time of a simulated cluster can go faster, and then it is soon far ahead.
+    /// Returns the speed of the servers' clock relative to ours. Only a simulated cluster's clock runs
+    /// faster, and it is then soon far ahead of ours.
     async fn clock(&self, observation: &Observation) -> f64 {
         let ports = self.ports();
         let clock = &ports.clock;
@@ -59,7 +60,7 @@ impl Cluster {
         let Some((ours_now, theirs_now)) = look().await else { return 1.0 };
         let speed =
             theirs_now.duration_since(theirs).as_secs_f64() / ours_now.duration_since(ours).as_secs_f64();
-        // An answer may be late.
+        // Network latency distorts the measurement, so treat a speed near 1 as exactly 1.
         if (0.67..1.5).contains(&speed) { 1.0 } else { speed }
     }
 }

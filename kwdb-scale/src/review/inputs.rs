@@ -43,7 +43,8 @@ impl Cluster {
     pub(crate) async fn assess(&self, observation: &Observation, request: &Request) -> Assessment {
         let leaving = resolve(observation, request).0.remove.into_iter().collect();
         let gateways = gateways(observation, request, &leaving);
-        // Stops are tried through the ports that an operation would use. The observation has reported their error already.
+        // The checks test stopping a node with the ports that an operation would use. An error in creating
+        // them can be ignored, because observing has already reported it.
         let ports = match leaving.is_empty() || gateways.is_empty() || request.operation.is_gone() {
             true => self.ports(),
             false => self.acting(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports()),
@@ -65,7 +66,8 @@ impl Cluster {
         let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
         let threshold = observation.setting(REBALANCE_THRESHOLD).known().copied().flatten();
         let may_be_paused = threshold.is_some_and(|value| !is_default(REBALANCE_THRESHOLD, value, None));
-        // Without its journal a node counts as one that died, which is the safe side.
+        // If the journals cannot be read, assume that a removed node died and was not stopped by an
+        // operation. That is the safe assumption.
         if let Some(cluster) = observation.cluster_id.known().filter(|_| has_removed || may_be_paused)
             && let Ok(history) = self.history_of(cluster).await
         {

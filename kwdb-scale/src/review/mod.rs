@@ -94,7 +94,8 @@ impl Cluster {
         if let Some(plan) = review.plan.as_ref().filter(|plan| !plan.is_empty()) {
             review.forecast = Some(self.estimate(&review.observation, plan).await);
             if !plan.gone().is_empty() {
-                // The observation of the review no longer shows their marks.
+                // Observe again, because the review's observation assumes that these operations are already
+                // undone.
                 review.gives_way = self.hindering(&self.observe().await?).await;
             }
         }
@@ -139,7 +140,7 @@ impl Cluster {
         if !request.operation.extra_options().unlisted_gone {
             return self.look(Some(request)).await;
         }
-        // A repair needs other facts.
+        // If unlisted nodes are dead, the request becomes a removal of dead nodes, which needs other facts.
         self.look(Some(&for_observation(request, &self.observe().await?))).await
     }
 

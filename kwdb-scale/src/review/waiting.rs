@@ -40,7 +40,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the refusals that SQL alone still shows, in their present words. Returns none if SQL fails: a full observation says why.
+    /// Rechecks `refusals` with SQL only, and returns those that still apply, with updated messages. Returns
+    /// none if SQL fails, so that the next full review reports the error.
     async fn standing(&self, refusals: &[Finding], request: &Request) -> Vec<Finding> {
         let facts = self.ports().facts;
         let options = ObserveOptions { request: Some(request.clone()), ..ObserveOptions::default() };

@@ -37,7 +37,7 @@ pub struct CertificatesSpec {
     pub keep_ca_key: bool,
 }
 
-/// [`CertificatesSpec`] with every default, checked.
+/// A validated [`CertificatesSpec`] with all defaults applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Certificates {
     pub(crate) ca_host: Option<HostName>,
@@ -47,12 +47,12 @@ pub(crate) struct Certificates {
     pub(crate) names: Vec<String>,
     pub(crate) owner: Option<String>,
     pub(crate) keep_ca_key: bool,
-    /// The cluster's `ca.crt` as the caller has it.
+    /// The path of the cluster's `ca.crt` on this machine.
     trusted: PathBuf,
 }
 
 impl CertificatesSpec {
-    /// Checks it. Relative paths of this machine start at `base`.
+    /// Validates the table. Relative paths on this machine are resolved against `base`.
     pub(super) fn resolve(
         &self,
         base: &Path,
@@ -75,7 +75,7 @@ impl CertificatesSpec {
             ));
         }
         let ca_crt = spec.ca_crt.unwrap_or_else(|| spec.ca_key.with_file_name("ca.crt"));
-        // On another host a path is one over there.
+        // With `ca_host`, the paths are on that host, so `base` does not apply.
         let place = |path: PathBuf| if spec.ca_host.is_none() { base.join(path) } else { path };
         let (ca_key, ca_crt) = (place(spec.ca_key), place(ca_crt));
         if let Some(path) = [&ca_key, &ca_crt].into_iter().find(|p| !p.is_absolute()) {
@@ -115,7 +115,8 @@ impl CertificatesSpec {
 }
 
 impl Certificates {
-    /// That the authority's private key can be read, where it lies on this machine. On another the checks look.
+    /// Checks that the CA's private key is readable if it is on this machine. A key on another host is
+    /// checked during planning.
     pub(crate) fn must_have_key(&self) -> Result<(), String> {
         if self.ca_host.is_some() {
             return Ok(());
@@ -129,7 +130,7 @@ impl Certificates {
         })
     }
 
-    /// The authority, reached as the hosts are.
+    /// Creates the CA, which issues certificates on `ca_host` through `transport`, or else on this machine.
     pub(crate) fn authority(
         &self,
         hosts: &[KwbaseHost],

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Reach, Resolved, read};
 
-/// What each file came to is beside it.
+/// The `cluster.json` beside each file holds the values that the old version resolved from it.
 #[test]
 fn an_old_cluster_toml_says_the_same() {
     for folder in ["by-hand", "lab"] {
@@ -20,7 +20,7 @@ fn an_old_cluster_toml_says_the_same() {
     }
 }
 
-/// Everything of `was` is in `is`.
+/// Asserts that `is` contains every value of `was`. It may have additional keys.
 fn assert_kept(was: &Value, is: &Value, at: &str) {
     match (was, is) {
         (Value::Object(was), Value::Object(is)) => {
@@ -38,7 +38,7 @@ fn assert_kept(was: &Value, is: &Value, at: &str) {
     }
 }
 
-/// What the file comes to, with `DIR` for its directory.
+/// Returns the resolved configuration as JSON, with the file's directory replaced by `DIR`.
 fn told(path: &Path) -> Value {
     let (spec, source) = read(path).unwrap();
     let config = Resolved::of(&spec, path.parent().unwrap(), Some(&source.file)).unwrap();

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A part of a description.
+/// The part of the configuration that an error refers to.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Place {
     Cluster,
@@ -13,13 +13,13 @@ pub(crate) enum Place {
     Certificates,
     Hooks,
     Defaults,
-    /// By key.
+    /// The entry of `[policy]` with this key.
     Policy(String),
-    /// By index.
+    /// The `[[host]]` table with this index.
     Host(usize),
 }
 
-/// A mistake, and where it is.
+/// A validation error and its place in the configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Wrong {
     pub(crate) place: Place,
@@ -37,7 +37,7 @@ pub struct SpecError {
     file: Option<PathBuf>,
     line: Option<usize>,
     what: String,
-    /// Why the file cannot be read.
+    /// The I/O error, if the file could not be read.
     cause: Option<io::Error>,
 }
 

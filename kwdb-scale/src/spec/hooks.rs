@@ -106,7 +106,7 @@ impl Commands {
             file.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
         };
         let path = std::env::var_os("PATH").unwrap_or_default();
-        // Joining an absolute path ignores the directory.
+        // If `program` is an absolute path, `join` ignores the directory from `PATH`.
         let exists =
             move |program: &String| std::env::split_paths(&path).any(|dir| is_executable(&dir.join(program)));
         self.commands

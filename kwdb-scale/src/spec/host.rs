@@ -195,7 +195,7 @@ impl std::fmt::Debug for HostSpec {
     }
 }
 
-/// The host's own where it has one, else that of the defaults.
+/// Returns the host's own value if it is set, and otherwise the default.
 fn either<T: Clone + Default + PartialEq>(own: &T, default: &T) -> T {
     if *own == T::default() { default.clone() } else { own.clone() }
 }
@@ -220,8 +220,8 @@ impl HostSpec {
         Self { transport: Some(Transport::Custom), ..Self::local(name, address) }
     }
 
-    /// This host with what the defaults say where it says nothing. Defaults that are for another transport, method or owner than
-    /// the host's are left out.
+    /// Fills the unset fields from `defaults`. Skips defaults that apply only to another transport, method or
+    /// owner than the host's.
     pub(super) fn with_defaults(&self, defaults: &Self) -> Self {
         let mut env = defaults.env.clone();
         env.extend(self.env.clone());
@@ -284,12 +284,12 @@ impl HostSpec {
         }
     }
 
-    /// How the host runs kwbase, as far as it says so itself.
+    /// Returns the host's own `kwbase` settings, without the cluster's certificate directory.
     pub(crate) fn as_kwbase(&self) -> KwbaseHost {
         self.kwbase(HostName::new(self.shown()), Path::new("/"), None)
     }
 
-    /// Its name, which every host has once it is [checked](super::Resolved::of).
+    /// Returns the name for messages. Every host has a name once it is [validated](super::Resolved::of).
     fn shown(&self) -> &str {
         self.name.as_ref().map_or("?", HostName::as_str)
     }
@@ -320,7 +320,7 @@ impl HostSpec {
         self.method == Some(Method::DeploySh)
     }
 
-    /// How the host runs `deploy.sh`, where that is its method.
+    /// Validates and returns the `deploy.sh` settings. Returns `None` if the host uses another method.
     pub(super) fn deploy(&self) -> Result<Option<DeployHost>, String> {
         let name = self.shown();
         if !self.is_scripted() {
@@ -362,7 +362,7 @@ impl HostSpec {
         Ok(Some(host))
     }
 
-    /// What starts and stops the node's process.
+    /// Validates and returns the mechanism that starts and stops the node's process.
     pub(super) fn owner(&self) -> Result<Owner, String> {
         let name = self.shown();
         let stray = |keys: &[(&str, &Option<String>)], owner: &str| match keys
@@ -401,10 +401,11 @@ impl HostSpec {
         })
     }
 
-    /// How the host runs kwbase. Relative paths of this machine start at `base`; `certs` is the cluster's.
+    /// Returns the host's `kwbase` settings. Relative paths are resolved against `base`. `certs` is the
+    /// cluster's certificate directory, which is the default for the host's.
     pub(super) fn kwbase(&self, name: HostName, base: &Path, certs: Option<&Path>) -> KwbaseHost {
         let security = match (self.certs_dir.as_deref(), certs) {
-            // The script knows only this one.
+            // `deploy.sh` always uses its own fixed certificate directory.
             (None, Some(_)) if self.is_scripted() => Security::Certs {
                 certs_dir: format!("{}{}", self.root.as_deref().unwrap_or_default(), deploy::CERTS_DIR),
             },

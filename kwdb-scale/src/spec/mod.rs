@@ -138,7 +138,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Where the tables of a file begin, to name the line of a mistake.
+/// The positions of the tables in `cluster.toml`, for line numbers in errors.
 #[derive(Default, Deserialize)]
 struct Places {
     cluster: Option<Spanned<IgnoredAny>>,
@@ -153,7 +153,7 @@ struct Places {
     host: Vec<Spanned<IgnoredAny>>,
 }
 
-/// The file of a description, to name it and the line of a mistake.
+/// The path and text of a `cluster.toml`, for locating errors.
 pub(crate) struct Source {
     pub(crate) file: PathBuf,
     text: String,
@@ -161,7 +161,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Names the line of a mistake.
+    /// Adds the file name and the line number to a validation error.
     pub(crate) fn error(&self, wrong: Wrong) -> SpecError {
         let table = |table: &Option<Spanned<IgnoredAny>>| table.as_ref().map(|t| t.span().start);
         let places = &self.places;
@@ -215,7 +215,7 @@ impl ClusterSpec {
     }
 }
 
-/// Reads a file. What its values mean is checked by [`Resolved::of`].
+/// Reads and parses a `cluster.toml`. [`Resolved::of`] validates the values.
 pub(crate) fn read(file: &Path) -> Result<(ClusterSpec, Source), SpecError> {
     let text = read_text_up_to(file, 4).map_err(|e| match e.kind() {
         io::ErrorKind::InvalidData => SpecError::in_file(file, None, e.to_string()),
@@ -225,7 +225,7 @@ pub(crate) fn read(file: &Path) -> Result<(ClusterSpec, Source), SpecError> {
 }
 
 fn parse(file: &Path, text: String) -> Result<(ClusterSpec, Source), SpecError> {
-    // What is no TOML, or no such table, is told by the second reading.
+    // Ignore errors here: parsing the `ClusterSpec` below reports them.
     let places: Places = toml::from_str(&text).unwrap_or_default();
     let source = Source { file: file.to_owned(), text, places };
     let policy =
@@ -241,7 +241,7 @@ fn parse(file: &Path, text: String) -> Result<(ClusterSpec, Source), SpecError> 
     Ok((spec, source))
 }
 
-/// The directory of the file, absolute where that can be told.
+/// Returns the directory of the file, as an absolute path if possible.
 pub(crate) fn directory_of(file: &Path) -> PathBuf {
     let dir = file.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new("."));
     std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned())

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::secret::Secret;
 
-/// The password of `<key>_file` or `<key>_env` of `table`, such as `[sql]` and `password`. `None` when neither is given.
+/// Reads the password from `file` or `variable`, and returns `None` if neither is set. `table` and `key`,
+/// such as `[sql]` and `password`, name the setting in errors.
 pub(super) fn password(
     table: &str,
     key: &str,

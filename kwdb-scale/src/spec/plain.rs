@@ -2,13 +2,14 @@
 
 use super::ClusterSpec;
 
-/// Most changes of a letter between a key and what was meant.
+/// Maximum edit distance between a misspelled name and the suggested one.
 const NEAR: usize = 2;
 
-/// Says what the parser says so that its reader knows what to write. `line` is where it found the mistake.
+/// Rewrites an error of the TOML parser so that it shows what to write. `line` is the text of the faulty
+/// line.
 pub(super) fn plain(message: &str, line: &str) -> String {
     let line = line.split('#').next().unwrap_or_default();
-    // Web pages and Chinese input methods make these.
+    // Text from web pages and Chinese input methods often contains invisible characters and non-ASCII spaces.
     let unquoted: String = line.split(['"', '\'']).step_by(2).collect();
     if let Some(sign) =
         unquoted.chars().find(|c| matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'))
@@ -30,7 +31,7 @@ pub(super) fn plain(message: &str, line: &str) -> String {
     said.unwrap_or_else(|| message.to_owned())
 }
 
-/// Names that are not known, or missing.
+/// Explains a missing key, an unknown key or an unknown value.
 fn names(message: &str, line: &str) -> Option<String> {
     if let Some(name) = message.strip_prefix("missing field ") {
         return Some(format!("the key {name} is missing"));
@@ -44,7 +45,7 @@ fn names(message: &str, line: &str) -> Option<String> {
     if !message.starts_with("unknown field ") {
         return None;
     }
-    // The tables are known at the top only.
+    // `cluster` is expected only at the top level, so the key is above the first table.
     let is_above = known.contains(&"cluster") && !line.starts_with('[');
     Some(match table_of(unknown) {
         _ if is_above => {
@@ -58,7 +59,7 @@ fn names(message: &str, line: &str) -> Option<String> {
     })
 }
 
-/// The first table that has this key.
+/// Returns the first table that accepts this key.
 fn table_of(key: &str) -> Option<&'static str> {
     let knows = |table: &&str| {
         let read = toml::from_str::<ClusterSpec>(&format!("{table}\n{} = 1", toml::Value::from(key)));
@@ -67,7 +68,7 @@ fn table_of(key: &str) -> Option<&'static str> {
     ["[cluster]", "[[host]]", "[sql]", "[ssh]", "[certificates]"].into_iter().find(knows)
 }
 
-/// `[table]` and `[[table]]`.
+/// Explains an error in a `[table]` or `[[table]]` line.
 fn header(message: &str, line: &str) -> Option<String> {
     let (table, is_list) = (line.trim_matches(['[', ']', ' ']), line.starts_with("[["));
     if line.starts_with("[ [") || line.ends_with("] ]") {
@@ -85,7 +86,7 @@ fn header(message: &str, line: &str) -> Option<String> {
     if message.starts_with("invalid type") && is_list {
         return Some(format!("`[[{table}]]` must be `[{table}]`"));
     }
-    // The parser names the second of them.
+    // If a table appears twice, the parser reports the second header.
     (message == "duplicate key").then(|| match (table, is_list) {
         ("host", false) => "each `[host]` must be `[[host]]`".to_owned(),
         ("host", true) => "a table above it is written `[host]`, and must be `[[host]]`".to_owned(),
@@ -93,7 +94,7 @@ fn header(message: &str, line: &str) -> Option<String> {
     })
 }
 
-/// `key = value`.
+/// Explains an error in a `key = value` line.
 fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     const QUOTES: [char; 4] = ['"', '\'', '“', '”'];
     let says = |all: &[&str]| all.iter().any(|words| message.contains(words));
@@ -137,7 +138,7 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     let is_list = message.ends_with(", expected a sequence")
         || message.starts_with("unexpected key or value") && value.contains("\",") && !value.ends_with(',');
     if is_list {
-        // An address has no comma; a path or a flag may.
+        // Split only seeds at commas: an address contains none, but a path or a flag may.
         let seeds = value.split(',').map(|seed| format!("\"{}\"", seed.trim().trim_matches(QUOTES)));
         let value = if key == "seeds" { &seeds.collect::<Vec<_>>().join(", ") } else { value };
         return Some(format!("expected a list: write `{key} = [{value}]`"));
@@ -148,7 +149,8 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     if is_text || says(&["untagged enum"]) {
         let inner = value.trim_matches(['[', ']', '{', '}', ',', ' ']);
         let parts = inner.split(',').map(|part| part.trim().trim_matches(QUOTES));
-        // A list of texts, one of which is none; or one text, which was written as a list or a table.
+        // Either a list has an item that is not a string, or a single string was written as a list or a
+        // table.
         let is_list = value.starts_with('[') || key == "stores";
         let is_one = !is_list || says(&["expected a string", "expected path string"]);
         if !is_one {
@@ -162,7 +164,7 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     None
 }
 
-/// What is no TOML at all.
+/// Explains a line that is neither a table header nor a `key = value` pair.
 fn neither(message: &str, line: &str) -> Option<String> {
     if !message.contains("key") {
         return None;
@@ -183,10 +185,10 @@ fn neither(message: &str, line: &str) -> Option<String> {
     })
 }
 
-/// The known name that was probably meant.
+/// Returns the known name that is closest to `unknown`, if it is close enough to be a typo.
 pub(crate) fn meant<'a>(unknown: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let distance = |name: &&str| strsim::damerau_levenshtein(&unknown.to_lowercase(), name);
-    // The distance takes long to compute for a huge name.
+    // Skip much shorter names, because the edit distance to a huge `unknown` is slow to compute.
     let known = known.filter(|name| unknown.len() <= name.len() + 4 * NEAR);
     known.min_by_key(distance).filter(|name| distance(name) <= NEAR)
 }

@@ -10,26 +10,27 @@ use serde::{Deserialize, Deserializer};
 use super::plain::unknown_key;
 use super::{Place, Wrong};
 
-/// Longer waits are mistakes, and no sum of a few of them overflows.
+/// The longest duration that is accepted. Anything longer is a mistake, and the limit keeps sums of durations
+/// from overflowing.
 pub(super) const LONGEST: SignedDuration = SignedDuration::from_hours(366 * 24);
 
-/// Reads the table of a description that is no file.
+/// Deserializes and validates `[policy]` in any format, such as JSON.
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Policy, D::Error> {
     let table = BTreeMap::<String, toml::Value>::deserialize(deserializer)?;
     policy_of(&table).map_err(|wrong| D::Error::custom(wrong.what))
 }
 
-/// Checks a policy that was made in code.
+/// Validates a policy that was built in code.
 pub(super) fn check(policy: &Policy) -> Result<(), Wrong> {
     let table = toml::Table::try_from(policy)
         .map_err(|e| Wrong { place: Place::Policy(String::new()), what: format!("[policy]: {e}") })?;
     policy_of(&table.into_iter().collect()).map(drop)
 }
 
-/// The defaults with what the table says.
+/// Validates the table, and returns the default policy with the table's values applied.
 pub(super) fn policy_of(table: &BTreeMap<String, toml::Value>) -> Result<Policy, Wrong> {
     let wrong = |key: &str, what: String| Wrong { place: Place::Policy(key.to_owned()), what };
-    // Its JSON form leaves out what came later and is at its default.
+    // Newer fields are not serialized at their defaults, so set them to get the full list of keys.
     let every_key =
         Policy { min_disk_percent: 0, stays_down: SignedDuration::from_secs(1), ..Policy::default() };
     let defaults = serde_json::to_value(every_key).unwrap_or_default();
@@ -44,7 +45,7 @@ pub(super) fn policy_of(table: &BTreeMap<String, toml::Value>) -> Result<Policy,
         match alone.try_into::<Policy>() {
             Err(e) => {
                 let why = e.message().split_whitespace().collect::<Vec<_>>().join(" ");
-                // What serde and jiff say of types helps nobody.
+                // Omit the type errors of serde and jiff, which do not help the user.
                 let is_type = ["invalid type", "failed to parse"].iter().any(|words| why.starts_with(words));
                 let why = if is_type { String::new() } else { format!(": {why}") };
                 return fail(format!("cannot be used{why}; expected a value such as {}", example(name)));

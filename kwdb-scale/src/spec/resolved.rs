@@ -16,27 +16,27 @@ use super::password::password;
 use super::sql::Sql;
 use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, Wrong, policy};
 
-/// How a host is reached.
+/// The transport of a host, with its settings.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Reach {
     Local,
     Ssh {
         destination: String,
-        /// Through sudo, as this user or as root.
+        /// `None` for no sudo, `Some(None)` for sudo to root, and `Some(Some(user))` for sudo to that user.
         sudo: Option<Option<String>>,
     },
-    /// By the caller's transport.
+    /// The transport that the caller passed to the builder.
     Custom,
 }
 
-/// A description with every default, checked.
+/// A validated [`ClusterSpec`] with all defaults applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Resolved {
     /// The file that it was read from.
     pub(crate) file: Option<PathBuf>,
     pub(crate) label: String,
     pub(crate) seeds: Vec<Address>,
-    /// `true` if the description itself names seeds; else they are its hosts.
+    /// `true` if `seeds` is configured, and `false` if it defaults to the hosts' addresses.
     pub(crate) names_seeds: bool,
     /// The hosts that have an explicit `owner`.
     pub(crate) names_owner: Vec<HostName>,
@@ -59,7 +59,7 @@ pub(crate) struct Resolved {
     pub(crate) hooks: Option<Commands>,
 }
 
-/// The hosts of a description.
+/// The hosts that have been validated so far.
 #[derive(Default)]
 struct Hosts {
     kwbase: Vec<KwbaseHost>,
@@ -68,12 +68,13 @@ struct Hosts {
 }
 
 impl Resolved {
-    /// Checks a description. Relative paths start at `base`. Connects to nothing.
+    /// Validates a configuration. Relative paths are resolved against `base`. Does not connect.
     pub(crate) fn of(spec: &ClusterSpec, base: &Path, file: Option<&Path>) -> Result<Self, Wrong> {
         Self::with_credentials(spec, base, file, false)
     }
 
-    /// The same where the caller has credentials at hand, so that the description need not name any.
+    /// Like [`of`](Self::of). If `has_credentials` is `true`, the caller supplies credentials in memory, so
+    /// the configuration need not name any.
     pub(crate) fn with_credentials(
         spec: &ClusterSpec,
         base: &Path,
@@ -145,12 +146,12 @@ impl Resolved {
         })
     }
 
-    /// An error of this description, or of what it names.
+    /// Creates an error about this configuration or a file that it names.
     pub(crate) fn error(&self, what: impl Into<String>) -> SpecError {
         SpecError::of(self.file.as_deref(), what)
     }
 
-    /// How messages name this description.
+    /// Returns the name of this configuration, for messages.
     pub(crate) fn name(&self) -> String {
         match &self.file {
             Some(file) => file.display().to_string(),
@@ -158,13 +159,14 @@ impl Resolved {
         }
     }
 
-    /// Another host with the same certificate directory on the same machine: certificates for one would replace the other's.
+    /// Returns another host that uses the same certificate directory on the same machine. New certificates
+    /// for one would overwrite the other's.
     pub(crate) fn shares_certificates(&self, name: &HostName) -> Option<&HostName> {
         let dir = |host: &KwbaseHost| match &host.security {
             Security::Certs { certs_dir } => Some(certs_dir.trim_end_matches('/').to_owned()),
             Security::Insecure => None,
         };
-        // A transport of the caller's may lead anywhere, so each of its hosts counts as a machine of its own.
+        // A custom transport may connect anywhere, so assume that each of its hosts is a separate machine.
         let machine = |host: &KwbaseHost| match self.reach.get(&host.name) {
             Some(Reach::Ssh { destination, .. }) => Some(destination.clone()),
             Some(Reach::Custom) => Some(format!("custom {}", host.name)),
@@ -177,13 +179,14 @@ impl Resolved {
         self.hosts.iter().find(same).map(|h| &h.name)
     }
 
-    /// What planning needs to know of the hosts.
+    /// Returns the hosts in the form that planning uses.
     pub(crate) fn inventory(&self) -> Inventory {
         Inventory {
             hosts: self.hosts.iter().filter_map(KwbaseHost::inventory_entry).collect(),
             control: self.control_host.clone(),
             authority: self.certificates.as_ref().and_then(|c| c.ca_host.clone()),
-            // An insecure cluster has none. Where [certificates] names one, it is looked at.
+            // An insecure cluster has no CA key. In a secure one, the checks verify where the key is, even if
+            // `[certificates]` names its location.
             authority_elsewhere: !self.secure,
         }
     }
@@ -205,8 +208,8 @@ fn certs(access: &AccessSpec, base: &Path, has_credentials: bool) -> Result<Opti
     }
 }
 
-/// The directory of the journals and of the lock. Clusters that share one would wait for each other, so where no file's directory keeps
-/// them apart, the label does.
+/// Returns the directory of the journals and the lock. Clusters that share it would block each other, so
+/// without a `cluster.toml` the default includes the label.
 fn journal(access: &AccessSpec, has_file: bool) -> Result<PathBuf, String> {
     let default = PathBuf::from("kwscale-journal");
     match (&access.journal, &access.label) {
@@ -258,7 +261,7 @@ fn ssh(spec: &ClusterSpec, base: &Path, hosts: &Hosts) -> Result<(Option<PathBuf
                 config.display().to_string().escape_debug()
             ));
         }
-        // One that is not there, ssh names itself.
+        // If the file does not exist, `ssh` reports that.
         Some(config) => Some(base.join(config)),
     };
     let (file, variable) = (spec.ssh.sudo_password_file.clone(), spec.ssh.sudo_password_env.clone());

@@ -43,7 +43,7 @@ pub struct SqlSpec {
     pub observe_deadline: Option<SignedDuration>,
 }
 
-/// [`SqlSpec`] with every default, checked.
+/// A validated [`SqlSpec`] with all defaults applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Sql {
     pub(crate) user: String,

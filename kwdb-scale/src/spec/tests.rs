@@ -19,7 +19,7 @@ fn a_certificate_directory_of_two_hosts_is_noticed() {
         assert_eq!(config.shares_certificates(&HostName::new("n2")), None, "{own}");
     }
     let config = parse(&format!("{SECURE}[certificates]\nca_key = \"safe/ca.key\"\n")).unwrap();
-    // Where a key is said to lie is looked at, not believed.
+    // The configured location of the CA's key is verified by the checks, not assumed.
     let inventory = config.inventory();
     assert_eq!((inventory.authority, inventory.authority_elsewhere), (None, false));
     assert!(parse(MINIMAL).unwrap().inventory().authority_elsewhere, "it has no authority");
@@ -168,7 +168,7 @@ fn methods_and_owners_of_hosts() {
     let config = parse(&format!("{MINIMAL}{script}")).unwrap();
     assert_eq!(config.deploy[0].install_dir, "/opt/kwdb_install");
     assert_eq!(config.hosts[0].owner, Owner::Systemd { unit: "kaiwudb".into() });
-    // Of a container; nothing is to be said of the output of a start.
+    // A host that runs `deploy.sh` for a container needs no `output_file`.
     parse(&format!("{MINIMAL}{script}exec_prefix = [\"docker\", \"exec\", \"-i\", \"c\"]\n")).unwrap();
     let owned = parse(&format!("{MINIMAL}owner = \"systemd\"\n")).unwrap();
     assert_eq!(owned.hosts[0].owner, Owner::Systemd { unit: "kaiwudb".into() });
@@ -242,7 +242,7 @@ fn defaults_hold_for_every_host_that_does_not_say_otherwise() {
 #[test]
 fn the_production_file_of_the_manual_is_complete() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    // Cargo puts this file into a published crate, which has no manual beside it.
+    // Cargo adds this file to a packaged crate, which does not include `docs/`.
     if package.join("Cargo.toml.orig").exists() {
         return;
     }
@@ -272,7 +272,7 @@ fn clusters_without_files_are_kept_apart_by_their_labels() {
     assert!(journal(&spec("")).unwrap_err().what.contains("give the cluster a label"));
 }
 
-/// The line of the address, of the name, or one more, as people write it; and what they are told.
+/// Each case has a valid part of the file, the typo that replaces it, and the expected advice.
 #[test]
 fn lines_of_people_are_answered_with_lines_that_work() {
     let address = "listen_addr = \"10.0.0.1:26257\"";
