@@ -300,7 +300,7 @@ impl ClusterBuilder {
 /// safety rule. Other unknown names are accepted: they may belong to custom checks.
 fn is_check(name: &str) -> Result<(), Error> {
     let names = || catalogue().iter().filter(|check| !check.is_run_by_caller()).map(|check| check.name);
-    match spec::meant(name, names()).filter(|_| catalogue().iter().all(|check| check.name != name)) {
+    match spec::closest_name(name, names()).filter(|_| catalogue().iter().all(|check| check.name != name)) {
         None => Ok(()),
         Some(near) => {
             let what = format!("ClusterBuilder::refuse: there is no check {name}; did you mean {near}?");

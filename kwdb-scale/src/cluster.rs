@@ -127,7 +127,7 @@ impl Cluster {
     /// Returns [`Error::Unreadable`] if no node answers or the user lacks the admin role. Other failures become unknown facts in the
     /// observation.
     pub async fn observe(&self) -> Result<Observation, Error> {
-        self.look(None).await
+        self.observe_with(None).await
     }
 
     /// Observes the cluster, or returns `None` if that fails or is slow.
@@ -145,7 +145,7 @@ impl Cluster {
         Ok(self.0.extras.wrap.iter().fold(ports, |ports, wrap| wrap(ports)))
     }
 
-    pub(crate) async fn look(&self, request: Option<&Request>) -> Result<Observation, Error> {
+    pub(crate) async fn observe_with(&self, request: Option<&Request>) -> Result<Observation, Error> {
         let ports = self.ports();
         let options = ObserveOptions {
             request: request.cloned(),

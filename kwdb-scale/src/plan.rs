@@ -80,7 +80,7 @@ impl From<Plan> for Start {
 }
 
 /// Checks a plan against the safety rules, independently of the planner that made it.
-pub(crate) fn sound(plan: &CorePlan, observation: Option<&Observation>) -> Result<(), Error> {
+pub(crate) fn validate_plan(plan: &CorePlan, observation: Option<&Observation>) -> Result<(), Error> {
     let violations = check_plan(plan, observation);
     if violations.is_empty() {
         return Ok(());

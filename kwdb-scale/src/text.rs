@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_the_names_of_their_hosts() {
+    fn adds_host_names_to_addresses_in_messages() {
         let mut inventory = Inventory::default();
         for (name, address) in [("n1", "10.0.0.1:26257"), ("n11", "10.0.0.1:2625")] {
             let host =

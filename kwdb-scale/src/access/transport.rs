@@ -145,7 +145,7 @@ mod ssh {
                 None => SshConfig::of_user(),
             };
             let read = &read;
-            let mut looks = Vec::new();
+            let mut lookups = Vec::new();
             for (name, reach) in &resolved.reach {
                 let Reach::Ssh { destination, sudo } = reach else { continue };
                 let privilege = match (sudo, &resolved.sudo_password) {
@@ -155,10 +155,10 @@ mod ssh {
                         Privilege::SudoPassword { user: user.clone(), password: password.clone() }
                     }
                 };
-                looks.push(async move { (name, host(read, name, destination, privilege).await) });
+                lookups.push(async move { (name, host(read, name, destination, privilege).await) });
             }
             // Each lookup spawns `ssh -G`, so limit how many run at once.
-            let found: Vec<_> = stream::iter(looks).buffered(AT_ONCE).collect().await;
+            let found: Vec<_> = stream::iter(lookups).buffered(AT_ONCE).collect().await;
             let (mut usable, mut unusable) = (Vec::new(), BTreeMap::new());
             for (name, found) in found {
                 match found {

@@ -117,7 +117,7 @@ pub struct Damaged {
 }
 
 #[derive(Clone, Debug)]
-enum Found {
+enum Entry {
     Operation(Box<Past>),
     Damaged(Damaged),
 }
@@ -134,10 +134,10 @@ pub struct Overlap {
 
 /// The operations of one cluster, newest first. Operations that were interrupted before their first record are omitted.
 #[derive(Clone, Debug, Default)]
-pub struct History(Vec<Found>);
+pub struct History(Vec<Entry>);
 
 /// The state of an operation, as far as it matters for finding unfinished ones.
-enum Standing {
+enum State {
     /// It was refused, and changed nothing.
     Refused,
     /// It has ended and cannot be resumed.
@@ -244,12 +244,12 @@ impl Past {
         if self.is_running { Some(Why::Running) } else { Why::of(&self.ledger) }
     }
 
-    fn standing(&self) -> Standing {
+    fn state(&self) -> State {
         match &self.ledger.ended {
-            Some(End::Done(_) | End::Undone(_)) => Standing::Over,
-            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Refused => Standing::Refused,
-            Some(End::Stopped(stopped)) if stopped.reason.is_final() => Standing::Over,
-            _ => Standing::Unfinished,
+            Some(End::Done(_) | End::Undone(_)) => State::Over,
+            Some(End::Stopped(stopped)) if stopped.reason == StopReason::Refused => State::Refused,
+            Some(End::Stopped(stopped)) if stopped.reason.is_final() => State::Over,
+            _ => State::Unfinished,
         }
     }
 }
@@ -278,7 +278,7 @@ fn times(ledger: &Ledger, records: &[JournalRecord]) -> (SignedDuration, Vec<Pas
     let (mut ran, mut steps) = (SignedDuration::ZERO, Vec::new());
     let between = |from: Timestamp, to: Timestamp| to.duration_since(from).max(SignedDuration::ZERO);
     // The start of the current step, and the operation's running time at that point.
-    let mut at_hand = None;
+    let mut current = None;
     let mut last: Option<Timestamp> = None;
     for JournalRecord { at, record, .. } in records {
         let until = match record {
@@ -290,7 +290,7 @@ fn times(ledger: &Ledger, records: &[JournalRecord]) -> (SignedDuration, Vec<Pas
             ran = ran.saturating_add(between(last, until));
         }
         last = Some(*at);
-        if let (Record::StepDone { step, note }, Some((began, before))) = (record, at_hand) {
+        if let (Record::StepDone { step, note }, Some((began, before))) = (record, current) {
             steps.push(PastStep {
                 what: ledger.plan.describe(*step),
                 began,
@@ -300,10 +300,10 @@ fn times(ledger: &Ledger, records: &[JournalRecord]) -> (SignedDuration, Vec<Pas
             });
         }
         if matches!(record, Record::Admitted | Record::StepDone { .. }) {
-            at_hand = Some((*at, ran));
+            current = Some((*at, ran));
         }
     }
-    if let Some((began, before)) = at_hand.filter(|_| ledger.cursor < ledger.plan.steps.len()) {
+    if let Some((began, before)) = current.filter(|_| ledger.cursor < ledger.plan.steps.len()) {
         let what = ledger.plan.describe(ledger.cursor);
         steps.push(PastStep { what, began, ended: None, took: ran.saturating_sub(before), note: None });
     }
@@ -352,25 +352,25 @@ impl History {
         journals: &dyn Journals,
         cluster: Option<&ClusterId>,
     ) -> Result<Self, PortError> {
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         for id in journals.list().await?.into_iter().rev() {
             match Past::read(journals, &id).await {
                 Ok(Some(past)) if cluster.is_none_or(|id| past.ledger.plan.cluster_id == *id) => {
-                    found.push(Found::Operation(Box::new(past)));
+                    entries.push(Entry::Operation(Box::new(past)));
                 }
                 Ok(_) => {}
-                Err(e) => found.push(Found::Damaged(Damaged { id, why: e.chain() })),
+                Err(e) => entries.push(Entry::Damaged(Damaged { id, why: e.chain() })),
             }
         }
-        Ok(Self(found))
+        Ok(Self(entries))
     }
 
     /// Updates an operation's times from the event log, which can be newer than its journal. `last` is the
     /// log's final snapshot and the time of its last event.
     pub(crate) fn seen(mut self, last: Option<(Snapshot, Timestamp)>) -> Self {
         let Some((Snapshot { id, last_progress, .. }, at)) = last else { return self };
-        for found in &mut self.0 {
-            let Found::Operation(past) = found else { continue };
+        for entry in &mut self.0 {
+            let Entry::Operation(past) = entry else { continue };
             if let Some(progressed) = last_progress.filter(|_| past.id == id) {
                 past.progressed = past.progressed.max(progressed);
             }
@@ -388,8 +388,8 @@ impl History {
 
     /// Marks the newest operation without an end for which `is_running` returns `true`.
     pub(crate) fn with_running(mut self, is_running: impl Fn(&Past) -> bool) -> Self {
-        for found in &mut self.0 {
-            if let Found::Operation(past) = found
+        for entry in &mut self.0 {
+            if let Entry::Operation(past) = entry
                 && past.ledger.ended.is_none()
                 && is_running(past)
             {
@@ -407,26 +407,26 @@ impl History {
 
     /// Removes the operations of other clusters.
     pub fn only(mut self, cluster: &ClusterId) -> Self {
-        self.0.retain(|found| match found {
-            Found::Operation(past) => past.ledger.plan.cluster_id == *cluster,
-            Found::Damaged(_) => true,
+        self.0.retain(|entry| match entry {
+            Entry::Operation(past) => past.ledger.plan.cluster_id == *cluster,
+            Entry::Damaged(_) => true,
         });
         self
     }
 
     /// Returns all operations, newest first.
     pub fn operations(&self) -> impl Iterator<Item = &Past> {
-        self.0.iter().filter_map(|found| match found {
-            Found::Operation(past) => Some(&**past),
-            Found::Damaged(_) => None,
+        self.0.iter().filter_map(|entry| match entry {
+            Entry::Operation(past) => Some(&**past),
+            Entry::Damaged(_) => None,
         })
     }
 
     /// Returns the journals that cannot be read, newest first.
     pub fn damaged(&self) -> impl Iterator<Item = &Damaged> {
-        self.0.iter().filter_map(|found| match found {
-            Found::Operation(_) => None,
-            Found::Damaged(damaged) => Some(damaged),
+        self.0.iter().filter_map(|entry| match entry {
+            Entry::Operation(_) => None,
+            Entry::Damaged(damaged) => Some(damaged),
         })
     }
 
@@ -435,14 +435,14 @@ impl History {
     /// # Errors
     /// Returns [`Damaged`] if a journal that may be the newest cannot be read.
     pub fn newest_unfinished(&self) -> Result<Option<&Past>, &Damaged> {
-        for found in &self.0 {
-            match found {
-                Found::Damaged(damaged) => return Err(damaged),
-                Found::Operation(past) => match past.standing() {
+        for entry in &self.0 {
+            match entry {
+                Entry::Damaged(damaged) => return Err(damaged),
+                Entry::Operation(past) => match past.state() {
                     // A newer operation that has ended supersedes older unfinished ones.
-                    Standing::Over => return Ok(None),
-                    Standing::Refused => {}
-                    Standing::Unfinished => return Ok(Some(past)),
+                    State::Over => return Ok(None),
+                    State::Refused => {}
+                    State::Unfinished => return Ok(Some(past)),
                 },
             }
         }
@@ -460,12 +460,12 @@ impl History {
     pub fn unfinished(&self) -> Vec<&Past> {
         let mut list = self.left();
         list.retain(|past| {
-            !self.newer(&past.id).any(|found| match found {
-                Found::Operation(newer) => {
+            !self.newer(&past.id).any(|entry| match entry {
+                Entry::Operation(newer) => {
                     newer.ledger.plan.id == past.ledger.plan.id
                         && matches!(newer.ledger.ended, Some(End::Done(_)))
                 }
-                Found::Damaged(_) => false,
+                Entry::Damaged(_) => false,
             })
         });
         list
@@ -474,22 +474,22 @@ impl History {
     /// Returns the operations that did not end and may have left changes behind. Omits those that never
     /// passed their preflight if a newer operation has ended.
     pub(crate) fn left(&self) -> Vec<&Past> {
-        let mut overtaken = false;
+        let mut superseded = false;
         let mut list = Vec::new();
         for past in self.operations() {
-            match past.standing() {
-                Standing::Over => overtaken = true,
-                Standing::Unfinished if !overtaken || past.ledger.admitted => list.push(past),
-                Standing::Unfinished | Standing::Refused => {}
+            match past.state() {
+                State::Over => superseded = true,
+                State::Unfinished if !superseded || past.ledger.admitted => list.push(past),
+                State::Unfinished | State::Refused => {}
             }
         }
         list
     }
 
     /// Returns the journals that are newer than `id`, newest first.
-    fn newer<'a>(&'a self, id: &str) -> impl Iterator<Item = &'a Found> + use<'a> {
+    fn newer<'a>(&'a self, id: &str) -> impl Iterator<Item = &'a Entry> + use<'a> {
         let position =
-            self.0.iter().position(|found| matches!(found, Found::Operation(past) if past.id == id));
+            self.0.iter().position(|entry| matches!(entry, Entry::Operation(past) if past.id == id));
         self.0.iter().take(position.unwrap_or(0))
     }
 
@@ -504,10 +504,10 @@ impl History {
 
     pub(crate) fn overlaps(&self, id: &str, ledger: &Ledger) -> Result<Vec<Overlap>, &Damaged> {
         let mut overlaps = Vec::new();
-        for found in self.newer(id) {
-            let newer = match found {
-                Found::Damaged(damaged) => return Err(damaged),
-                Found::Operation(past) => past,
+        for entry in self.newer(id) {
+            let newer = match entry {
+                Entry::Damaged(damaged) => return Err(damaged),
+                Entry::Operation(past) => past,
             };
             let changed: Vec<Changed> = ledger.undo_overlap(&newer.ledger).into_iter().collect();
             if !changed.is_empty() {

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_journal_directory_of_another_user_is_named_with_the_cure() {
+    async fn permission_error_names_the_journal_directory_and_suggests_chown() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.toml");
         std::fs::write(&file, "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\n").unwrap();

@@ -253,7 +253,7 @@ impl Operation {
     pub(crate) fn nothing(plan: Plan, now: Timestamp, cluster: &Cluster) -> Self {
         let end = End::Done(Vec::new());
         let mut snapshot = Snapshot::new(plan.id.clone(), &plan, now, now);
-        snapshot.take(now, &Progress::Ended { end: end.clone() });
+        snapshot.apply(now, &Progress::Ended { end: end.clone() });
         let mut ledger = Ledger::new(plan);
         ledger.ended = Some(end.clone());
         let (_, ended) = watch::channel(Some(end));
@@ -442,7 +442,7 @@ impl Operation {
         match end {
             End::Undone(lines) => Ok(Proof { lines, is_undo: true }),
             End::Stopped(ref stopped) if !has_begun && !stopped.reason.is_final() => {
-                match self.take_up_to_undo().await {
+                match self.start_undo().await {
                     Ok(undo) => undo.wait().await,
                     Err(e) => Err(Stopped { cause: Some(Arc::new(e)), ..self.stopped(end).await }),
                 }
@@ -465,7 +465,7 @@ impl Operation {
         true
     }
 
-    async fn take_up_to_undo(&self) -> Result<Self, Error> {
+    async fn start_undo(&self) -> Result<Self, Error> {
         let (history, id) = (self.0.cluster.journalled().await?, self.id());
         let past = history.get(&id).ok_or_else(|| {
             Error::Ended(format!("the journal {id} is gone or damaged; recommission its nodes"))
@@ -518,7 +518,7 @@ async fn drive(
     recording: Option<JoinHandle<()>>,
 ) {
     for text in notes {
-        shared.tell(clock.now(), Progress::Note { text });
+        shared.publish(clock.now(), Progress::Note { text });
     }
     let mut events = operation.events();
     let mut budget = SLICE;
@@ -529,14 +529,14 @@ async fn drive(
             loop {
                 tokio::select! {
                     biased;
-                    Some(progress) = events.next() => shared.tell(clock.now(), progress),
+                    Some(progress) = events.next() => shared.publish(clock.now(), progress),
                     never = &mut listening => match never {},
                     advance = &mut advancing => break advance,
                 }
             }
         };
         while let Some(Some(progress)) = events.next().now_or_never() {
-            shared.tell(clock.now(), progress);
+            shared.publish(clock.now(), progress);
         }
         shared.live().ledger = Arc::new(operation.ledger().clone());
         budget = match advance {
@@ -552,7 +552,7 @@ async fn drive(
         tokio::task::yield_now().await;
     };
     if shared.live().snapshot.end.is_none() {
-        shared.tell(clock.now(), Progress::Ended { end: end.clone() });
+        shared.publish(clock.now(), Progress::Ended { end: end.clone() });
     }
     // Release the lock before reporting the end, because the caller may start another operation at once.
     drop(operation);

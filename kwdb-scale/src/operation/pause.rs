@@ -37,7 +37,7 @@ impl Cluster {
     /// if it removes dead nodes or is being undone. See also [`resume`](Self::resume).
     pub async fn suspend(&self, past: &Past) -> Result<Operation, Error> {
         may_suspend(past.ledger())?;
-        self.take_up(past, Some(Purpose::Suspend), ResumeOptions::default()).await
+        self.run_again(past, Some(Purpose::Suspend), ResumeOptions::default()).await
     }
 
     /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever process of this machine it runs.

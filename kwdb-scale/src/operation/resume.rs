@@ -71,7 +71,7 @@ impl Cluster {
     /// # Errors
     /// See [`resume`](Self::resume).
     pub async fn resume_with(&self, past: &Past, options: ResumeOptions) -> Result<Operation, Error> {
-        self.take_up(past, None, options).await
+        self.run_again(past, None, options).await
     }
 
     /// Undoes an operation as a task. [`Operation::wait`] reports what was restored.
@@ -114,11 +114,11 @@ impl Cluster {
                 ),
             ));
         }
-        self.take_up(past, Some(Purpose::Undo), ResumeOptions::default()).await
+        self.run_again(past, Some(Purpose::Undo), ResumeOptions::default()).await
     }
 
     /// Runs a stopped operation as a task. With a `purpose`, it is undone or suspended instead of continued.
-    pub(super) async fn take_up(
+    pub(super) async fn run_again(
         &self,
         past: &Past,
         purpose: Option<Purpose>,

@@ -18,7 +18,7 @@ use crate::cure::Cure;
 use crate::error::{Error, Refusal};
 use crate::history;
 use crate::history::{Past, damaged};
-use crate::plan::{Start, sound};
+use crate::plan::{Start, validate_plan};
 use crate::review::OwnInputs;
 
 impl Cluster {
@@ -46,7 +46,7 @@ impl Cluster {
     pub async fn start(&self, order: impl Into<Start>) -> Result<Operation, Error> {
         let order = order.into();
         if order.plan.is_empty() {
-            sound(&order.plan, None)?;
+            validate_plan(&order.plan, None)?;
             return Ok(Operation::nothing(order.plan, Timestamp::now(), self));
         }
         let (lock, notes) = self.prepare(&order, true).await?;
@@ -82,7 +82,7 @@ impl Cluster {
     /// Checks that a plan may start, and takes the lock. With `clean`, removes and reports the files that older operations left.
     async fn prepare(&self, order: &Start, clean: bool) -> Result<(Arc<HeldLock>, Vec<String>), Error> {
         let Start { plan, consent, .. } = order;
-        sound(plan, None)?;
+        validate_plan(plan, None)?;
         self.must_be(&plan.cluster_id).await?;
         if let Some(wanted) = plan.consent().filter(|wanted| consent.as_ref() != Some(wanted)) {
             return Err(Error::Consent { plan: plan.id.clone(), wanted });
@@ -133,7 +133,7 @@ impl Cluster {
     ) -> Result<(), Error> {
         let (observation, mut findings) =
             if !self.0.extras.checks.is_empty() || !self.0.extras.refuse.is_empty() {
-                let observation = self.look(Some(request)).await?;
+                let observation = self.observe_with(Some(request)).await?;
                 let findings = [planned.to_vec(), self.findings(&observation, request).await].concat();
                 (observation, findings)
             } else if configuration

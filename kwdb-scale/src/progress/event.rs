@@ -95,7 +95,7 @@ impl Snapshot {
         self.ended.map(|ended| ended.duration_since(self.since))
     }
 
-    pub(crate) fn take(&mut self, at: Timestamp, progress: &Progress) {
+    pub(crate) fn apply(&mut self, at: Timestamp, progress: &Progress) {
         let has_advanced = match progress {
             Progress::StepDone { .. } => true,
             Progress::Replicas { left, .. } => self.replicas.is_some_and(|(before, _)| *left < before),
@@ -287,29 +287,29 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_says_what_is_left_and_what_hinders() {
+    fn snapshot_displays_remaining_replicas_and_unusual_waits() {
         let mut snapshot = snapshot();
         assert_eq!(snapshot.to_string(), "scale-in of n5: step 2 of 4, wait until n5 holds no data");
         let at = Timestamp::UNIX_EPOCH;
         let waits = |what: &str| Progress::Waiting { waiting_for: what.to_owned(), until: at };
         let eta = Some(SignedDuration::from_secs(120));
-        snapshot.take(at, &Progress::Replicas { left: 31, of: 58, per_minute: 15.0, eta });
+        snapshot.apply(at, &Progress::Replicas { left: 31, of: 58, per_minute: 15.0, eta });
         let reason = WaitReason::Replicas { nodes: Vec::new(), left: 31 };
-        snapshot.take(at, &Progress::WaitReason { reason });
-        snapshot.take(at, &waits("31 replicas to move"));
+        snapshot.apply(at, &Progress::WaitReason { reason });
+        snapshot.apply(at, &waits("31 replicas to move"));
         let line = "scale-in of n5: step 2 of 4, 31 of 58 replicas left, about 2 min";
         assert_eq!(snapshot.to_string(), line);
-        snapshot.take(at, &waits("n1 is down"));
+        snapshot.apply(at, &waits("n1 is down"));
         assert_eq!(snapshot.to_string(), format!("{line}, waiting: n1 is down"));
         assert_eq!(snapshot.duration(), None);
         let at = at + SignedDuration::from_secs(90);
-        snapshot.take(at, &Progress::Ended { end: End::Done(Vec::new()) });
+        snapshot.apply(at, &Progress::Ended { end: End::Done(Vec::new()) });
         assert_eq!(snapshot.to_string(), "scale-in of n5: done");
         assert_eq!(snapshot.duration(), Some(SignedDuration::from_secs(90)));
     }
 
     #[test]
-    fn events_are_read_back() {
+    fn events_round_trip_through_json() {
         let progress = Progress::StepDone { step: 1, note: "marked".to_owned() };
         for event in [Event::Snapshot(snapshot()), Event::Progress { at: Timestamp::UNIX_EPOCH, progress }] {
             assert_eq!(Event::from_json(event.to_json()).unwrap(), event);

@@ -85,7 +85,7 @@ impl Writer {
     fn write(&mut self, event: &Event) {
         match event {
             Event::Snapshot(snapshot) => self.snapshot = snapshot.clone(),
-            Event::Progress { at, progress } => self.snapshot.take(*at, progress),
+            Event::Progress { at, progress } => self.snapshot.apply(*at, progress),
         }
         let begun = if self.length < LONGEST { Ok(()) } else { self.begin() };
         if begun.and_then(|()| self.put(event)).is_err() {
@@ -137,7 +137,7 @@ impl Reader {
             match (event, &mut seen) {
                 (Event::Snapshot(first), _) => seen = Some((first.clone(), first.since)),
                 (Event::Progress { at, progress }, Some((snapshot, last))) => {
-                    snapshot.take(at, &progress);
+                    snapshot.apply(at, &progress);
                     *last = at.max(*last);
                 }
                 (Event::Progress { .. }, None) => {}
@@ -175,7 +175,7 @@ impl Reader {
         for event in self.read()? {
             match (event, &mut snapshot) {
                 (Event::Snapshot(found), _) => snapshot = Some(found),
-                (Event::Progress { at, progress }, Some(snapshot)) => snapshot.take(at, &progress),
+                (Event::Progress { at, progress }, Some(snapshot)) => snapshot.apply(at, &progress),
                 (Event::Progress { .. }, None) => {}
             }
         }
@@ -184,22 +184,22 @@ impl Reader {
 
     /// Spawns a task that forwards the events until the operation ends.
     pub(crate) fn follow(mut self) -> io::Result<Option<Events>> {
-        let mut told = self.read()?.into_iter();
-        let Some(Event::Snapshot(first)) = told.next() else { return Ok(None) };
+        let mut pending = self.read()?.into_iter();
+        let Some(Event::Snapshot(first)) = pending.next() else { return Ok(None) };
         let (sender, rest) = mpsc::unbounded_channel();
         // If the log was truncated during a step, its `StepStarted` event is gone, so recreate it.
         let step = first.doing.clone().map(|what| Event::Progress {
             at: first.since,
             progress: Progress::StepStarted { step: first.step, of: first.of, what },
         });
-        let mut told: Vec<Event> = step.into_iter().chain(told).collect();
+        let mut pending: Vec<Event> = step.into_iter().chain(pending).collect();
         tokio::spawn(async move {
             loop {
                 // Check the lock before reading, so that events written just before the writer exits are not
                 // missed.
                 let is_written = self.is_written().unwrap_or(false);
-                told.extend(self.read().unwrap_or_default());
-                for event in told.drain(..).filter(|event| matches!(event, Event::Progress { .. })) {
+                pending.extend(self.read().unwrap_or_default());
+                for event in pending.drain(..).filter(|event| matches!(event, Event::Progress { .. })) {
                     let is_last = matches!(&event, Event::Progress { progress: Progress::Ended { .. }, .. });
                     if sender.send(event).is_err() || is_last {
                         return;
@@ -245,50 +245,50 @@ mod tests {
         event(Progress::StepStarted { step, of: 4, what: format!("do {step}") })
     }
 
-    fn stands(directory: &Path) -> Option<String> {
+    fn progress_line(directory: &Path) -> Option<String> {
         Reader::open(directory).unwrap()?.snapshot().unwrap().map(|snapshot| snapshot.to_string())
     }
 
     async fn rest(mut events: Events) -> Vec<String> {
-        let mut told = Vec::new();
+        let mut lines = Vec::new();
         while let Some(event) = events.next().await {
-            told.push(event.to_string());
+            lines.push(event.to_string());
         }
-        told
+        lines
     }
 
     #[tokio::test]
-    async fn an_operation_is_seen_only_while_its_process_lives() {
+    async fn operation_appears_running_only_while_its_writer_is_alive() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(stands(dir.path()), None);
+        assert_eq!(progress_line(dir.path()), None);
         let mut writer = Writer::create(dir.path(), beginning()).unwrap();
         writer.write(&step(2));
-        assert_eq!(stands(dir.path()).unwrap(), "scale-in of n5: step 2 of 4, do 2");
+        assert_eq!(progress_line(dir.path()).unwrap(), "scale-in of n5: step 2 of 4, do 2");
         let events = Reader::open(dir.path()).unwrap().unwrap().follow().unwrap().unwrap();
         // Simulate a killed process: the lock is released, and no `Ended` event is written.
         drop(writer);
-        assert_eq!(stands(dir.path()), None);
+        assert_eq!(progress_line(dir.path()), None);
         assert!(Reader::open(dir.path()).unwrap().is_none());
-        let told = rest(events).await;
-        assert_eq!(told, ["scale-in of n5: comparing the cluster with the plan", "[2/4] do 2"]);
+        let lines = rest(events).await;
+        assert_eq!(lines, ["scale-in of n5: comparing the cluster with the plan", "[2/4] do 2"]);
     }
 
     #[tokio::test]
-    async fn who_follows_sees_the_end_and_not_the_next_operation() {
+    async fn follower_sees_the_end_but_not_the_next_operation() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::create(dir.path(), beginning()).unwrap();
         let events = Reader::open(dir.path()).unwrap().unwrap().follow().unwrap().unwrap();
         writer.write(&event(Progress::Ended { end: End::Done(Vec::new()) }));
-        assert_eq!(stands(dir.path()), None, "it has ended, and its process has not yet");
+        assert_eq!(progress_line(dir.path()), None, "it has ended, and its process has not yet");
         drop(writer);
         let mut next = Writer::create(dir.path(), beginning()).unwrap();
         next.write(&step(1));
         assert_eq!(rest(events).await.last().unwrap(), "done");
-        assert!(stands(dir.path()).unwrap().contains("step 1"));
+        assert!(progress_line(dir.path()).unwrap().contains("step 1"));
     }
 
     #[tokio::test]
-    async fn a_long_operation_fills_no_disk() {
+    async fn event_log_size_is_bounded() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::create(dir.path(), beginning()).unwrap();
         writer.write(&step(3));
@@ -298,20 +298,20 @@ mod tests {
             most = most.max(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len());
         }
         assert!((LONGEST..LONGEST + 20_000).contains(&most), "{most}");
-        assert!(stands(dir.path()).unwrap().contains("step 3 of 4, do 3"));
+        assert!(progress_line(dir.path()).unwrap().contains("step 3 of 4, do 3"));
         let events = Reader::open(dir.path()).unwrap().unwrap().follow().unwrap().unwrap();
         writer.write(&event(Progress::Ended { end: End::Done(Vec::new()) }));
         drop(writer);
-        let told = rest(events).await;
-        assert_eq!((told[1].as_str(), told.last().unwrap().as_str()), ("[3/4] do 3", "done"));
+        let lines = rest(events).await;
+        assert_eq!((lines[1].as_str(), lines.last().unwrap().as_str()), ("[3/4] do 3", "done"));
     }
 
     #[tokio::test]
-    async fn a_directory_that_is_not_there_hinders_nothing() {
+    async fn recording_tolerates_a_missing_directory() {
         let dir = tempfile::tempdir().unwrap();
         let (sender, events) = mpsc::unbounded_channel();
         sender.send(note("unheard")).unwrap();
         record(dir.path().join("nowhere"), beginning(), events).await;
-        assert_eq!(stands(&dir.path().join("nowhere")), None);
+        assert_eq!(progress_line(&dir.path().join("nowhere")), None);
     }
 }

@@ -64,9 +64,9 @@ impl Shared {
 
     /// Updates the snapshot and sends the event to all subscribers. Both happen under one lock, so that no
     /// subscriber misses an event or sees it twice.
-    pub(crate) fn tell(&self, at: Timestamp, progress: Progress) {
+    pub(crate) fn publish(&self, at: Timestamp, progress: Progress) {
         let mut live = self.live();
-        live.snapshot.take(at, &progress);
+        live.snapshot.apply(at, &progress);
         let event = Event::Progress { at, progress };
         if let Some(backlog) = &mut live.backlog {
             backlog.events.push(event.clone());

@@ -112,7 +112,7 @@ mod tests {
 
     /// Returns the findings for a new host with the TOML `keys`, when the three members have the locality
     /// `of_members`.
-    async fn told(keys: &str, of_members: Option<&str>) -> Vec<String> {
+    async fn findings(keys: &str, of_members: Option<&str>) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.toml");
         let host = "[[host]]\nname = \"n4\"\ntransport = \"local\"\nlisten_addr = \"127.0.0.4:1\"";
@@ -130,11 +130,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_tiers_and_another_order_are_a_warning() {
+    async fn warns_if_locality_tiers_or_their_order_differ_from_the_members() {
         let members = Some("region=a,zone=b");
-        assert_eq!(told("locality = \"region=x,zone=y\"", members).await, [""; 0]);
-        assert_eq!(told("", None).await, [""; 0], "KWDB makes the same tier up for all");
-        assert_eq!(told("locality = \"region=NODE4\"", None).await, [""; 0]);
+        assert_eq!(findings("locality = \"region=x,zone=y\"", members).await, [""; 0]);
+        assert_eq!(findings("", None).await, [""; 0], "KWDB makes the same tier up for all");
+        assert_eq!(findings("locality = \"region=NODE4\"", None).await, [""; 0]);
         for (keys, has) in [
             ("locality = \"zone=y,region=x\"", "the locality tiers zone, region"),
             ("locality = \"region=x\"", "the locality tiers region"),
@@ -143,20 +143,20 @@ mod tests {
             let warning = format!(
                 "warning [locality-tiers] host n4 has {has}, but the members have the locality tiers region, zone"
             );
-            assert_eq!(told(keys, members).await, [warning]);
+            assert_eq!(findings(keys, members).await, [warning]);
         }
     }
 
     #[tokio::test]
-    async fn a_host_has_one_time_series_directory_for_each_store_or_none() {
+    async fn refuses_ts_store_count_that_differs_from_store_count() {
         let with = async |series: &str| {
-            told(&format!("stores = [\"/a\", \"/b\"]\nts_store = [{series}]"), None).await
+            findings(&format!("stores = [\"/a\", \"/b\"]\nts_store = [{series}]"), None).await
         };
         assert_eq!(with("").await, [""; 0]);
         assert_eq!(with("\"/c\", \"/d\"").await, [""; 0]);
         for wrong in ["\"/c\"", "\"/c\", \"/d\", \"/e\""] {
-            let said = with(wrong).await.concat();
-            assert!(said.starts_with("refused [host-ts-store] host n4 has "), "{wrong}: {said}");
+            let message = with(wrong).await.concat();
+            assert!(message.starts_with("refused [host-ts-store] host n4 has "), "{wrong}: {message}");
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::{Error, Refusal};
 use crate::history::Past;
-use crate::plan::{Plan, sound};
+use crate::plan::{Plan, validate_plan};
 
 pub(crate) use configuration::resolve;
 pub(crate) use inputs::OwnInputs;
@@ -138,10 +138,10 @@ impl Cluster {
     /// Observes the cluster, the hosts that will join, and the means of decommissioning.
     pub(crate) async fn observe_request(&self, request: &Request) -> Result<Observation, Error> {
         if !request.operation.extra_options().unlisted_gone {
-            return self.look(Some(request)).await;
+            return self.observe_with(Some(request)).await;
         }
         // If unlisted nodes are dead, the request becomes a removal of dead nodes, which needs other facts.
-        self.look(Some(&for_observation(request, &self.observe().await?))).await
+        self.observe_with(Some(&for_observation(request, &self.observe().await?))).await
     }
 
     /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need.
@@ -179,7 +179,7 @@ impl Cluster {
     ) -> Result<Plan, Error> {
         let request = &*for_observation(request, observation);
         match plan_assessed(observation, assessment.clone(), request, self.policy()) {
-            Ok(plan) => sound(&plan, Some(observation)).map(|()| Plan(plan)),
+            Ok(plan) => validate_plan(&plan, Some(observation)).map(|()| Plan(plan)),
             Err(refusal) => {
                 let cures = |finding: &Finding| Cure::of_assessed(assessment, finding, observation, request);
                 Err(self.refusal(Refusal::new(refusal.findings, cures), observation, request).await)

@@ -35,24 +35,24 @@ impl Cluster {
             while !refusals.is_empty() && clock.now() < until {
                 waiting(&refusals);
                 clock.sleep_until(clock.now().checked_add(pause).unwrap_or(until).min(until)).await;
-                refusals = self.standing(&refusals, request).await;
+                refusals = self.recheck_by_sql(&refusals, request).await;
             }
         }
     }
 
     /// Rechecks `refusals` with SQL only, and returns those that still apply, with updated messages. Returns
     /// none if SQL fails, so that the next full review reports the error.
-    async fn standing(&self, refusals: &[Finding], request: &Request) -> Vec<Finding> {
+    async fn recheck_by_sql(&self, refusals: &[Finding], request: &Request) -> Vec<Finding> {
         let facts = self.ports().facts;
         let options = ObserveOptions { request: Some(request.clone()), ..ObserveOptions::default() };
         let observing =
             tokio::time::timeout(self.0.access.observe_deadline(), observe(&*facts, None, &options));
         let Ok(Ok(observation)) = observing.await else { return Vec::new() };
-        let stands =
+        let still_applies =
             |now: &&Finding| now.may_pass() && refusals.iter().any(|before| before.check == now.check);
         assess_with(&observation, &Details::default(), request, self.policy())
             .refusals()
-            .filter(stands)
+            .filter(still_applies)
             .cloned()
             .collect()
     }

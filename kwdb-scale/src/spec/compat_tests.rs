@@ -12,11 +12,11 @@ use super::{Reach, Resolved, read};
 
 /// The `cluster.json` beside each file holds the values that the old version resolved from it.
 #[test]
-fn an_old_cluster_toml_says_the_same() {
+fn old_cluster_toml_resolves_to_the_same_values() {
     for folder in ["by-hand", "lab"] {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/c5fa08c").join(folder);
         let was = fs::read_to_string(dir.join("cluster.json")).unwrap();
-        assert_kept(&serde_json::from_str(&was).unwrap(), &told(&dir.join("cluster.toml")), folder);
+        assert_kept(&serde_json::from_str(&was).unwrap(), &resolved_json(&dir.join("cluster.toml")), folder);
     }
 }
 
@@ -39,7 +39,7 @@ fn assert_kept(was: &Value, is: &Value, at: &str) {
 }
 
 /// Returns the resolved configuration as JSON, with the file's directory replaced by `DIR`.
-fn told(path: &Path) -> Value {
+fn resolved_json(path: &Path) -> Value {
     let (spec, source) = read(path).unwrap();
     let config = Resolved::of(&spec, path.parent().unwrap(), Some(&source.file)).unwrap();
     let sql = &config.sql;
@@ -62,7 +62,7 @@ fn told(path: &Path) -> Value {
             "keep_ca_key": c.keep_ca_key,
         })
     });
-    let told = json!({
+    let value = json!({
         "label": config.label,
         "seeds": config.seeds,
         "certs": config.certs,
@@ -87,5 +87,5 @@ fn told(path: &Path) -> Value {
         "inventory": config.inventory(),
     });
     let dir = path.parent().unwrap().display().to_string();
-    serde_json::from_str(&told.to_string().replace(&dir, "DIR")).unwrap()
+    serde_json::from_str(&value.to_string().replace(&dir, "DIR")).unwrap()
 }

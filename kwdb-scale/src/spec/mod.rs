@@ -26,7 +26,7 @@ pub use error::SpecError;
 pub(crate) use error::{Place, Wrong};
 pub use hooks::HooksSpec;
 pub use host::{HostSpec, Method, OwnerKind, Sudo, Transport};
-pub(crate) use plain::meant;
+pub(crate) use plain::closest_name;
 pub(crate) use resolved::{Reach, Resolved};
 pub(crate) use sql::Sql;
 pub use sql::SqlSpec;

@@ -11,10 +11,10 @@ pub(super) fn plain(message: &str, line: &str) -> String {
     let line = line.split('#').next().unwrap_or_default();
     // Text from web pages and Chinese input methods often contains invisible characters and non-ASCII spaces.
     let unquoted: String = line.split(['"', '\'']).step_by(2).collect();
-    if let Some(sign) =
+    if let Some(invisible) =
         unquoted.chars().find(|c| matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'))
     {
-        return format!("U+{:04X} is an invisible character: retype the line", u32::from(sign));
+        return format!("U+{:04X} is an invisible character: retype the line", u32::from(invisible));
     }
     if unquoted.contains(" //") || unquoted.contains(" ;") {
         return "a comment begins with `#`".to_owned();
@@ -23,12 +23,12 @@ pub(super) fn plain(message: &str, line: &str) -> String {
         return format!("U+{:04X} only looks like a space: replace it with a plain space", u32::from(space));
     }
     let line = line.trim();
-    let said = names(message, line).or_else(|| match line.split_once('=') {
+    let advice = names(message, line).or_else(|| match line.split_once('=') {
         _ if line.starts_with('[') => header(message, line),
         Some((key, value)) => pair(message, key.trim(), value.trim()),
         None => neither(message, line),
     });
-    said.unwrap_or_else(|| message.to_owned())
+    advice.unwrap_or_else(|| message.to_owned())
 }
 
 /// Explains a missing key, an unknown key or an unknown value.
@@ -97,7 +97,7 @@ fn header(message: &str, line: &str) -> Option<String> {
 /// Explains an error in a `key = value` line.
 fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     const QUOTES: [char; 4] = ['"', '\'', '“', '”'];
-    let says = |all: &[&str]| all.iter().any(|words| message.contains(words));
+    let mentions = |all: &[&str]| all.iter().any(|words| message.contains(words));
     let bare = value.trim_matches(QUOTES);
     if message == "duplicate key" {
         let or = if key == "name" { ", or begin the next host with `[[host]]`" } else { "" };
@@ -109,15 +109,15 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
     if value.is_empty() {
         return Some(format!("`{key} =` has no value"));
     }
-    if says(&["key with no value"]) {
+    if mentions(&["key with no value"]) {
         return Some(format!("`{key}` is not a valid key: a key is one word"));
     }
-    if ["joined", "leaving", "removed"].contains(&key) && says(&["invalid type", "must be quoted"]) {
+    if ["joined", "leaving", "removed"].contains(&key) && mentions(&["invalid type", "must be quoted"]) {
         return Some(format!(
             "`{key}` is a list of quoted words: write `{key} = [\"program\", \"argument\"]`"
         ));
     }
-    if says(&["expected a boolean", "invalid boolean"])
+    if mentions(&["expected a boolean", "invalid boolean"])
         || ["yes", "no", "on", "off"].contains(&value)
         || key == "secure"
     {
@@ -126,11 +126,11 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
         let write = if is_one { format!(": write `{key} = {meant}`") } else { String::new() };
         return Some(format!("`{key}` is true or false, without quotes{write}"));
     }
-    if says(&["duration"]) {
+    if mentions(&["duration"]) {
         let length = if value.parse::<u32>().is_ok() { value } else { "30" };
         return Some(format!("`{key}` is a duration: write, for example, `{key} = \"{length}s\"`"));
     }
-    if says(&["missing escaped value", "unicode value"]) {
+    if mentions(&["missing escaped value", "unicode value"]) {
         return Some(format!(
             "write `{key} = '{bare}'`: inside double quotes `\\` starts an escape sequence"
         ));
@@ -143,16 +143,16 @@ fn pair(message: &str, key: &str, value: &str) -> Option<String> {
         let value = if key == "seeds" { &seeds.collect::<Vec<_>>().join(", ") } else { value };
         return Some(format!("expected a list: write `{key} = [{value}]`"));
     }
-    let is_text = says(&["expected a string", "expected path string", "string values must be quoted"])
-        || says(&["invalid float", "invalid integer", "invalid basic string", "invalid literal string"])
+    let is_text = mentions(&["expected a string", "expected path string", "string values must be quoted"])
+        || mentions(&["invalid float", "invalid integer", "invalid basic string", "invalid literal string"])
         || message.starts_with("unexpected key or value") && value.ends_with(',');
-    if is_text || says(&["untagged enum"]) {
+    if is_text || mentions(&["untagged enum"]) {
         let inner = value.trim_matches(['[', ']', '{', '}', ',', ' ']);
         let parts = inner.split(',').map(|part| part.trim().trim_matches(QUOTES));
         // Either a list has an item that is not a string, or a single string was written as a list or a
         // table.
         let is_list = value.starts_with('[') || key == "stores";
-        let is_one = !is_list || says(&["expected a string", "expected path string"]);
+        let is_one = !is_list || mentions(&["expected a string", "expected path string"]);
         if !is_one {
             let quoted: Vec<String> = parts.map(|part| format!("\"{part}\"")).collect();
             return Some(format!("write `{key} = [{}]`", quoted.join(", ")));
@@ -186,7 +186,7 @@ fn neither(message: &str, line: &str) -> Option<String> {
 }
 
 /// Returns the known name that is closest to `unknown`, if it is close enough to be a typo.
-pub(crate) fn meant<'a>(unknown: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn closest_name<'a>(unknown: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let distance = |name: &&str| strsim::damerau_levenshtein(&unknown.to_lowercase(), name);
     // Skip much shorter names, because the edit distance to a huge `unknown` is slow to compute.
     let known = known.filter(|name| unknown.len() <= name.len() + 4 * NEAR);
@@ -194,7 +194,7 @@ pub(crate) fn meant<'a>(unknown: &str, known: impl Iterator<Item = &'a str>) -> 
 }
 
 pub(super) fn unknown_key(unknown: &str, known: &[&str]) -> String {
-    match meant(unknown, known.iter().copied()) {
+    match closest_name(unknown, known.iter().copied()) {
         Some(near) => format!("unknown key `{unknown}`: did you mean `{near}`?"),
         None => format!("unknown key `{unknown}`; the keys here are {}", known.join(", ")),
     }

@@ -10,7 +10,7 @@ const SECURE: &str = "[cluster]\nsecure = true\ncerts = \"c\"\n[[host]]\nname = 
                       listen_addr = \"10.0.0.1:26257\"\n";
 
 #[test]
-fn a_certificate_directory_of_two_hosts_is_noticed() {
+fn detects_hosts_that_share_a_certificate_directory() {
     let more = "[[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\n";
     let config = parse(&format!("{SECURE}{more}")).unwrap();
     assert_eq!(config.shares_certificates(&HostName::new("n2")), Some(&HostName::new("n1")));
@@ -35,7 +35,7 @@ fn parse(text: &str) -> Result<Resolved, String> {
 }
 
 #[test]
-fn little_is_enough() {
+fn minimal_file_gets_defaults() {
     let config = parse(MINIMAL).unwrap();
     assert_eq!(config.seeds, [Address::new("10.0.0.1:26257")]);
     assert_eq!(config.sql.user, "root");
@@ -46,7 +46,7 @@ fn little_is_enough() {
 }
 
 #[test]
-fn mistakes_are_told_in_plain_words() {
+fn toml_errors_have_readable_messages() {
     for (text, words) in [
         (
             MINIMAL.replace("secure", "lable = \"a\"\nsecure"),
@@ -77,7 +77,7 @@ fn mistakes_are_told_in_plain_words() {
 }
 
 #[test]
-fn an_unknown_key_is_named_with_its_line() {
+fn unknown_key_is_reported_with_its_line() {
     for (text, line, key) in [
         (format!("{MINIMAL}stroes = [\"/a\"]\n"), 6, "stroes"),
         (format!("{MINIMAL}[sql]\nusr = \"root\"\n"), 7, "usr"),
@@ -91,7 +91,7 @@ fn an_unknown_key_is_named_with_its_line() {
 }
 
 #[test]
-fn every_mistake_names_key_and_cure() {
+fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
     let host = "[[host]]\nname = \"n1\"\nlisten_addr = \"10.0.0.1:26257\"\n";
     for (text, words) in [
         ("".to_owned(), "cluster"),
@@ -150,7 +150,7 @@ fn every_mistake_names_key_and_cure() {
 }
 
 #[test]
-fn hosts_are_reached_as_the_file_says() {
+fn resolves_transport_destination_and_sudo_of_each_host() {
     let far = "[ssh]\nconfig = \"ssh_config\"\n[[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\n\
                transport = \"ssh\"\nssh = \"ops@db2\"\nsudo = \"kaiwudb\"\n[[host]]\nname = \"n3\"\n\
                listen_addr = \"10.0.0.3:26257\"\ntransport = \"ssh\"\n";
@@ -163,7 +163,7 @@ fn hosts_are_reached_as_the_file_says() {
 }
 
 #[test]
-fn methods_and_owners_of_hosts() {
+fn validates_method_and_owner_of_hosts() {
     let script = "method = \"deploy.sh\"\ninstall_dir = \"/opt/kwdb_install\"\n";
     let config = parse(&format!("{MINIMAL}{script}")).unwrap();
     assert_eq!(config.deploy[0].install_dir, "/opt/kwdb_install");
@@ -190,7 +190,7 @@ fn methods_and_owners_of_hosts() {
 }
 
 #[test]
-fn a_secure_cluster_takes_its_certificates_from_beside_the_file() {
+fn relative_certs_path_is_resolved_against_the_file() {
     let text = MINIMAL.replace("secure = false", "secure = true\ncerts = \"certs\"");
     let config = parse(&text).unwrap();
     assert_eq!(config.certs.as_deref(), Some(Path::new("/c/certs")));
@@ -198,7 +198,7 @@ fn a_secure_cluster_takes_its_certificates_from_beside_the_file() {
 }
 
 #[test]
-fn a_description_survives_toml_and_json() {
+fn configuration_round_trips_through_toml_and_json() {
     let mut host = HostSpec::over_ssh("n2", "10.0.0.2:26257", "ops@db2");
     host.sudo = Some(Sudo::User("kaiwudb".to_owned()));
     host.env.insert("A".to_owned(), "b".to_owned());
@@ -219,7 +219,7 @@ fn a_description_survives_toml_and_json() {
 }
 
 #[test]
-fn defaults_hold_for_every_host_that_does_not_say_otherwise() {
+fn defaults_apply_unless_a_host_overrides_them() {
     let text = "[cluster]\nsecure = false\n[defaults]\ntransport = \"ssh\"\nsudo = true\nstores = [\"/d\"]\ncache = \"2GiB\"\n\
                 env = { A = \"1\", B = \"1\" }\n\
                 [[host]]\nname = \"n1\"\nlisten_addr = \"10.0.0.1:26257\"\n\
@@ -240,7 +240,7 @@ fn defaults_hold_for_every_host_that_does_not_say_otherwise() {
 }
 
 #[test]
-fn the_production_file_of_the_manual_is_complete() {
+fn example_file_in_the_docs_is_a_valid_production_configuration() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     // Cargo adds this file to a packaged crate, which does not include `docs/`.
     if package.join("Cargo.toml.orig").exists() {
@@ -258,13 +258,13 @@ fn the_production_file_of_the_manual_is_complete() {
 }
 
 #[test]
-fn a_host_without_a_name_is_named_by_its_line() {
+fn host_without_a_name_is_reported_with_its_line() {
     let error = parse(&format!("{MINIMAL}[[host]]\nlisten_addr = \"10.0.0.2:26257\"\n")).unwrap_err();
     assert!(error.contains("line 6: [[host]]: the name is missing"), "{error}");
 }
 
 #[test]
-fn clusters_without_files_are_kept_apart_by_their_labels() {
+fn journal_directory_includes_the_label_if_there_is_no_file() {
     let spec = |label: &str| ClusterSpec::insecure(label, [HostSpec::local("n1", "10.0.0.1:26257")]);
     let journal = |spec: &ClusterSpec| Resolved::of(spec, Path::new("/s"), None).map(|r| r.journal);
     assert_eq!(journal(&spec("north")).unwrap(), Path::new("/s/kwscale-journal/north"));
@@ -274,7 +274,7 @@ fn clusters_without_files_are_kept_apart_by_their_labels() {
 
 /// Each case has a valid part of the file, the typo that replaces it, and the expected advice.
 #[test]
-fn lines_of_people_are_answered_with_lines_that_work() {
+fn common_typos_get_a_suggested_correction() {
     let address = "listen_addr = \"10.0.0.1:26257\"";
     for (right, wrong, words) in [
         (address, "listen_addr = 28097", "write `listen_addr = \"HOST:28097\"`"),
