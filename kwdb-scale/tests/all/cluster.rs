@@ -1,4 +1,4 @@
-//! Everything that a service does with a cluster, on a simulated one.
+//! The life cycle of operations: planning, starting, stopping, resuming and undoing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use kwdb_scale_sim::model::TableSpec;
 
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// Five nodes, and a host n6 beside them.
+/// Returns five members and the empty host n6.
 fn world() -> World {
     let world = World::started(5);
     world.add_host(SimHost::numbered(6));
@@ -26,7 +26,7 @@ async fn plan(cluster: &Cluster, change: Change) -> Plan {
     cluster.plan_within(change, PATIENCE).await.unwrap()
 }
 
-/// Starts to remove node 5, and returns when it is marked.
+/// Starts removing node 5, and returns once it is marked as decommissioning.
 async fn begin(cluster: &Cluster) -> Operation {
     mark(cluster, &["n5"]).await
 }
@@ -58,7 +58,7 @@ async fn a_cluster_grows_and_shrinks() {
     assert_eq!((first.goal.as_str(), first.step, first.end), ("scale-out by n6", 0, None));
     let proof = operation.wait().await.unwrap();
     assert!(proof.to_string().starts_with("done:\n  n6 joined as node 6"), "{proof}");
-    // Whoever comes late is told where it stands, and no more.
+    // A subscriber that arrives after the end receives only the final snapshot.
     let mut late = operation.events();
     let Some(Event::Snapshot(last)) = late.next().await else { panic!("the snapshot comes first") };
     assert!(matches!(last.end, Some(End::Done(_))) && late.next().await.is_none());
@@ -104,12 +104,12 @@ async fn what_was_stopped_is_paused_and_goes_on() {
     let [resumption] = after.resumed() else { panic!("{:?}", after.resumed()) };
     assert!(resumption.at > before.last_record() && before.resumed().is_empty());
     assert!(resumption.by.as_ref().is_some_and(|by| by.contains('@')), "{resumption:?}");
-    // The night between does not count.
+    // The ten hours between the stop and the resume are not part of the duration.
     assert!(after.duration() > before.duration() && after.duration().as_secs() < 36_000);
     assert!(cluster.unfinished().await.unwrap().is_empty());
 }
 
-/// As when the process is killed: the task goes, and nothing of it is told.
+/// Dropping the runtime simulates a killed process: the task ends without recording anything.
 #[test]
 fn what_was_cut_off_is_interrupted_and_can_be_undone() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -130,7 +130,8 @@ fn what_was_cut_off_is_interrupted_and_can_be_undone() {
     });
 }
 
-/// The host has a node, or half of one, that is the operation's: nobody is to clear it or to end it.
+/// The host's node, even if only partly started, belongs to the interrupted operation. The cure must not be
+/// to clear or stop it.
 #[test]
 fn a_join_that_was_cut_off_is_resumed() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -144,12 +145,12 @@ fn a_join_that_was_cut_off_is_resumed() {
             matches!(event, Event::Progress { progress: Progress::Acting { act: Act::Start { .. } }, .. })
         };
         while !starts(&events.next().await.unwrap()) {}
-        // It runs, and that is not recorded any more.
+        // Crash after the node has started, but before the journal records that.
         n6_starts(&world, &operation).await;
     });
     drop(first);
     runtime().block_on(async {
-        // The service has been started again.
+        // A new handle simulates the restarted service.
         let cluster = Cluster::simulated(&world);
         let [cut_off] = cluster.unfinished().await.unwrap().try_into().unwrap();
         let refused = cluster.plan(Change::add(["n6"])).await.unwrap_err();
@@ -210,7 +211,7 @@ async fn a_handle_undoes_what_it_has_stopped() {
     assert!(matches!(barred.cures()[..], [Cure::Wait(_)]) && !operation.snapshot().undoing);
     drop(held);
 
-    // As a task of a service.
+    // A service must be able to spawn the undo as a task.
     let undone = tokio::spawn(async move { operation.undo().await }).await.unwrap().unwrap();
     assert_eq!(undone.to_json().get("undone"), Some(&true.into()));
     assert!(cluster.unfinished().await.unwrap().is_empty());
@@ -245,7 +246,7 @@ async fn a_refusal_says_what_helps_and_leaves_nothing() {
     assert!(refused.to_json()["findings"].as_array().is_some_and(|findings| !findings.is_empty()));
     assert!(refused.cures().iter().any(|cure| matches!(cure, Cure::Person(_))), "{refused}");
 
-    // One whose machine is gone: the cure is a change that can be planned.
+    // If the node to replace is dead, the cure is a change that can be planned and run.
     let world = self::world();
     world.advance(Duration::from_secs(600));
     let cluster = Cluster::simulated(&world);
@@ -291,7 +292,7 @@ async fn parts_of_ones_own() {
     assert!(refused.to_string().contains("holidays"), "{refused}");
     freeze.store(false, std::sync::atomic::Ordering::Relaxed);
     let plan = plan(&cluster, Change::add(["n6"])).await;
-    // It is asked again at the start.
+    // The custom check runs again when the plan is started.
     freeze.store(true, std::sync::atomic::Ordering::Relaxed);
     let refused = cluster.start(plan.clone()).await.unwrap_err();
     assert!(refused.to_string().contains("holidays"), "{refused}");
@@ -302,8 +303,8 @@ async fn parts_of_ones_own() {
     assert_eq!(strict.history().await.unwrap().operations().count(), 1, "the journals are shared");
 }
 
-/// When a member dies while ranges shrink, the mark is taken back. Some ranges stay short then, and the dead node can be replaced all
-/// the same.
+/// If a member dies while ranges drop replicas, the leaving node is recommissioned. Some ranges remain
+/// under-replicated, which must not prevent replacing the dead node.
 #[tokio::test]
 async fn a_dead_node_is_replaced_after_a_stop_that_kept_the_quorums() {
     let world = world();
@@ -331,7 +332,7 @@ async fn a_description_without_a_file_says_where_its_journals_are() {
     assert_eq!(cluster.journal_directory().unwrap().to_str(), Some("/srv/keeper/kwscale-journal/north"));
 }
 
-/// A password may come from a pipe, which gives it once.
+/// The password file may be a pipe, which can be read only once.
 #[test]
 fn a_password_is_read_once() {
     let dir = tempfile::tempdir().unwrap();
@@ -349,7 +350,7 @@ fn a_password_is_read_once() {
     assert!(error.contains("none/ca.crt"), "{error}");
 }
 
-/// Nothing of it is wrong but that the certificates of that cluster are elsewhere.
+/// `docs/cluster.toml` is valid, so opening it fails only because its certificates do not exist here.
 #[tokio::test]
 async fn the_file_of_the_manual_is_opened_up_to_its_certificates() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cluster.toml");
@@ -361,7 +362,7 @@ async fn the_file_of_the_manual_is_opened_up_to_its_certificates() {
 #[tokio::test]
 async fn one_that_runs_is_not_unfinished_and_is_waited_for() {
     let world = world();
-    // Copies take their time, so that the node holds data all the while.
+    // Make the copies slow, so that the leaving node holds data throughout the test.
     let bytes_per_range = 200 * world.cluster().config().timings.snapshot_bytes_per_second;
     world
         .cluster()

@@ -113,7 +113,7 @@ fn simulated_members_panic_when_a_node_with_another_offset_starts() {
 
 #[tokio::test]
 async fn constraints_on_attributes_are_checked_against_the_members_flags() {
-    // Without node 4, three members are needed for the table.
+    // The table needs three members that satisfy the constraint after node 4 has left.
     for (constraint, with_ssd, is_refused) in
         [("[+ssd]", 1..=4, false), ("[+ssd]", 2..=4, true), ("[-hdd]", 2..=4, false)]
     {

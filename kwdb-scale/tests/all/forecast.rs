@@ -1,4 +1,4 @@
-//! What a plan costs, on a simulated cluster.
+//! Forecasts of a plan's duration and data movement, on a simulated cluster.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ async fn foretold(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
     (plan, forecast)
 }
 
-/// The first removal is judged by the settings, the next one by the first.
+/// The first removal is estimated from the servers' settings, and the second from the first's journal.
 #[tokio::test]
 async fn a_cluster_learns_from_its_own_operations() {
     let world = World::started(7);

@@ -300,7 +300,8 @@ async fn a_new_machine_at_a_dead_address_is_announced_last() {
     assert!(recorder.calls().ends_with(", removed n4, joined n4"), "{}", recorder.calls());
 }
 
-/// A crash in a hook leaves the same journal as one just before its end is recorded.
+/// A crash during a hook leaves the same journal as a crash just before the hook's end is recorded, so this
+/// covers both.
 #[tokio::test]
 async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
     let scene = world();

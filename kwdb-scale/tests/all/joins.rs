@@ -1,4 +1,4 @@
-//! New nodes that start and do not join.
+//! New nodes that start but fail to join the cluster.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster};
 use kwdb_scale_sim::model::{Config, Security};
 
-/// Starts a node on n4 whose certificate the members reject, calls `meanwhile` a minute later, and returns the stop and its time in seconds.
+/// Starts a node on n4 whose certificate the members reject, and calls `meanwhile` a minute later. Returns
+/// the reason for the stop, its text, and the seconds until it.
 async fn stranded(meanwhile: impl FnOnce(&World)) -> (StopReason, String, i64) {
     let signed_by = |ca: &str, number| SimHost {
         security: Security::Ca(ca.into()),

@@ -69,7 +69,8 @@ async fn emptied(world: &World, change: Change) -> (f64, u64) {
     (model.empty_since(NodeId(4)).unwrap().duration_since(began).as_secs_f64(), model.bytes_abandoned())
 }
 
-/// Returns the seconds for which the busiest receiver of n4's ranges of 128 MiB is busy.
+/// Returns the lower bound for emptying n4, in seconds: the time that the busiest receiver needs to copy its
+/// ranges of 128 MiB.
 async fn limit(world: &World) -> f64 {
     let observation = Cluster::simulated(world).observe().await.unwrap();
     let is_on = |range: &RangeRow, node| {
@@ -102,7 +103,7 @@ async fn requests_keep_the_busiest_receiver_busy() {
     assert!(default <= 1.3 * least && default <= 0.9 * alone && raised <= 0.2 * alone, "{seconds}");
 }
 
-/// KWDB's scanner would reach such a range during its copy, and start that again.
+/// KWDB's scanner would reach the range during a long copy that we requested, and restart the copy.
 #[tokio::test]
 async fn no_long_copy_is_interrupted() {
     for (seed, pace) in [(1, Pace::Tail), (2, Pace::Tail), (3, Pace::Full)] {
@@ -168,7 +169,7 @@ async fn a_rate_shortens_no_timeout_and_is_restored() {
     let (cluster, before) = (Cluster::simulated(&world), settings(&world));
     let plan =
         cluster.plan_within(Change::add(["n5"]).rate("1500MiB".parse().unwrap()), PATIENCE).await.unwrap();
-    // Ten times as long as twice the largest range takes at 16 MiB/s.
+    // The time budget is ten times the time to copy twice the largest range at 16 MiB/s.
     let set = [(TIME_BUDGET, "2h51m0s"), (REBALANCE_RATE, "1.5 GiB"), (RECOVERY_RATE, "1.5 GiB")];
     assert!(
         plan.steps.starts_with(

@@ -9,7 +9,7 @@ use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, async_trait};
 
 use crate::large::PATIENCE;
 
-/// A lock whose release has not arrived yet when it is acquired again.
+/// A lock that is released too slowly to be acquired a second time.
 #[derive(Debug, Default)]
 struct SlowRelease(AtomicBool);
 

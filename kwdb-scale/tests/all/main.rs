@@ -1,4 +1,4 @@
-//! What a service does with a cluster, on simulated ones.
+//! Tests of the library's API on simulated clusters.
 
 #![allow(deprecated, reason = "released functions must keep working")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]

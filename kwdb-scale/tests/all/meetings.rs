@@ -13,14 +13,14 @@ use kwdb_scale::{
 use crate::large::PATIENCE;
 use crate::suspend::newest;
 
-/// Carries out a change with journals of its own.
+/// Runs a change with separate journals, as another operator's machine would.
 async fn elsewhere(world: &World, change: Change) {
     let other = ClusterBuilder::simulated(world).journals(Arc::new(MemJournals::default()));
     let other = other.build().await.unwrap();
     other.start(other.plan_within(change, PATIENCE).await.unwrap()).await.unwrap().wait().await.unwrap();
 }
 
-/// Fails after it has stored the end of a step.
+/// A journal that fails right after it has recorded the end of step number `steps`.
 #[derive(Debug)]
 struct Crashing {
     inner: Arc<dyn Journal>,

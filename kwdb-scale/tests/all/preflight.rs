@@ -1,4 +1,4 @@
-//! Whatever refuses a plan also refuses its operation.
+//! Any check that refuses a plan also refuses to start an operation that was planned earlier.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Reviews of changes, and the reasons of errors.
+//! `Cluster::review`, and `Error::reason`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -251,7 +251,8 @@ impl std::io::Write for Log {
 async fn steps_are_logged_within_the_span_of_the_caller() {
     let log = Log::default();
     let writer = log.clone();
-    // With only one subscriber, tracing asks the current thread's whether a call site is enabled, and other tests have none.
+    // If there is only one subscriber, `tracing` asks the current thread's subscriber whether a call site is
+    // enabled, and other tests' threads have none. A second subscriber avoids that.
     let _other = tracing::Dispatch::new(tracing_subscriber::fmt().finish());
     let _set = tracing_subscriber::fmt()
         .with_max_level(tracing::Level::DEBUG)

@@ -45,7 +45,7 @@ struct Request {
     beside: Vec<RangeRow>,
 }
 
-/// Records requests, and passes them on unless it has an answer of its own.
+/// Records requests. Returns `answer` if it is set, and otherwise forwards them to the simulation.
 #[derive(Debug)]
 struct Recorder {
     world: World,
@@ -287,7 +287,7 @@ async fn a_range_with_a_learner_is_not_requested() {
         };
         let (before, since, start) = (learners(&run), run.world.now(), run.seconds());
         run.until(|run| run.seconds() > start).await;
-        // A learner that appeared after the last list of the ranges cannot be known.
+        // The executor cannot know of a learner that appeared after it last listed the ranges.
         let is_known =
             |r: &Request| r.at > since + Duration::from_secs(2) && before.contains(&r.range.range_id);
         assert_eq!(run.count(|r| is_known(r) && !r.range.learners.is_empty()), 0);
@@ -338,7 +338,7 @@ async fn nothing_is_requested_while_a_member_is_down() {
     run.until(|run| run.count(|_| true) > 10).await;
     assert!(run.world.kill("n3"));
     let down = run.seconds();
-    // The liveness record of a dead node lasts for some seconds.
+    // A dead node's liveness record takes some seconds to expire.
     run.until(|run| run.seconds() > down + 20.0).await;
     let before = run.count(|_| true);
     run.until(|run| run.seconds() > down + 50.0).await;

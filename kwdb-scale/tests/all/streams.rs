@@ -23,7 +23,7 @@ fn warns(plan: &Plan) -> bool {
     plan.findings.iter().any(|finding| finding.check.starts_with("streams"))
 }
 
-/// Returns the time from which the ending says that rows of stream `s` may be missing.
+/// Parses the final report for the time from which rows of stream `s` may be missing.
 fn missing_from(ending: &str) -> Timestamp {
     let line = ending.lines().find(|line| line.contains("stream s ")).expect(ending);
     line.split_once("missing from ").unwrap().1.split_once(';').unwrap().0.parse().unwrap()

@@ -45,7 +45,7 @@ async fn suspended(world: &World, cluster: &Cluster, change: Change) -> Past {
     past
 }
 
-/// Copies that had begun may finish.
+/// Asserts that no replica moves once the copies in progress have finished.
 #[track_caller]
 fn nothing_moves(world: &World) {
     world.advance(Duration::from_secs(120));
@@ -132,7 +132,8 @@ async fn a_repair_ends_a_suspended_or_stopped_operation() {
     }
 }
 
-/// Fails from the given record on, and writes that one if `writes` is set.
+/// A journal whose append fails once, when `left` counts down to zero. That record is still stored if
+/// `writes` is set.
 #[derive(Debug)]
 pub(crate) struct Crashing {
     pub(crate) inner: Arc<dyn Journal>,
@@ -185,7 +186,7 @@ async fn a_crash_at_any_record_of_a_suspension_or_its_end_loses_nothing() {
             .advance(Duration::from_secs(15))
             .await;
         if !is(&suspend(&world, crashing()).await, StopReason::Journal) {
-            // The suspension has fewer records.
+            // Every record of the suspension has been covered.
             break;
         }
         crashes[0] += 1;
@@ -246,7 +247,7 @@ async fn a_pause_lets_the_proof_of_emptiness_finish() {
         let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
         (cluster.start(plan).await.unwrap(), cluster)
     };
-    // A first run shows when the proof ends. It takes 10 s.
+    // A first run measures when the proof that the node is empty ends. That proof takes 10 s.
     let (operation, cluster) = start().await;
     operation.wait().await.unwrap();
     let past = newest(&cluster).await;

@@ -1,4 +1,4 @@
-//! Scale-ins that adopt a mark that someone else has set.
+//! Scale-ins that take over a decommission that was started by hand.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use kwdb_scale::{
 use crate::large::{PATIENCE, until};
 use crate::suspend::newest;
 
-/// Sets or clears a mark, as a person with `kwbase` would.
+/// Decommissions or recommissions a node, as an operator would with `kwbase`.
 pub(crate) async fn mark(world: &World, node: u32, is_set: bool) {
     let address = SimHost::numbered(1).address;
     let via = Gateway { node: NodeId(1), sql_address: address.clone(), address, host: None };

@@ -1,4 +1,4 @@
-//! Whether the disk of a removed node may hold the only copy of time-series rows.
+//! Checks that the disk of a removed node is not wiped while it may hold the only copy of time-series rows.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ async fn only_a_recorded_stop_proves_that_a_node_has_drained() {
     apply(Change::remove(["n5"]).gone()).await;
 
     let mut observation = cluster.observe().await.unwrap();
-    // It was killed while it drained.
+    // Simulate a node that was killed while it was draining.
     observation.nodes.get_mut(&NodeId(5)).unwrap().draining = Fact::Known(true);
     let details = cluster.details(&observation).await;
     let answer = safe_to_wipe_with(&observation, &details, &[NodeId(5)]);

@@ -26,7 +26,8 @@ use std::sync::Mutex;
 
 use scene::Scene;
 
-/// Seeds that have found a fault. A change to the random choices gives them other runs, so check then that they still find one.
+/// Seeds that once found a bug. Changing the random choices changes their runs, so check afterwards that they
+/// still cover one.
 const FOUND_FAULTS: &[u64] = &[5, 7, 12, 27, 30, 35, 37, 59, 74, 111, 152, 221, 263, 297, 372, 385, 613];
 
 /// Runs one sequence. Returns its log, and the invariant that it broke.

@@ -50,7 +50,7 @@ pub(crate) struct Record {
     pub(crate) failing_hook: Option<Hook>,
     /// The nodes whose `leaving`, drain or stop has begun.
     pub(crate) seen_off: BTreeSet<NodeId>,
-    /// The hold on the running operation.
+    /// The undo or pause that restricts the running operation.
     pub(crate) hold: Option<Hold>,
     pub(crate) interruption: Option<(Moment, Arc<Notify>)>,
 }

@@ -1,4 +1,5 @@
-//! The second phase: without new faults, the test does what the library offers until nothing is unfinished.
+//! The second phase: without new faults, the test follows the library's cures until no operation is
+//! unfinished.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -62,7 +62,7 @@ impl Node {
         !self.is_up && self.is_marked && self.replicas == 0
     }
 
-    /// Returns `true` if the node is down and the cluster still counts on it.
+    /// Returns `true` if the node is down but has not been removed.
     pub(crate) fn is_missed(&self) -> bool {
         !self.is_up && !self.is_removed()
     }
@@ -313,7 +313,8 @@ impl Scene {
             None => {
                 self.probe.note("  the process crashes during the call");
                 cluster.simulate_crash().await;
-                // An unfinished call must not turn a stopped operation into one that a service carries on.
+                // An undo or a pause that crashed must not leave a stopped operation that a service would
+                // resume and complete.
                 if let Some((past, Command::Undo | Command::Pause)) = command
                     && past.why() != Some(Why::Interrupted)
                 {
