@@ -50,7 +50,7 @@ async fn n6_starts(world: &World, operation: &Operation) {
 }
 
 #[tokio::test]
-async fn a_cluster_grows_and_shrinks() {
+async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
     let cluster = Cluster::simulated(&world());
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
     let mut events = operation.events();
@@ -82,7 +82,7 @@ async fn a_cluster_grows_and_shrinks() {
 }
 
 #[tokio::test]
-async fn what_was_stopped_is_paused_and_goes_on() {
+async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
     let world = world();
     let cluster = Cluster::simulated(&world);
     let stopped = begin(&cluster).await.stop().await.unwrap_err();
@@ -111,7 +111,7 @@ async fn what_was_stopped_is_paused_and_goes_on() {
 
 /// Dropping the runtime simulates a killed process: the task ends without recording anything.
 #[test]
-fn what_was_cut_off_is_interrupted_and_can_be_undone() {
+fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let cluster = Cluster::simulated(&world());
     let first = runtime();
@@ -120,9 +120,9 @@ fn what_was_cut_off_is_interrupted_and_can_be_undone() {
     runtime().block_on(async {
         let stopped = operation.wait().await.unwrap_err();
         assert!(stopped.to_string().contains("its journal is intact"), "{stopped}");
-        let [cut_off] = cluster.unfinished().await.unwrap().try_into().unwrap();
-        assert_eq!(cut_off.why(), Why::Interrupted);
-        let undone = cut_off.undo().await.unwrap().wait().await.unwrap();
+        let [interrupted] = cluster.unfinished().await.unwrap().try_into().unwrap();
+        assert_eq!(interrupted.why(), Why::Interrupted);
+        let undone = interrupted.undo().await.unwrap().wait().await.unwrap();
         assert!(undone.to_string().starts_with("undone:\n") && undone.to_string().contains("5"), "{undone}");
         assert!(cluster.unfinished().await.unwrap().is_empty());
         let observation = cluster.observe().await.unwrap();
@@ -133,7 +133,7 @@ fn what_was_cut_off_is_interrupted_and_can_be_undone() {
 /// The host's node, even if only partly started, belongs to the interrupted operation. The cure must not be
 /// to clear or stop it.
 #[test]
-fn a_join_that_was_cut_off_is_resumed() {
+fn crash_during_a_join_is_cured_by_resuming() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let world = world();
     let first = runtime();
@@ -152,15 +152,15 @@ fn a_join_that_was_cut_off_is_resumed() {
     runtime().block_on(async {
         // A new handle simulates the restarted service.
         let cluster = Cluster::simulated(&world);
-        let [cut_off] = cluster.unfinished().await.unwrap().try_into().unwrap();
+        let [interrupted] = cluster.unfinished().await.unwrap().try_into().unwrap();
         let refused = cluster.plan(Change::add(["n6"])).await.unwrap_err();
-        assert_eq!(refused.cures(), [Cure::Resume(cut_off.past().id().to_owned())], "{refused}");
-        cut_off.resume().await.unwrap().wait().await.unwrap();
+        assert_eq!(refused.cures(), [Cure::Resume(interrupted.past().id().to_owned())], "{refused}");
+        interrupted.resume().await.unwrap().wait().await.unwrap();
     });
 }
 
 #[tokio::test]
-async fn an_undo_knows_a_node_that_joined_and_died_as_a_member() {
+async fn undo_keeps_a_node_that_joined_and_then_died_as_a_member() {
     let (world, address) = (world(), SimHost::numbered(6).address);
     let cluster = Cluster::simulated(&world);
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
@@ -176,7 +176,7 @@ async fn an_undo_knows_a_node_that_joined_and_died_as_a_member() {
 }
 
 #[tokio::test]
-async fn an_undo_makes_no_dead_member_of_a_node_that_is_removed() {
+async fn undo_does_not_recommission_an_empty_node_that_is_down() {
     let world = World::started(7);
     let cluster = Cluster::simulated(&world);
     let operation = mark(&cluster, &["n6", "n7"]).await;
@@ -191,7 +191,7 @@ async fn an_undo_makes_no_dead_member_of_a_node_that_is_removed() {
 }
 
 #[tokio::test]
-async fn an_undo_is_no_success_for_those_who_wait() {
+async fn wait_returns_an_error_if_the_operation_was_undone() {
     let cluster = Cluster::simulated(&world());
     let operation = begin(&cluster).await;
     operation.undo().await.unwrap();
@@ -200,7 +200,7 @@ async fn an_undo_is_no_success_for_those_who_wait() {
 }
 
 #[tokio::test]
-async fn a_handle_undoes_what_it_has_stopped() {
+async fn handle_can_undo_its_stopped_operation_once_the_lock_is_free() {
     let cluster = Cluster::simulated(&world());
     let operation = begin(&cluster).await;
     operation.stop().await.unwrap_err();
@@ -220,7 +220,7 @@ async fn a_handle_undoes_what_it_has_stopped() {
 }
 
 #[test]
-fn errors_are_readable_in_main_and_keep_their_cause() {
+fn errors_have_readable_debug_output_and_keep_their_cause() {
     let error = Plan::from_json("{}").unwrap_err();
     assert_eq!(format!("{error:?}"), error.to_string());
     let error = kwdb_scale::ClusterSpec::read("no/such/cluster.toml").unwrap_err();
@@ -228,7 +228,7 @@ fn errors_are_readable_in_main_and_keep_their_cause() {
 }
 
 #[tokio::test]
-async fn one_operation_at_a_time() {
+async fn second_operation_is_refused_as_busy() {
     let cluster = Cluster::simulated(&world());
     let second = plan(&cluster, Change::add(["n6"])).await;
     let running = begin(&cluster).await;
@@ -238,7 +238,7 @@ async fn one_operation_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_refusal_says_what_helps_and_leaves_nothing() {
+async fn refusal_has_cures_and_writes_no_journal() {
     let world = World::started(3);
     let cluster = Cluster::simulated(&world);
     let refused = cluster.plan(Change::remove(["n3"])).await.unwrap_err();
@@ -263,7 +263,7 @@ async fn a_refusal_says_what_helps_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn nothing_to_do_is_done_at_once() {
+async fn empty_plan_completes_without_a_journal() {
     let cluster = Cluster::simulated(&world());
     let plan = cluster.plan(Change::members(["n1", "n2", "n3", "n4", "n5"])).await.unwrap();
     assert!(plan.is_empty());
@@ -273,7 +273,7 @@ async fn nothing_to_do_is_done_at_once() {
 }
 
 #[tokio::test]
-async fn parts_of_ones_own() {
+async fn builder_uses_custom_checks_and_journals() {
     let journals = Arc::new(MemJournals::default());
     let world = world();
     let freeze = Arc::new(std::sync::atomic::AtomicBool::new(true));
@@ -306,7 +306,7 @@ async fn parts_of_ones_own() {
 /// If a member dies while ranges drop replicas, the leaving node is recommissioned. Some ranges remain
 /// under-replicated, which must not prevent replacing the dead node.
 #[tokio::test]
-async fn a_dead_node_is_replaced_after_a_stop_that_kept_the_quorums() {
+async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
     let world = world();
     world.advance(Duration::from_secs(600));
     let cluster = Cluster::simulated(&world);
@@ -323,7 +323,7 @@ async fn a_dead_node_is_replaced_after_a_stop_that_kept_the_quorums() {
 }
 
 #[tokio::test]
-async fn a_description_without_a_file_says_where_its_journals_are() {
+async fn configuration_from_code_requires_a_journal_directory() {
     let spec =
         || kwdb_scale::ClusterSpec::insecure("north", [kwdb_scale::HostSpec::local("n1", "10.0.0.1:26257")]);
     let error = Cluster::builder(spec()).build().await.unwrap_err();
@@ -334,25 +334,25 @@ async fn a_description_without_a_file_says_where_its_journals_are() {
 
 /// The password file may be a pipe, which can be read only once.
 #[test]
-fn a_password_is_read_once() {
+fn password_file_is_read_only_once() {
     let dir = tempfile::tempdir().unwrap();
     let (file, pipe) = (dir.path().join("cluster.toml"), dir.path().join("pipe"));
     let text = "[cluster]\nsecure = true\ncerts = \"none\"\nseeds = [\"127.0.0.1:1\"]\n[sql]\npassword_file = \"pipe\"\n";
     std::fs::write(&file, text).unwrap();
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     std::thread::spawn(move || std::fs::write(pipe, "hunter2\n"));
-    let (said, hears) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        said.send(runtime.block_on(Cluster::open(&file)).unwrap_err().to_string())
+        sender.send(runtime.block_on(Cluster::open(&file)).unwrap_err().to_string())
     });
-    let error = hears.recv_timeout(Duration::from_secs(60)).expect("it waits for a second password");
+    let error = receiver.recv_timeout(Duration::from_secs(60)).expect("it waits for a second password");
     assert!(error.contains("none/ca.crt"), "{error}");
 }
 
 /// `docs/cluster.toml` is valid, so opening it fails only because its certificates do not exist here.
 #[tokio::test]
-async fn the_file_of_the_manual_is_opened_up_to_its_certificates() {
+async fn example_file_in_the_docs_lacks_only_its_certificates() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cluster.toml");
     assert!(std::fs::read_to_string(file).unwrap().matches("\n[[host]]").count() >= 4);
     let error = Cluster::open(file).await.unwrap_err().to_string();
@@ -360,7 +360,7 @@ async fn the_file_of_the_manual_is_opened_up_to_its_certificates() {
 }
 
 #[tokio::test]
-async fn one_that_runs_is_not_unfinished_and_is_waited_for() {
+async fn running_operation_is_not_unfinished_and_other_changes_must_wait() {
     let world = world();
     // Make the copies slow, so that the leaving node holds data throughout the test.
     let bytes_per_range = 200 * world.cluster().config().timings.snapshot_bytes_per_second;
@@ -387,7 +387,7 @@ async fn one_that_runs_is_not_unfinished_and_is_waited_for() {
 }
 
 #[tokio::test]
-async fn every_refusal_has_a_cure_and_slips_are_found() {
+async fn custom_refusal_has_a_cure_and_misspelled_check_names_are_rejected() {
     let world = world();
     let builder = || ClusterBuilder::simulated(&world);
     let error = builder().refuse(&["disk-unknwon"]).build().await.unwrap_err().to_string();
@@ -402,7 +402,7 @@ async fn every_refusal_has_a_cure_and_slips_are_found() {
 }
 
 #[tokio::test]
-async fn a_repair_waits_until_its_node_counts_as_dead() {
+async fn planning_a_replacement_waits_until_the_node_counts_as_dead() {
     let world = World::started(3);
     world.add_host(SimHost::numbered(4));
     assert!(world.kill("n3"));
@@ -412,7 +412,7 @@ async fn a_repair_waits_until_its_node_counts_as_dead() {
 }
 
 #[tokio::test]
-async fn hosts_are_looked_at_before_and_after_a_wait_for_health_but_not_during_it() {
+async fn planning_inspects_hosts_before_and_after_waiting_but_not_meanwhile() {
     let world = world();
     let job = world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");
     let ends = world.now() + SignedDuration::from_mins(2);
@@ -438,7 +438,7 @@ async fn hosts_are_looked_at_before_and_after_a_wait_for_health_but_not_during_i
 }
 
 #[tokio::test]
-async fn a_member_that_is_down_is_waited_for_only_if_enough_would_remain_with_it() {
+async fn planning_waits_for_a_down_member_only_if_its_return_would_allow_the_change() {
     for (nodes, waits) in [(4, true), (3, false)] {
         let world = World::started(nodes);
         let n2 = SimHost::numbered(2).address;
@@ -459,7 +459,7 @@ async fn a_member_that_is_down_is_waited_for_only_if_enough_would_remain_with_it
 }
 
 #[tokio::test]
-async fn an_undo_after_a_failed_stop_reports_the_mark_that_it_takes_back() {
+async fn undo_after_a_failed_node_stop_reports_the_recommission() {
     let world = world();
     let hosts = Faulty::new(&world, world.ports().lifecycle).with(
         Call::Stop,
@@ -480,7 +480,7 @@ async fn an_undo_after_a_failed_stop_reports_the_mark_that_it_takes_back() {
 }
 
 #[tokio::test]
-async fn a_new_operation_is_the_newest_after_the_clock_has_stepped_back() {
+async fn new_operation_sorts_newest_after_the_clock_steps_back() {
     let (world, journals) = (world(), Arc::new(MemJournals::default()));
     let cluster = ClusterBuilder::simulated(&world).journals(journals.clone()).build().await.unwrap();
     let first = begin(&cluster).await;

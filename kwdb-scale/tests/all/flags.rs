@@ -42,7 +42,7 @@ fn findings(assessment: &Assessment) -> Vec<(&str, Severity)> {
 }
 
 #[tokio::test]
-async fn flags_are_compared_by_value_in_both_directions() {
+async fn start_flags_of_members_and_new_hosts_are_compared_by_value() {
     let (refused, warned) =
         (Some(("host-flags", Severity::Refuse)), Some(("host-raft-store", Severity::Warn)));
     for (one, other, expected) in [
@@ -68,7 +68,7 @@ async fn flags_are_compared_by_value_in_both_directions() {
 }
 
 #[tokio::test]
-async fn unknown_flags_refuse_and_unreported_flags_warn() {
+async fn unreadable_start_flags_refuse_and_unreported_ones_warn() {
     let cluster = Cluster::simulated(&world("", ""));
     let request = cluster.request(Change::add(["n4"])).unwrap();
     let mut observation = cluster.observe_for(&request).await.unwrap();
@@ -103,7 +103,7 @@ async fn flags_that_change_after_the_preflight_stop_the_join() {
 }
 
 #[test]
-fn simulated_members_panic_when_a_node_with_another_offset_starts() {
+fn simulated_members_crash_when_a_node_with_another_max_offset_starts() {
     let world = world("--max-offset=250ms", "");
     let start = SimHost::numbered(4).node_start(StartMode::MultiReplica, vec![address(1)]);
     world.cluster().start_node(start).unwrap();
@@ -112,7 +112,7 @@ fn simulated_members_panic_when_a_node_with_another_offset_starts() {
 }
 
 #[tokio::test]
-async fn constraints_on_attributes_are_checked_against_the_members_flags() {
+async fn zone_constraints_are_checked_against_the_remaining_members_attributes() {
     // The table needs three members that satisfy the constraint after node 4 has left.
     for (constraint, with_ssd, is_refused) in
         [("[+ssd]", 1..=4, false), ("[+ssd]", 2..=4, true), ("[-hdd]", 2..=4, false)]
@@ -137,7 +137,7 @@ async fn constraints_on_attributes_are_checked_against_the_members_flags() {
 }
 
 #[tokio::test]
-async fn the_raft_store_is_refused_on_a_release_without_it() {
+async fn use_raft_store_is_refused_on_a_release_without_that_flag() {
     for (version, is_refused) in [("V3.0.0", true), ("V3.0.1", false)] {
         let world = World::started_with(
             Config { version: version.into(), ..Config::default() },

@@ -6,7 +6,7 @@ use kwdb_scale::core::forecast::Forecast;
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster, Plan};
 
-async fn foretold(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
+async fn plan_and_forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
     let request = cluster.request(change).unwrap();
     let observation = cluster.observe_for(&request).await.unwrap();
     let plan = cluster.plan_for(&observation, &request).await.unwrap();
@@ -16,12 +16,12 @@ async fn foretold(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
 
 /// The first removal is estimated from the servers' settings, and the second from the first's journal.
 #[tokio::test]
-async fn a_cluster_learns_from_its_own_operations() {
+async fn forecast_uses_the_duration_of_an_earlier_removal() {
     let world = World::started(7);
     let settle = || world.advance(Duration::from_secs(3600));
     settle();
     let cluster = Cluster::simulated(&world);
-    let (plan, first) = foretold(&cluster, Change::remove(["n7"])).await;
+    let (plan, first) = plan_and_forecast(&cluster, Change::remove(["n7"])).await;
     assert!(first.basis.starts_with("the servers' settings"), "{first}");
     let began = world.now();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
@@ -30,17 +30,17 @@ async fn a_cluster_learns_from_its_own_operations() {
     assert!((0.5..=2.0).contains(&ratio), "{took} s taken: {first}");
 
     settle();
-    let (_, second) = foretold(&cluster, Change::remove(["n6"])).await;
+    let (_, second) = plan_and_forecast(&cluster, Change::remove(["n6"])).await;
     assert!(second.basis.starts_with("the removal of 20"), "{second}");
 }
 
 #[tokio::test]
-async fn a_scale_out_moves_the_share_of_the_new_node() {
+async fn scale_out_forecast_matches_the_replicas_moved_and_the_duration() {
     let world = World::started(5);
     world.add_host(SimHost::numbered(6));
     world.advance(Duration::from_secs(3600));
     let cluster = Cluster::simulated(&world);
-    let (plan, forecast) = foretold(&cluster, Change::add(["n6"])).await;
+    let (plan, forecast) = plan_and_forecast(&cluster, Change::add(["n6"])).await;
     let moved = *forecast.replicas.known().unwrap();
     let began = world.now();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
@@ -51,7 +51,8 @@ async fn a_scale_out_moves_the_share_of_the_new_node() {
     let has = world.cluster().replica_count(new);
     assert!(has.abs_diff(moved) <= moved / 4 + 2, "{has} replicas came: {forecast:?}");
 
-    let (nothing, forecast) = foretold(&cluster, Change::members(["n1", "n2", "n3", "n4", "n5", "n6"])).await;
+    let (nothing, forecast) =
+        plan_and_forecast(&cluster, Change::members(["n1", "n2", "n3", "n4", "n5", "n6"])).await;
     assert!(nothing.is_empty());
     assert_eq!(forecast.to_string(), "moves nothing, and takes no time\n");
 }

@@ -128,7 +128,7 @@ fn replace() -> Change {
 const REPLACED: &str = "joined n5, leaving n4 empty, removed n4 down";
 
 #[tokio::test]
-async fn hooks_run_at_their_moments() {
+async fn hooks_run_after_join_before_stop_and_after_removal() {
     let two = || Change::replace(["n3", "n4"], ["n5", "n6"]);
     let drains = Options { drain: true, ..Options::default() };
     for (change, calls) in [
@@ -152,7 +152,7 @@ async fn hooks_run_at_their_moments() {
 }
 
 #[tokio::test]
-async fn a_hook_that_does_not_succeed_stops_the_operation_and_runs_again() {
+async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
     for (hook, fault, error) in [
         (Hook::Joined, Fault::Panics, "joined hook for n5 (node 5) failed: it panicked: a bug"),
         (Hook::Leaving, Fault::Fails, "leaving hook for n4 (node 4) failed: 503 from the balancer"),
@@ -191,7 +191,7 @@ async fn a_hook_that_does_not_succeed_stops_the_operation_and_runs_again() {
 }
 
 #[tokio::test]
-async fn a_plan_needs_the_configured_hooks_in_their_places() {
+async fn plan_is_refused_if_its_hook_steps_differ_from_the_configured_hooks() {
     let world = world();
     let (with, without) = (with(Recorder::new(&world, &[])).await.0, Cluster::simulated(&world));
     for (planner, starter) in [(&with, &without), (&without, &with)] {
@@ -218,7 +218,7 @@ async fn a_node_that_is_recommissioned_during_its_hook_is_not_stopped() {
 }
 
 #[tokio::test]
-async fn an_undo_recommissions_while_a_hook_runs_and_names_one_that_fails() {
+async fn undo_recommissions_while_a_hook_runs_and_reports_a_failed_hook() {
     let world = world();
     let (cluster, recorder) =
         with(Recorder::new(&world, &[(Hook::Leaving, Fault::Blocks), (Hook::Joined, Fault::Fails)])).await;
@@ -239,7 +239,7 @@ async fn an_undo_recommissions_while_a_hook_runs_and_names_one_that_fails() {
 }
 
 #[tokio::test]
-async fn a_pause_lets_a_node_finish_whose_hook_has_begun() {
+async fn pause_finishes_removing_a_node_whose_leaving_hook_has_started() {
     let (cluster, recorder) = with(Recorder::new(&world(), &[(Hook::Leaving, Fault::Blocks)])).await;
     let operation = start(&cluster, Change::replace(["n3", "n4"], ["n5", "n6"]).one_by_one()).await;
     recorder.blocked.notified().await;
@@ -262,7 +262,7 @@ async fn a_pause_of_a_stopped_operation_runs_no_hook_and_stops_no_node() {
 }
 
 #[tokio::test]
-async fn a_failed_hook_that_is_no_longer_owed_is_not_left_to_the_user() {
+async fn failed_joined_hook_is_dropped_once_its_node_is_removed() {
     let (cluster, recorder) = with(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
     start(&cluster, Change::add(["n5"])).await.wait().await.unwrap_err();
     let older = newest(&cluster).await;
@@ -273,7 +273,7 @@ async fn a_failed_hook_that_is_no_longer_owed_is_not_left_to_the_user() {
 }
 
 #[tokio::test]
-async fn a_repair_does_not_wait_for_hooks() {
+async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
     let world = world();
     let (cluster, recorder) =
         with(Recorder::new(&world, &[(Hook::Joined, Fault::Blocks), (Hook::Leaving, Fault::Fails)])).await;
@@ -290,7 +290,7 @@ async fn a_repair_does_not_wait_for_hooks() {
 }
 
 #[tokio::test]
-async fn a_new_machine_at_a_dead_address_is_announced_last() {
+async fn joined_hook_runs_last_if_the_new_node_reuses_the_dead_address() {
     let world = world();
     let (cluster, recorder) = with(Recorder::new(&world, &[])).await;
     assert!(world.kill("n4"));
@@ -329,7 +329,7 @@ async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
 }
 
 #[tokio::test]
-async fn an_old_operation_skips_the_hook_of_a_machine_that_has_joined_again() {
+async fn resumed_operation_skips_the_removed_hook_of_a_host_that_has_rejoined() {
     let world = world();
     let (cluster, recorder) = with(Recorder::new(&world, &[(Hook::Removed, Fault::Fails)])).await;
     start(&cluster, Change::remove(["n4"])).await.wait().await.unwrap_err();
@@ -343,7 +343,7 @@ async fn an_old_operation_skips_the_hook_of_a_machine_that_has_joined_again() {
 }
 
 #[tokio::test]
-async fn a_recommission_runs_joined() {
+async fn recommission_runs_the_joined_hook() {
     let (cluster, recorder) = with(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
     let options = Options { finish: kwdb_scale::Finish::LeaveDrained, ..Options::default() };
     start(&cluster, Change::remove(["n4"]).options(options)).await.wait().await.unwrap();
@@ -355,7 +355,7 @@ async fn a_recommission_runs_joined() {
 }
 
 #[tokio::test]
-async fn an_undo_after_the_stop_runs_removed() {
+async fn undo_after_the_node_has_stopped_runs_the_removed_hook() {
     let world = world();
     let (cluster, recorder) = with(Recorder::new(&world, &[])).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;

@@ -16,7 +16,7 @@ async fn jobs_refuse(cluster: &Cluster, host: &str) -> bool {
 }
 
 #[tokio::test]
-async fn an_export_refuses_until_every_member_reports_that_its_statement_has_ended() {
+async fn export_job_blocks_changes_until_all_members_report_that_it_has_ended() {
     let world = World::started(6);
     let cluster = Cluster::simulated(&world);
     let job = world.cluster().add_job("EXPORT", "running", "export");
@@ -37,7 +37,7 @@ async fn an_export_refuses_until_every_member_reports_that_its_statement_has_end
 }
 
 #[tokio::test]
-async fn a_repair_only_warns_of_jobs() {
+async fn removing_a_dead_node_only_warns_about_running_jobs() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
     world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");

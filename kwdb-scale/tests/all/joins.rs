@@ -37,7 +37,7 @@ async fn stranded(meanwhile: impl FnOnce(&World)) -> (StopReason, String, i64) {
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_join_is_awaited_and_its_log_is_shown() {
+async fn join_times_out_and_shows_the_log_of_the_node() {
     let (reason, text, seconds) = stranded(|_| {}).await;
     assert!(
         reason == StopReason::Deadline && seconds > 900 && text.contains("awaiting init command or join"),
@@ -46,7 +46,7 @@ async fn a_node_that_does_not_join_is_awaited_and_its_log_is_shown() {
 }
 
 #[tokio::test]
-async fn the_wait_ends_when_the_process_has_exited() {
+async fn join_fails_early_if_the_node_process_exits() {
     let (reason, text, seconds) =
         stranded(|world| assert!(world.cluster().kill_node(&SimHost::numbered(4).address))).await;
     assert!(

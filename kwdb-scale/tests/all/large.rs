@@ -89,7 +89,7 @@ async fn limit(world: &World) -> f64 {
 }
 
 #[tokio::test]
-async fn requests_keep_the_busiest_receiver_busy() {
+async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
     let (mut least, mut alone, mut default, mut raised) = (0.0, 0.0, 0.0, 0.0);
     for seed in 1..=5 {
         let world = world(seed, 4, RangeKind::Relational, 12, 128);
@@ -105,7 +105,7 @@ async fn requests_keep_the_busiest_receiver_busy() {
 
 /// KWDB's scanner would reach the range during a long copy that we requested, and restart the copy.
 #[tokio::test]
-async fn no_long_copy_is_interrupted() {
+async fn move_requests_do_not_restart_copies_of_large_ranges() {
     for (seed, pace) in [(1, Pace::Tail), (2, Pace::Tail), (3, Pace::Full)] {
         let (_, abandoned) = emptied(&world(seed, 4, RangeKind::Relational, 4, 500), at(pace)).await;
         assert!(abandoned < 500 << 20, "seed {seed}: {abandoned} bytes");
@@ -137,7 +137,7 @@ impl ReplicateQueue for Recorded {
 }
 
 #[tokio::test]
-async fn no_request_is_for_time_series_data_or_while_a_member_is_down() {
+async fn no_move_is_requested_for_time_series_ranges_or_while_a_member_is_down() {
     let world = world(1, 7, RangeKind::TimeSeries, 30, 64);
     world
         .cluster()
@@ -163,7 +163,7 @@ async fn no_request_is_for_time_series_data_or_while_a_member_is_down() {
 }
 
 #[tokio::test]
-async fn a_rate_shortens_no_timeout_and_is_restored() {
+async fn raised_rate_does_not_shorten_the_copy_timeout_and_is_restored() {
     let world = world(1, 4, RangeKind::TimeSeries, 2, 8 << 10);
     world.add_host(SimHost::numbered(5));
     let (cluster, before) = (Cluster::simulated(&world), settings(&world));
@@ -182,7 +182,7 @@ async fn a_rate_shortens_no_timeout_and_is_restored() {
 }
 
 #[tokio::test]
-async fn a_repair_refuses_a_lower_rate() {
+async fn removing_a_dead_node_refuses_to_lower_the_copy_rate() {
     let world = world(1, 4, RangeKind::Relational, 4, 1);
     world.cluster().kill_node(&SimHost::numbered(4).address);
     world.advance(Duration::from_secs(60));
@@ -195,7 +195,7 @@ async fn a_repair_refuses_a_lower_rate() {
 }
 
 #[tokio::test]
-async fn a_long_plan_shows_what_a_higher_rate_saves() {
+async fn long_forecast_shows_the_time_that_a_higher_rate_would_save() {
     for (kind, saves) in [(RangeKind::Relational, true), (RangeKind::TimeSeries, false)] {
         let cluster = Cluster::simulated(&world(1, 4, kind, 200, 512));
         let plan = cluster.plan_within(at(Pace::Tail), PATIENCE).await.unwrap();
@@ -207,7 +207,7 @@ async fn a_long_plan_shows_what_a_higher_rate_saves() {
 }
 
 #[tokio::test]
-async fn the_time_left_counts_bytes() {
+async fn estimated_time_left_accounts_for_remaining_bytes() {
     let world = world(1, 4, RangeKind::Relational, 4, 500);
     let cluster = Cluster::simulated(&world);
     let operation =
@@ -223,7 +223,7 @@ async fn the_time_left_counts_bytes() {
 
 /// Over 256 ranges are left, each copy takes longer than `stall_after`, and all of them longer than `empty_deadline`.
 #[tokio::test]
-async fn long_copies_are_no_stall_and_no_timeout() {
+async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
     let world = world(1, 4, RangeKind::Relational, 400, 512);
     let plan = Cluster::simulated(&world).plan_within(at(Pace::Server), PATIENCE).await.unwrap();
     world.cluster().set_setting(RECOVERY_RATE, "1 MiB").unwrap();

@@ -110,7 +110,7 @@ fn replace() -> Change {
 }
 
 #[tokio::test]
-async fn an_operation_reads_everything_that_planning_has_read_before_it_acts() {
+async fn preflight_repeats_every_read_of_planning() {
     let (cluster, reads) = watched().await;
     let plan = cluster.plan_within(replace(), PATIENCE).await.unwrap();
     let planned = std::mem::take(&mut *reads.seen.lock().unwrap());
@@ -121,7 +121,7 @@ async fn an_operation_reads_everything_that_planning_has_read_before_it_acts() {
 }
 
 #[tokio::test]
-async fn a_stop_or_a_connection_that_fails_after_planning_refuses_the_operation() {
+async fn preflight_refuses_if_stopping_or_connectivity_broke_after_planning() {
     for check in ["stop-works", "host-reach"] {
         let (cluster, reads) = watched().await;
         let plan = cluster.plan_within(replace(), PATIENCE).await.unwrap();

@@ -10,8 +10,8 @@ use kwdb_scale::{
     Change, Cluster, ClusterBuilder, Cure, Error, ErrorReason, ResumeOptions, ReviewRequest, async_trait,
 };
 
+use crate::interleaving::interrupted;
 use crate::large::PATIENCE;
-use crate::meetings::interrupted;
 use crate::suspend::newest;
 
 fn patient(change: Change) -> ReviewRequest<'static> {
@@ -19,7 +19,7 @@ fn patient(change: Change) -> ReviewRequest<'static> {
 }
 
 #[tokio::test]
-async fn a_review_has_a_plan_and_a_forecast_or_the_refusals_of_plan() {
+async fn review_returns_a_plan_and_forecast_or_the_same_refusals_as_plan() {
     let cluster = Cluster::simulated(&World::started(4));
     let review = cluster.review(patient(Change::remove(["n4"]))).await.unwrap();
     assert!(review.forecast.is_some() && review.cures.is_empty() && review.first.is_none());
@@ -35,7 +35,7 @@ async fn a_review_has_a_plan_and_a_forecast_or_the_refusals_of_plan() {
 }
 
 #[tokio::test]
-async fn a_review_names_the_operation_that_comes_first_or_gives_way() {
+async fn review_names_the_unfinished_operation_to_resume_or_to_undo_first() {
     let world = World::started(6);
     world.add_host(SimHost::numbered(7));
     let cluster = Cluster::simulated(&world);
@@ -53,7 +53,7 @@ async fn a_review_names_the_operation_that_comes_first_or_gives_way() {
 }
 
 #[tokio::test]
-async fn a_refused_undo_has_its_reason() {
+async fn undo_that_would_revert_a_newer_operation_fails_with_undo_refused() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
     let older = interrupted(&world, Change::remove(["n4"]), 1).await;
@@ -85,7 +85,7 @@ impl Journals for Breakable {
 }
 
 #[tokio::test]
-async fn a_damaged_journal_has_its_reason() {
+async fn unreadable_journal_fails_with_journal_damaged() {
     let journals = Arc::new(Breakable::default());
     let cluster =
         ClusterBuilder::simulated(&World::started(4)).journals(journals.clone()).build().await.unwrap();
@@ -98,7 +98,7 @@ async fn a_damaged_journal_has_its_reason() {
 }
 
 #[tokio::test]
-async fn a_resume_records_its_initiator_and_ignores_streams() {
+async fn resume_options_set_the_initiator_and_ignore_streams() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
     let past = interrupted(&world, Change::remove(["n4"]), 1).await;

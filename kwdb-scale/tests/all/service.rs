@@ -70,7 +70,7 @@ async fn wrapped(world: &World, forwards: bool) -> Cluster {
 }
 
 #[tokio::test]
-async fn a_wrapper_forwards_everything_or_causes_a_warning() {
+async fn lifecycle_wrapper_without_wrapped_causes_a_warning() {
     for forwards in [true, false] {
         let plan = wrapped(&world(), forwards).await.plan(Change::add(["n5"])).await.unwrap();
         let warns =
@@ -80,7 +80,7 @@ async fn a_wrapper_forwards_everything_or_causes_a_warning() {
 }
 
 #[tokio::test]
-async fn a_panic_in_a_port_ends_the_operation_with_its_own_reason() {
+async fn panic_in_a_port_stops_the_operation_as_panicked() {
     let world = world();
     let cluster = wrapped(&world, true).await;
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
@@ -94,7 +94,7 @@ async fn a_panic_in_a_port_ends_the_operation_with_its_own_reason() {
 }
 
 #[tokio::test]
-async fn a_list_of_members_names_a_dead_one_and_removes_an_unlisted_one() {
+async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_nodes() {
     let world = world();
     let cluster = Cluster::simulated(&world);
     assert!(world.kill("n3"));
@@ -121,7 +121,7 @@ async fn a_list_of_members_names_a_dead_one_and_removes_an_unlisted_one() {
 }
 
 #[tokio::test]
-async fn the_status_shows_since_when_nothing_has_moved() {
+async fn status_shows_the_time_of_the_last_progress_of_a_stalled_operation() {
     let world = world();
     let (cluster, replica) = (Cluster::simulated(&world), Cluster::simulated(&world));
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
@@ -151,7 +151,7 @@ async fn the_status_shows_since_when_nothing_has_moved() {
 }
 
 #[tokio::test]
-async fn a_check_can_await() {
+async fn async_custom_check_can_refuse_a_change() {
     let builder = ClusterBuilder::simulated(&world()).check_async(|_, _| async {
         tokio::task::yield_now().await;
         vec![Finding::new("budget", Severity::Refuse, "not paid for")]
@@ -188,7 +188,7 @@ impl DecommissionControl for SlowControl {
 }
 
 #[tokio::test]
-async fn the_virtual_clock_waits_for_a_port() {
+async fn virtual_clock_waits_for_a_slow_custom_port() {
     let slow = |ports: Ports| Ports { control: Arc::new(SlowControl(ports.control)), ..ports };
     let cluster = ClusterBuilder::simulated(&world()).ports(slow).build().await.unwrap();
     cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
@@ -200,7 +200,7 @@ fn cause<T: std::error::Error + 'static>(error: &dyn std::error::Error) -> Optio
 }
 
 #[tokio::test]
-async fn causes_can_be_downcast() {
+async fn error_sources_can_be_downcast() {
     let dir = tempfile::tempdir().unwrap();
     let error = Cluster::open(dir.path().join("missing.toml")).await.unwrap_err();
     assert!(cause::<SpecError>(&error).is_some());

@@ -29,7 +29,7 @@ impl SettingsControl for WithoutReset {
 }
 
 #[tokio::test]
-async fn a_setting_gets_its_exact_value_back_or_is_reset() {
+async fn changed_setting_is_restored_to_its_exact_value_or_reset() {
     for (can_reset, rebalance_row) in [(true, None), (false, Some("16777216"))] {
         let world = World::started(4);
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
@@ -47,7 +47,7 @@ async fn a_setting_gets_its_exact_value_back_or_is_reset() {
 }
 
 #[tokio::test]
-async fn a_plan_and_an_undo_name_the_rates_that_they_read() {
+async fn plan_and_undo_report_the_current_rate_settings() {
     let world = World::started(4);
     world.cluster().set_setting(RECOVERY_RATE, "32 MiB").unwrap();
     let cluster = Cluster::simulated(&world);
@@ -71,7 +71,7 @@ async fn a_plan_and_an_undo_name_the_rates_that_they_read() {
 }
 
 #[tokio::test]
-async fn a_pause_is_recognised_with_and_without_its_journal() {
+async fn balancing_disabled_by_a_pause_is_reported_with_or_without_its_journal() {
     let world = World::started(4);
     world.add_host(SimHost::numbered(5));
     let cluster = Cluster::simulated(&world);

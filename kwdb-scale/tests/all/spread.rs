@@ -183,7 +183,7 @@ fn is_of(range: &RangeRow, table: &str) -> bool {
 }
 
 #[tokio::test]
-async fn requests_spread_small_ranges_sooner_with_as_few_moves_and_as_forecast() {
+async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_forecast() {
     let world = three(1, 300, 0);
     let mut results = Vec::new();
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
@@ -203,7 +203,7 @@ async fn requests_spread_small_ranges_sooner_with_as_few_moves_and_as_forecast()
 }
 
 #[tokio::test]
-async fn a_replacement_and_a_list_of_members_follow_the_pace() {
+async fn full_pace_applies_to_balancing_after_replace_and_members() {
     // n4 has few replicas, so that its successor gets most of its share by balancing.
     let join = Change::add(["n4"]).await_balance(false);
     let world = Run::new(&three(1, 300, 0), join).await.finish().await.world;
@@ -221,7 +221,7 @@ async fn a_replacement_and_a_list_of_members_follow_the_pace() {
 }
 
 #[tokio::test]
-async fn a_new_store_has_one_large_request_at_a_time_and_its_share_of_large_ranges() {
+async fn large_ranges_are_requested_one_at_a_time_and_the_new_store_gets_its_share() {
     let (mut alone, mut ours, mut large_alone, mut large, mut requests) = (0.0, 0.0, 0, 0, 0);
     for seed in 1..=4 {
         let world = three(seed, 12, 128);
@@ -241,7 +241,7 @@ async fn a_new_store_has_one_large_request_at_a_time_and_its_share_of_large_rang
 }
 
 #[tokio::test]
-async fn the_rate_for_balancing_decides_which_ranges_are_large() {
+async fn rebalance_rate_decides_which_ranges_count_as_large() {
     let world = three(1, 300, 4);
     world.cluster().set_setting(REBALANCE_RATE, "1MiB").unwrap();
     let mut run = Run::add(&world, Pace::Full).await;
@@ -270,7 +270,7 @@ async fn time_series_ranges_are_not_requested_and_keep_their_share_by_default() 
 }
 
 #[tokio::test]
-async fn a_range_with_a_learner_is_not_requested() {
+async fn no_move_is_requested_for_a_range_with_a_learner() {
     // The ranges count as small, but slow disks keep several learners waiting for the new store.
     let mut config = Config::default();
     config.timings.snapshot_bytes_per_second = 256 << 10;
@@ -297,7 +297,7 @@ async fn a_range_with_a_learner_is_not_requested() {
 }
 
 #[tokio::test]
-async fn nothing_is_requested_in_a_single_replica_cluster() {
+async fn no_move_is_requested_in_a_single_replica_cluster() {
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
     world.add_host(SimHost::numbered(4));
     add_table(&world, "rows", RangeKind::Relational, 100, 0);
@@ -305,7 +305,7 @@ async fn nothing_is_requested_in_a_single_replica_cluster() {
 }
 
 #[tokio::test]
-async fn nothing_is_requested_while_balancing_is_off() {
+async fn no_move_is_requested_while_balancing_is_off() {
     let mut run = Run::add(&three(1, 600, 0), Pace::Full).await;
     run.until_n4_has(50).await;
     run.world.cluster().set_setting(REBALANCE_THRESHOLD, "1000").unwrap();
@@ -319,7 +319,7 @@ async fn nothing_is_requested_while_balancing_is_off() {
 }
 
 #[tokio::test]
-async fn nothing_is_requested_after_a_pause_is_due() {
+async fn no_move_is_requested_after_a_pause_is_due() {
     let mut run = Run::add(&three(1, 300, 0), Pace::Full).await;
     run.until_n4_has(30).await;
     let due = run.world.now() + Duration::from_secs(3);
@@ -331,7 +331,7 @@ async fn nothing_is_requested_after_a_pause_is_due() {
 }
 
 #[tokio::test]
-async fn nothing_is_requested_while_a_member_is_down() {
+async fn no_move_is_requested_while_a_member_is_down() {
     let world = world(1, 5, RangeKind::Relational, 600, 0);
     world.add_host(SimHost::numbered(6));
     let mut run = Run::new(&world, Change::add(["n6"]).pace(Pace::Full)).await;
@@ -348,7 +348,7 @@ async fn nothing_is_requested_while_a_member_is_down() {
 }
 
 #[tokio::test]
-async fn requests_that_move_no_replica_end() {
+async fn move_requests_stop_if_they_have_no_effect() {
     let change = Change::add(["n4"]).pace(Pace::Full);
     let run = Run::with(&three(1, 600, 0), change, Some(Enqueued::Processed), true).await.finish().await;
     let requests = run.count(|_| true);

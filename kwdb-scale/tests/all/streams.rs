@@ -61,7 +61,7 @@ async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
 }
 
 #[tokio::test]
-async fn the_option_is_part_of_the_plan_and_of_its_cures() {
+async fn ignoring_streams_changes_the_plan_id_and_is_kept_in_cures() {
     let cluster = Cluster::simulated(&world());
     let change = Change::remove(["n4"]);
     let request = cluster.request(change.clone()).unwrap();
@@ -116,7 +116,7 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
 }
 
 #[tokio::test]
-async fn an_undo_is_not_refused() {
+async fn enabled_stream_does_not_block_an_undo() {
     let world = world();
     let cluster = Cluster::simulated(&world);
     let operation = enable_meanwhile(&world, &cluster, Change::remove(["n4"])).await;
@@ -126,7 +126,7 @@ async fn an_undo_is_not_refused() {
 }
 
 #[tokio::test]
-async fn a_stream_enabled_after_the_last_join_keeps_its_gap() {
+async fn missing_rows_are_reported_for_a_stream_enabled_after_the_last_join() {
     let world = world();
     let cluster = Cluster::simulated(&world);
     world.cluster().set_stream("s", true);
@@ -139,7 +139,7 @@ async fn a_stream_enabled_after_the_last_join_keeps_its_gap() {
 }
 
 #[tokio::test]
-async fn the_ending_names_disabled_streams() {
+async fn final_report_says_since_when_disabled_streams_miss_rows() {
     let world = world();
     let cluster = Cluster::simulated(&world);
     world.cluster().set_stream("s", true);
@@ -153,7 +153,7 @@ async fn the_ending_names_disabled_streams() {
 }
 
 #[tokio::test]
-async fn a_repair_only_warns_and_counts_from_the_death() {
+async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died() {
     let world = world();
     let cluster = Cluster::simulated(&world);
     world.cluster().set_stream("s", true);

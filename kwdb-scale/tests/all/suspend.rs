@@ -55,7 +55,7 @@ fn nothing_moves(world: &World) {
 }
 
 #[tokio::test]
-async fn nothing_moves_until_it_is_resumed_or_undone() {
+async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
     let scene = six();
     for is_undone in [false, true] {
         let world = scene.fork();
@@ -76,7 +76,7 @@ async fn nothing_moves_until_it_is_resumed_or_undone() {
 }
 
 #[tokio::test]
-async fn a_scale_out_is_suspended_while_it_balances() {
+async fn scale_out_can_be_suspended_during_balancing() {
     let world = six();
     let (cluster, before) = (Cluster::simulated(&world), settings(&world));
     let past = suspended(&world, &cluster, Change::add(["n7"])).await;
@@ -86,7 +86,7 @@ async fn a_scale_out_is_suspended_while_it_balances() {
 }
 
 #[tokio::test]
-async fn resuming_checks_again_before_it_marks() {
+async fn resume_repeats_the_checks_before_it_decommissions_again() {
     let world = six();
     let cluster = Cluster::simulated(&world);
     let past = suspended(&world, &cluster, scale_in()).await;
@@ -104,7 +104,7 @@ async fn resuming_checks_again_before_it_marks() {
 }
 
 #[tokio::test]
-async fn a_repair_ends_a_suspended_or_stopped_operation() {
+async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
     let scene = six();
     for (is_suspended, dead) in [(true, 2), (false, 2), (true, 6), (false, 6)] {
         let world = scene.fork();
@@ -168,7 +168,7 @@ fn is(end: &End, reason: StopReason) -> bool {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_crash_at_any_record_of_a_suspension_or_its_end_loses_nothing() {
+async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
     let scene = six();
     let (plan, before) =
         (Cluster::simulated(&scene).plan_within(scale_in(), PATIENCE).await.unwrap(), settings(&scene));
@@ -241,7 +241,7 @@ async fn suspend_running_returns_when_the_journal_has_the_request() {
 }
 
 #[tokio::test]
-async fn a_pause_lets_the_proof_of_emptiness_finish() {
+async fn pause_waits_until_an_empty_node_is_confirmed_empty() {
     let start = async || {
         let cluster = Cluster::simulated(&World::started(4));
         let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();

@@ -46,7 +46,7 @@ async fn class(cluster: &Cluster) -> NodeClass {
 }
 
 #[tokio::test]
-async fn it_finishes_a_decommission_at_any_stage() {
+async fn take_over_finishes_a_manual_decommission_at_any_stage() {
     for seconds in [0, 30, 600] {
         let (world, cluster) = marked().await;
         world.advance(Duration::from_secs(seconds));
@@ -66,7 +66,7 @@ async fn it_finishes_a_decommission_at_any_stage() {
 }
 
 #[tokio::test]
-async fn it_is_refused_unless_the_node_is_marked_and_all_are_up() {
+async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up() {
     let first_cure = async |cluster: &Cluster, change| match cluster.plan_within(change, Duration::ZERO).await
     {
         Err(Error::Refused(refusal)) if refusal.reasons().next().unwrap().check == "take-over" => {
@@ -95,7 +95,7 @@ async fn it_is_refused_unless_the_node_is_marked_and_all_are_up() {
 }
 
 #[tokio::test]
-async fn the_guard_recommissions_if_a_member_dies_while_ranges_shrink() {
+async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
     let (world, cluster) = marked().await;
     let plan = cluster.plan(take_over()).await.unwrap();
     assert!(world.kill("n2"));
@@ -113,7 +113,7 @@ async fn the_guard_recommissions_if_a_member_dies_while_ranges_shrink() {
 }
 
 #[tokio::test]
-async fn an_undo_leaves_the_mark_unless_a_pause_has_removed_it() {
+async fn undo_leaves_the_node_decommissioning_unless_a_pause_recommissioned_it() {
     for (is_paused, says, after) in
         [(false, "stays on n5", NodeClass::Leaving), (true, "has been removed", NodeClass::Member)]
     {
@@ -131,7 +131,7 @@ async fn an_undo_leaves_the_mark_unless_a_pause_has_removed_it() {
 }
 
 #[tokio::test]
-async fn a_mark_on_one_of_three_members_is_cured_by_a_recommission() {
+async fn decommissioning_one_of_three_members_gets_recommission_as_its_cure() {
     let world = World::started(3);
     world.add_host(SimHost::numbered(4));
     mark(&world, 3, true).await;

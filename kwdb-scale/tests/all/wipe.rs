@@ -14,7 +14,7 @@ use kwdb_scale_sim::model::TableSpec;
 const PATIENCE: Duration = Duration::from_secs(600);
 
 #[tokio::test]
-async fn only_a_recorded_stop_proves_that_a_node_has_drained() {
+async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     let world = World::started(6);
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", "rows", 4) };
     world.cluster().create_table(table).unwrap();

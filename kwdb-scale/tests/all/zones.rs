@@ -49,7 +49,7 @@ async fn forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
 }
 
 #[tokio::test]
-async fn the_forecast_follows_the_zones() {
+async fn disk_forecast_accounts_for_zones() {
     for (members, spare, change) in [
         ("abcabc", "", Change::remove(["n6"])),
         ("abcabcab", "", Change::remove(["n7", "n8"])),
@@ -80,7 +80,7 @@ async fn the_forecast_follows_the_zones() {
 }
 
 #[tokio::test]
-async fn the_plan_shows_the_zones_and_warns_of_a_new_majority() {
+async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_replicas() {
     let (majority, moves) = ("locality-majority", "locality-moves");
     for (members, spare, change, shown, others) in [
         ("abcabc", "", Change::remove(["n6"]), Some("zone=c 2 → 1, zone=a 2 → 2, zone=b 2 → 2"), &[][..]),
@@ -109,7 +109,7 @@ async fn the_plan_shows_the_zones_and_warns_of_a_new_majority() {
 }
 
 #[tokio::test]
-async fn the_wait_for_balance_expects_the_share_of_the_zone() {
+async fn wait_for_balance_expects_each_node_to_get_its_share_of_its_zone() {
     for (members, host) in [("aabb", "n5"), ("aaabbbc", "n8")] {
         let world = world(members, "c");
         let cluster = Cluster::simulated(&world);
@@ -121,7 +121,7 @@ async fn the_wait_for_balance_expects_the_share_of_the_zone() {
 }
 
 #[tokio::test]
-async fn the_logs_of_a_leaving_store_are_not_added_to_other_disks() {
+async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks() {
     let world = world("abcabc", "");
     let cluster = Cluster::simulated(&world);
     let request = cluster.request(Change::remove(["n6"])).unwrap();

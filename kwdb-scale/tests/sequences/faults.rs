@@ -35,11 +35,11 @@ const FAULTS: [Fault; 10] = [
 
 impl Fault {
     pub(crate) async fn happen(self, scene: &mut Scene) {
-        let (missed, members) = (scene.nodes(Node::is_missed), scene.nodes(Node::is_member));
+        let (dead, members) = (scene.nodes(Node::is_dead), scene.nodes(Node::is_member));
         let candidates = match self {
-            Self::MemberDies | Self::MemberIsLost if missed.is_empty() => scene.nodes(|node| node.is_up),
-            Self::MemberReturns => missed.into_iter().filter(|node| !scene.lost.contains(&node.id)).collect(),
-            Self::DecommissionByHand if missed.is_empty() && members.len() > 3 => members,
+            Self::MemberDies | Self::MemberIsLost if dead.is_empty() => scene.nodes(|node| node.is_up),
+            Self::MemberReturns => dead.into_iter().filter(|node| !scene.lost.contains(&node.id)).collect(),
+            Self::DecommissionByHand if dead.is_empty() && members.len() > 3 => members,
             Self::RecommissionByHand => scene.nodes(|node| node.is_up && node.is_marked),
             Self::HookFails | Self::HooksWork => {
                 let hook = scene.random.pick(&[Hook::Joined, Hook::Leaving, Hook::Removed]);
@@ -121,7 +121,7 @@ async fn change(scene: &mut Scene, operator: usize) -> Checked {
 }
 
 fn random_change(scene: &mut Scene) -> Change {
-    if let Some(dead) = scene.nodes(Node::is_missed).pop().filter(|_| !scene.random.one_in(4)) {
+    if let Some(dead) = scene.nodes(Node::is_dead).pop().filter(|_| !scene.random.one_in(4)) {
         return match scene.random.below(3) {
             0 => Change::remove([dead.id]),
             _ => Change::replace([dead.id], [replacement(scene, &dead)]),

@@ -63,7 +63,7 @@ fn assert_pass(seeds: impl Iterator<Item = u64> + Send) {
 }
 
 #[test]
-fn a_seed_repeats_its_run() {
+fn same_seed_gives_the_same_run() {
     let (log, result) = run(1);
     assert_eq!(result, Ok(()), "{}", log.join("\n"));
     assert_eq!(run(1).0, log);

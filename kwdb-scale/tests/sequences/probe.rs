@@ -49,7 +49,7 @@ pub(crate) struct Record {
     pub(crate) balancer: BTreeSet<Address>,
     pub(crate) failing_hook: Option<Hook>,
     /// The nodes whose `leaving`, drain or stop has begun.
-    pub(crate) seen_off: BTreeSet<NodeId>,
+    pub(crate) being_stopped: BTreeSet<NodeId>,
     /// The undo or pause that restricts the running operation.
     pub(crate) hold: Option<Hold>,
     pub(crate) interruption: Option<(Moment, Arc<Notify>)>,
@@ -130,7 +130,7 @@ impl Probe {
         });
         let is_held = self.record().hold.as_ref().is_some_and(|hold| !hold.may_finish.contains(&target.node));
         self.require(!is_held, || format!("5: {how} of {} after an undo or a pause", target.node));
-        self.record().seen_off.insert(target.node);
+        self.record().being_stopped.insert(target.node);
     }
 
     async fn hook(&self, hook: Hook, node: &HookNode) -> HookResult {
@@ -144,7 +144,7 @@ impl Probe {
         let is_forbidden = self.record().hold.as_ref().is_some_and(|hold| hold.forbids_hooks);
         self.require(!is_forbidden, || format!("5: a pause of a stopped operation ran the {hook} hook"));
         if hook == Hook::Leaving {
-            self.record().seen_off.insert(node.id);
+            self.record().being_stopped.insert(node.id);
         }
         for _ in 0..4 {
             tokio::task::yield_now().await;
@@ -235,7 +235,7 @@ impl DecommissionControl for Watched<Ports> {
 
     async fn recommission(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
         self.probe.act(format!("recommission {nodes:?}"));
-        self.probe.record().seen_off.retain(|node| !nodes.contains(node));
+        self.probe.record().being_stopped.retain(|node| !nodes.contains(node));
         self.inner.control.recommission(via, nodes, deadline).await
     }
 

@@ -21,7 +21,7 @@ pub(crate) async fn run(scene: &mut Scene) -> Checked {
     for _ in 0..=MOST_ACTIONS {
         scene.world.advance(Duration::from_secs(30));
         let lost = scene.lost.clone();
-        if let Some(lost) = scene.nodes(|node| node.is_missed() && lost.contains(&node.id)).pop() {
+        if let Some(lost) = scene.nodes(|node| node.is_dead() && lost.contains(&node.id)).pop() {
             repairs += 1;
             if repairs > MOST_REPAIRS {
                 return Err(format!("6: {} could not be replaced", lost.id));
@@ -104,7 +104,7 @@ fn ask_a_person(scene: &mut Scene) {
     let is_drained = |node: &Node| {
         world.cluster().process(&node.host.address).is_some_and(|process| process.phase == Phase::Draining)
     };
-    let is_down = |node: &Node| node.is_missed() && !lost.contains(&node.id);
+    let is_down = |node: &Node| node.is_dead() && !lost.contains(&node.id);
     for node in scene.nodes(|node| is_down(node) || node.is_member() && is_drained(node)) {
         scene.restart(&node);
     }

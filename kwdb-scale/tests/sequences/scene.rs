@@ -63,7 +63,7 @@ impl Node {
     }
 
     /// Returns `true` if the node is down but has not been removed.
-    pub(crate) fn is_missed(&self) -> bool {
+    pub(crate) fn is_dead(&self) -> bool {
         !self.is_up && !self.is_removed()
     }
 }
@@ -350,7 +350,7 @@ impl Scene {
         }
         let interruption = interruption.unwrap();
         self.probe.note(format_args!("  {interruption:?}"));
-        let hold = Hold { may_finish: self.probe.record().seen_off.clone(), ..Hold::default() };
+        let hold = Hold { may_finish: self.probe.record().being_stopped.clone(), ..Hold::default() };
         match interruption {
             Interruption::Crash => {
                 cluster.simulate_crash().await;

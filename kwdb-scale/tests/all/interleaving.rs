@@ -62,7 +62,7 @@ pub(crate) async fn interrupted(world: &World, change: Change, steps: usize) -> 
 }
 
 #[tokio::test]
-async fn an_operation_ends_after_all_its_gateways_were_replaced() {
+async fn resumed_operation_completes_after_all_its_gateways_were_replaced() {
     let world = World::started(4);
     (5..=7).for_each(|n| world.add_host(SimHost::numbered(n)));
     let cluster = Cluster::simulated(&world);
@@ -73,7 +73,7 @@ async fn an_operation_ends_after_all_its_gateways_were_replaced() {
 }
 
 #[tokio::test]
-async fn an_operation_ends_after_a_lost_member_was_removed() {
+async fn resumed_operation_completes_after_a_dead_member_was_removed() {
     let world = World::started(5);
     let cluster = Cluster::simulated(&world);
     let past = interrupted(&world, Change::remove(["n5"]), 3).await;
@@ -92,7 +92,7 @@ async fn paused_scale_in(cluster: &Cluster, node: &str) -> Past {
 }
 
 #[tokio::test]
-async fn a_node_that_was_removed_during_a_pause_is_no_rival() {
+async fn node_removed_during_a_pause_is_not_mistaken_for_a_concurrent_scale_in() {
     let world = World::started(6);
     let cluster = Cluster::simulated(&world);
     let past = paused_scale_in(&cluster, "n6").await;
@@ -102,7 +102,7 @@ async fn a_node_that_was_removed_during_a_pause_is_no_rival() {
 }
 
 #[tokio::test]
-async fn a_resumed_operation_checks_the_remaining_members_before_it_marks() {
+async fn resumed_operation_counts_remaining_members_before_it_decommissions() {
     let world = World::started(5);
     let cluster = Cluster::simulated(&world);
     let in_turn = Options { batch: std::num::NonZeroU32::new(1), ..Options::default() };
@@ -116,7 +116,7 @@ async fn a_resumed_operation_checks_the_remaining_members_before_it_marks() {
 }
 
 #[tokio::test]
-async fn a_drain_waits_for_the_members_and_does_not_hinder_a_repair() {
+async fn scale_in_with_drain_stops_for_a_dead_member_and_allows_its_replacement() {
     let drains = Change::remove(["n5"]).options(Options { drain: true, ..Options::default() });
     // The member is lost before the drain, or after it.
     for steps in [2, 3] {
@@ -135,7 +135,7 @@ async fn a_drain_waits_for_the_members_and_does_not_hinder_a_repair() {
 }
 
 #[tokio::test]
-async fn a_repair_that_is_refused_leaves_a_paused_operation_alone() {
+async fn refused_removal_of_a_dead_node_does_not_undo_a_paused_operation() {
     let world = World::started(6);
     let cluster = Cluster::simulated(&world);
     let paused = paused_scale_in(&cluster, "n6").await;
@@ -150,7 +150,7 @@ async fn a_repair_that_is_refused_leaves_a_paused_operation_alone() {
 }
 
 #[tokio::test]
-async fn an_undo_names_a_repaired_node_that_is_running_again() {
+async fn undo_reports_that_a_node_removed_as_dead_is_running_again() {
     let world = World::started(5);
     assert!(world.kill("n5"));
     world.advance(Duration::from_secs(30));
