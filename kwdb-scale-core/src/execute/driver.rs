@@ -18,10 +18,11 @@ use super::canceller::Canceller;
 use super::event::{ACT_MARGIN, Effect, Event, Look, Looked, Order, Progress};
 use super::hooks::RunningHook;
 use super::inputs::{Caller, check_in_poll};
-use super::journal::JournalRecord;
+use super::lease::Lease;
 use super::machine::{hook_ended, observation, step_on, stop};
 use super::moves::requests::Running;
 use super::perform::{perform_act, perform_look};
+use super::recorder::Recorder;
 use super::state::{Stage, State};
 use super::steps::guard;
 use crate::assess::Assessment;
@@ -40,6 +41,9 @@ const LEFT_TO_THE_CALLER: [&str; 2] = ["content-id", "policy-sane"];
 /// Time that a poll waits for the first answer after it starts requests to move ranges. Such a poll follows
 /// the previous one without a sleep, and an early answer lets it schedule the next request.
 const FIRST_ANSWER: SignedDuration = SignedDuration::from_millis(250);
+
+/// Longest time that a slow journal delays the guard of ranges that are dropping replicas.
+const GUARD_DELAY: SignedDuration = SignedDuration::from_secs(5);
 
 /// The reason why an operation could not begin or resume.
 #[derive(Debug, thiserror::Error)]
@@ -119,7 +123,7 @@ impl Stream for EventStream {
 pub struct Operation {
     state: State,
     ports: Ports,
-    next_seq: u64,
+    recorder: Recorder,
     sleeping: Option<(Timestamp, String)>,
     event: Option<Event>,
     effects: VecDeque<Effect>,
@@ -129,13 +133,11 @@ pub struct Operation {
     caller: Option<Arc<dyn Caller>>,
     /// Undoes the displaced operations, and returns notes about them. The mutex only makes the future `Sync`.
     make_way: Mutex<Option<BoxFuture<'static, Vec<String>>>>,
-    /// A record is being written.
-    is_appending: bool,
     /// The span of the current step, with its stage and index.
     span: Option<(Stage, usize, Span)>,
     canceller: Canceller,
     listeners: Vec<mpsc::UnboundedSender<Progress>>,
-    lock: Box<dyn LockGuard>,
+    lease: Lease,
 }
 
 impl fmt::Debug for Operation {
@@ -170,11 +172,7 @@ impl Operation {
         if plan.is_empty() {
             return Err(ExecuteError::EmptyPlan);
         }
-        let mut violations = check(&plan, None);
-        violations.retain(|violation| !LEFT_TO_THE_CALLER.contains(&violation.rule));
-        if !violations.is_empty() {
-            return Err(ExecuteError::Unsound { plan: plan.id, violations });
-        }
+        validate(&plan)?;
         if let Some(token) = plan.consent().filter(|token| consent != Some(token)) {
             return Err(ExecuteError::Consent { token });
         }
@@ -197,7 +195,7 @@ impl Operation {
     ///
     /// # Errors
     /// [`ExecuteError::Ended`] when it is done, undone or refused, [`ExecuteError::OutOfOrder`], [`ExecuteError::Journal`],
-    /// [`ExecuteError::Lock`].
+    /// [`ExecuteError::Lock`], and [`ExecuteError::Unsound`] if the journal's plan does not pass [`check`].
     pub async fn resume(ports: Ports) -> Result<Self, ExecuteError> {
         Self::resume_with(ports, Record::Resumed).await
     }
@@ -235,22 +233,23 @@ impl Operation {
         // Read again under the lock, because another process may have appended records.
         let records = ports.journal.records().await.map_err(ExecuteError::Journal)?;
         let mut ledger = Ledger::replay(records.iter().map(|r| &r.record))?;
-        let can_resume = |end: &End| matches!(end, End::Stopped(s) if !s.reason.is_final());
-        if let Some(end) = ledger.ended.take_if(|end| !can_resume(end)) {
+        if let Some(end) = ledger.ended.take_if(|end| !end.is_resumable()) {
             return Err(ExecuteError::Ended(end));
         }
-        let next_seq = records.len() as u64 + 1;
+        // The journal may come from a store that others can write to.
+        validate(&ledger.plan)?;
         ledger.apply(&record)?;
-        let mut operation = Self::new(State::resume(ledger), ports, lock, next_seq);
-        operation.append(record).await.map_err(ExecuteError::Journal)?;
+        let operation = Self::new(State::resume(ledger), ports, lock, records.len() as u64 + 1);
+        operation.recorder.push(operation.ports.clock.now(), record);
+        operation.recorder.flush().await.map_err(ExecuteError::Journal)?;
         Ok(operation)
     }
 
     fn new(state: State, ports: Ports, lock: Box<dyn LockGuard>, next_seq: u64) -> Self {
         Self {
             state,
+            recorder: Recorder::new(ports.journal.clone(), next_seq),
             ports,
-            next_seq,
             sleeping: None,
             event: Some(Event::Start),
             effects: VecDeque::new(),
@@ -259,11 +258,10 @@ impl Operation {
             hook: RunningHook::default(),
             caller: None,
             make_way: Mutex::default(),
-            is_appending: false,
             span: None,
             canceller: Canceller::default(),
             listeners: Vec::new(),
-            lock,
+            lease: Lease::new(lock),
         }
     }
 
@@ -355,11 +353,11 @@ impl Operation {
     ///
     /// If a port panics, the operation stops with [`StopReason::Panicked`].
     pub async fn advance(&mut self, budget: Duration) -> Advance {
-        let hook = self.hook.clone();
+        let (hook, recorder) = (self.hook.clone(), self.recorder.clone());
         let result = {
             let mut work = pin!(self.work(budget));
             let both = poll_fn(|cx| {
-                let _ = hook.poll(cx);
+                let _ = (hook.poll(cx), recorder.poll(cx));
                 work.as_mut().poll(cx)
             });
             AssertUnwindSafe(both).catch_unwind().await
@@ -372,14 +370,18 @@ impl Operation {
             self.listeners.clear();
             self.hook.cancel();
             (self.requests, self.span) = (Running::default(), None);
+            if let Err(error) = self.lease.guard.release().await {
+                tracing::warn!(error = %error.chain(), "the operation lock is left to expire");
+            }
         }
         advance
     }
 
     /// Stops the operation after a panic, and records that unless the journal itself has panicked.
     async fn panicked(&mut self, message: String) -> End {
-        let is_in_step =
-            !self.is_appending && !self.effects.iter().any(|effect| matches!(effect, Effect::Record(_)));
+        let is_in_step = self.recorder.behind_since().is_none()
+            && !self.effects.iter().any(|effect| matches!(effect, Effect::Record(_)));
+        self.recorder.abandon();
         self.effects.clear();
         let stopped = Stopped::new(StopReason::Panicked, format!("a port panicked: {message}"));
         let mut effects = Vec::new();
@@ -387,6 +389,9 @@ impl Operation {
         stop(&mut self.state, stopped.clone(), &mut effects);
         for effect in effects.into_iter().filter(|effect| is_in_step || matches!(effect, Effect::Notify(_))) {
             let _ = AssertUnwindSafe(self.perform(effect)).catch_unwind().await;
+            if !matches!(AssertUnwindSafe(self.recorder.flush()).catch_unwind().await, Ok(Ok(()))) {
+                self.recorder.abandon();
+            }
         }
         self.state.ledger.ended.get_or_insert(End::Stopped(stopped)).clone()
     }
@@ -425,6 +430,7 @@ impl Operation {
         let budget = SignedDuration::try_from(budget).unwrap_or(SignedDuration::MAX);
         let begun = self.ports.clock.now();
         loop {
+            self.await_journal_and_lock().await;
             if let Some(effect) = self.effects.pop_front() {
                 let span = self.span();
                 self.perform(effect).instrument(span).await;
@@ -488,7 +494,6 @@ impl Operation {
         if let Event::Looked(looked) = &mut event {
             looked.nudged = self.requests.take_answers();
         }
-        // `perform` writes each record to the journal before the effects that follow it are performed.
         self.effects.extend(step_on(&mut self.state, now, event));
     }
 
@@ -500,23 +505,9 @@ impl Operation {
 
     async fn perform(&mut self, effect: Effect) {
         match effect {
-            Effect::Record(record) => {
-                if let Err(e) = self.append(record).await {
-                    // An action that is not recorded must not be performed.
-                    self.effects.clear();
-                    self.event = None;
-                    let end = End::Stopped(Stopped {
-                        reason: StopReason::Journal,
-                        message: format!("the journal failed, so nothing more is done: {}", e.chain()),
-                        evidence: Vec::new(),
-                        next: vec!["fix the journal's disk, then resume the operation".into()],
-                    });
-                    self.notify(&Progress::Ended { end: end.clone() });
-                    self.state.ledger.ended = Some(end);
-                }
-            }
+            Effect::Record(record) => self.recorder.push(self.ports.clock.now(), record),
             Effect::Notify(progress) => self.notify(&progress),
-            Effect::Look(look) => {
+            Effect::Look(mut look) => {
                 if self.state.stage == Stage::Step
                     && let Some(undo) = self.make_way.get_mut().ok().and_then(Option::take)
                 {
@@ -525,6 +516,8 @@ impl Operation {
                     }
                     self.state.enter(Stage::Step, self.ports.clock.now());
                 }
+                let may_act = self.lease.begin_poll();
+                look.nudges.retain(|_| may_act);
                 self.requests.start(&self.ports, &look);
                 if !look.nudges.is_empty() {
                     self.sleep(later(self.ports.clock.now(), FIRST_ANSWER)).await;
@@ -541,15 +534,15 @@ impl Operation {
                         Either::Left(_) => None,
                     }
                 };
-                if let Some((looked, checked)) = polled {
+                if let Some((mut looked, checked)) = polled {
+                    looked.can_nudge &= may_act;
                     (self.event, self.state.run.checked) = (Some(Event::Looked(looked)), checked);
                 }
             }
             Effect::Act(order) => {
                 let mut requests = std::mem::take(&mut self.requests);
-                let result = requests.beside(self.act(&order)).await;
+                requests.beside(self.act(&order)).await;
                 self.requests = requests;
-                self.event = Some(Event::Acted(result));
             }
             Effect::Sleep { until, waiting_for } => self.sleeping = Some((until, waiting_for)),
         }
@@ -560,36 +553,98 @@ impl Operation {
         self.listeners.retain(|l| l.unbounded_send(progress.clone()).is_ok());
     }
 
-    async fn append(&mut self, record: Record) -> Result<(), PortError> {
-        let record = JournalRecord { seq: self.next_seq, at: self.ports.clock.now(), record };
-        self.is_appending = true;
-        let appended = self.ports.journal.append(&record).await;
-        self.is_appending = false;
-        appended?;
-        self.next_seq += 1;
-        Ok(())
+    /// Waits until all records are durable, and stops the operation if the journal or the lock has failed.
+    ///
+    /// While ranges drop replicas, the guard must keep polling and be able to recommission. Records may then
+    /// lag behind, and an outage stops the operation only after the guard has finished.
+    async fn await_journal_and_lock(&mut self) {
+        let next = self.effects.iter().find_map(|effect| match effect {
+            Effect::Act(order) => Some(&order.act),
+            _ => None,
+        });
+        let recommissions = self.state.stage == Stage::Step && matches!(next, Some(Act::Recommission { .. }));
+        let starts_hook = !self.state.run.hooks.is_empty() && self.hook.is_idle();
+        let is_guarding = recommissions || next.is_none() && !starts_hook && self.must_not_be_left();
+        let (clock, flush) = (&*self.ports.clock, self.recorder.flush());
+        let written = match self.recorder.behind_since().map(|since| later(since, GUARD_DELAY)) {
+            Some(limit) if is_guarding && clock.now() >= limit => flush.now_or_never().unwrap_or(Ok(())),
+            Some(limit) if is_guarding => match select(pin!(flush), clock.await_deadline(limit)).await {
+                Either::Left((written, _)) => written,
+                Either::Right(_) => Ok(()),
+            },
+            _ => flush.await,
+        };
+        let may_continue = |kind| match kind {
+            // Someone else has taken the lock, or has changed the journal.
+            PortErrorKind::Denied | PortErrorKind::Config | PortErrorKind::Malformed => false,
+            _ => recommissions || is_guarding && kind.is_transient(),
+        };
+        if let Some(error) = written.err().filter(|error| !may_continue(error.kind())) {
+            return self.abort_for("the journal", &error);
+        }
+        if self.state.ledger.ended.is_none() {
+            match self.lease.check(clock, is_guarding) {
+                // Members may have changed, as between two runs.
+                Ok(true) => (self.state.run.is_resumed, self.state.run.is_rechecked) = (true, false),
+                Ok(false) => {}
+                Err(error) => self.abort_for("the operation lock", &error),
+            }
+        }
     }
 
-    async fn act(&self, order: &Order) -> ActResult {
-        let limit = later(self.ports.clock.now(), order.deadline.saturating_add(ACT_MARGIN));
+    fn abort_for(&mut self, what: &str, error: &PortError) {
+        let next = match error.kind() {
+            PortErrorKind::Denied => "check whether the operation continues elsewhere before you resume it",
+            _ => "make the journal writable again, then resume the operation",
+        };
+        self.abort(format!("{what} failed, so nothing more is done: {}", error.chain()), next);
+    }
+
+    /// Stops the operation without a record.
+    fn abort(&mut self, message: String, next: &str) {
+        self.recorder.abandon();
+        self.effects.clear();
+        self.event = None;
+        let end = End::Stopped(Stopped {
+            next: vec![next.to_owned()],
+            ..Stopped::new(StopReason::Journal, message)
+        });
+        self.notify(&Progress::Ended { end: end.clone() });
+        self.state.ledger.ended = Some(end);
+    }
+
+    async fn act(&mut self, order: &Order) {
+        let length = order.deadline.saturating_add(ACT_MARGIN);
         // A recommission is allowed even if the lock expires: it protects quorums, and cannot harm another
         // operation.
-        let needs_lock = !matches!(order.act, Act::Recommission { .. });
-        if needs_lock && self.lock.held_until().is_some_and(|until| until < limit) {
-            return ActResult::Failed {
-                kind: PortErrorKind::Denied,
-                message: "the lease of the operation lock does not outlast the action's deadline".into(),
-            };
+        if !matches!(order.act, Act::Recommission { .. }) {
+            match self.lease.cover(&*self.ports.clock, length).await {
+                Ok(None) => {}
+                Ok(Some(refused)) => return self.event = Some(Event::Acted(refused)),
+                Err(error) => return self.abort_for("the operation lock", &error),
+            }
         }
-        let acting = pin!(perform_act(&self.ports, &self.state.ledger, order));
-        let result = match select(acting, self.ports.clock.await_deadline(limit)).await {
-            Either::Left((result, _)) => result,
-            Either::Right(_) => Err(PortError::new(
-                PortErrorKind::Deadline,
-                format!("the port did not finish the action by its deadline of {:#}", order.deadline),
-            )),
+        let result = {
+            let acting = pin!(perform_act(&self.ports, &self.state.ledger, order));
+            match select(acting, self.ports.clock.await_deadline(later(self.ports.clock.now(), length))).await
+            {
+                Either::Left((result, _)) => result,
+                Either::Right(_) => Err(PortError::new(
+                    PortErrorKind::Deadline,
+                    format!("the port did not finish the action by its deadline of {:#}", order.deadline),
+                )),
+            }
         };
-        result.unwrap_or_else(|e| ActResult::Failed { kind: e.kind(), message: e.chain() })
+        self.lease.guard.shorten();
+        // Only the guard's recommission can begin while records lag behind.
+        if result.is_ok() && self.recorder.behind_since().is_some() {
+            let message = "a member went down while ranges were dropping replicas, so the leaving nodes were \
+                           recommissioned; the journal could not record that";
+            let next = "make the journal writable again, then undo the operation and make a new plan";
+            return self.abort(message.to_owned(), next);
+        }
+        let result = result.unwrap_or_else(|e| ActResult::Failed { kind: e.kind(), message: e.chain() });
+        self.event = Some(Event::Acted(result));
     }
 }
 
@@ -623,6 +678,21 @@ fn describe_final_end(end: &End) -> String {
     }
 }
 
+fn validate(plan: &Plan) -> Result<(), ExecuteError> {
+    let mut violations = check(plan, None);
+    violations.retain(|violation| !LEFT_TO_THE_CALLER.contains(&violation.rule));
+    if violations.is_empty() {
+        Ok(())
+    } else {
+        Err(ExecuteError::Unsound { plan: plan.id.clone(), violations })
+    }
+}
+
 async fn take_lock(ports: &Ports, plan: &Plan) -> Result<Box<dyn LockGuard>, ExecuteError> {
-    ports.lock.acquire(&Operation::lock_label(plan)).await.map_err(ExecuteError::Lock)
+    let label = Operation::lock_label(plan);
+    let lock = match plan.request.operation.is_gone() {
+        true => ports.lock.acquire_for_repair(&label),
+        false => ports.lock.acquire(&label),
+    };
+    lock.await.map_err(ExecuteError::Lock)
 }

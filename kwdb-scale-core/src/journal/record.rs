@@ -274,6 +274,12 @@ pub struct Stopped {
     pub next: Vec<String>,
 }
 
+impl End {
+    pub(crate) fn is_resumable(&self) -> bool {
+        matches!(self, Self::Stopped(stopped) if !stopped.reason.is_final())
+    }
+}
+
 impl Stopped {
     pub(crate) fn new(reason: StopReason, message: impl Into<String>) -> Self {
         Self { reason, message: message.into(), evidence: Vec::new(), next: Vec::new() }
@@ -401,6 +407,11 @@ pub enum Record {
 }
 
 impl Record {
+    /// Returns `true` if this record ends its operation for good, so that it cannot be resumed.
+    pub fn is_final(&self) -> bool {
+        matches!(self, Self::Ended { end } if !end.is_resumable())
+    }
+
     /// Returns `true` if this record resumes the operation.
     pub fn resumes(&self) -> bool {
         matches!(self, Self::Resumed | Self::ResumedBy { .. } | Self::ResumedTo { .. })

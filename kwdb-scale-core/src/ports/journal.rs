@@ -1,19 +1,27 @@
-//! Storage for journals, and the lock that allows one operation at a time.
+//! Storage for journals.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use jiff::Timestamp;
 
-use super::{PortError, PortErrorKind};
+use super::PortError;
 use crate::journal::JournalRecord;
 
 /// An append-only record of one operation.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait Journal: Debug + Send + Sync {
-    /// Appends a record. The record is durable if this returns `Ok`. After an error it may or may not be stored.
+    /// Appends a record. The record is durable if this returns `Ok`. After an error it may or may not be
+    /// stored.
+    ///
+    /// Records are appended one at a time, with [`seq`](JournalRecord::seq) counting from 1. Store the line
+    /// from [`encode`](crate::journal::encode), which later releases can read.
+    ///
+    /// The executor never repeats an append, so retry short outages here. An error stops the operation. If it
+    /// is [transient](super::PortErrorKind::is_transient), the operation first keeps guarding ranges that are dropping
+    /// replicas. Fail with `Denied` if someone else has taken the lock, and with `Config` if the previous
+    /// record is missing.
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError>;
 
     /// Returns all records in order, without an incomplete last one. Fails with `Malformed` if an earlier record is damaged.
@@ -21,10 +29,9 @@ pub trait Journal: Debug + Send + Sync {
 }
 
 /// Stores the journals of operations. Each has an id that begins with a timestamp.
-#[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait Journals: Debug + Send + Sync {
-    /// Lists the ids of all journals, oldest first. Empty journals may be omitted.
+    /// Lists the ids of all journals in byte order, which is oldest first. Empty journals may be omitted.
     async fn list(&self) -> Result<Vec<String>, PortError>;
 
     /// Opens a journal. An unknown id opens a new one, which is created when its first record is appended.
@@ -35,44 +42,28 @@ pub trait Journals: Debug + Send + Sync {
     async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError> {
         Ok(self.open(id).await?.records().await?.into_iter().next())
     }
-}
 
-/// Allows at most one membership operation at a time.
-#[async_trait]
-pub trait OperationLock: Debug + Send + Sync {
-    /// Takes the lock for the operation that `label` describes.
+    /// Like [`list`](Self::list), but may omit old journals, so that a status does not have to read them.
     ///
-    /// Fails at once with `Denied` if the lock is held. The error must contain the holder's label.
-    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError>;
-
-    /// Returns a text that contains the label of the current holder, or `None` if the lock is free.
-    ///
-    /// The default acquires the lock and releases it at once, which can make a concurrent `acquire` fail. Override it if you can read the
-    /// holder directly.
-    async fn holder(&self) -> Result<Option<String>, PortError> {
-        match self.acquire("a check for a running operation").await {
-            Ok(_) => Ok(None),
-            Err(error) if error.kind() == PortErrorKind::Denied => Ok(Some(error.chain())),
-            Err(error) => Err(error),
-        }
+    /// The result must be a suffix of the list. It must include the `count` newest journals, the one that was
+    /// appended to last, and every one whose last record is not [final](crate::journal::Record::is_final).
+    /// The default returns the whole list.
+    async fn recent(&self, count: usize) -> Result<Vec<String>, PortError> {
+        let _ = count;
+        self.list().await
     }
 }
 
 #[cfg(feature = "mock")]
 mockall::mock! {
-    /// A mock of [`OperationLock`]. It keeps the default of `holder`, so only `acquire` needs expectations.
+    /// A mock of [`Journals`]. It keeps the default of `recent`.
     #[derive(Debug)]
-    pub OperationLock {}
+    pub Journals {}
 
     #[async_trait]
-    impl OperationLock for OperationLock {
-        async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError>;
+    impl Journals for Journals {
+        async fn list(&self) -> Result<Vec<String>, PortError>;
+        async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError>;
+        async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError>;
     }
-}
-
-/// A held lock. Dropping it releases the lock.
-pub trait LockGuard: Debug + Send + Sync {
-    /// Returns the end of the lease, or `None` for a lock without one, such as a file lock. An action starts only if the lease outlasts
-    /// its deadline.
-    fn held_until(&self) -> Option<Timestamp>;
 }

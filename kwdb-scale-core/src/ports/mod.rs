@@ -12,6 +12,7 @@ mod hooks;
 mod host;
 mod journal;
 mod lifecycle;
+mod lock;
 
 use std::sync::Arc;
 
@@ -30,8 +31,9 @@ pub use control::{
 pub use facts::FactSource;
 pub use hooks::HookRunner;
 pub use host::{Command, CommandEnd, CommandOutput, Detached, HostTransport, Spawned};
-pub use journal::{Journal, Journals, LockGuard, OperationLock};
+pub use journal::{Journal, Journals};
 pub use lifecycle::{BegunWork, ClearData, NodeLifecycle, Readiness, StartNode, StartOutcome, StopNode};
+pub use lock::{LockGuard, OperationLock};
 
 #[cfg(feature = "mock")]
 pub use {
@@ -40,8 +42,9 @@ pub use {
     control::{MockDecommissionControl, MockReplicateQueue, MockSettingsControl},
     facts::MockFactSource,
     host::MockHostTransport,
-    journal::{MockJournal, MockJournals, MockOperationLock},
+    journal::{MockJournal, MockJournals},
     lifecycle::MockNodeLifecycle,
+    lock::MockOperationLock,
 };
 
 /// The implementations of all ports that an operation needs.

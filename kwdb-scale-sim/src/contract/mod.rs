@@ -12,6 +12,7 @@
 //! | `DecommissionControl` | [`decommission_control`], [`decommission_control_single_replica`] | two nodes that may leave |
 //! | `NodeLifecycle` | [`node_lifecycle`] | a member's host and a fresh one |
 //! | `Journal` | [`journal`](fn@journal) | a new journal |
+//! | `Journals` | [`journals`] | an empty store |
 //! | `OperationLock` | [`operation_lock`] | two handles on one lock |
 //! | `Clock` | [`clock`](fn@clock) | nothing |
 //!
@@ -50,7 +51,7 @@ pub use clock::clock;
 pub use control::{ControlFixture, decommission_control, decommission_control_single_replica};
 pub use facts::{FactsFixture, KillNode, fact_source};
 pub use lifecycle::{LifecycleFixture, node_lifecycle};
-pub use records::{journal, journal_reopened, operation_lock};
+pub use records::{journal, journal_reopened, journals, operation_lock};
 pub use settings::settings_control;
 pub use transport::TransportFixture;
 pub use wait::WallClock;

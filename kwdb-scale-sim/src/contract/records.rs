@@ -1,14 +1,16 @@
-//! The contracts of a `Journal` and of an `OperationLock`.
+//! The contracts of a `Journal`, of `Journals` and of an `OperationLock`.
+
+use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale_core::execute::{JournalRecord, Record};
-use kwdb_scale_core::ports::{Journal, OperationLock, PortErrorKind};
+use kwdb_scale_core::execute::{End, JournalRecord, Record};
+use kwdb_scale_core::ports::{Journal, Journals, OperationLock, PortErrorKind};
 
-use super::wait::{fails, must};
+use super::wait::{fails, must, until};
 
-fn record(seq: u64) -> JournalRecord {
+pub(super) fn record(seq: u64) -> JournalRecord {
     let note = format!("record {seq}\nwith \"every\" kind of \u{1b}[1m text\\ 数据库 \u{0}");
-    let at = Timestamp::UNIX_EPOCH + std::time::Duration::from_nanos(1_795_438_474_000_000_001 + seq);
+    let at = Timestamp::UNIX_EPOCH + Duration::from_nanos(1_795_438_474_000_000_001 + seq);
     JournalRecord { seq, at, record: Record::StepDone { step: seq as usize, note } }
 }
 
@@ -42,8 +44,40 @@ async fn extend(journal: &dyn Journal, seqs: std::ops::RangeInclusive<u64>) {
     }
 }
 
+/// Checks that an empty store keeps journals apart, lists them in order, and keeps those that a status needs
+/// in `recent`. If the store has a lock, hold it.
+///
+/// # Panics
+/// Panics if the implementation breaks the contract.
+pub async fn journals(store: &dyn Journals) {
+    assert_eq!(must("listing a new store", store.list().await), [""; 0]);
+    // Many database collations would order these differently.
+    let ids = ["1-B", "1-a", "1.2-ops@host", "10", "11", "12"];
+    let open = async |id| must("opening a journal", store.open(id).await);
+    assert_eq!(must("reading the first record", store.first(ids[0]).await), None, "the journal is unknown");
+    let end = JournalRecord { record: Record::Ended { end: End::Done(Vec::new()) }, ..record(9) };
+    let recent = async |count| {
+        let recent = must("listing the recent journals", store.recent(count).await);
+        assert!(ids.map(str::to_owned).ends_with(&recent), "{recent:?} is a suffix of the list");
+        recent.len()
+    };
+    for id in ids.iter().rev() {
+        journal(&*open(id).await).await;
+        journal_reopened(&*open(id).await).await;
+        assert_eq!(must("reading the first record", store.first(id).await), Some(record(1)));
+    }
+    assert_eq!(must("listing the store", store.list().await), ids);
+    for id in ids.iter().filter(|id| **id != ids[1]) {
+        must("ending a journal", open(id).await.append(&end).await);
+    }
+    assert!(recent(1).await >= 5, "an unfinished journal is recent");
+    assert_eq!(recent(6).await, 6, "the newest journals are recent");
+    must("ending a journal", open(ids[1]).await.append(&end).await);
+    assert!(recent(1).await >= 5, "the journal that was appended to last is recent");
+}
+
 /// Checks that the lock has one holder at a time, that another attempt fails immediately and names the
-/// holder, and that dropping the guard releases the lock.
+/// holder, that a lease can be extended if that is supported, and that the lock is free after a release.
 ///
 /// `first` and `second` are two handles on the same free lock, as two processes would have.
 ///
@@ -61,16 +95,28 @@ pub async fn operation_lock(first: &dyn OperationLock, second: &dyn OperationLoc
             assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
             assert!(error.to_string().contains(&label), "it names the holder '{label}': {error}");
         }
+        let error = fails("a repair while the holder lives", second.acquire_for_repair("a repair").await);
+        assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
+        let (before, length) = (held.held_until(), Duration::from_secs(24 * 3600));
+        match held.extend(length).await {
+            Err(error) => assert_eq!(error.kind(), PortErrorKind::Unsupported, "{error}"),
+            Ok(()) => assert!(before.is_none() || held.held_until() > before, "an extended lease ends later"),
+        }
+        assert_eq!(must("checking a new lease", held.lapses()), 0);
         let holder = must("asking for the holder", second.holder().await);
         assert!(
             holder.as_ref().is_some_and(|holder| holder.contains(&label)),
             "the holder is '{label}': {holder:?}"
         );
+        must("releasing the lock", held.release().await);
+        must("releasing the lock again", held.release().await);
         drop(held);
         assert_eq!(must("asking for the holder", second.holder().await), None, "the lock is free");
         let theirs = must("taking a lock that was given back", second.acquire("two\nlines").await);
         let error = fails("a lock held by the other handle", first.acquire("mine again").await);
         assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
         drop(theirs);
+        let is_free = async || must("asking for the holder", first.holder().await).is_none().then_some(());
+        until("a dropped lock is free", is_free).await;
     }
 }

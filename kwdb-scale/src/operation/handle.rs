@@ -19,6 +19,7 @@ use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
+use super::lock::HeldLock;
 use super::pause_request::{self, may_suspend};
 use crate::cluster::{Cluster, OPTIONAL};
 use crate::cure::Cure;
@@ -176,6 +177,7 @@ pub(crate) struct Run {
     /// The id of its journal.
     pub(crate) id: String,
     pub(crate) operation: CoreOperation,
+    pub(crate) lock: Arc<HeldLock>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) means: Option<Means>,
     /// The time of its first start. Resuming does not change it.
@@ -195,7 +197,7 @@ impl Operation {
     /// Spawns the operation's task. Other processes can follow it through the event log in the journal
     /// directory.
     pub(crate) fn run(run: Run, cluster: &Cluster) -> Self {
-        let Run { id, operation, clock, means, began, progressed, by, notes } = run;
+        let Run { id, operation, lock, clock, means, began, progressed, by, notes } = run;
         let ledger = Arc::new(operation.ledger().clone());
         let is_undo = ledger.cancel == Some(Cancel::Undo);
         let snapshot = Snapshot {
@@ -231,7 +233,8 @@ impl Operation {
         });
         let directory = cluster.journal_directory().map(Path::to_owned);
         let task = tokio::spawn(
-            drive(operation, clock, shared.clone(), directory, end, notes, recording).instrument(span),
+            drive((operation, lock), clock, shared.clone(), directory, end, notes, recording)
+                .instrument(span),
         );
         *shared.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
         cluster.0.last.set(&shared);
@@ -509,7 +512,7 @@ impl Operation {
 }
 
 async fn drive(
-    mut operation: CoreOperation,
+    (mut operation, lock): (CoreOperation, Arc<HeldLock>),
     clock: Arc<dyn Clock>,
     shared: Arc<Shared>,
     directory: Option<PathBuf>,
@@ -555,7 +558,8 @@ async fn drive(
         shared.publish(clock.now(), Progress::Ended { end: end.clone() });
     }
     // Release the lock before reporting the end, because the caller may start another operation at once.
-    drop(operation);
+    lock.unlock().await;
+    drop((operation, lock));
     let snapshot = {
         let mut live = shared.live();
         live.listeners.clear();

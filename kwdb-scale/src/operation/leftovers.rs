@@ -30,10 +30,12 @@ impl Cluster {
         if history.left().iter().all(|past| past.ledger().certified.is_empty()) {
             return Ok(Vec::new());
         }
-        let _held = self.lock("what older operations have left").await?;
+        let lock = self.lock("what older operations have left", false).await?;
         // Read the history again under the lock, because another process may have run an operation meanwhile.
-        let history = self.history_of(&self.id().await?).await?;
-        Ok(self.clean(&history).await)
+        let history = lock.unlock_on_error(async { self.history_of(&self.id().await?).await }).await?;
+        let leftovers = self.clean(&history).await;
+        lock.unlock().await;
+        Ok(leftovers)
     }
 
     pub(super) async fn clean(&self, history: &History) -> Vec<Leftover> {

@@ -1,6 +1,7 @@
 //! Takes the operation lock and shares it with the executor.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
@@ -10,15 +11,28 @@ use kwdb_scale_core::ports::{LockGuard, OperationLock, PortError, PortErrorKind}
 use crate::cluster::Cluster;
 use crate::error::Error;
 
-/// A lock that this process holds. Acquiring it shares the guard, and the lock is released when the last clone is dropped.
-///
-/// A lock may be released asynchronously, so a call must not drop it and then take it again.
+/// A lock that this process holds. Acquiring it shares the guard, so that a call takes the lock only once.
 #[derive(Clone, Debug)]
 pub(crate) struct HeldLock(Arc<dyn LockGuard>);
 
 impl HeldLock {
-    pub(crate) fn new(guard: Box<dyn LockGuard>) -> Arc<Self> {
-        Arc::new(Self(guard.into()))
+    /// Releases the lock for all clones. Dropping them does so too, but may not finish before the process exits.
+    pub(crate) async fn unlock(&self) {
+        if let Err(error) = self.0.release().await {
+            tracing::warn!(error = %error.chain(), "the operation lock is left to expire");
+        }
+    }
+
+    /// Runs `work`, and releases the lock if it fails.
+    pub(super) async fn unlock_on_error<T>(
+        &self,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let result = work.await;
+        if result.is_err() {
+            self.unlock().await;
+        }
+        result
     }
 }
 
@@ -29,15 +43,37 @@ impl OperationLock for HeldLock {
     }
 }
 
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
 impl LockGuard for HeldLock {
     fn held_until(&self) -> Option<Timestamp> {
         self.0.held_until()
     }
+
+    async fn extend(&self, length: Duration) -> Result<(), PortError> {
+        self.0.extend(length).await
+    }
+
+    fn shorten(&self) {
+        self.0.shorten();
+    }
+
+    fn lapses(&self) -> Result<u32, PortError> {
+        self.0.lapses()
+    }
+
+    /// Does nothing, because a repair shares the lock with the operations that it undoes.
+    async fn release(&self) -> Result<(), PortError> {
+        Ok(())
+    }
 }
 
 impl Cluster {
-    pub(super) async fn lock(&self, label: &str) -> Result<Arc<HeldLock>, Error> {
-        self.ports().lock.acquire(label).await.map(HeldLock::new).map_err(|e| self.lock_error(e))
+    /// Takes the lock. A repair does not wait for the action of a holder that has died.
+    pub(super) async fn lock(&self, label: &str, is_repair: bool) -> Result<Arc<HeldLock>, Error> {
+        let lock = self.ports().lock;
+        let guard = if is_repair { lock.acquire_for_repair(label) } else { lock.acquire(label) };
+        guard.await.map(|guard| Arc::new(HeldLock(guard.into()))).map_err(|e| self.lock_error(e))
     }
 
     /// Converts an error from taking the lock. Returns [`Error::Busy`] only if another operation holds it.

@@ -31,13 +31,21 @@ impl Cluster {
     /// Returns [`Error::Busy`] while an operation runs. Returns [`Error::Port`] if a node is unknown, or is still decommissioning at the
     /// policy's deadline for actions. It also returns that if the hook fails, and the nodes are recommissioned then.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
-        let ports = self.ports();
-        // Continue without the lock if it cannot be taken, for example on a full disk. This is safe, because
-        // a running operation stops when it sees that its node was recommissioned.
-        let _held = match ports.lock.acquire("recommission").await {
-            Err(e) if e.kind() == PortErrorKind::Denied => return Err(self.lock_error(e)),
-            held => held.inspect_err(|e| tracing::warn!(error = %e.chain(), "cannot take the lock")).ok(),
+        // A broken lock must not prevent a recommission. A running operation stops when it sees the cleared
+        // mark.
+        let lock = match self.lock("recommission", true).await {
+            Err(busy @ Error::Busy(_)) => return Err(busy),
+            lock => lock.inspect_err(|error| tracing::warn!(%error, "recommissioning without the lock")).ok(),
         };
+        let result = self.clear_marks(nodes).await;
+        if let Some(lock) = lock {
+            lock.unlock().await;
+        }
+        result
+    }
+
+    async fn clear_marks(&self, nodes: &[NodeId]) -> Result<(), Error> {
+        let ports = self.ports();
         let (inventory, policy) = (self.inventory(), self.policy());
         let observation = self.observe().await?;
         let gateway = observation

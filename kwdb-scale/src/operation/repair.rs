@@ -63,8 +63,7 @@ impl Cluster {
     /// Undoes an operation, and returns a note about it. A failure does not stop the repair.
     async fn undo_for_repair(&self, past: &Past, lock: Arc<HeldLock>) -> String {
         let undo = async {
-            let mut undo =
-                self.reopen(past, Some(Purpose::GiveWay), &operator(), Some(lock)).await?.operation;
+            let mut undo = self.reopen(past, Some(Purpose::GiveWay), &operator(), lock).await?.operation;
             if let Some(hooks) = self.0.extras.hooks.clone() {
                 undo.set_hooks(Arc::new(hooks.within(HOOKS)));
             }

@@ -130,10 +130,13 @@ impl Cluster {
         if let (Some(Why::Suspended), None, Some(request)) = (past.why(), purpose, ledger.next_removal()) {
             self.check_again(&request, &[], true).await?;
         }
-        let Reopened { mut operation, ports, lock, observation } =
-            self.reopen(past, purpose, &by, None).await?;
+        let lock = self
+            .lock(&CoreOperation::lock_label(&ledger.plan), ledger.plan.request.operation.is_gone())
+            .await?;
+        let Reopened { mut operation, ports, observation } =
+            lock.unlock_on_error(self.reopen(past, purpose, &by, lock.clone())).await?;
         if let Some(observation) = &observation {
-            self.displace_for(&mut operation, past.id(), observation, lock).await;
+            self.displace_for(&mut operation, past.id(), observation, lock.clone()).await;
         }
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
@@ -145,18 +148,18 @@ impl Cluster {
         let (id, began, progressed) = (past.id().to_owned(), past.began(), past.last_progress());
         let (clock, means) = (ports.clock, ports.control.means());
         Ok(Operation::run(
-            Run { id, operation, clock, means, began, progressed, by, notes: Vec::new() },
+            Run { id, operation, lock, clock, means, began, progressed, by, notes: Vec::new() },
             self,
         ))
     }
 
-    /// Takes the lock unless the caller holds it, and records that an operation is resumed.
+    /// Records that an operation is resumed, and creates its executor.
     pub(crate) async fn reopen(
         &self,
         past: &Past,
         purpose: Option<Purpose>,
         by: &str,
-        lock: Option<Arc<HeldLock>>,
+        lock: Arc<HeldLock>,
     ) -> Result<Reopened, Error> {
         let (ledger, journal) = (past.ledger(), self.journal(past.id()).await?);
         // Other operations may have changed the members since the plan was made.
@@ -166,11 +169,7 @@ impl Cluster {
         let members =
             members.filter(|members| !members.is_empty()).unwrap_or_else(|| ledger.gateways.clone());
         let ports = self.acting(&members, journal).await?;
-        let lock = match lock {
-            Some(lock) => lock,
-            None => self.lock(&CoreOperation::lock_label(&ledger.plan)).await?,
-        };
-        let (held, by) = (Ports { lock: lock.clone(), ..ports.clone() }, history::name(by));
+        let (held, by) = (Ports { lock, ..ports.clone() }, history::name(by));
         let seen = Some(past.last_seen()).filter(|seen| *seen > past.last_record());
         let operation = match purpose {
             Some(purpose) => CoreOperation::resume_to(purpose, held, by, seen).await,
@@ -180,7 +179,7 @@ impl Cluster {
         if let Some(observation) = &observation {
             operation.see_members(observation);
         }
-        Ok(Reopened { operation, ports, lock, observation })
+        Ok(Reopened { operation, ports, observation })
     }
 }
 
@@ -188,6 +187,5 @@ impl Cluster {
 pub(crate) struct Reopened {
     pub(crate) operation: CoreOperation,
     ports: Ports,
-    lock: Arc<HeldLock>,
     observation: Option<Observation>,
 }

@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::{Error, Refusal};
 use crate::history;
-use crate::history::{Past, damaged};
+use crate::history::{History, Past, damaged};
 use crate::plan::{Start, validate_plan};
 use crate::review::OwnInputs;
 
@@ -49,7 +49,14 @@ impl Cluster {
             validate_plan(&order.plan, None)?;
             return Ok(Operation::nothing(order.plan, Timestamp::now(), self));
         }
-        let (lock, notes) = self.prepare(&order, true).await?;
+        let (lock, history) = self.prepare(&order, true).await?;
+        let run = lock.unlock_on_error(self.begin(order, &history, lock.clone())).await?;
+        Ok(Operation::run(run, self))
+    }
+
+    /// Removes the files that older operations left, and creates the executor.
+    async fn begin(&self, order: Start, history: &History, lock: Arc<HeldLock>) -> Result<Run, Error> {
+        let notes = self.clean(history).await.iter().map(ToString::to_string).collect();
         let Start { plan, consent, by } = order;
         let began = self.ports().clock.now();
         let by = by.unwrap_or_else(operator);
@@ -65,10 +72,9 @@ impl Cluster {
         }
         operation.set_caller(Arc::new(OwnInputs { cluster: self.clone(), runs_checks: false }));
         if operation.ledger().plan.request.operation.is_gone() {
-            self.displace_for(&mut operation, &id, &self.observe().await?, lock).await;
+            self.displace_for(&mut operation, &id, &self.observe().await?, lock.clone()).await;
         }
-        let run = Run { id, operation, clock, means, began, progressed: began, by, notes };
-        Ok(Operation::run(run, self))
+        Ok(Run { id, operation, lock, clock, means, began, progressed: began, by, notes })
     }
 
     /// Checks whether a plan could be started now. Use it before you ask a person for confirmation. [`start`](Self::start) checks again.
@@ -76,11 +82,13 @@ impl Cluster {
     /// # Errors
     /// See [`start`](Self::start).
     pub async fn may_start(&self, order: &Start) -> Result<(), Error> {
-        self.prepare(order, false).await.map(drop)
+        self.prepare(order, false).await?.0.unlock().await;
+        Ok(())
     }
 
-    /// Checks that a plan may start, and takes the lock. With `clean`, removes and reports the files that older operations left.
-    async fn prepare(&self, order: &Start, clean: bool) -> Result<(Arc<HeldLock>, Vec<String>), Error> {
+    /// Checks that a plan may start, and takes the lock. With `configuration`, also compares the configuration
+    /// with the cluster.
+    async fn prepare(&self, order: &Start, configuration: bool) -> Result<(Arc<HeldLock>, History), Error> {
         let Start { plan, consent, .. } = order;
         validate_plan(plan, None)?;
         self.must_be(&plan.cluster_id).await?;
@@ -93,18 +101,20 @@ impl Cluster {
             _ => None,
         });
         self.0.access.may_certify(certified)?;
-        self.check_again(&plan.request, &plan.findings, clean).await?;
+        self.check_again(&plan.request, &plan.findings, configuration).await?;
         // Read the journals under the lock, because a running operation's journal looks like an interrupted
         // one's.
-        let lock = self.lock(&CoreOperation::lock_label(plan)).await?;
-        let history = self.history_of(&plan.cluster_id).await?;
-        if let Some(past) =
-            history.newest_unfinished().map_err(damaged)?.filter(|_| !plan.request.operation.is_gone())
-        {
-            self.nothing_to_restore(past, &*self.ports().settings).await?;
-        }
-        let left = if clean { self.clean(&history).await } else { Vec::new() };
-        Ok((lock, left.iter().map(ToString::to_string).collect()))
+        let is_repair = plan.request.operation.is_gone();
+        let lock = self.lock(&CoreOperation::lock_label(plan), is_repair).await?;
+        let history = async {
+            let history = self.history_of(&plan.cluster_id).await?;
+            if let Some(past) = history.newest_unfinished().map_err(damaged)?.filter(|_| !is_repair) {
+                self.nothing_to_restore(past, &*self.ports().settings).await?;
+            }
+            Ok(history)
+        };
+        let history = lock.unlock_on_error(history).await?;
+        Ok((lock, history))
     }
 
     /// Refuses a plan that was made with other hooks.
