@@ -15,10 +15,9 @@ use kwdb_scale_local::FileJournals;
 use kwdb_scale_sql::Secure;
 
 use crate::access::{Access, Hosts};
-use crate::cluster::{Cluster, Extras, Inner};
+use crate::cluster::{Cluster, Extras};
 use crate::error::Error;
 use crate::hooks::{Hooks, Runner};
-use crate::progress::Last;
 use crate::spec::{self, ClusterSpec, Resolved, Source, SpecError};
 
 /// Builds a [`Cluster`] from a configuration, with custom ports, journals and checks.
@@ -70,13 +69,7 @@ impl Cluster {
     /// ```
     #[cfg(feature = "sim")]
     pub fn simulated(world: &kwdb_scale_sim::memory::World) -> Self {
-        let journals = Arc::new(world.journals());
-        Self(Arc::new(Inner {
-            access: Access::simulated(world),
-            journals,
-            extras: Extras::default(),
-            last: Last::default(),
-        }))
+        Self::new(Access::simulated(world), Arc::new(world.journals()), Extras::default())
     }
 
     /// Ends the running operation as a crash of your service would: at once, and without a record. For tests.
@@ -241,12 +234,7 @@ impl ClusterBuilder {
         #[cfg(feature = "sim")]
         if let Some(world) = &self.world {
             let journals = self.journals.unwrap_or_else(|| Arc::new(world.journals()));
-            return Ok(Cluster(Arc::new(Inner {
-                access: Access::simulated(world),
-                journals,
-                extras: self.extras,
-                last: Last::default(),
-            })));
+            return Ok(Cluster::new(Access::simulated(world), journals, self.extras));
         }
         let resolved = self.resolve()?;
         if let Some(commands) = resolved.hooks.clone()
@@ -260,7 +248,7 @@ impl ClusterBuilder {
             self.journals.unwrap_or_else(|| Arc::new(FileJournals::in_dir(resolved.journal.clone())));
         let last = last_members(&*journals).await;
         let access = Access::of(resolved, self.credentials, self.transport, last).await?;
-        Ok(Cluster(Arc::new(Inner { access, journals, extras: self.extras, last: Last::default() })))
+        Ok(Cluster::new(access, journals, self.extras))
     }
 
     /// Builds only the host transport, for programs that run commands on the hosts. Does not need cluster credentials.
@@ -315,7 +303,7 @@ const JOURNALS: usize = 3;
 /// Returns the SQL addresses of the remaining members of the last operation, for use as fallback seeds.
 /// Returns an empty list if no journal can be read.
 async fn last_members(journals: &dyn Journals) -> Vec<Address> {
-    for id in journals.list().await.unwrap_or_default().iter().rev().take(JOURNALS) {
+    for id in journals.recent(JOURNALS).await.unwrap_or_default().iter().rev().take(JOURNALS) {
         if let Ok(Some(JournalRecord { record: Record::Begun { plan }, .. })) = journals.first(id).await {
             return plan.gateways.iter().map(|gateway| gateway.sql_address.clone()).collect();
         }

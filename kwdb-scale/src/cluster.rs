@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -23,6 +23,7 @@ use kwdb_scale_core::topology::ClusterId;
 
 use crate::access::{Access, no_journal};
 use crate::error::Error;
+use crate::history::Finished;
 use crate::hooks::Runner;
 use crate::progress::Last;
 use crate::text;
@@ -54,6 +55,8 @@ pub(crate) struct Inner {
     pub(crate) journals: Arc<dyn Journals>,
     pub(crate) extras: Extras,
     pub(crate) last: Last,
+    /// The cache of [`Cluster::recent_history`].
+    pub(crate) finished: Mutex<Arc<Finished>>,
 }
 
 impl fmt::Debug for Inner {
@@ -63,6 +66,10 @@ impl fmt::Debug for Inner {
 }
 
 impl Cluster {
+    pub(crate) fn new(access: Access, journals: Arc<dyn Journals>, extras: Extras) -> Self {
+        Self(Arc::new(Inner { access, journals, extras, last: Last::default(), finished: Mutex::default() }))
+    }
+
     /// Returns the configured hosts, in the form that planning uses.
     pub fn inventory(&self) -> Inventory {
         self.0.access.inventory()

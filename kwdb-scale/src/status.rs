@@ -150,7 +150,7 @@ impl Cluster {
         let mut status = Status::new(self.label(), &self.inventory(), observation, self.policy());
         let mut unknown = |error: Error| status.unknown.push(format!("operations: {error}"));
         let running = self.running().map_err(&mut unknown).ok().flatten();
-        let mut history = self.journalled().await.map_err(unknown).unwrap_or_default();
+        let mut history = self.recent_history().await.map_err(unknown).unwrap_or_default();
         if let Some(cluster) = observation.cluster_id.known() {
             history = history.only(cluster);
         }

@@ -4,7 +4,9 @@ mod legacy;
 mod outlook;
 mod read;
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -118,7 +120,7 @@ pub struct Damaged {
 
 #[derive(Clone, Debug)]
 enum Entry {
-    Operation(Box<Past>),
+    Operation(Arc<Past>),
     Damaged(Damaged),
 }
 
@@ -135,6 +137,9 @@ pub struct Overlap {
 /// The operations of one cluster, newest first. Operations that were interrupted before their first record are omitted.
 #[derive(Clone, Debug, Default)]
 pub struct History(Vec<Entry>);
+
+/// Operations whose journals can no longer change, by id.
+pub(crate) type Finished = BTreeMap<String, Arc<Past>>;
 
 /// The state of an operation, as far as it matters for finding unfinished ones.
 enum State {
@@ -346,23 +351,29 @@ impl fmt::Display for Past {
 }
 
 impl History {
-    /// Reads the journals of `cluster`, or all journals if it is `None`. Several clusters may share a journal
-    /// store.
-    pub(crate) async fn read(
-        journals: &dyn Journals,
-        cluster: Option<&ClusterId>,
-    ) -> Result<Self, PortError> {
+    /// Reads the journals `ids`, except for those that `known` has already.
+    async fn read(journals: &dyn Journals, ids: Vec<String>, known: &Finished) -> Result<Self, PortError> {
         let mut entries = Vec::new();
-        for id in journals.list().await?.into_iter().rev() {
-            match Past::read(journals, &id).await {
-                Ok(Some(past)) if cluster.is_none_or(|id| past.ledger.plan.cluster_id == *id) => {
-                    entries.push(Entry::Operation(Box::new(past)));
-                }
-                Ok(_) => {}
+        for id in ids.into_iter().rev() {
+            let past = match known.get(&id) {
+                Some(past) => Ok(Some(past.clone())),
+                None => Past::read(journals, &id).await.map(|past| past.map(Arc::new)),
+            };
+            match past {
+                Ok(past) => entries.extend(past.map(Entry::Operation)),
+                Err(e) if e.kind().is_transient() => return Err(e),
                 Err(e) => entries.push(Entry::Damaged(Damaged { id, why: e.chain() })),
             }
         }
         Ok(Self(entries))
+    }
+
+    fn finished(&self) -> Finished {
+        let finished = self.0.iter().filter_map(|entry| match entry {
+            Entry::Operation(past) if past.why().is_none() => Some((past.id.clone(), past.clone())),
+            _ => None,
+        });
+        finished.collect()
     }
 
     /// Updates an operation's times from the event log, which can be newer than its journal. `last` is the
@@ -370,11 +381,14 @@ impl History {
     pub(crate) fn seen(mut self, last: Option<(Snapshot, Timestamp)>) -> Self {
         let Some((Snapshot { id, last_progress, .. }, at)) = last else { return self };
         for entry in &mut self.0 {
-            let Entry::Operation(past) = entry else { continue };
-            if let Some(progressed) = last_progress.filter(|_| past.id == id) {
+            let past = match entry {
+                Entry::Operation(past) if past.id == id => Arc::make_mut(past),
+                _ => continue,
+            };
+            if let Some(progressed) = last_progress {
                 past.progressed = past.progressed.max(progressed);
             }
-            if past.id == id && past.ledger.ended.is_none() && at > past.last {
+            if past.ledger.ended.is_none() && at > past.last {
                 let more = at.duration_since(past.last);
                 past.seen = at;
                 past.ran = past.ran.saturating_add(more);
@@ -393,7 +407,7 @@ impl History {
                 && past.ledger.ended.is_none()
                 && is_running(past)
             {
-                past.is_running = true;
+                Arc::make_mut(past).is_running = true;
                 break;
             }
         }

@@ -1,12 +1,17 @@
 //! Reads the journals of a cluster.
 
+use std::sync::PoisonError;
+
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 
-use super::{Damaged, History};
+use super::{Damaged, Finished, History};
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
 use crate::progress::Reader;
+
+/// Number of the newest operations that [`Cluster::recent_history`] always includes.
+const RECENT: usize = 20;
 
 impl Cluster {
     /// Reads all journals without contacting the cluster. If clusters share a journal location, the result includes the operations of all
@@ -15,7 +20,20 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Port`] if the journals cannot be listed.
     pub async fn journalled(&self) -> Result<History, Error> {
-        Ok(self.with_running(self.read_history(None).await?).await)
+        Ok(self.with_running(self.read_history().await?).await)
+    }
+
+    /// Like [`journalled`](Self::journalled), but cheap enough to call often. It may omit finished operations that are
+    /// older than the newest 20, and this handle reads the journal of a finished operation only once.
+    ///
+    /// # Errors
+    /// Returns [`Error::Port`] if the journals cannot be listed.
+    pub async fn recent_history(&self) -> Result<History, Error> {
+        let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = cache().clone();
+        let history = self.read_journals(self.0.journals.recent(RECENT).await, &known).await?;
+        *cache() = history.finished().into();
+        Ok(self.with_running(history).await)
     }
 
     /// Reads the operations of this cluster.
@@ -40,15 +58,24 @@ impl Cluster {
     }
 
     pub(crate) async fn history_of(&self, cluster: &ClusterId) -> Result<History, Error> {
-        self.read_history(Some(cluster)).await
+        Ok(self.read_history().await?.only(cluster))
     }
 
-    async fn read_history(&self, cluster: Option<&ClusterId>) -> Result<History, Error> {
-        let history = History::read(&*self.0.journals, cluster).await;
+    async fn read_history(&self) -> Result<History, Error> {
+        self.read_journals(self.0.journals.list().await, &Finished::new()).await
+    }
+
+    async fn read_journals(
+        &self,
+        ids: Result<Vec<String>, PortError>,
+        known: &Finished,
+    ) -> Result<History, Error> {
+        let history = async { History::read(&*self.0.journals, ids?, known).await };
+        let history = history.await.map_err(|e| Error::port("the journals", e))?;
         // The event log shows more precisely when an operation was interrupted. It is optional, so ignore
         // errors.
         let last = self.journal_directory().and_then(|dir| Reader::last_seen(dir).ok().flatten());
-        history.map(|history| history.seen(last)).map_err(|e| Error::port("the journals", e))
+        Ok(history.seen(last))
     }
 }
 

@@ -60,7 +60,7 @@ impl Cluster {
         let Start { plan, consent, by } = order;
         let began = self.ports().clock.now();
         let by = by.unwrap_or_else(operator);
-        let older = self.0.journals.list().await.map_err(|e| Error::port("the journals", e))?;
+        let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
         let id = history::id(&plan, began, &by, &older);
         let journal = self.journal(&id).await?;
         let ports = Ports { lock: lock.clone(), ..self.acting(&plan.gateways, journal).await? };

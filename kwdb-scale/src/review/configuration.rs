@@ -31,7 +31,8 @@ impl Cluster {
             return check_configuration(observation, &self.details(observation).await, request);
         }
         let mut details = Details::default();
-        self.add_own_details(observation, &mut details).await;
+        details.configuration = self.configuration(observation).await;
+        details.paused_by = self.paused_by(observation).await;
         let operation = Goal::ScaleOut { hosts: Vec::new() };
         check_configuration(
             observation,

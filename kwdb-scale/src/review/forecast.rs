@@ -32,7 +32,7 @@ impl Cluster {
     /// Returns the measurements of recent removals, newest first. Skips unreadable journals.
     async fn removals(&self, cluster: &ClusterId) -> Vec<Former> {
         let journals = &self.0.journals;
-        let ids = journals.list().await.unwrap_or_default();
+        let ids = journals.recent(JOURNALS).await.unwrap_or_default();
         let mut found = Vec::new();
         for id in ids.iter().rev().take(JOURNALS) {
             let Ok(journal) = journals.open(id).await else { continue };

@@ -63,19 +63,24 @@ impl Cluster {
     /// Adds the details that come from the configuration and the journals.
     pub(crate) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
         details.configuration = self.configuration(observation).await;
+        details.paused_by = self.paused_by(observation).await;
         let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
-        let threshold = observation.setting(REBALANCE_THRESHOLD).known().copied().flatten();
-        let may_be_paused = threshold.is_some_and(|value| !is_default(REBALANCE_THRESHOLD, value, None));
         // If the journals cannot be read, assume that a removed node died and was not stopped by an
         // operation. That is the safe assumption.
-        if let Some(cluster) = observation.cluster_id.known().filter(|_| has_removed || may_be_paused)
+        if let Some(cluster) = observation.cluster_id.known().filter(|_| has_removed)
             && let Ok(history) = self.history_of(cluster).await
         {
             details.stopped.extend(history.operations().flat_map(|past| &past.ledger().ended_there));
-            let is_paused = |past: &&Past| past.ledger().restorable().contains_key(REBALANCE_THRESHOLD);
-            details.paused_by =
-                history.unfinished().into_iter().find(is_paused).map(|past| past.id().to_owned());
         }
+    }
+
+    /// Returns the id of the operation whose pause has switched balancing off.
+    pub(super) async fn paused_by(&self, observation: &Observation) -> Option<String> {
+        let threshold = observation.setting(REBALANCE_THRESHOLD).known().copied().flatten();
+        threshold.filter(|value| !is_default(REBALANCE_THRESHOLD, value, None))?;
+        let history = self.recent_history().await.ok()?.only(observation.cluster_id.known()?);
+        let is_paused = |past: &&Past| past.ledger().restorable().contains_key(REBALANCE_THRESHOLD);
+        history.unfinished().into_iter().find(is_paused).map(|past| past.id().to_owned())
     }
 
     /// Runs the caller's checks.

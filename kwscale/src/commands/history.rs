@@ -69,8 +69,25 @@ impl<'a> Record<'a> {
         given: Option<&Path>,
         cluster: &Cluster,
     ) -> Result<Self, Failure> {
+        Self::of(global, given, cluster, cluster.recent_history().await?)
+    }
+
+    /// Like [`read`](Self::read), with all old operations.
+    pub(crate) async fn read_all(
+        global: &'a Global,
+        given: Option<&Path>,
+        cluster: &Cluster,
+    ) -> Result<Self, Failure> {
+        Self::of(global, given, cluster, cluster.journalled().await?)
+    }
+
+    fn of(
+        global: &'a Global,
+        given: Option<&Path>,
+        cluster: &Cluster,
+        history: History,
+    ) -> Result<Self, Failure> {
         let journals = FileJournals::in_dir(given.unwrap_or(own_journals(cluster)));
-        let history = cluster.journalled().await?;
         Ok(Self {
             survey: Survey::new(global, journals, history),
             running: cluster.running()?,
@@ -246,7 +263,7 @@ fn words(past: &Past) -> &'static str {
 
 pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
-    let mut record = Record::read(global, args.journal.as_deref(), &cluster).await?;
+    let mut record = Record::read_all(global, args.journal.as_deref(), &cluster).await?;
     record.survey.history = of_one(ui, &cluster, record.survey.history).await;
     for journal in record.survey.history.damaged() {
         ui.say(format_args!("warning: {}", super::unfinished::damage(journal)));

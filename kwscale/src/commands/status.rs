@@ -43,7 +43,7 @@ pub(crate) async fn status(
             if !ui.json() && record.running.is_none() {
                 print_last(ui, &record);
             }
-            let removed = record.removed();
+            let removed = Record::read_all(global, journal, &cluster).await.unwrap_or(record).removed();
             if !ui.json() && !removed.is_empty() {
                 ui.show(format_args!("removed, and never start again: {}\n\n", removed.join(", ")));
             }
