@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use kwdb_scale_core::assess::{Finding, catalogue};
 use kwdb_scale_core::execute::{JournalRecord, Ports, Record};
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::ports::{HostTransport, Journals};
+use kwdb_scale_core::ports::{HostTransport, Journals, SharedStore};
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::topology::Address;
 use kwdb_scale_local::FileJournals;
@@ -19,6 +19,7 @@ use crate::cluster::{Cluster, Extras};
 use crate::error::Error;
 use crate::hooks::{Hooks, Runner};
 use crate::spec::{self, ClusterSpec, Resolved, Source, SpecError};
+use crate::store::Store;
 
 /// Builds a [`Cluster`] from a configuration, with custom ports, journals and checks.
 #[must_use]
@@ -29,6 +30,7 @@ pub struct ClusterBuilder {
     credentials: Option<Secure>,
     transport: Option<Arc<dyn HostTransport>>,
     journals: Option<Arc<dyn Journals>>,
+    store: Option<Arc<dyn SharedStore>>,
     extras: Extras,
     #[cfg(feature = "sim")]
     world: Option<kwdb_scale_sim::memory::World>,
@@ -99,6 +101,7 @@ impl ClusterBuilder {
             credentials: None,
             transport: None,
             journals: None,
+            store: None,
             extras: Extras::default(),
             #[cfg(feature = "sim")]
             world: None,
@@ -166,8 +169,25 @@ impl ClusterBuilder {
     }
 
     /// Sets the store for operation journals, such as your own database. By default, journals are files.
+    ///
+    /// Together with a shared [store](Self::store), this works like [`journals_in`](Self::journals_in).
     pub fn journals(mut self, store: Arc<dyn Journals>) -> Self {
         self.journals = Some(store);
+        self
+    }
+
+    /// Keeps new journals in `directory`.
+    ///
+    /// This is the way out while a shared [store](Self::store) is down. Such a cluster can only remove dead
+    /// nodes, recommission, and undo the operations in `directory`. It takes the lock of the store if it can.
+    pub fn journals_in(self, directory: impl Into<PathBuf>) -> Self {
+        self.journals(Arc::new(FileJournals::in_dir(directory)))
+    }
+
+    /// Shares the journals, the lock, the progress and pause requests with other machines. Takes the place of
+    /// `[store]` in the configuration.
+    pub fn store(mut self, store: impl SharedStore + 'static) -> Self {
+        self.store = Some(Arc::new(store));
         self
     }
 
@@ -232,9 +252,9 @@ impl ClusterBuilder {
     pub async fn build(mut self) -> Result<Cluster, Error> {
         self.extras.refuse.iter().try_for_each(|name| is_check(name))?;
         #[cfg(feature = "sim")]
-        if let Some(world) = &self.world {
-            let journals = self.journals.unwrap_or_else(|| Arc::new(world.journals()));
-            return Ok(Cluster::new(Access::simulated(world), journals, self.extras));
+        if let Some(world) = self.world.take() {
+            let journals = self.choose_journals(Arc::new(world.journals()));
+            return Ok(Cluster::new(Access::simulated(&world), journals, self.extras));
         }
         let resolved = self.resolve()?;
         if let Some(commands) = resolved.hooks.clone()
@@ -244,8 +264,7 @@ impl ClusterBuilder {
                 "[hooks]: the program has hooks of its own (ClusterBuilder::hooks); remove one of the two",
             )));
         }
-        let journals =
-            self.journals.unwrap_or_else(|| Arc::new(FileJournals::in_dir(resolved.journal.clone())));
+        let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
         let last = last_members(&*journals).await;
         let access = Access::of(resolved, self.credentials, self.transport, last).await?;
         Ok(Cluster::new(access, journals, self.extras))
@@ -261,6 +280,13 @@ impl ClusterBuilder {
             Ok(hosts) => Ok(Arc::new(hosts)),
             Err(e) => Err(Error::port(resolved.name(), e)),
         }
+    }
+
+    /// Returns the caller's journals or else `default`, combined with the shared store if there is one.
+    fn choose_journals(&mut self, default: Arc<dyn Journals>) -> Arc<dyn Journals> {
+        let (is_bypassed, local) = (self.journals.is_some(), self.journals.take().unwrap_or(default));
+        let Some(shared) = self.store.take() else { return local };
+        Arc::new(self.extras.store.insert(Store { shared, local, is_bypassed }).clone())
     }
 
     fn resolve(&self) -> Result<Resolved, Error> {

@@ -16,7 +16,7 @@ use kwdb_scale_core::kwbase::KwbaseHost;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::Policy;
-use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind};
+use kwdb_scale_core::ports::{Gateway, HostTransport, Journal, Journals, PortErrorKind, SharedStore};
 use kwdb_scale_core::request::{Inventory, Request};
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::ClusterId;
@@ -26,6 +26,7 @@ use crate::error::Error;
 use crate::history::Finished;
 use crate::hooks::Runner;
 use crate::progress::Last;
+use crate::store::Store;
 use crate::text;
 
 /// The deadline for optional reads, whose results only improve advice.
@@ -34,7 +35,7 @@ pub(crate) const OPTIONAL: Duration = Duration::from_secs(5);
 type WrapPorts = Arc<dyn Fn(Ports) -> Ports + Send + Sync>;
 type Check = Arc<dyn Fn(&Observation, &Request) -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
 
-/// The port wrappers, checks and hooks that the caller set on the builder.
+/// The port wrappers, checks, hooks and store that the caller set on the builder.
 #[derive(Clone, Default)]
 pub(crate) struct Extras {
     pub(crate) wrap: Vec<WrapPorts>,
@@ -42,6 +43,7 @@ pub(crate) struct Extras {
     /// Names of the checks whose warnings count as refusals.
     pub(crate) refuse: Vec<String>,
     pub(crate) hooks: Option<Runner>,
+    pub(crate) store: Option<Store>,
 }
 
 /// A handle of a KWDB cluster, used to observe it, plan changes, and start or resume operations.
@@ -104,7 +106,19 @@ impl Cluster {
     ///
     /// Actions through these ports use the command line on hosts, and are not journalled.
     pub fn ports(&self) -> Ports {
-        self.0.extras.wrap.iter().fold(self.0.access.reading(), |ports, wrap| wrap(ports))
+        self.customize(self.0.access.reading())
+    }
+
+    /// Returns the shared store, if there is one.
+    pub fn store(&self) -> Option<&Arc<dyn SharedStore>> {
+        self.0.extras.store.as_ref().map(|store| &store.shared)
+    }
+
+    fn customize(&self, mut ports: Ports) -> Ports {
+        if let Some(store) = &self.0.extras.store {
+            ports.lock = store.lock(ports.lock);
+        }
+        self.0.extras.wrap.iter().fold(ports, |ports, wrap| wrap(ports))
     }
 
     /// Queries the id of the cluster.
@@ -148,8 +162,7 @@ impl Cluster {
         gateways: &[Gateway],
         journal: Arc<dyn Journal>,
     ) -> Result<Ports, Error> {
-        let ports = self.0.access.acting(gateways, journal).await?;
-        Ok(self.0.extras.wrap.iter().fold(ports, |ports, wrap| wrap(ports)))
+        Ok(self.customize(self.0.access.acting(gateways, journal).await?))
     }
 
     pub(crate) async fn observe_with(&self, request: Option<&Request>) -> Result<Observation, Error> {

@@ -106,6 +106,7 @@ mod progress;
 mod review;
 mod spec;
 mod status;
+mod store;
 mod text;
 
 pub use kwdb_scale_core as core;

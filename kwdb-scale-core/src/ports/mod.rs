@@ -13,6 +13,7 @@ mod host;
 mod journal;
 mod lifecycle;
 mod lock;
+mod store;
 
 use std::sync::Arc;
 
@@ -34,6 +35,7 @@ pub use host::{Command, CommandEnd, CommandOutput, Detached, HostTransport, Spaw
 pub use journal::{Journal, Journals};
 pub use lifecycle::{BegunWork, ClearData, NodeLifecycle, Readiness, StartNode, StartOutcome, StopNode};
 pub use lock::{LockGuard, OperationLock};
+pub use store::SharedStore;
 
 #[cfg(feature = "mock")]
 pub use {

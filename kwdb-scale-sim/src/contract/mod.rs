@@ -14,6 +14,7 @@
 //! | `Journal` | [`journal`](fn@journal) | a new journal |
 //! | `Journals` | [`journals`] | an empty store |
 //! | `OperationLock` | [`operation_lock`] | two handles on one lock |
+//! | `SharedStore` | [`shared_store`] | two handles on an empty store |
 //! | `Clock` | [`clock`](fn@clock) | nothing |
 //!
 //! Suites wait on the fixture's clock, so waiting takes no real time with a virtual clock. Timeouts are
@@ -44,6 +45,7 @@ mod lifecycle;
 pub mod posix;
 mod records;
 mod settings;
+mod store;
 pub mod transport;
 mod wait;
 
@@ -53,5 +55,6 @@ pub use facts::{FactsFixture, KillNode, fact_source};
 pub use lifecycle::{LifecycleFixture, node_lifecycle};
 pub use records::{journal, journal_reopened, journals, operation_lock};
 pub use settings::settings_control;
+pub use store::shared_store;
 pub use transport::TransportFixture;
 pub use wait::WallClock;

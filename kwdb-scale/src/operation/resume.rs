@@ -130,9 +130,10 @@ impl Cluster {
         if let (Some(Why::Suspended), None, Some(request)) = (past.why(), purpose, ledger.next_removal()) {
             self.check_again(&request, &[], true).await?;
         }
-        let lock = self
-            .lock(&CoreOperation::lock_label(&ledger.plan), ledger.plan.request.operation.is_gone())
-            .await?;
+        // A recommission during an outage of the store undoes the operation that set the mark.
+        let is_repair = ledger.plan.request.operation.is_gone()
+            || self.bypasses_store() && purpose == Some(Purpose::Undo);
+        let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), is_repair).await?;
         let Reopened { mut operation, ports, observation } =
             lock.unlock_on_error(self.reopen(past, purpose, &by, lock.clone())).await?;
         if let Some(observation) = &observation {

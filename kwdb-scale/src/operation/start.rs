@@ -96,6 +96,13 @@ impl Cluster {
             return Err(Error::Consent { plan: plan.id.clone(), wanted });
         }
         self.must_have_hooks(&plan.request)?;
+        let is_repair = plan.request.operation.is_gone();
+        if self.bypasses_store() && !is_repair {
+            let message =
+                "a local journal is only for removing dead nodes, because other machines use the store";
+            let cure = "leave out the journal directory, and wait for the store if it is down";
+            return Err(refusal("store", message, cure, vec![Cure::Person(cure.to_owned())]));
+        }
         let certified = plan.steps.iter().filter_map(|step| match step {
             Step::Certify { host, .. } => Some(host),
             _ => None,
@@ -104,12 +111,14 @@ impl Cluster {
         self.check_again(&plan.request, &plan.findings, configuration).await?;
         // Read the journals under the lock, because a running operation's journal looks like an interrupted
         // one's.
-        let is_repair = plan.request.operation.is_gone();
         let lock = self.lock(&CoreOperation::lock_label(plan), is_repair).await?;
         let history = async {
             let history = self.history_of(&plan.cluster_id).await?;
             if let Some(past) = history.newest_unfinished().map_err(damaged)?.filter(|_| !is_repair) {
                 self.nothing_to_restore(past, &*self.ports().settings).await?;
+            }
+            if !is_repair {
+                self.must_have_no_local_operation(&history).await?;
             }
             Ok(history)
         };
@@ -129,8 +138,7 @@ impl Cluster {
         });
         let message = format!("the plan's hooks ({planned}) differ from the configured ones ({configured})");
         let cure = "make the plan again, or configure its hooks";
-        let finding = Finding::new("hooks", Severity::Refuse, message).cure(cure);
-        Err(Error::Refused(Refusal::new(vec![finding], |_| vec![Cure::Person(cure.to_owned())])))
+        Err(refusal("hooks", &message, cure, vec![Cure::Person(cure.to_owned())]))
     }
 
     /// Repeats the caller's checks and, if `configuration` is `true`, the checks of the configuration. Their
@@ -171,6 +179,25 @@ impl Cluster {
             return Ok(());
         }
         Err(Error::OtherCluster { wanted: wanted.clone(), found, description: self.0.access.name() })
+    }
+
+    pub(super) fn bypasses_store(&self) -> bool {
+        self.0.extras.store.as_ref().is_some_and(|store| store.is_bypassed)
+    }
+
+    /// Refuses while this machine has an unfinished operation that the others cannot see.
+    async fn must_have_no_local_operation(&self, history: &History) -> Result<(), Error> {
+        let Some(store) = &self.0.extras.store else { return Ok(()) };
+        for past in history.unfinished() {
+            if store.is_local(past.id()).await {
+                let (id, goal) = (past.id().to_owned(), past.goal());
+                let message =
+                    format!("the {goal} has not ended, and only this machine has its journal ({id})");
+                let cures = vec![Cure::Resume(id.clone()), Cure::Undo(id)];
+                return Err(refusal("store", &message, "resume or undo it first", cures));
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn journal(&self, id: &str) -> Result<Arc<dyn Journal>, Error> {
@@ -218,4 +245,11 @@ impl Cluster {
             let _ = operation.shutdown().await;
         }
     }
+}
+
+fn refusal(check: &str, message: &str, cure: &str, cures: Vec<Cure>) -> Error {
+    Error::Refused(Refusal::with_cures(
+        vec![Finding::new(check, Severity::Refuse, message).cure(cure)],
+        cures,
+    ))
 }

@@ -1,0 +1,35 @@
+//! A store through which several machines manage one cluster.
+
+use async_trait::async_trait;
+
+use super::{Journals, OperationLock, PortError};
+
+/// Holds the journals, the lock, the progress and the pause requests of one cluster for several machines.
+///
+/// The lock fences all writes. An append to a journal or to the events must fail with `Denied` unless this
+/// handle holds the lock, and that must be checked in the transaction that writes. An append to a journal must
+/// also fail with `Config` unless the previous record exists. Repeating an identical append must succeed.
+///
+/// Errors that an outage causes must be [transient](super::PortErrorKind::is_transient). The methods of this
+/// trait should fail quickly, because their callers repeat them.
+#[async_trait]
+pub trait SharedStore: Journals + OperationLock {
+    /// Appends lines of the running operation's event log, all or none. They need not be durable.
+    ///
+    /// The store numbers the lines in rising order, also across operations. It must keep the newest 1,000.
+    async fn append_events(&self, lines: &[String]) -> Result<(), PortError>;
+
+    /// Returns the lines whose number is greater than `after`, with their numbers, oldest first. Numbers are
+    /// positive.
+    async fn events(&self, after: u64) -> Result<Vec<(u64, String)>, PortError>;
+
+    /// Returns `true` if the lock has a [holder](OperationLock::holder) that has appended events.
+    async fn is_running(&self) -> Result<bool, PortError>;
+
+    /// Asks the holder of the lock to pause. The request lasts until the lock is released or taken over. Does
+    /// nothing if the lock is free.
+    async fn request_pause(&self) -> Result<(), PortError>;
+
+    /// Returns `true` if the holder of the lock has been asked to pause.
+    async fn is_pause_requested(&self) -> Result<bool, PortError>;
+}

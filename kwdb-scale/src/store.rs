@@ -1,0 +1,110 @@
+//! Combines a shared store with the journals and the lock of this machine.
+//!
+//! Local journals stay visible: they may be older than the store, or come from a repair during its outage.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use kwdb_scale_core::execute::JournalRecord;
+use kwdb_scale_core::ports::{
+    Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind, SharedStore,
+};
+
+/// The journals of a shared store and of this machine, as one list.
+#[derive(Clone, Debug)]
+pub(crate) struct Store {
+    pub(crate) shared: Arc<dyn SharedStore>,
+    pub(crate) local: Arc<dyn Journals>,
+    /// `true` if the caller chose `local` for new journals. An outage of the store is then tolerated, and only
+    /// repairs may start.
+    pub(crate) is_bypassed: bool,
+}
+
+impl Store {
+    /// Returns `true` if this machine has the journal, even a damaged one.
+    pub(crate) async fn is_local(&self, id: &str) -> bool {
+        !matches!(self.local.first(id).await, Ok(None))
+    }
+
+    /// Returns the lock of the store. `local` stands in for it in a repair that bypasses the store.
+    pub(crate) fn lock(&self, local: Arc<dyn OperationLock>) -> Arc<dyn OperationLock> {
+        Arc::new(Lock { shared: self.shared.clone(), fallback: self.is_bypassed.then_some(local) })
+    }
+
+    fn merge(
+        &self,
+        local: Vec<String>,
+        shared: Result<Vec<String>, PortError>,
+    ) -> Result<Vec<String>, PortError> {
+        let shared =
+            if self.is_bypassed { shared.unwrap_or_default() } else { shared.map_err(with_way_out)? };
+        Ok(BTreeSet::from_iter(local.into_iter().chain(shared)).into_iter().collect())
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl Journals for Store {
+    async fn list(&self) -> Result<Vec<String>, PortError> {
+        self.merge(self.local.list().await?, self.shared.list().await)
+    }
+
+    async fn recent(&self, count: usize) -> Result<Vec<String>, PortError> {
+        self.merge(self.local.recent(count).await?, self.shared.recent(count).await)
+    }
+
+    async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
+        let is_local = self.is_local(id).await
+            || self.is_bypassed && !matches!(self.shared.first(id).await, Ok(Some(_)));
+        if is_local { self.local.open(id).await } else { self.shared.open(id).await }
+    }
+
+    async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError> {
+        match self.local.first(id).await? {
+            None => self.shared.first(id).await,
+            first => Ok(first),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Lock {
+    shared: Arc<dyn SharedStore>,
+    fallback: Option<Arc<dyn OperationLock>>,
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl OperationLock for Lock {
+    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        self.shared.acquire(label).await.map_err(with_way_out)
+    }
+
+    async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        match (self.shared.acquire_for_repair(label).await, &self.fallback) {
+            (Err(error), Some(local)) if error.kind() != PortErrorKind::Denied => {
+                tracing::warn!(error = %error.chain(), "only this machine is locked");
+                local.acquire_for_repair(label).await
+            }
+            (result, _) => result.map_err(with_way_out),
+        }
+    }
+
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        match (self.shared.holder().await, &self.fallback) {
+            (Ok(None) | Err(_), Some(local)) => local.holder().await,
+            (result, _) => result,
+        }
+    }
+}
+
+/// Adds to an outage what can still be done.
+fn with_way_out(error: PortError) -> PortError {
+    if !error.kind().is_transient() {
+        return error;
+    }
+    let way_out = "until the store is back, you can only remove dead nodes and recommission, with a local journal \
+                   directory (--journal DIR, or ClusterBuilder::journals_in)";
+    PortError::new(error.kind(), format!("{}; {way_out}", error.chain()))
+}
