@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{Past, Why};
-use crate::progress::Snapshot;
+use crate::progress::{NOT_SHARED, Snapshot};
 
 /// The state of a cluster and of its operations, as `kwscale status` prints it.
 ///
@@ -55,10 +55,10 @@ pub struct Status {
     pub jobs_running: Option<usize>,
     /// The facts that could not be read, each with the reason.
     pub unknown: Vec<String>,
-    /// The progress of the operation that runs on this machine.
+    /// The progress of the operation that runs on this machine, or on any machine of the shared store.
     pub running: Option<Snapshot>,
     /// The newest operation if it is unfinished, and otherwise the one that ended last. It is [`Why::Running`] only if another machine that
-    /// shares the lock runs it.
+    /// shares only the lock runs it.
     pub last: Option<Past>,
     /// The time at which the running or unfinished operation last ended a step or moved data. `None` if there is no such operation. Alert if it
     /// is long ago.
@@ -149,13 +149,16 @@ impl Cluster {
     pub async fn status_of(&self, observation: &Observation) -> Status {
         let mut status = Status::new(self.label(), &self.inventory(), observation, self.policy());
         let mut unknown = |error: Error| status.unknown.push(format!("operations: {error}"));
-        let running = self.running().map_err(&mut unknown).ok().flatten();
+        let running = self.progress().await.map_err(&mut unknown).ok().flatten();
         let mut history = self.recent_history().await.map_err(unknown).unwrap_or_default();
         if let Some(cluster) = observation.cluster_id.known() {
             history = history.only(cluster);
         }
         let elsewhere =
             history.operations().find(|past| running.is_none() && past.why() == Some(Why::Running));
+        if elsewhere.is_some() && self.store().is_none() {
+            status.unknown.push(format!("progress within the current step: {NOT_SHARED}"));
+        }
         status.last = elsewhere.or(history.last()).cloned();
         status.last_progress = match &running {
             Some(running) => running.last_progress,

@@ -388,8 +388,8 @@ impl History {
             if let Some(progressed) = last_progress {
                 past.progressed = past.progressed.max(progressed);
             }
-            if past.ledger.ended.is_none() && at > past.last {
-                let more = at.duration_since(past.last);
+            if past.ledger.ended.is_none() && at > past.seen {
+                let more = at.duration_since(past.seen);
                 past.seen = at;
                 past.ran = past.ran.saturating_add(more);
                 if let Some(step) = past.steps.last_mut().filter(|step| step.ended.is_none()) {

@@ -8,7 +8,7 @@ use kwdb_scale_core::topology::ClusterId;
 use super::{Damaged, Finished, History};
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
-use crate::progress::Reader;
+use crate::progress::{Reader, remote};
 
 /// Number of the newest operations that [`Cluster::recent_history`] always includes.
 const RECENT: usize = 20;
@@ -49,7 +49,7 @@ impl Cluster {
         if history.operations().all(|past| past.ledger().ended.is_some()) {
             return history;
         }
-        if let Ok(Some(running)) = self.running() {
+        if let Ok(Some(running)) = self.progress().await {
             return history.with_running(|past| past.id() == running.id);
         }
         // The label of the lock contains the id of the plan.
@@ -75,7 +75,11 @@ impl Cluster {
         // The event log shows more precisely when an operation was interrupted. It is optional, so ignore
         // errors.
         let last = self.journal_directory().and_then(|dir| Reader::last_seen(dir).ok().flatten());
-        Ok(history.seen(last))
+        let history = history.seen(last);
+        Ok(match self.store().filter(|_| !history.unfinished().is_empty()) {
+            Some(store) => history.seen(remote::Reader::new(store).last_seen().await),
+            None => history,
+        })
     }
 }
 

@@ -7,7 +7,8 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::progress::{Events, Reader, Snapshot};
+use crate::history::{History, Why};
+use crate::progress::{Events, NOT_SHARED, Reader, Snapshot, remote};
 
 impl Cluster {
     /// Returns the progress of the running operation, or `None` if there is none. The operation may run in any process on this machine.
@@ -21,16 +22,60 @@ impl Cluster {
         }
     }
 
-    /// Subscribes to the [running](Self::running) operation.
-    ///
-    /// The events are those of [`Operation::events`](crate::Operation::events), from the beginning. If the operation's process dies, they end without an `Ended`
-    /// event.
+    /// Like [`running`](Self::running), but also finds an operation on another machine of the shared
+    /// [store](crate::ClusterBuilder::store).
     ///
     /// # Errors
-    /// See [`running`](Self::running).
+    /// Returns [`Error::Port`] if the store cannot be read, unless the operation runs on this machine.
+    pub async fn progress(&self) -> Result<Option<Snapshot>, Error> {
+        let Some(store) = self.store() else { return self.running() };
+        self.or_local(remote::Reader::new(store).snapshot().await, || self.running())
+    }
+
+    /// Subscribes to the operation that [`progress`](Self::progress) finds.
+    ///
+    /// The events are those of [`Operation::events`](crate::Operation::events), from the beginning. If the
+    /// operation's process dies, they end without an `Ended` event.
+    ///
+    /// # Errors
+    /// See [`progress`](Self::progress). Also returns [`Error::Port`] if the operation runs on a machine that
+    /// shares only a custom lock with this one.
     pub async fn follow(&self) -> Result<Option<Events>, Error> {
-        let Some(reader) = self.reader()? else { return Ok(None) };
-        reader.follow().map_err(|e| self.unreadable(&e))
+        let local = || self.reader()?.map_or(Ok(None), Reader::follow).map_err(|e| self.unreadable(&e));
+        if let Some(store) = self.store() {
+            return self.or_local(remote::Reader::new(store).follow().await, local);
+        }
+        let events = local()?;
+        if events.is_none() && self.runs_out_of_sight().await {
+            let error = PortError::new(PortErrorKind::Unsupported, NOT_SHARED);
+            return Err(Error::port("the operation cannot be followed", error));
+        }
+        Ok(events)
+    }
+
+    /// Prefers the store, because an operation of this machine may have lost the lock.
+    fn or_local<T>(
+        &self,
+        shared: Result<Option<T>, PortError>,
+        local: impl FnOnce() -> Result<Option<T>, Error>,
+    ) -> Result<Option<T>, Error> {
+        if let Ok(Some(found)) = shared {
+            return Ok(Some(found));
+        }
+        match (local()?, shared) {
+            (None, Err(error)) if !self.bypasses_store() => {
+                Err(Error::port("the progress cannot be read", error))
+            }
+            (found, _) => Ok(found),
+        }
+    }
+
+    /// Returns `true` if an operation holds a custom lock, and does not run on this machine.
+    async fn runs_out_of_sight(&self) -> bool {
+        let is_running = |history: History| history.operations().any(|past| past.why() == Some(Why::Running));
+        !self.0.extras.wrap.is_empty()
+            && self.recent_history().await.is_ok_and(is_running)
+            && matches!(self.running(), Ok(None))
     }
 
     fn reader(&self) -> Result<Option<Reader>, Error> {

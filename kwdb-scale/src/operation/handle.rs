@@ -1,36 +1,27 @@
 //! A running operation and its result.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
-use std::pin::pin;
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
-use futures_util::{FutureExt as _, StreamExt as _};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use kwdb_scale_core::execute::{
-    Advance, Cancel, Canceller, End, Ledger, Operation as CoreOperation, Progress, StopReason,
-    Stopped as CoreStopped,
+    Cancel, Canceller, End, Ledger, Operation as CoreOperation, Progress, StopReason, Stopped as CoreStopped,
 };
 use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::ports::{Clock, Means};
 use serde_json::{Value, json};
 use tokio::sync::{OnceCell, mpsc, watch};
-use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
 use super::lock::HeldLock;
 use super::pause_request::{self, may_suspend};
+use super::task::Task;
 use crate::cluster::{Cluster, OPTIONAL};
 use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::{Outlook, Why};
 use crate::progress::{self, Backlog, Event, Events, Live, Shared, Snapshot};
-
-/// The time for which the executor runs before it yields to other tasks.
-const SLICE: Duration = Duration::from_millis(200);
-/// The longest wait for the last write to the event log, in case the disk hangs.
-const LAST_WRITE: Duration = Duration::from_secs(1);
 
 /// The evidence that an operation reached its end state, as reported by the remaining members. For an undo, the list of what was restored.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -209,13 +200,20 @@ impl Operation {
         };
         let span = tracing::info_span!("operation", id = %snapshot.id, cluster = cluster.label());
         tracing::info!(parent: &span, operation = %snapshot.id, goal = %snapshot.goal, by = snapshot.by, %began, "an operation runs");
-        let mut recorder = None;
-        let recording = cluster.journal_directory().map(|directory| {
+        let mut recorders = Vec::new();
+        let mut channel = || {
             let (sender, events) = mpsc::unbounded_channel();
-            recorder = Some(sender);
-            pause_request::forget(directory);
-            tokio::spawn(progress::record(directory.to_owned(), snapshot.clone(), events))
+            recorders.push(sender);
+            events
+        };
+        let (directory, store) = (cluster.journal_directory().map(Path::to_owned), cluster.store().cloned());
+        let local_log = directory.clone().map(|directory| {
+            pause_request::forget(&directory);
+            tokio::spawn(progress::record(directory, snapshot.clone(), channel()))
         });
+        let shared_log = store
+            .clone()
+            .map(|store| tokio::spawn(progress::remote::record(store, snapshot.clone(), channel())));
         let (end, ended) = watch::channel(None);
         let shared = Arc::new(Shared {
             live: Mutex::new(Live {
@@ -223,7 +221,7 @@ impl Operation {
                 snapshot,
                 ledger,
                 listeners: Vec::new(),
-                recorder,
+                recorders,
             }),
             canceller: operation.canceller(),
             means,
@@ -231,11 +229,9 @@ impl Operation {
             task: Mutex::default(),
             is_undo,
         });
-        let directory = cluster.journal_directory().map(Path::to_owned);
-        let task = tokio::spawn(
-            drive((operation, lock), clock, shared.clone(), directory, end, notes, recording)
-                .instrument(span),
-        );
+        let task =
+            Task { operation, lock, clock, shared: shared.clone(), directory, store, local_log, shared_log };
+        let task = tokio::spawn(task.drive(notes, end).instrument(span));
         *shared.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
         cluster.0.last.set(&shared);
         Self::new(shared, cluster)
@@ -264,7 +260,7 @@ impl Operation {
             snapshot,
             ledger: Arc::new(ledger),
             listeners: Vec::new(),
-            recorder: None,
+            recorders: Vec::new(),
             backlog: None,
         });
         let shared = Arc::new(Shared {
@@ -461,9 +457,8 @@ impl Operation {
             return false;
         }
         live.snapshot.undoing = true;
-        if let Some(recorder) = &live.recorder {
-            let _ = recorder.send(Event::Snapshot(live.snapshot.clone()));
-        }
+        let snapshot = Event::Snapshot(live.snapshot.clone());
+        live.record(&snapshot);
         self.0.shared.canceller.cancel(Cancel::Undo);
         true
     }
@@ -509,68 +504,4 @@ impl Operation {
             })
         })
     }
-}
-
-async fn drive(
-    (mut operation, lock): (CoreOperation, Arc<HeldLock>),
-    clock: Arc<dyn Clock>,
-    shared: Arc<Shared>,
-    directory: Option<PathBuf>,
-    ended: watch::Sender<Option<End>>,
-    notes: Vec<String>,
-    recording: Option<JoinHandle<()>>,
-) {
-    for text in notes {
-        shared.publish(clock.now(), Progress::Note { text });
-    }
-    let mut events = operation.events();
-    let mut budget = SLICE;
-    let mut listening = pin!(pause_request::listen(directory.as_deref(), &shared.canceller));
-    let end = loop {
-        let advance = {
-            let mut advancing = pin!(operation.advance(budget));
-            loop {
-                tokio::select! {
-                    biased;
-                    Some(progress) = events.next() => shared.publish(clock.now(), progress),
-                    never = &mut listening => match never {},
-                    advance = &mut advancing => break advance,
-                }
-            }
-        };
-        while let Some(Some(progress)) = events.next().now_or_never() {
-            shared.publish(clock.now(), progress);
-        }
-        shared.live().ledger = Arc::new(operation.ledger().clone());
-        budget = match advance {
-            Advance::Ended(end) => break end,
-            Advance::Progress => SLICE,
-            // The executor sleeps within `advance`, and wakes early if it is asked to stop.
-            Advance::Waiting { until, .. } => {
-                let wait = until.duration_since(clock.now()).max(SignedDuration::ZERO);
-                wait.unsigned_abs().saturating_add(SLICE)
-            }
-        };
-        // Sleeping on a simulated clock never yields, so yield here.
-        tokio::task::yield_now().await;
-    };
-    if shared.live().snapshot.end.is_none() {
-        shared.publish(clock.now(), Progress::Ended { end: end.clone() });
-    }
-    // Release the lock before reporting the end, because the caller may start another operation at once.
-    lock.unlock().await;
-    drop((operation, lock));
-    let snapshot = {
-        let mut live = shared.live();
-        live.listeners.clear();
-        live.recorder = None;
-        live.snapshot.clone()
-    };
-    let took = snapshot.duration().map(|took| took.as_secs());
-    tracing::info!(operation = %snapshot.id, ended = ?snapshot.ended, seconds = took, "{snapshot}");
-    // Wait for the event log to record the end, because the process may exit as soon as the end is reported.
-    if let Some(recording) = recording {
-        let _ = tokio::time::timeout(LAST_WRITE, recording).await;
-    }
-    let _ = ended.send(Some(end));
 }

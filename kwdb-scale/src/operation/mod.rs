@@ -10,6 +10,7 @@ mod recommission;
 mod repair;
 mod resume;
 mod start;
+mod task;
 mod unfinished;
 
 pub use handle::{Operation, Proof, Stopped};

@@ -40,7 +40,8 @@ impl Cluster {
         self.run_again(past, Some(Purpose::Suspend), ResumeOptions::default()).await
     }
 
-    /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever process of this machine it runs.
+    /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever process it runs. Another machine can be reached only through a shared
+    /// [store](crate::ClusterBuilder::store).
     /// Returns when its journal has the request, which is after its current action, or when it has ended.
     ///
     /// If the future is dropped after its first poll, the request stands, but it may not be in the journal yet.
@@ -61,11 +62,16 @@ impl Cluster {
         may_suspend(past.ledger())?;
         match self.running_here() {
             Some(operation) => operation.suspend()?,
-            None => self.ask_other_process().await?,
+            None if self.progress().await?.is_some_and(|running| running.id != past.id()) => {}
+            None => match self.store() {
+                Some(store) => store.request_pause().await.map_err(|e| refuse(e.chain()))?,
+                None => self.ask_other_process().await?,
+            },
         }
         // Each action of the operation has a deadline.
         loop {
-            let is_running = self.running_here().is_some() || matches!(self.running(), Ok(Some(_)));
+            let is_running = self.running_here().is_some()
+                || matches!(self.progress().await, Ok(Some(running)) if running.id == past.id());
             let now =
                 Past::read(&*self.0.journals, past.id()).await.map_err(|e| Error::port("the journals", e))?;
             let has_ended = |now: &Past| now.ledger().ended.is_some() && now.why() != Some(Why::Interrupted);
@@ -74,7 +80,7 @@ impl Cluster {
             }
             if !is_running {
                 return Err(refuse(
-                    "it was interrupted, or runs on another machine; pause it again where it last ran",
+                    "it was interrupted, or runs on a machine that shares no store with this one; pause it again where it last ran",
                 ));
             }
             sleep(POLL).await;

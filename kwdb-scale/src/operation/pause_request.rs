@@ -1,15 +1,17 @@
 //! Requests to suspend a running operation.
 //!
 //! Another process asks by creating a file beside the operation lock. The operation confirms by removing it.
+//! Another machine asks through the shared store.
 
 use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::join;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{Cancel, Canceller, Ledger};
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::ports::{PortError, PortErrorKind, SharedStore};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -18,6 +20,7 @@ use crate::error::{Error, ErrorReason};
 pub(super) const FILE_NAME: &str = "pause.request";
 
 pub(super) const POLL: Duration = Duration::from_millis(200);
+const STORE_POLL: Duration = Duration::from_millis(500);
 
 pub(super) fn refuse(why: impl Into<String>) -> Error {
     Error::port(
@@ -39,14 +42,27 @@ pub(super) fn forget(directory: &Path) -> bool {
     fs::remove_file(directory.join(FILE_NAME)).is_ok()
 }
 
-/// Polls for a pause request from another process, and suspends the operation when one appears.
-pub(super) async fn listen(directory: Option<&Path>, canceller: &Canceller) -> Infallible {
-    let Some(directory) = directory else { return std::future::pending().await };
-    loop {
-        sleep(POLL).await;
-        let directory = directory.to_owned();
-        if spawn_blocking(move || forget(&directory)).await.unwrap_or(false) {
-            canceller.suspend_at(Timestamp::MIN);
+/// Polls for pause requests from other processes, and suspends the operation when one appears.
+pub(super) async fn listen(
+    directory: Option<&Path>,
+    store: Option<&dyn SharedStore>,
+    canceller: &Canceller,
+) -> Infallible {
+    let local = async {
+        while let Some(directory) = directory.map(Path::to_owned) {
+            sleep(POLL).await;
+            if spawn_blocking(move || forget(&directory)).await.unwrap_or(false) {
+                canceller.suspend_at(Timestamp::MIN);
+            }
         }
-    }
+    };
+    let remote = async {
+        let Some(store) = store else { return };
+        while !matches!(store.is_pause_requested().await, Ok(true)) {
+            sleep(STORE_POLL).await;
+        }
+        canceller.suspend_at(Timestamp::MIN);
+    };
+    join(local, remote).await;
+    std::future::pending().await
 }

@@ -5,25 +5,22 @@
 //! operation never appears to be running. The log is optional: an operation continues if it cannot be
 //! written.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale_core::execute::Progress;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::event::{Event, Events, Snapshot};
+use super::replay::{self, Source};
 
 /// The name of the event log. Its extension differs from a journal's, so it is not listed as one.
 const FILE_NAME: &str = "operation.events";
 /// The size in bytes at which the log is truncated and restarted with a snapshot.
 const LONGEST: u64 = 1 << 20;
-/// The interval at which a follower polls for new events.
-const POLL: Duration = Duration::from_millis(200);
 
 /// Writes an operation's events to the log until the channel closes.
 pub(crate) async fn record(
@@ -58,6 +55,8 @@ impl Writer {
     /// Creates the log. It replaces the previous operation's log by a rename, so that readers of that file
     /// are not disturbed.
     fn create(directory: &Path, beginning: Snapshot) -> io::Result<Self> {
+        // With custom journals and a custom lock, nothing else creates it.
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let part = directory.join(format!("{FILE_NAME}.part"));
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
         // Lock before the rename, so that no reader sees the file unlocked.
@@ -132,18 +131,7 @@ impl Reader {
     /// last event.
     pub(crate) fn last_seen(directory: &Path) -> io::Result<Option<(Snapshot, Timestamp)>> {
         let Some(mut reader) = Self::of_last(directory)? else { return Ok(None) };
-        let mut seen = None;
-        for event in reader.read()? {
-            match (event, &mut seen) {
-                (Event::Snapshot(first), _) => seen = Some((first.clone(), first.since)),
-                (Event::Progress { at, progress }, Some((snapshot, last))) => {
-                    snapshot.apply(at, &progress);
-                    *last = at.max(*last);
-                }
-                (Event::Progress { .. }, None) => {}
-            }
-        }
-        Ok(seen)
+        Ok(replay::latest(reader.read()?))
     }
 
     /// Returns `true` if the writer still holds its lock, which means that the operation is running.
@@ -171,53 +159,25 @@ impl Reader {
 
     /// Returns the operation's current progress, or `None` if it has just ended.
     pub(crate) fn snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let mut snapshot: Option<Snapshot> = None;
-        for event in self.read()? {
-            match (event, &mut snapshot) {
-                (Event::Snapshot(found), _) => snapshot = Some(found),
-                (Event::Progress { at, progress }, Some(snapshot)) => snapshot.apply(at, &progress),
-                (Event::Progress { .. }, None) => {}
-            }
-        }
-        Ok(snapshot.filter(|snapshot| snapshot.end.is_none()))
+        Ok(replay::running(self.read()?))
     }
 
     /// Spawns a task that forwards the events until the operation ends.
     pub(crate) fn follow(mut self) -> io::Result<Option<Events>> {
-        let mut pending = self.read()?.into_iter();
-        let Some(Event::Snapshot(first)) = pending.next() else { return Ok(None) };
-        let (sender, rest) = mpsc::unbounded_channel();
-        // If the log was truncated during a step, its `StepStarted` event is gone, so recreate it.
-        let step = first.doing.clone().map(|what| Event::Progress {
-            at: first.since,
-            progress: Progress::StepStarted { step: first.step, of: first.of, what },
-        });
-        let mut pending: Vec<Event> = step.into_iter().chain(pending).collect();
-        tokio::spawn(async move {
-            loop {
-                // Check the lock before reading, so that events written just before the writer exits are not
-                // missed.
-                let is_written = self.is_written().unwrap_or(false);
-                pending.extend(self.read().unwrap_or_default());
-                for event in pending.drain(..).filter(|event| matches!(event, Event::Progress { .. })) {
-                    let is_last = matches!(&event, Event::Progress { progress: Progress::Ended { .. }, .. });
-                    if sender.send(event).is_err() || is_last {
-                        return;
-                    }
-                }
-                if !is_written {
-                    return;
-                }
-                tokio::time::sleep(POLL).await;
-            }
-        });
-        Ok(Some(Events { first: Some(Event::Snapshot(first)), rest }))
+        Ok(replay::follow(self.read()?, self))
+    }
+}
+
+impl Source for Reader {
+    async fn poll(&mut self) -> (Vec<Event>, bool) {
+        let is_written = self.is_written().unwrap_or(false);
+        (self.read().unwrap_or_default(), is_written)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kwdb_scale_core::execute::End;
+    use kwdb_scale_core::execute::{End, Progress};
 
     use super::*;
 
@@ -307,11 +267,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn recording_tolerates_a_missing_directory() {
+    async fn recording_creates_a_missing_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (sender, events) = mpsc::unbounded_channel();
-        sender.send(note("unheard")).unwrap();
-        record(dir.path().join("nowhere"), beginning(), events).await;
-        assert_eq!(progress_line(&dir.path().join("nowhere")), None);
+        let (directory, (sender, events)) = (dir.path().join("new"), mpsc::unbounded_channel());
+        sender.send(step(2)).unwrap();
+        drop(sender);
+        record(directory.clone(), beginning(), events).await;
+        assert_eq!(Reader::last_seen(&directory).unwrap().unwrap().0.step, 2);
     }
 }

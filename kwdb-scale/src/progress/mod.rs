@@ -2,8 +2,14 @@
 
 mod event;
 mod log;
+pub(crate) mod remote;
+mod replay;
 mod running;
 
 pub use event::{Event, Events, Snapshot};
 pub(crate) use log::{Reader, record};
 pub(crate) use running::{Backlog, Last, Live, Shared};
+
+/// The reason why the progress of a running operation is unknown.
+pub(crate) const NOT_SHARED: &str =
+    "it runs on another machine; to see its progress here, share a store (ClusterBuilder::store)";

@@ -14,8 +14,8 @@ pub(crate) struct Live {
     pub(crate) snapshot: Snapshot,
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) listeners: Vec<mpsc::UnboundedSender<Event>>,
-    /// The channel to the event log, which other processes read.
-    pub(crate) recorder: Option<mpsc::UnboundedSender<Event>>,
+    /// The channels to the event logs, which other processes and machines read.
+    pub(crate) recorders: Vec<mpsc::UnboundedSender<Event>>,
     /// All events since the start, kept for the first subscriber.
     pub(crate) backlog: Option<Backlog>,
 }
@@ -57,6 +57,12 @@ impl Last {
     }
 }
 
+impl Live {
+    pub(crate) fn record(&mut self, event: &Event) {
+        self.recorders.retain(|recorder| recorder.send(event.clone()).is_ok());
+    }
+}
+
 impl Shared {
     pub(crate) fn live(&self) -> MutexGuard<'_, Live> {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
@@ -75,8 +81,6 @@ impl Shared {
             }
         }
         live.listeners.retain(|listener| listener.send(event.clone()).is_ok());
-        if let Some(recorder) = &live.recorder {
-            let _ = recorder.send(event);
-        }
+        live.record(&event);
     }
 }

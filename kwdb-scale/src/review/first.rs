@@ -44,7 +44,7 @@ impl Cluster {
 
     /// Returns [`Review::first`](super::Review::first), and the hosts on which that operation may have started a node that has not joined.
     pub(crate) async fn first_cure(&self, observation: &Observation) -> Option<(Cure, Vec<HostName>)> {
-        if matches!(self.running(), Ok(Some(_))) {
+        if matches!(self.progress().await, Ok(Some(_))) {
             return Some((Cure::WHILE_ONE_RUNS, Vec::new()));
         }
         let history = self.with_running(self.history_of(observation.cluster_id.known()?).await.ok()?).await;

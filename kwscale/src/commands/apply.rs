@@ -49,7 +49,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         None => plan.clone().into(),
     };
     if let Err(e) = cluster.may_start(&order).await {
-        is_free(global, &cluster)?;
+        is_free(global, &cluster).await?;
         return Err(match &e {
             Error::Unfinished { id, settings } => {
                 let survey = Survey::read(global, &cluster, journals).await?;
@@ -99,8 +99,8 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
 
 /// Fails with exit code 3 if an operation is running. The message gives its progress and the command to
 /// follow it.
-fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
-    let Some(running) = cluster.running()? else { return Ok(()) };
+async fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
+    let Some(running) = cluster.progress().await? else { return Ok(()) };
     Err(Failure::new(
         Exit::Refused,
         format!(
@@ -226,7 +226,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     let past = to_resume(&survey, named).await?;
     let ledger = past.ledger();
     let plan = &ledger.plan;
-    is_free(global, &cluster)?;
+    is_free(global, &cluster).await?;
     FileLock::in_dir(own_journals(&cluster))
         .must_be_free()
         .await

@@ -69,7 +69,7 @@ impl<'a> Record<'a> {
         given: Option<&Path>,
         cluster: &Cluster,
     ) -> Result<Self, Failure> {
-        Self::of(global, given, cluster, cluster.recent_history().await?)
+        Self::of(global, given, cluster, cluster.recent_history().await?).await
     }
 
     /// Like [`read`](Self::read), with all old operations.
@@ -78,10 +78,10 @@ impl<'a> Record<'a> {
         given: Option<&Path>,
         cluster: &Cluster,
     ) -> Result<Self, Failure> {
-        Self::of(global, given, cluster, cluster.journalled().await?)
+        Self::of(global, given, cluster, cluster.journalled().await?).await
     }
 
-    fn of(
+    async fn of(
         global: &'a Global,
         given: Option<&Path>,
         cluster: &Cluster,
@@ -90,7 +90,7 @@ impl<'a> Record<'a> {
         let journals = FileJournals::in_dir(given.unwrap_or(own_journals(cluster)));
         Ok(Self {
             survey: Survey::new(global, journals, history),
-            running: cluster.running()?,
+            running: cluster.progress().await?,
             is_own: given.is_none(),
         })
     }

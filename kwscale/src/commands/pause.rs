@@ -53,7 +53,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
         ui.say(format_args!("pausing the {}", past.goal()));
         let mut said = None;
         // This loop needs no timeout, because every wait of the operation has a deadline.
-        while let Some(running) = cluster.running()? {
+        while let Some(running) = cluster.progress().await? {
             let words =
                 running.waiting_for.as_ref().map(|text| text.replace(|c: char| c.is_ascii_digit(), ""));
             if let Some(text) = running.waiting_for.filter(|_| running.wait_reason.is_none() && said != words)

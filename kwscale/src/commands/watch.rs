@@ -44,7 +44,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
     let mut last = None;
     if let (Some(shown), Some(heard)) = (shown, heard) {
         if args.events.is_none()
-            && let Some(snapshot) = cluster.running()?
+            && let Some(snapshot) = cluster.progress().await?
         {
             ui.say(running(&snapshot));
             if ui.terminal {

@@ -1,0 +1,116 @@
+//! The event log in a shared store, through which other machines follow the running operation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kwdb_scale_core::ports::{PortError, SharedStore};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::event::{Event, Events, Snapshot};
+use super::replay::{self, Source};
+
+/// Number of events between two snapshots. The store keeps 1,000 lines, which must include a snapshot.
+const BETWEEN_SNAPSHOTS: usize = 250;
+/// Pause after a failed call.
+const RETRY: Duration = Duration::from_secs(1);
+/// Time for which a follower waits for a store that is down. The operation has stopped by then.
+const OUTAGE: Duration = Duration::from_secs(60);
+
+/// Writes an operation's events to the store until the channel closes. Events that the store does not take
+/// are written later, except for the oldest.
+pub(crate) async fn record(
+    store: Arc<dyn SharedStore>,
+    mut snapshot: Snapshot,
+    mut events: mpsc::UnboundedReceiver<Event>,
+) {
+    let line = |event: &Event| event.to_json().to_string();
+    let (mut lines, mut count) = (vec![line(&Event::Snapshot(snapshot.clone()))], 0);
+    loop {
+        if !lines.is_empty() {
+            match store.append_events(&lines).await {
+                Ok(()) => lines.clear(),
+                Err(error) if error.kind().is_transient() && !events.is_closed() => sleep(RETRY).await,
+                Err(error) => {
+                    return tracing::debug!(error = %error.chain(), "other machines cannot follow this operation");
+                }
+            }
+        }
+        let mut new = Vec::new();
+        if (lines.is_empty() || !events.is_empty())
+            && events.recv_many(&mut new, 2 * BETWEEN_SNAPSHOTS).await == 0
+        {
+            return;
+        }
+        for event in new {
+            count += 1;
+            if count % BETWEEN_SNAPSHOTS == 0 {
+                lines.push(line(&Event::Snapshot(snapshot.clone())));
+            }
+            match &event {
+                Event::Snapshot(new) => snapshot = new.clone(),
+                Event::Progress { at, progress } => snapshot.apply(*at, progress),
+            }
+            lines.push(line(&event));
+        }
+        lines.drain(..lines.len().saturating_sub(4 * BETWEEN_SNAPSHOTS));
+    }
+}
+
+/// Reads the event log of a store.
+pub(crate) struct Reader {
+    store: Arc<dyn SharedStore>,
+    /// The number of the last line that was read.
+    after: u64,
+    failing_since: Option<Instant>,
+}
+
+impl Reader {
+    pub(crate) fn new(store: &Arc<dyn SharedStore>) -> Self {
+        Self { store: store.clone(), after: 0, failing_since: None }
+    }
+
+    async fn read(&mut self) -> Result<Vec<Event>, PortError> {
+        let lines = self.store.events(self.after).await?;
+        self.after = lines.last().map_or(self.after, |(number, _)| *number);
+        let parse = |(_, line): &(u64, String)| Event::from_json(serde_json::from_str(line).ok()?).ok();
+        Ok(lines.iter().filter_map(parse).collect())
+    }
+
+    /// Returns the events of a running operation, or none.
+    async fn read_if_running(&mut self) -> Result<Vec<Event>, PortError> {
+        if self.store.is_running().await? { self.read().await } else { Ok(Vec::new()) }
+    }
+
+    /// Returns the last snapshot of the most recent operation, and the time of its last event.
+    pub(crate) async fn last_seen(mut self) -> Option<(Snapshot, Timestamp)> {
+        replay::latest(self.read().await.ok()?)
+    }
+
+    pub(crate) async fn snapshot(mut self) -> Result<Option<Snapshot>, PortError> {
+        Ok(replay::running(self.read_if_running().await?))
+    }
+
+    pub(crate) async fn follow(mut self) -> Result<Option<Events>, PortError> {
+        Ok(replay::follow(self.read_if_running().await?, self))
+    }
+}
+
+impl Source for Reader {
+    async fn poll(&mut self) -> (Vec<Event>, bool) {
+        let polled = async { Ok::<_, PortError>((self.store.is_running().await?, self.read().await?)) };
+        match polled.await {
+            Ok((is_running, events)) if self.failing_since.take().is_none() => (events, is_running),
+            Ok((_, events)) => {
+                // The holder's lease may have expired in the outage. Give it time to renew.
+                sleep(2 * RETRY).await;
+                (events, true)
+            }
+            Err(_) => {
+                sleep(RETRY).await;
+                (Vec::new(), self.failing_since.get_or_insert_with(Instant::now).elapsed() < OUTAGE)
+            }
+        }
+    }
+}

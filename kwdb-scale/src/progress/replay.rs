@@ -1,0 +1,78 @@
+//! Turns the lines of an event log back into progress, whether they come from a file or from a store.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kwdb_scale_core::execute::Progress;
+use tokio::sync::mpsc;
+
+use super::event::{Event, Events, Snapshot};
+
+/// The interval at which a follower polls for new events.
+const POLL: Duration = Duration::from_millis(200);
+
+/// An event log that is being followed.
+pub(super) trait Source: Send + 'static {
+    /// Returns the new events, and `true` if more may come. That must be checked before the events are read,
+    /// so that the last ones are not missed.
+    fn poll(&mut self) -> impl Future<Output = (Vec<Event>, bool)> + Send;
+}
+
+/// Returns the progress after `events`, and the time of the last one.
+pub(super) fn latest(events: Vec<Event>) -> Option<(Snapshot, Timestamp)> {
+    let mut seen = None;
+    for event in events {
+        match (event, &mut seen) {
+            (Event::Snapshot(first), _) => seen = Some((first.clone(), first.since)),
+            (Event::Progress { at, progress }, Some((snapshot, last))) => {
+                snapshot.apply(at, &progress);
+                *last = at.max(*last);
+            }
+            (Event::Progress { .. }, None) => {}
+        }
+    }
+    seen
+}
+
+/// Returns the progress after `events`, or `None` if the operation has ended.
+pub(super) fn running(events: Vec<Event>) -> Option<Snapshot> {
+    latest(events).map(|(snapshot, _)| snapshot).filter(|snapshot| snapshot.end.is_none())
+}
+
+/// Spawns a task that forwards the last run in `events`, and then those of `source` until that run ends.
+pub(super) fn follow(events: Vec<Event>, mut source: impl Source) -> Option<Events> {
+    let run_of = |event: &Event| match event {
+        Event::Snapshot(snapshot) => Some((snapshot.id.clone(), snapshot.since)),
+        Event::Progress { .. } => None,
+    };
+    let run = events.iter().rev().find_map(run_of);
+    let mut events = events.into_iter().skip_while(|event| run_of(event) != run);
+    let Some(Event::Snapshot(first)) = events.next() else { return None };
+    // If the log was truncated during a step, its `StepStarted` event is gone, so recreate it.
+    let step = first.doing.clone().map(|what| Event::Progress {
+        at: first.since,
+        progress: Progress::StepStarted { step: first.step, of: first.of, what },
+    });
+    let mut pending: Vec<Event> = step.into_iter().chain(events).collect();
+    let (sender, rest) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        loop {
+            let (new, is_running) = source.poll().await;
+            for event in pending.drain(..).chain(new) {
+                let is_last = match &event {
+                    Event::Snapshot(_) if run_of(&event) == run => continue,
+                    Event::Snapshot(_) => return,
+                    Event::Progress { progress, .. } => matches!(progress, Progress::Ended { .. }),
+                };
+                if sender.send(event).is_err() || is_last {
+                    return;
+                }
+            }
+            if !is_running || sender.is_closed() {
+                return;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    });
+    Some(Events { first: Some(Event::Snapshot(first)), rest })
+}
