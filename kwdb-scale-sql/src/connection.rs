@@ -9,7 +9,8 @@ use kwdb_scale_tls::{Secure, Security};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode};
-use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Config, NoTls, Row, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::config::{SqlSourceBuilder, host_and_port};
@@ -151,7 +152,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    fn start<F>(client: Client, io: F, address: &Address) -> Self
+    pub(crate) fn start<F>(client: Client, io: F, address: &Address) -> Self
     where
         F: Future<Output = Result<(), tokio_postgres::Error>> + Send + 'static,
     {
@@ -188,6 +189,18 @@ impl Connection {
             }
         }
         Ok(text)
+    }
+
+    /// Runs a statement with parameters, in one round trip.
+    pub(crate) async fn query(
+        &mut self,
+        sql: &str,
+        parameters: &[(&(dyn ToSql + Sync), Type)],
+    ) -> Result<Vec<Row>, tokio_postgres::Error> {
+        self.asking = true;
+        let rows = self.client.query_typed(sql, parameters).await;
+        self.asking = false;
+        rows
     }
 }
 

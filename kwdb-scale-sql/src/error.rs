@@ -174,7 +174,7 @@ fn is_loss(error: &io::Error) -> bool {
 }
 
 /// Returns the first cause of type `T`, including one wrapped in an `io::Error`.
-fn cause<T: Error + 'static>(error: &dyn Error) -> Option<&T> {
+pub(crate) fn cause<T: Error + 'static>(error: &dyn Error) -> Option<&T> {
     let mut next = error.source();
     while let Some(e) = next {
         if let Some(found) = e.downcast_ref::<T>() {
@@ -190,7 +190,7 @@ fn cause<T: Error + 'static>(error: &dyn Error) -> Option<&T> {
 }
 
 /// Formats the error and its causes on one line.
-fn causes(error: &dyn Error) -> String {
+pub(crate) fn causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(e) = next {

@@ -4,6 +4,9 @@
 //! queries and returns typed rows, and [`SettingsControl`](kwdb_scale_core::ports::SettingsControl), which reads and changes cluster
 //! settings.
 //!
+//! [`PostgresStore`] keeps journals, the operation lock and progress in PostgreSQL. The rest of this page is about
+//! `SqlSource`.
+//!
 //! ```no_run
 //! use std::time::Duration;
 //!
@@ -77,7 +80,9 @@ mod config;
 mod connection;
 mod error;
 mod source;
+mod store;
 
 pub use config::SqlSourceBuilder;
 pub use kwdb_scale_tls::{Secure, Security};
 pub use source::SqlSource;
+pub use store::{PostgresStore, PostgresStoreBuilder};

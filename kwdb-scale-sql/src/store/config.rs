@@ -1,0 +1,126 @@
+//! The settings of a [`PostgresStore`].
+
+use std::path::Path;
+
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::secret::Secret;
+use kwdb_scale_core::topology::Address;
+use kwdb_scale_tls::Secure;
+use tokio_postgres::Config;
+use tokio_postgres::config::SslMode;
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use super::PostgresStore;
+use super::database::Database;
+
+/// The files in which Linux distributions keep the trusted CAs.
+const SYSTEM_CAS: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
+
+/// Builds a [`PostgresStore`]. Start with [`PostgresStore::builder`].
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct PostgresStoreBuilder {
+    name: String,
+    address: Address,
+    user: String,
+    database: Option<String>,
+    password: Option<Secret>,
+    tls: Tls,
+}
+
+#[derive(Clone, Debug)]
+enum Tls {
+    SystemCas,
+    Given(Box<Secure>),
+    Off,
+}
+
+impl PostgresStoreBuilder {
+    pub(super) fn new(name: String, address: Address) -> Self {
+        Self {
+            name,
+            address,
+            user: "kwscale".to_owned(),
+            database: None,
+            password: None,
+            tls: Tls::SystemCas,
+        }
+    }
+
+    /// Sets the role. The default is `kwscale`.
+    pub fn user(self, user: impl Into<String>) -> Self {
+        Self { user: user.into(), ..self }
+    }
+
+    /// Sets the database. The default has the name of the role.
+    pub fn database(self, database: impl Into<String>) -> Self {
+        Self { database: Some(database.into()), ..self }
+    }
+
+    /// Sets the role's password.
+    pub fn password(self, password: Secret) -> Self {
+        Self { password: Some(password), ..self }
+    }
+
+    /// Sets the CA, and optionally a client certificate and the server's name. By default the server is
+    /// verified against the CAs of the system.
+    pub fn tls(self, secure: Secure) -> Self {
+        Self { tls: Tls::Given(Box::new(secure)), ..self }
+    }
+
+    /// Switches TLS off. Use this only on a network that you trust.
+    pub fn without_tls(self) -> Self {
+        Self { tls: Tls::Off, ..self }
+    }
+
+    /// Reads the certificates and validates the settings. Does not connect.
+    ///
+    /// # Errors
+    /// Fails with `Config` if the name or the address is invalid, and with `NotFound` if a file cannot be read.
+    pub fn build(self) -> Result<PostgresStore, PortError> {
+        let invalid = |text: String| Err(PortError::new(PortErrorKind::Config, text));
+        if self.name.trim().is_empty() || self.name.contains(char::is_control) {
+            let name = self.name.escape_debug();
+            return invalid(format!("'{name}' is not a valid name; write one such as \"north\""));
+        }
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
+        let (host, port) = (self.address.host(), self.address.port());
+        let has_bad_port = port == Some(0) || port.is_none() && host.contains(':');
+        if host.is_empty() || has_bad_port || !self.address.as_str().chars().all(is_plain) {
+            // The text is not repeated, because a connection URL may contain a password.
+            return invalid(
+                "the address is not host:port; write one such as \"db.example.com:5432\"".to_owned(),
+            );
+        }
+        let secure = match self.tls {
+            Tls::Off => None,
+            Tls::Given(secure) => Some(*secure),
+            Tls::SystemCas => match SYSTEM_CAS.into_iter().find(|file| Path::new(file).is_file()) {
+                Some(file) => Some(Secure::ca_file(file)),
+                None => {
+                    return invalid("this system has no CA certificates; name the server's CA".to_owned());
+                }
+            },
+        };
+        let mut config = Config::new();
+        config
+            .host(host)
+            .port(port.unwrap_or(5432))
+            .user(&self.user)
+            .dbname(self.database.as_ref().unwrap_or(&self.user))
+            .application_name("kwdb-scale")
+            .ssl_mode(if secure.is_some() { SslMode::Require } else { SslMode::Disable });
+        if let Some(password) = self.password.as_ref().or(secure.as_ref().and_then(Secure::given_password)) {
+            config.password(password.expose());
+        }
+        let tls = match secure {
+            Some(secure) => Some((
+                MakeRustlsConnect::new(secure.client_config()?),
+                secure.name_of(&self.address).to_owned(),
+            )),
+            None => None,
+        };
+        Ok(PostgresStore::new(self.name, Database::new(self.address, config, tls)))
+    }
+}

@@ -1,0 +1,222 @@
+//! Connections to PostgreSQL.
+//!
+//! Every transaction is a single statement. A client that freezes therefore never holds a row lock.
+
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::topology::Address;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::tls::MakeTlsConnect;
+use tokio_postgres::types::{FromSql, ToSql, Type};
+use tokio_postgres::{Config, NoTls, Row};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use crate::connection::Connection;
+use crate::error::{cause, causes};
+
+/// The version of the tables in `schema.sql`.
+const SCHEMA: &str = "1";
+/// Time limit for connecting, and for one statement.
+const DEADLINE: Duration = Duration::from_secs(5);
+/// Time for which a write is repeated while the server is down.
+const OUTAGE: Duration = Duration::from_secs(30);
+/// Pause between two attempts.
+pub(super) const RETRY: Duration = Duration::from_millis(500);
+
+/// The parameters of a statement.
+pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
+
+/// A pool of connections. Each call takes its own, so that a slow one delays no other.
+pub(super) struct Database {
+    pub(super) address: Address,
+    config: Config,
+    /// The connector, and the name that the server's certificate must have.
+    tls: Option<(MakeRustlsConnect, String)>,
+    idle: Mutex<Vec<Connection>>,
+    /// The time at which the server last failed to answer, unless it has answered since.
+    silent_at: Mutex<Option<Instant>>,
+}
+
+/// Locks a mutex whose value stays valid after a panic.
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Repeats `attempt` while the server is down, for up to 30 s.
+pub(super) async fn persistently<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, PortError>
+where
+    F: Future<Output = Result<T, PortError>>,
+{
+    let until = Instant::now() + OUTAGE;
+    loop {
+        match attempt().await {
+            Err(error) if error.kind().is_transient() && Instant::now() < until => sleep(RETRY).await,
+            result => return result,
+        }
+    }
+}
+
+impl Database {
+    pub(super) fn new(address: Address, config: Config, tls: Option<(MakeRustlsConnect, String)>) -> Self {
+        Self { address, config, tls, idle: Mutex::default(), silent_at: Mutex::default() }
+    }
+
+    pub(super) fn error(&self, kind: PortErrorKind, text: impl AsRef<str>) -> PortError {
+        let text = text.as_ref().replace(char::is_control, " ");
+        PortError::new(kind, format!("the store at {}: {text}", self.address))
+    }
+
+    /// Returns a column of a row.
+    pub(super) fn get<'a, T: FromSql<'a>>(&self, row: &'a Row, column: usize) -> Result<T, PortError> {
+        row.try_get(column).map_err(|error| self.error(PortErrorKind::Malformed, causes(&error)))
+    }
+
+    /// Like [`query`](Self::query), but fails at once if the server has just timed out. A command that makes
+    /// several calls then waits only once.
+    pub(super) async fn query_or_fail_fast(
+        &self,
+        sql: &str,
+        parameters: &Parameters<'_>,
+    ) -> Result<Vec<Row>, PortError> {
+        if locked(&self.silent_at).is_some_and(|at| at.elapsed() < 2 * DEADLINE) {
+            return Err(self.timed_out());
+        }
+        self.query(sql, parameters).await
+    }
+
+    /// Runs a statement, which must be safe to repeat.
+    pub(super) async fn query(&self, sql: &str, parameters: &Parameters<'_>) -> Result<Vec<Row>, PortError> {
+        loop {
+            let idle = locked(&self.idle).pop();
+            let is_reused = idle.is_some();
+            let mut connection = match idle {
+                Some(connection) => connection,
+                None => self.in_time(self.connect()).await??,
+            };
+            match self.in_time(connection.query(sql, parameters)).await?.map_err(|error| self.explain(&error))
+            {
+                Ok(rows) => {
+                    locked(&self.idle).push(connection);
+                    return Ok(rows);
+                }
+                // The server may have been restarted since the connection was last used.
+                Err(error) if is_reused && error.kind().is_transient() => locked(&self.idle).clear(),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn in_time<T>(&self, call: impl Future<Output = T>) -> Result<T, PortError> {
+        let result = timeout(DEADLINE, call).await;
+        *locked(&self.silent_at) = result.is_err().then(Instant::now);
+        result.map_err(|_| {
+            locked(&self.idle).clear();
+            self.timed_out()
+        })
+    }
+
+    fn timed_out(&self) -> PortError {
+        self.error(PortErrorKind::Deadline, format!("it has not answered within {DEADLINE:?}"))
+    }
+
+    async fn connect(&self) -> Result<Connection, PortError> {
+        let port = self.config.get_ports().first().copied().unwrap_or_default();
+        let stream = TcpStream::connect((self.address.host(), port)).await;
+        let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+        let stream =
+            stream.map_err(|e| self.error(PortErrorKind::Unreachable, format!("cannot connect: {e}")))?;
+        let connection = match self.tls.clone() {
+            Some((mut tls, name)) => {
+                let tls = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut tls, &name);
+                let tls = tls.map_err(|e| self.error(PortErrorKind::Tls, e.to_string()))?;
+                let connected = self.config.connect_raw(stream, tls).await;
+                connected.map(|(client, io)| Connection::start(client, io, &self.address))
+            }
+            None => {
+                let connected = self.config.connect_raw(stream, NoTls).await;
+                connected.map(|(client, io)| Connection::start(client, io, &self.address))
+            }
+        };
+        let mut connection = connection.map_err(|error| self.explain(&error))?;
+        self.prepare(&mut connection).await?;
+        Ok(connection)
+    }
+
+    /// Checks that the server is a PostgreSQL primary, configures the session, and creates the tables.
+    async fn prepare(&self, connection: &mut Connection) -> Result<(), PortError> {
+        let mut ask = async |sql: &str| {
+            let text = connection.ask(sql).await.map_err(|error| self.explain(&error))?;
+            Ok::<_, PortError>(text.rows.into_iter().flatten().next().flatten().unwrap_or_default())
+        };
+        match ask("SELECT version()").await {
+            Ok(version) if version.starts_with("PostgreSQL ") => {}
+            Err(error) if error.kind().is_transient() => return Err(error),
+            _ => return Err(self.error(PortErrorKind::Config, super::NOT_POSTGRESQL)),
+        }
+        if ask("SELECT pg_is_in_recovery()").await? != "f" {
+            // This is transient, because the address may lead to the old primary for a moment after a failover.
+            return Err(
+                self.error(PortErrorKind::Unreachable, "it is a standby; use the address of the primary")
+            );
+        }
+        ask("SET synchronous_commit = on; SET statement_timeout = '5s'; SET client_min_messages = error; \
+             SET default_transaction_isolation = 'read committed'")
+        .await?;
+        if ask("SELECT to_regclass('kwscale_schema')").await?.is_empty() {
+            ask(include_str!("schema.sql")).await?;
+        }
+        match ask("SELECT max(version) FROM kwscale_schema").await? {
+            version if version == SCHEMA => Ok(()),
+            version => Err(self.error(
+                PortErrorKind::Config,
+                format!(
+                    "its tables have version {version}, and this release knows {SCHEMA}; use a newer release"
+                ),
+            )),
+        }
+    }
+
+    /// Classifies an error. It is never `Denied`, which would mean that someone else has the lock.
+    fn explain(&self, error: &tokio_postgres::Error) -> PortError {
+        let Some(db) = error.as_db_error() else {
+            let text = causes(error);
+            let is_lost = error.is_closed() || cause::<io::Error>(error).is_some();
+            return match cause::<rustls::Error>(error) {
+                None if is_lost => self.error(PortErrorKind::ConnectionLost, text),
+                None if text.contains("password missing") => self
+                    .error(PortErrorKind::Authentication, "it asks for a password, and none is configured"),
+                None if !text.contains("TLS") => self.error(PortErrorKind::Other, text),
+                _ => self.error(
+                    PortErrorKind::Tls,
+                    format!(
+                        "{text}; configure the server's CA and a name in its certificate, or switch TLS off"
+                    ),
+                ),
+            };
+        };
+        // KWDB's code for errors without a category, such as a refused login.
+        if db.code().code() == "XXUUU" {
+            return self.error(PortErrorKind::Config, super::NOT_POSTGRESQL);
+        }
+        let (kind, cure) = match (db.code(), db.code().code().get(..2).unwrap_or_default()) {
+            // The classes are: connection, rollback, resources, and shutdown or timeout.
+            (&SqlState::READ_ONLY_SQL_TRANSACTION, _) | (_, "08" | "40" | "53" | "57") => {
+                (PortErrorKind::ShuttingDown, "")
+            }
+            (_, "28") => (PortErrorKind::Authentication, "; check the role, its password and pg_hba.conf"),
+            (&SqlState::INSUFFICIENT_PRIVILEGE | &SqlState::INVALID_SCHEMA_NAME, _) => {
+                (PortErrorKind::Authentication, "; make the role the owner of the database")
+            }
+            (&SqlState::INVALID_CATALOG_NAME, _) => {
+                (PortErrorKind::NotFound, "; create it, owned by the role")
+            }
+            _ => (PortErrorKind::Other, ""),
+        };
+        self.error(kind, format!("{}{cure}", db.message()))
+    }
+}

@@ -1,0 +1,283 @@
+//! The operation lock as a lease.
+//!
+//! The server measures the lease on its own clock. The holder measures it on a monotonic clock from before its
+//! request, so the holder sees it end first.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use kwdb_scale_core::jiff::Timestamp;
+use kwdb_scale_core::ports::{LockGuard, OperationLock, PortError, PortErrorKind};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+use tokio_postgres::types::Type;
+
+use super::PostgresStore;
+use super::database::{RETRY, locked, persistently};
+
+const LEASE: Duration = Duration::from_secs(20);
+const RENEW_EVERY: Duration = Duration::from_secs(4);
+
+/// `$2` is our token, and `$3` that of an earlier attempt or guard of this handle, which may not be released yet.
+const ACQUIRE: &str = "
+    INSERT INTO kwscale_lock AS l (name, token, label, renewed_until, extended_until)
+    VALUES ($1, $2, $4, clock_timestamp() + $5 * interval '1 s', clock_timestamp())
+    ON CONFLICT (name) DO UPDATE
+    SET token = $2, label = $4, renewed_until = excluded.renewed_until, extended_until = excluded.extended_until,
+        renewal = 0, has_events = false, pause_requested = false
+    WHERE l.token IS NULL OR l.token IN ($2, $3)
+       OR l.renewed_until <= clock_timestamp() AND ($6 OR l.extended_until <= clock_timestamp())
+    RETURNING 1";
+const RENEW: &str = "
+    UPDATE kwscale_lock
+    SET renewed_until = clock_timestamp() + $3 * interval '1 s', renewal = greatest(renewal, $5),
+        extended_until = CASE WHEN $5 > renewal THEN clock_timestamp() + $4 * interval '1 s' ELSE extended_until END
+    WHERE name = $1 AND token = $2
+    RETURNING 1";
+const RELEASE: &str = "UPDATE kwscale_lock SET token = NULL WHERE name = $1 AND token = $2";
+const HOLDER: &str = "
+    SELECT label, renewed_until > clock_timestamp(),
+           ceil(extract(epoch FROM greatest(renewed_until, extended_until) - clock_timestamp()))::bigint
+    FROM kwscale_lock WHERE name = $1 AND token IS NOT NULL";
+
+/// The claim that a handle and its clones have on the lock.
+#[derive(Default)]
+pub(super) struct Claim {
+    /// The token of the latest attempt to take the lock.
+    token: String,
+    /// The label, while a guard holds `token`.
+    label: Option<String>,
+}
+
+/// The holder's view of its lease.
+#[derive(Debug)]
+struct State {
+    until: Instant,
+    /// The extension that the holder wants.
+    extended_until: Instant,
+    renewals: i64,
+    lapses: u32,
+    is_lost: bool,
+}
+
+#[derive(Debug)]
+struct Lease {
+    store: PostgresStore,
+    token: String,
+    state: Mutex<State>,
+    renew_now: Notify,
+}
+
+#[derive(Debug)]
+struct Guard {
+    lease: Arc<Lease>,
+    renewer: JoinHandle<()>,
+}
+
+impl PostgresStore {
+    /// Returns the token with which this handle holds the lock.
+    pub(super) fn token(&self) -> Result<String, PortError> {
+        let claim = locked(&self.0.claim);
+        let not_held = || self.db().error(PortErrorKind::Denied, "only the holder of its lock may write");
+        claim.label.as_ref().map(|_| claim.token.clone()).ok_or_else(not_held)
+    }
+
+    pub(super) fn lost(&self) -> PortError {
+        self.db().error(PortErrorKind::Denied, "another process has taken over the lock")
+    }
+
+    async fn take(&self, label: &str, is_repair: bool) -> Result<Box<dyn LockGuard>, PortError> {
+        let label = label.replace(char::is_control, " ");
+        let mut random = [0; 16];
+        let filled = kwdb_scale_tls::provider().secure_random.fill(&mut random);
+        filled.map_err(|_| self.db().error(PortErrorKind::Other, "this system has no random numbers"))?;
+        let token = format!("{:032x}", u128::from_le_bytes(random));
+        let _taking = self.0.taking.lock().await;
+        let earlier = {
+            let mut claim = locked(&self.0.claim);
+            // Journals write with the handle's token, so an operation that has lost the lock must end first.
+            if let Some(holder) = &claim.label {
+                return Err(busy(&format!("{holder}, in this process")));
+            }
+            std::mem::replace(&mut claim.token, token.clone())
+        };
+        let (asked, seconds) = (Instant::now(), LEASE.as_secs_f64());
+        let parameters = [
+            self.key(),
+            (&token, Type::TEXT),
+            (&earlier, Type::TEXT),
+            (&label, Type::TEXT),
+            (&seconds, Type::FLOAT8),
+            (&is_repair, Type::BOOL),
+        ];
+        if self.db().query_or_fail_fast(ACQUIRE, &parameters).await?.is_empty() {
+            return Err(busy(&match self.read_holder().await? {
+                Some((holder, true, left)) => {
+                    format!("{holder}; if its process has died, the lock is free in {left} s")
+                }
+                Some((holder, false, left)) => format!(
+                    "{holder}, whose process has died during an action; that may run for another {left} s, and \
+                     until then only a repair can start"
+                ),
+                None => "an operation that has just ended".to_owned(),
+            }));
+        }
+        locked(&self.0.claim).label = Some(label);
+        let state =
+            State { until: asked + LEASE, extended_until: asked, renewals: 0, lapses: 0, is_lost: false };
+        let lease =
+            Arc::new(Lease { store: self.clone(), token, state: state.into(), renew_now: Notify::new() });
+        Ok(Box::new(Guard { renewer: tokio::spawn(lease.clone().keep_renewing()), lease }))
+    }
+
+    /// Returns the holder's label, whether it still renews, and the seconds until the lock is free.
+    async fn read_holder(&self) -> Result<Option<(String, bool, i64)>, PortError> {
+        let db = self.db();
+        let Some(row) = db.query_or_fail_fast(HOLDER, &[self.key()]).await?.pop() else { return Ok(None) };
+        Ok(Some((
+            db.get::<&str>(&row, 0)?.replace(char::is_control, " "),
+            db.get(&row, 1)?,
+            db.get(&row, 2)?,
+        )))
+    }
+}
+
+fn busy(holder: &str) -> PortError {
+    PortError::new(
+        PortErrorKind::Denied,
+        format!("another operation runs: the store's lock is held by {holder}"),
+    )
+}
+
+#[async_trait]
+impl OperationLock for PostgresStore {
+    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        self.take(label, false).await
+    }
+
+    async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        self.take(label, true).await
+    }
+
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        Ok(self
+            .read_holder()
+            .await?
+            .filter(|(_, renews, _)| *renews)
+            .map(|(label, ..)| busy(&label).to_string()))
+    }
+}
+
+impl Lease {
+    async fn keep_renewing(self: Arc<Self>) {
+        let mut pause = RENEW_EVERY;
+        loop {
+            let _ = timeout(pause, self.renew_now.notified()).await;
+            pause = match self.renew().await {
+                Ok(()) => RENEW_EVERY,
+                Err(error) if error.kind() == PortErrorKind::Denied => return,
+                Err(_) => RETRY,
+            };
+        }
+    }
+
+    async fn renew(&self) -> Result<(), PortError> {
+        let (asked, seconds) = (Instant::now(), LEASE.as_secs_f64());
+        let (extension, number) = {
+            let mut state = locked(&self.state);
+            state.renewals += 1;
+            (state.extended_until.saturating_duration_since(asked).as_secs_f64(), state.renewals)
+        };
+        let parameters = [
+            self.store.key(),
+            (&self.token, Type::TEXT),
+            (&seconds, Type::FLOAT8),
+            (&extension, Type::FLOAT8),
+            (&number, Type::INT8),
+        ];
+        let is_lost = self.store.db().query(RENEW, &parameters).await?.is_empty();
+        let mut state = locked(&self.state);
+        if is_lost {
+            state.is_lost = true;
+            return Err(self.store.lost());
+        }
+        state.lapses += u32::from(Instant::now() >= state.until);
+        state.until = state.until.max(asked + LEASE);
+        Ok(())
+    }
+
+    /// Ends the handle's claim. Returns `false` if it had ended already.
+    fn give_up(&self) -> bool {
+        let mut claim = locked(&self.store.0.claim);
+        claim.token == self.token && claim.label.take().is_some()
+    }
+
+    async fn release(&self) -> Result<(), PortError> {
+        self.store
+            .db()
+            .query_or_fail_fast(RELEASE, &[self.store.key(), (&self.token, Type::TEXT)])
+            .await
+            .map(drop)
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl LockGuard for Guard {
+    fn held_until(&self) -> Option<Timestamp> {
+        let state = locked(&self.lease.state);
+        let left = state.until.max(state.extended_until).saturating_duration_since(Instant::now());
+        Some(if state.is_lost {
+            Timestamp::MIN
+        } else {
+            Timestamp::now().checked_add(left).unwrap_or(Timestamp::MAX)
+        })
+    }
+
+    async fn extend(&self, length: Duration) -> Result<(), PortError> {
+        persistently(|| {
+            let now = Instant::now();
+            locked(&self.lease.state).extended_until = now.checked_add(length).unwrap_or(now);
+            self.lease.renew()
+        })
+        .await
+    }
+
+    fn shorten(&self) {
+        locked(&self.lease.state).extended_until = Instant::now();
+        self.lease.renew_now.notify_one();
+    }
+
+    fn lapses(&self) -> Result<u32, PortError> {
+        let (state, store) = (locked(&self.lease.state), &self.lease.store);
+        if state.is_lost {
+            return Err(store.lost());
+        }
+        if Instant::now() >= state.until {
+            return Err(store
+                .db()
+                .error(PortErrorKind::Unreachable, "the lease has expired, and cannot be renewed"));
+        }
+        Ok(state.lapses)
+    }
+
+    async fn release(&self) -> Result<(), PortError> {
+        self.renewer.abort();
+        if self.lease.give_up() { self.lease.release().await } else { Ok(()) }
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        self.renewer.abort();
+        if self.lease.give_up()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let lease = self.lease.clone();
+            runtime.spawn(async move { lease.release().await });
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The event log and pause requests.
+
+use async_trait::async_trait;
+use kwdb_scale_core::ports::{PortError, SharedStore};
+use tokio_postgres::types::Type;
+
+use super::PostgresStore;
+
+const APPEND: &str = "
+    WITH held AS (UPDATE kwscale_lock SET has_events = true WHERE name = $1 AND token = $2 RETURNING 1),
+    added AS (
+        INSERT INTO kwscale_events (name, line)
+        SELECT $1, line FROM held, unnest($3) WITH ORDINALITY AS new (line, position) ORDER BY position),
+    trimmed AS (
+        DELETE FROM kwscale_events WHERE name = $1
+        AND number < (SELECT number FROM kwscale_events WHERE name = $1 ORDER BY number DESC OFFSET 999 LIMIT 1))
+    TABLE held";
+const EVENTS: &str =
+    "SELECT number, line FROM kwscale_events WHERE name = $1 AND number > $2 ORDER BY number";
+const IS_RUNNING: &str = "
+    SELECT FROM kwscale_lock
+    WHERE name = $1 AND token IS NOT NULL AND has_events AND renewed_until > clock_timestamp()";
+const REQUEST_PAUSE: &str = "UPDATE kwscale_lock SET pause_requested = true WHERE name = $1";
+const IS_PAUSE_REQUESTED: &str =
+    "SELECT FROM kwscale_lock WHERE name = $1 AND token IS NOT NULL AND pause_requested";
+
+#[async_trait]
+impl SharedStore for PostgresStore {
+    async fn append_events(&self, lines: &[String]) -> Result<(), PortError> {
+        let token = self.token()?;
+        let parameters = [self.key(), (&token, Type::TEXT), (&lines, Type::TEXT_ARRAY)];
+        if self.db().query(APPEND, &parameters).await?.is_empty() { Err(self.lost()) } else { Ok(()) }
+    }
+
+    async fn events(&self, after: u64) -> Result<Vec<(u64, String)>, PortError> {
+        let (db, after) = (self.db(), i64::try_from(after).unwrap_or(i64::MAX));
+        let rows = db.query_or_fail_fast(EVENTS, &[self.key(), (&after, Type::INT8)]).await?;
+        rows.iter().map(|row| Ok((db.get::<i64>(row, 0)?.unsigned_abs(), db.get(row, 1)?))).collect()
+    }
+
+    async fn is_running(&self) -> Result<bool, PortError> {
+        Ok(!self.db().query_or_fail_fast(IS_RUNNING, &[self.key()]).await?.is_empty())
+    }
+
+    async fn request_pause(&self) -> Result<(), PortError> {
+        self.db().query_or_fail_fast(REQUEST_PAUSE, &[self.key()]).await.map(drop)
+    }
+
+    async fn is_pause_requested(&self) -> Result<bool, PortError> {
+        Ok(!self.db().query_or_fail_fast(IS_PAUSE_REQUESTED, &[self.key()]).await?.is_empty())
+    }
+}
