@@ -186,6 +186,15 @@ impl ClusterBuilder {
 
     /// Shares the journals, the lock, the progress and pause requests with other machines. Takes the place of
     /// `[store]` in the configuration.
+    ///
+    /// ```no_run
+    /// use kwdb_scale::{ClusterBuilder, PostgresStore};
+    ///
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let store = PostgresStore::builder("north", "db.example.com:5432").build()?;
+    /// let cluster = ClusterBuilder::read("cluster.toml")?.store(store).build().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn store(mut self, store: impl SharedStore + 'static) -> Self {
         self.store = Some(Arc::new(store));
         self
@@ -263,6 +272,9 @@ impl ClusterBuilder {
             return Err(Error::Spec(resolved.error(
                 "[hooks]: the program has hooks of its own (ClusterBuilder::hooks); remove one of the two",
             )));
+        }
+        if let Some(store) = resolved.store.clone() {
+            self.store.get_or_insert(Arc::new(store));
         }
         let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
         let last = last_members(&*journals).await;

@@ -118,7 +118,7 @@ pub mod sim {
     pub use kwdb_scale_sim::memory::*;
     pub use kwdb_scale_sim::model::{Config, TableSpec};
 }
-pub use kwdb_scale_sql::Secure;
+pub use kwdb_scale_sql::{PostgresStore, PostgresStoreBuilder, Secure};
 
 pub use builder::ClusterBuilder;
 pub use change::Change;
@@ -144,6 +144,6 @@ pub use progress::{Event, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
-    SqlSpec, SshSpec, Sudo, Transport,
+    SqlSpec, SshSpec, StoreSpec, Sudo, Transport,
 };
 pub use status::{NodeStatus, RangeStatus, Status, Unwatched};

@@ -166,7 +166,7 @@ pub(crate) struct ApplyArgs {
     /// The token that the plan printed. Required if the plan clears old data.
     #[arg(long, value_name = "TOKEN")]
     pub(crate) consent: Option<String>,
-    /// The directory of journals. The default is kwscale-journal beside cluster.toml.
+    /// The directory of journals. The default is kwscale-journal beside cluster.toml. With a shared store, only --gone accepts this.
     #[arg(long, value_name = "DIR")]
     pub(crate) journal: Option<PathBuf>,
     #[command(flatten)]
@@ -185,7 +185,7 @@ pub(crate) struct ResumeArgs {
     /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// The directory of journals, or the journal file of an operation other than the newest.
+    /// The directory of journals, or the journal of an operation other than the newest: its file, or store:ID.
     #[arg(long, value_name = "DIR|FILE")]
     pub(crate) journal: Option<PathBuf>,
     #[command(flatten)]

@@ -1,13 +1,16 @@
 //! Opens the cluster and the journal directory that the command line names.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use kwdb_scale::{Cluster, ClusterBuilder};
 use kwdb_scale_local::FileJournals;
 
 use crate::cli::Global;
 use crate::failure::Failure;
+
+/// The prefix with which `--journal` names an operation in the shared store.
+const IN_STORE: &str = "store:";
 
 /// Opens the cluster of `--cluster`, without connecting to it.
 ///
@@ -17,11 +20,48 @@ pub(crate) async fn open(global: &Global) -> Result<Cluster, Failure> {
     Ok(Cluster::open(&global.cluster).await?)
 }
 
-/// Like [`open`], but uses the journal directory `journals` if it is given.
-pub(crate) async fn open_with(global: &Global, journals: Option<&Path>) -> Result<Cluster, Failure> {
-    let Some(directory) = journals else { return open(global).await };
-    let journals = Arc::new(FileJournals::in_dir(directory));
-    Ok(ClusterBuilder::read(&global.cluster)?.journals(journals).build().await?)
+/// Like [`open`], but uses the journal directory of `--journal` if that names one.
+pub(crate) async fn open_with(global: &Global, given: Option<&Path>) -> Result<Cluster, Failure> {
+    let Some(directory) = given.and_then(directory_of) else { return open(global).await };
+    Ok(ClusterBuilder::read(&global.cluster)?.journals_in(directory).build().await?)
+}
+
+/// The place of a cluster's journals, for messages and printed commands.
+#[derive(Clone)]
+pub(crate) struct JournalPlace {
+    files: FileJournals,
+    has_store: bool,
+    is_given: bool,
+}
+
+impl JournalPlace {
+    /// `given` is the argument of `--journal`.
+    pub(crate) fn new(cluster: &Cluster, given: Option<&Path>) -> Self {
+        let given = given.and_then(directory_of);
+        let files = FileJournals::in_dir(given.unwrap_or(own_journals(cluster)));
+        Self { files, has_store: cluster.store().is_some(), is_given: given.is_some() }
+    }
+
+    /// Returns the directory if `--journal` has named one.
+    pub(crate) fn given(&self) -> Option<&Path> {
+        self.is_given.then(|| self.files.dir())
+    }
+
+    /// Returns the argument of `--journal` that names an operation: its file, or `store:ID`.
+    pub(crate) fn path(&self, id: &str) -> PathBuf {
+        let file = self.files.path(id);
+        if self.has_store && !file.exists() { format!("{IN_STORE}{id}").into() } else { file }
+    }
+}
+
+impl fmt::Display for JournalPlace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.has_store && !self.is_given {
+            f.write_str("the store")
+        } else {
+            self.files.dir().display().fmt(f)
+        }
+    }
 }
 
 /// Creates the journal directory, and checks that it is writable.
@@ -34,7 +74,7 @@ pub(crate) fn journal_dir(
     given: Option<&Path>,
 ) -> Result<PathBuf, Failure> {
     let own = own_journals(cluster);
-    let dir = given.unwrap_or(own).to_owned();
+    let dir = given.and_then(directory_of).unwrap_or(own).to_owned();
     let probe = |dir: &Path| -> std::io::Result<()> {
         std::fs::create_dir_all(dir)?;
         tempfile::tempfile_in(dir).map(drop)
@@ -53,12 +93,17 @@ pub(crate) fn journal_dir(
     Ok(dir)
 }
 
-/// Returns the directory for a `--journal` argument, which is either a directory or a journal file.
-pub(crate) fn directory_of(given: &Path) -> &Path {
+/// Returns the directory of a `--journal` argument, unless that names an operation in the store.
+pub(crate) fn directory_of(given: &Path) -> Option<&Path> {
     if !given.is_file() {
-        return given;
+        return operation_of(given).is_none().then_some(given);
     }
-    given.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    Some(given.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+}
+
+/// Returns the id of the operation that a `--journal` argument names, unless that is a directory.
+pub(crate) fn operation_of(given: &Path) -> Option<&str> {
+    if given.is_file() { given.file_stem()?.to_str() } else { given.to_str()?.strip_prefix(IN_STORE) }
 }
 
 /// Returns the journal directory that `cluster.toml` configures.

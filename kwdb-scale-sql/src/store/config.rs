@@ -86,7 +86,7 @@ impl PostgresStoreBuilder {
         }
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
         let (host, port) = (self.address.host(), self.address.port());
-        let has_bad_port = port == Some(0) || port.is_none() && host.contains(':');
+        let has_bad_port = port == Some(0) || port.is_none() && self.address.as_str().contains(':');
         if host.is_empty() || has_bad_port || !self.address.as_str().chars().all(is_plain) {
             // The text is not repeated, because a connection URL may contain a password.
             return invalid(

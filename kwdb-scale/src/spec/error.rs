@@ -12,6 +12,7 @@ pub(crate) enum Place {
     Ssh,
     Certificates,
     Hooks,
+    Store,
     Defaults,
     /// The entry of `[policy]` with this key.
     Policy(String),

@@ -9,6 +9,7 @@ mod plain;
 mod policy;
 mod resolved;
 mod sql;
+mod store;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,6 +31,7 @@ pub(crate) use plain::closest_name;
 pub(crate) use resolved::{Reach, Resolved};
 pub(crate) use sql::Sql;
 pub use sql::SqlSpec;
+pub use store::StoreSpec;
 
 /// The configuration of a cluster: its credentials, timeouts and hosts.
 ///
@@ -68,6 +70,9 @@ pub struct ClusterSpec {
     /// Commands that run when nodes join and leave.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hooks: HooksSpec,
+    /// The database through which several machines share the cluster. By default, journals are local files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreSpec>,
     /// Default values for all hosts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub defaults: HostSpec,
@@ -146,6 +151,7 @@ struct Places {
     ssh: Option<Spanned<IgnoredAny>>,
     certificates: Option<Spanned<IgnoredAny>>,
     hooks: Option<Spanned<IgnoredAny>>,
+    store: Option<Spanned<IgnoredAny>>,
     defaults: Option<Spanned<IgnoredAny>>,
     #[serde(default)]
     policy: BTreeMap<Spanned<String>, toml::Value>,
@@ -171,6 +177,7 @@ impl Source {
             Place::Ssh => table(&places.ssh),
             Place::Certificates => table(&places.certificates),
             Place::Hooks => table(&places.hooks),
+            Place::Store => table(&places.store),
             Place::Defaults => table(&places.defaults),
             Place::Policy(key) => places.policy.keys().find(|k| k.get_ref() == key).map(|k| k.span().start),
             Place::Host(index) => places.host.get(*index).map(|h| h.span().start),

@@ -9,6 +9,7 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::Inventory;
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::{Address, HostName};
+use kwdb_scale_sql::PostgresStore;
 
 use super::certificates::Certificates;
 use super::hooks::Commands;
@@ -57,6 +58,7 @@ pub(crate) struct Resolved {
     pub(crate) sudo_password: Option<Secret>,
     pub(crate) certificates: Option<Certificates>,
     pub(crate) hooks: Option<Commands>,
+    pub(crate) store: Option<PostgresStore>,
 }
 
 /// The hosts that have been validated so far.
@@ -108,6 +110,15 @@ impl Resolved {
         let sql = spec.sql.resolve(base, access.secure, has_credentials).map_err(Wrong::at(Place::Sql))?;
         policy::check(&spec.policy)?;
         let journal = journal(access, file.is_some()).map_err(Wrong::at(Place::Cluster))?;
+        let nodes = seeds.iter().cloned().chain(hosts.kwbase.iter().filter_map(KwbaseHost::sql_address));
+        let store = spec
+            .store
+            .as_ref()
+            .map(|store| store.resolve(base, nodes))
+            .transpose()
+            .map_err(Wrong::at(Place::Store))?;
+        let store_password = spec.store.as_ref().and_then(|store| store.password_env.as_ref());
+        let secrets = spec.sql.password_env.iter().chain(&spec.ssh.sudo_password_env).chain(store_password);
         Ok(Self {
             file: file.map(Path::to_owned),
             label: access
@@ -136,13 +147,8 @@ impl Resolved {
             ssh_config,
             sudo_password,
             certificates,
-            hooks: spec
-                .hooks
-                .resolve(
-                    base,
-                    Vec::from_iter(spec.sql.password_env.iter().chain(&spec.ssh.sudo_password_env).cloned()),
-                )
-                .map_err(Wrong::at(Place::Hooks))?,
+            hooks: spec.hooks.resolve(base, secrets.cloned().collect()).map_err(Wrong::at(Place::Hooks))?,
+            store,
         })
     }
 

@@ -8,10 +8,10 @@ use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Why};
 use kwdb_scale_core::execute::{self, Cancel, End, JournalRecord, Ports, Record, StopReason, Stopped};
 use kwdb_scale_core::ports::{Journals as _, OperationLock as _};
 use kwdb_scale_core::topology::NodeId;
-use kwdb_scale_local::FileJournals;
 use serde_json::Value;
 
 use crate::commands::unfinished::Survey;
+use crate::open::JournalPlace;
 use crate::screen::tests::global;
 
 /// The event that follows after a scale-in has marked n5 as decommissioning.
@@ -120,8 +120,10 @@ async fn the_library_and_the_program_offer_the_same_actions() {
             assert_eq!(listed.as_deref(), past.why().map(|_| expected), "{case}");
 
             let global = global();
-            let actions =
-                Survey::read(&global, &cluster, FileJournals::in_dir("j")).await.unwrap().actions(past, None);
+            let actions = Survey::read(&global, &cluster, JournalPlace::new(&cluster, Some("j".as_ref())))
+                .await
+                .unwrap()
+                .actions(past, None);
             assert_eq!(actions.resume.is_some(), expected.contains('r'), "{case}");
             assert_eq!(actions.undo.is_some(), expected.contains('u'), "{case}");
             assert_eq!(actions.advice.len(), expected.matches(['p', 'g']).count(), "{case}");

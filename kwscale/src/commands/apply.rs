@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use kwdb_scale::{Cluster, Error, History, Operation, Outlook, Past, Plan, ResumeOptions};
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
 use kwdb_scale_core::plan::Plan as CorePlan;
-use kwdb_scale_core::ports::{Journal as _, Journals as _, Means};
-use kwdb_scale_local::{FileJournal, FileJournals, FileLock};
+use kwdb_scale_core::ports::{Journal as _, Means};
+use kwdb_scale_local::{FileJournal, FileLock};
 
 use super::detach::{detach, leave_terminal};
 use super::history;
@@ -20,7 +20,7 @@ use crate::actions::Actions;
 use crate::advice::{command, command_in};
 use crate::cli::{ApplyArgs, EventsArg, Global, ResumeArgs, RunArgs};
 use crate::failure::{Exit, Failure};
-use crate::open::{directory_of, journal_dir, open_with, own_journals};
+use crate::open::{JournalPlace, directory_of, journal_dir, open_with, operation_of, own_journals};
 use crate::outcome::{self, exit_of, nothing_to_do};
 use crate::signals::{StopSignal, StopSignals};
 use crate::ui::Ui;
@@ -111,10 +111,10 @@ async fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
     ))
 }
 
-/// Opens the cluster and its journals, which are in `given` or else in the configured directory.
-async fn cluster_with(global: &Global, given: Option<&Path>) -> Result<(Cluster, FileJournals), Failure> {
+/// Opens the cluster, with the journals that `--journal` names.
+async fn cluster_with(global: &Global, given: Option<&Path>) -> Result<(Cluster, JournalPlace), Failure> {
     let cluster = open_with(global, given).await?;
-    let journals = FileJournals::in_dir(given.unwrap_or_else(|| own_journals(&cluster)));
+    let journals = JournalPlace::new(&cluster, given);
     Ok((cluster, journals))
 }
 
@@ -185,7 +185,7 @@ fn with_what(plan: &CorePlan, means: &Means) -> String {
 
 /// After a successful operation, cleans up and reports the certificate files that older operations left on
 /// hosts. The operation's own result covers only its own files.
-async fn left_by_others(ui: &Ui, global: &Global, cluster: &Cluster, journals: &FileJournals, exit: Exit) {
+async fn left_by_others(ui: &Ui, global: &Global, cluster: &Cluster, journals: &JournalPlace, exit: Exit) {
     if exit != Exit::Done {
         return;
     }
@@ -212,9 +212,8 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     if args.run.own_session {
         leave_terminal();
     }
-    // `--journal` names either a journal file or a directory.
-    let named = args.journal.as_deref().filter(|path| path.is_file());
-    let dir = args.journal.as_deref().map(directory_of);
+    let named = args.journal.as_deref().filter(|given| operation_of(given).is_some());
+    let dir = args.journal.as_deref().and_then(directory_of);
     if let Some(dir) = dir.filter(|dir| !dir.exists()) {
         return Err(Failure::usage(format!(
             "--journal {}: there is no such directory or file; name the one that apply was given, or leave it out",
@@ -303,9 +302,10 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
 async fn survey<'a>(
     global: &'a Global,
     cluster: &Cluster,
-    journals: FileJournals,
+    journals: JournalPlace,
 ) -> Result<Survey<'a>, Failure> {
-    if journals.list().await?.is_empty() {
+    let recent = cluster.recent_history().await?;
+    if recent.operations().next().is_none() && recent.damaged().next().is_none() {
         // Without journals, there is no need to contact the cluster.
         return Ok(Survey::new(global, journals, History::default()));
     }
@@ -318,15 +318,22 @@ async fn survey<'a>(
     Ok(survey)
 }
 
-/// Returns the operation in the journal file `named`, or else the newest operation if it is unfinished.
+/// Returns the operation that `named` names, or else the newest operation if it is unfinished.
 async fn to_resume(survey: &Survey<'_>, named: Option<&Path>) -> Result<Past, Failure> {
     if let Some(file) = named {
-        let id = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
+        let id = operation_of(file).unwrap_or_default();
         if let Some(past) = survey.history.get(id) {
             return Ok(past.clone());
         }
         if let Some(journal) = survey.history.damaged().find(|journal| journal.id == id) {
             return Err(unfinished::damage(journal));
+        }
+        if !file.is_file() {
+            let history = command(survey.global, "history");
+            return Err(Failure::usage(format!(
+                "{}: there is no such operation; list them with {history}",
+                file.display()
+            )));
         }
         let records = FileJournal::open(file).await.map_err(Failure::from)?.records().await?;
         return Err(Failure::usage(match Ledger::replay(records.iter().map(|r| &r.record)) {
@@ -349,7 +356,7 @@ async fn to_resume(survey: &Survey<'_>, named: Option<&Path>) -> Result<Past, Fa
         older if older.is_empty() => "begin one with plan -o and apply".to_owned(),
         older => format!("the newest has ended, and an older one has not:\n{}", older.join("\n")),
     };
-    let dir = survey.journals.dir().display();
+    let dir = &survey.journals;
     Err(Failure::usage(format!("there is no operation to resume in {dir}; {more}")))
 }
 
@@ -403,7 +410,7 @@ pub(crate) async fn run(
 async fn drive(
     ui: &Ui,
     global: &Global,
-    journals: &FileJournals,
+    journals: &JournalPlace,
     operation: Operation,
     given: Option<&Path>,
     args: RunArgs,

@@ -128,7 +128,7 @@ fn begun(
     running: &Snapshot,
     log: &Path,
 ) -> Result<Exit, Failure> {
-    let watch = command_in(global, journal.map(directory_of), "watch");
+    let watch = command_in(global, journal.and_then(directory_of), "watch");
     if ui.json() {
         ui.print_json(&json!({
             "schema": "kwscale.detached/v1",

@@ -8,7 +8,6 @@ use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{Cluster, History, Past, PastStep, Resumption, Snapshot, Why, in_words};
 use kwdb_scale_core::execute::{End, StopReason, StreamGap};
 use kwdb_scale_core::topology::{ClusterId, HostName};
-use kwdb_scale_local::FileJournals;
 use serde::Serialize;
 
 use super::unfinished::Survey;
@@ -16,7 +15,7 @@ use crate::actions::{Actions, PATIENCE};
 use crate::advice::command_in;
 use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
-use crate::open::{open_with, own_journals};
+use crate::open::{JournalPlace, open_with};
 use crate::outcome::{causes, exit_of};
 use crate::screen::{Size, cut, width};
 use crate::ui::{Ui, table};
@@ -58,8 +57,8 @@ pub(crate) struct Entry {
 pub(crate) struct Record<'a> {
     pub(crate) survey: Survey<'a>,
     pub(crate) running: Option<Snapshot>,
-    /// `true` if the journals are in the configured directory, because `--journal` was not given.
-    is_own: bool,
+    /// `false` if the journals could not be read.
+    is_known: bool,
 }
 
 impl<'a> Record<'a> {
@@ -87,24 +86,19 @@ impl<'a> Record<'a> {
         cluster: &Cluster,
         history: History,
     ) -> Result<Self, Failure> {
-        let journals = FileJournals::in_dir(given.unwrap_or(own_journals(cluster)));
+        let journals = JournalPlace::new(cluster, given);
         Ok(Self {
             survey: Survey::new(global, journals, history),
             running: cluster.progress().await?,
-            is_own: given.is_none(),
+            is_known: true,
         })
     }
 
     /// Returns a record without operations, as a fallback if the journals cannot be read.
     pub(crate) fn empty(global: &'a Global, cluster: &Cluster) -> Self {
-        let journals = FileJournals::in_dir(own_journals(cluster));
+        let journals = JournalPlace::new(cluster, None);
         let survey = Survey::new(global, journals, History::default());
-        Self { survey, running: None, is_own: true }
-    }
-
-    /// Returns the journal directory.
-    pub(crate) fn directory(&self) -> &Path {
-        self.survey.journals.dir()
+        Self { survey, running: None, is_known: false }
     }
 
     /// Returns the most relevant operation: the newest unfinished one, or else the one that ended last.
@@ -116,7 +110,8 @@ impl<'a> Record<'a> {
     pub(crate) fn last_text(&self) -> String {
         match self.last() {
             Some(past) => format!("last operation: {}", self.text(past)),
-            None => format!("no operation is recorded in {}", self.directory().display()),
+            None if !self.is_known => "last operation: unknown".to_owned(),
+            None => format!("no operation is recorded in {}", self.survey.journals),
         }
     }
 
@@ -152,7 +147,8 @@ impl<'a> Record<'a> {
     /// Returns the path that commands need in `--journal`, or `None` if they find the operation without it.
     fn journal(&self, past: &Past) -> Option<PathBuf> {
         let newest = self.survey.history.newest_unfinished().ok().flatten();
-        (!self.is_own || newest.is_none_or(|newest| newest.id() != past.id())).then(|| self.survey.path(past))
+        (self.survey.journals.given().is_some() || newest.is_none_or(|newest| newest.id() != past.id()))
+            .then(|| self.survey.path(past))
     }
 
     pub(crate) fn actions(&self, past: &Past) -> Actions {
@@ -356,7 +352,7 @@ fn find<'a>(record: &'a Record<'_>, id: &str) -> Result<&'a Past, Failure> {
         [past] => Ok(past),
         [] => Err(Failure::usage(format!(
             "no operation has the id {id}: see {}",
-            command_in(record.survey.global, (!record.is_own).then(|| record.directory()), "history")
+            command_in(record.survey.global, record.survey.journals.given(), "history")
         ))),
         many => {
             let ids: Vec<&str> = many.iter().map(|past| past.id()).collect();
@@ -449,8 +445,8 @@ mod tests {
         let mut spec = ClusterSpec::insecure("orders", []);
         spec.cluster.seeds = Some(vec!["127.0.0.1:1".into()]);
         let cluster = Cluster::builder(spec).directory(dir.path()).build().await.unwrap();
-        let journals = FileJournals::in_dir(own_journals(&cluster));
-        std::fs::create_dir_all(journals.dir()).unwrap();
+        let journals = JournalPlace::new(&cluster, None);
+        std::fs::create_dir_all(cluster.journal_directory().unwrap()).unwrap();
         let names = [
             "memory/journal-scale-in",
             "lab/journal-scale-out-finished",
@@ -463,7 +459,7 @@ mod tests {
         }
         let global = global();
         let mut record = Record::read(&global, None, &cluster).await.unwrap();
-        record.survey.journals = FileJournals::in_dir("j");
+        record.survey.journals = JournalPlace::new(&cluster, Some(Path::new("j")));
 
         keep("history", |size| timeless(&list_text(&record, Some(size))));
         keep("history_of_one", |_| timeless(&details_text(&record, find(&record, "2").unwrap())));

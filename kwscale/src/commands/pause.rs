@@ -10,21 +10,19 @@ use super::history::Record;
 use super::until::must_be_pausable;
 use crate::cli::{Global, PauseArgs};
 use crate::failure::{Exit, Failure};
-use crate::open::{directory_of, journal_dir, open_with};
+use crate::open::{directory_of, journal_dir, open_with, operation_of};
 use crate::ui::Ui;
 
 const POLL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<Exit, Failure> {
-    let journal = args.journal.as_deref().map(directory_of);
+    let journal = args.journal.as_deref().and_then(directory_of);
     let cluster = open_with(global, journal).await?;
     let mut record = Record::read(global, journal, &cluster).await?;
     record.survey.ask(&cluster).await;
     let history = &record.survey.history;
-    let past = match args.journal.as_deref().filter(|path| path.is_file()) {
-        Some(file) => {
-            history.unfinished().into_iter().find(|past| file.file_stem() == Some(past.id().as_ref()))
-        }
+    let past = match args.journal.as_deref().and_then(operation_of) {
+        Some(id) => history.unfinished().into_iter().find(|past| past.id() == id),
         None => match history.operations().find(|past| past.why() == Some(Why::Running)) {
             Some(running) => Some(running),
             None => record.survey.newest()?,
@@ -33,7 +31,9 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
     let Some(past) = past.cloned() else {
         return Err(Failure::usage(format!(
             "there is no operation to pause in {}",
-            args.journal.as_deref().unwrap_or(record.directory()).display()
+            args.journal
+                .as_ref()
+                .map_or(record.survey.journals.to_string(), |given| given.display().to_string())
         )));
     };
     let plan = &past.ledger().plan;

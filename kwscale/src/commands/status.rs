@@ -18,7 +18,7 @@ use super::history::{Record, running};
 use super::unwatched;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
-use crate::open::{open, open_with};
+use crate::open::{open, open_with, own_journals};
 use crate::report::{Report, ids};
 use crate::ui::Ui;
 
@@ -29,10 +29,14 @@ pub(crate) async fn status(
     journal: Option<&Path>,
 ) -> Result<Exit, Failure> {
     let cluster = open_with(global, journal).await?;
-    let mut record = Record::read(global, journal, &cluster).await.unwrap_or_else(|e| {
-        ui.say(format_args!("warning: the operations of this cluster cannot be read: {e}"));
-        Record::empty(global, &cluster)
-    });
+    let mut record = match Record::read(global, journal, &cluster).await {
+        Ok(record) => record,
+        Err(e) => {
+            ui.say(format_args!("warning: the operations of this cluster cannot be read: {e}"));
+            warn_of_local_operations(ui, global, &cluster).await;
+            Record::empty(global, &cluster)
+        }
+    };
     // Print the running operation first: it is known even if the cluster is slow or unreachable.
     if let Some(snapshot) = record.running.as_ref().filter(|_| !ui.json()) {
         ui.show(format_args!("{}\n\n", running(snapshot)));
@@ -102,6 +106,17 @@ pub(crate) async fn status(
         ui.say("kwscale: no configured host has method = \"deploy.sh\"");
     }
     Ok(Exit::Done)
+}
+
+/// Lists the unfinished operations in the journal directory, for when the shared store is down.
+async fn warn_of_local_operations(ui: &Ui, global: &Global, cluster: &Cluster) {
+    let own = Some(own_journals(cluster));
+    if cluster.store().is_some()
+        && let Ok(local) = open_with(global, own).await
+        && let Ok(record) = Record::read(global, own, &local).await
+    {
+        record.survey.warn(ui);
+    }
 }
 
 /// Prints how the last operation ended, and how to continue it.

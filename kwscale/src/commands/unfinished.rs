@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use kwdb_scale::{Cluster, Damaged, Error, History, Obstacle, Outlook, Past, Why};
 use kwdb_scale_core::execute::{Cancel, End, StopReason};
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_local::FileJournals;
 
 use crate::actions::{Actions, PATIENCE};
 use crate::advice::command_in;
 use crate::cli::Global;
 use crate::failure::Failure;
+use crate::open::JournalPlace;
 use crate::ui::Ui;
 
 /// Returns the error for an unreadable journal.
@@ -45,7 +45,7 @@ fn describe(past: &Past) -> String {
 /// The history of a cluster, with the context that is needed to suggest commands for its operations.
 pub(crate) struct Survey<'a> {
     pub(crate) global: &'a Global,
-    pub(crate) journals: FileJournals,
+    pub(crate) journals: JournalPlace,
     pub(crate) history: History,
     /// `None` if the cluster was not read.
     observation: Option<Observation>,
@@ -53,7 +53,7 @@ pub(crate) struct Survey<'a> {
 
 impl<'a> Survey<'a> {
     /// Creates a survey from the journals, without reading the cluster.
-    pub(crate) fn new(global: &'a Global, journals: FileJournals, history: History) -> Self {
+    pub(crate) fn new(global: &'a Global, journals: JournalPlace, history: History) -> Self {
         Self { global, journals, history, observation: None }
     }
 
@@ -61,7 +61,7 @@ impl<'a> Survey<'a> {
     pub(crate) async fn read(
         global: &'a Global,
         cluster: &Cluster,
-        journals: FileJournals,
+        journals: JournalPlace,
     ) -> Result<Self, Error> {
         let mut survey = Self::new(global, journals, cluster.history().await?);
         survey.ask(cluster).await;

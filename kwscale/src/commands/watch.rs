@@ -72,7 +72,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
         (None, Some(_)) => Exit::Stopped,
         (None, None) if last.is_some() => Exit::Stopped,
         (None, None) => {
-            let dir = record.directory().display();
+            let dir = &record.survey.journals;
             return Err(Failure::usage(format!("no operation is running, and none is recorded in {dir}")));
         }
     };
