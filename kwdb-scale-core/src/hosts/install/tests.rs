@@ -1,15 +1,18 @@
 use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use super::installer::container;
+use super::installer::{Installer, container};
 use super::model::{Files, Service, Text};
 use super::recipe::{Recipe, recipe};
-use super::remote::MODEL;
+use super::remote::{MODEL, Remote};
 use super::unit::Tools;
 use crate::host_facts::Owner;
 use crate::hosts::command::{KwbaseHost, Security, StoreSpec};
 use crate::hosts::probe::sh;
 use crate::hosts::reply::Reply;
-use crate::installation::{InstallAction, Installation, PathKind};
+use crate::installation::{InstallAction, InstallHost, Installation, PathKind};
+use crate::ports::{CommandEnd, CommandOutput, MockHostTransport};
 use crate::start_command::compose;
 
 const PROGRAM: &str = "/usr/local/kaiwudb/bin/kwbase";
@@ -363,4 +366,59 @@ fn environment_files_are_found_by_both_names_of_the_property() {
             "{property}"
         );
     }
+}
+
+/// Plans of 4ed72f8 have no `command`, `limits` or `existing`, and set `vm.max_map_count` in a file of their own.
+#[tokio::test]
+async fn an_installation_that_an_older_version_planned_is_finished_and_removed() {
+    const SYSCTL: &str = "/etc/sysctl.d/60-kaiwudb.conf";
+    let installation: Installation = serde_json::from_value(serde_json::json!({
+        "model": "db1", "user": "kaiwudb", "group": "kaiwudb", "home": "/home/kaiwudb",
+        "paths": [
+            {"path": SYSCTL, "kind": "configuration"},
+            {"path": UNIT, "kind": "configuration"},
+            {"path": PROGRAM, "kind": {"program": {"bytes": 65 << 20, "mode": 493}}},
+        ],
+    }))
+    .unwrap();
+    let part = |part| InstallAction::Programs { part, of: 2 };
+    assert_eq!(
+        Vec::from_iter(installation.actions()),
+        [InstallAction::Account, part(1), part(2), InstallAction::Service]
+    );
+
+    let (mut transport, changes) = (MockHostTransport::new(), Arc::new(Mutex::new(Vec::new())));
+    let log = Arc::clone(&changes);
+    transport.expect_run().returning(move |_, command| {
+        let items = match command.argv[4].as_str() {
+            "service" => {
+                format!("U644 {UNIT}\0{INSTALLERS}\0Kuser kaiwudb\0Kgroup kaiwudb\0Khome /home/kaiwudb\0")
+            }
+            "files" => format!("F755 {} {PROGRAM}\0", 65 << 20),
+            "tools" => "Tsysctl=/sbin/sysctl\0".to_owned(),
+            verb => {
+                let path = command.argv.get(8).map_or(String::new(), |path| format!(" {path}"));
+                log.lock().unwrap().push(format!("{verb}{path}"));
+                String::new()
+            }
+        };
+        Ok(CommandOutput {
+            end: CommandEnd::Exit(0),
+            stdout: items + "E\0",
+            stderr: String::new(),
+            truncated: false,
+        })
+    });
+    let (new, model, deadline) = (host(), KwbaseHost::new("db1", Security::Insecure), Duration::from_secs(1));
+    let remote = |host| Remote { transport: &transport, host, deadline };
+    let installer = Installer { host: remote(&new), model: remote(&model) };
+    for action in [InstallAction::Service, InstallAction::Remove] {
+        let (installation, join) = (installation.clone(), vec!["10.0.0.1:26257".into()]);
+        let job = InstallHost { host: new.name.clone(), installation, action, join, deadline };
+        installer.perform(&job).await.unwrap();
+    }
+    assert_eq!(
+        changes.lock().unwrap().join(", "),
+        format!("link, write {SYSCTL}, try {PROGRAM}, write {UNIT}, reload, remove")
+    );
 }
