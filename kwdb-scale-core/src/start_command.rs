@@ -18,17 +18,18 @@ pub use shared::SharedFlags;
 use crate::port_error::{PortError, PortErrorKind};
 use crate::topology::{NodeId, StartMode};
 
-/// Asks for the start command of every node that ever was. Only reads, and needs the admin role.
+/// Selects the start command of every node, including removed ones. It only reads, and needs the admin role.
 pub const SQL: &str = "SELECT node_id::STRING AS node_id, args::STRING AS args, env::STRING AS env \
                        FROM kwdb_internal.kv_node_status ORDER BY node_id";
 
 /// The columns of the answer to [`SQL`].
 pub const COLUMNS: [&str; 3] = ["node_id", "args", "env"];
 
-/// Is set in the environment of a node that was started with `--background`; the flag itself is taken out of the arguments.
+/// The variable that is set in a node that was started with `--background`. KWDB removes the flag itself from
+/// the arguments.
 pub const BACKGROUND: &str = "KWBASE_BACKGROUND_RESTART";
 
-/// With which command a node was started.
+/// The command with which a node was started.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct StartCommand {
@@ -36,12 +37,12 @@ pub struct StartCommand {
     pub node_id: NodeId,
     /// The program and its arguments, as they were typed.
     pub args: Vec<String>,
-    /// The variables of its environment that KWDB looks at, each `NAME=value`.
+    /// The environment variables that KWDB reads, each as `NAME=value`.
     pub env: Vec<String>,
 }
 
 impl StartCommand {
-    /// The start command of a node: the program, then its arguments.
+    /// Creates a command. `args` has the program, then its arguments.
     pub fn new<S: Into<String>>(
         node_id: NodeId,
         args: impl IntoIterator<Item = S>,
@@ -51,31 +52,34 @@ impl StartCommand {
         Self { node_id, args: words(&mut args.into_iter()), env: words(&mut env.into_iter()) }
     }
 
-    /// The program as it was typed, which may be relative to a directory that nobody knows.
+    /// Returns the program as it was typed. It may be relative to an unknown directory.
     pub fn program(&self) -> Option<&str> {
         self.args.first().map(String::as_str)
     }
 
-    /// The sub-command; `None` where none of `kwbase`'s stands there.
+    /// Returns the subcommand, or `None` if the command has none that starts a node.
     pub fn mode(&self) -> Option<StartMode> {
         Arguments::parse(&self.args).mode
     }
 
-    /// `true` if the node was started with `--background`. Otherwise something keeps its process: a service manager, a container, a shell.
+    /// Returns `true` if the node was started with `--background`. Otherwise a service manager, a container
+    /// or a shell holds its process.
     pub fn is_in_background(&self) -> bool {
         self.env.iter().any(|variable| variable.split('=').next() == Some(BACKGROUND))
     }
 
-    /// The flags by their long names without dashes, each with its value, in the order in which they were given. One without a value is `true`.
+    /// Returns the flags in order, as long names without dashes and their values. A flag without a value has
+    /// the value `true`.
     pub fn flags(&self) -> Vec<(String, String)> {
         Arguments::parse(&self.args).flags
     }
 }
 
-/// Reads the answer to [`SQL`].
+/// Parses the answer to [`SQL`].
 ///
 /// # Errors
-/// [`Malformed`](PortErrorKind::Malformed): a column is missing, or holds something else than a node id or a JSON list of words.
+/// [`Malformed`](PortErrorKind::Malformed) if a column is missing, or is not a node id or a JSON list of
+/// strings.
 pub fn parse<C: AsRef<str>>(
     columns: &[C],
     rows: &[Vec<Option<String>>],
@@ -87,7 +91,7 @@ pub fn parse<C: AsRef<str>>(
     let at = |name: &str| columns.iter().position(|column| column.as_ref() == name);
     let one = |row: &Vec<Option<String>>| {
         let cell = |name: &str| row.get(at(name)?)?.as_deref();
-        // A node that wrote none has NULL there.
+        // The column is NULL if the node recorded no list.
         let list = |name: &str| match cell(name) {
             None if at(name).is_some() => Some(Vec::new()),
             text => serde_json::from_str::<Option<Vec<String>>>(text?).ok().map(Option::unwrap_or_default),
@@ -103,7 +107,7 @@ pub fn parse<C: AsRef<str>>(
     rows.iter().map(one).collect()
 }
 
-/// The text rows that [`parse`] reads, in the order of [`COLUMNS`].
+/// Returns the text rows that [`parse`] reads, in the order of [`COLUMNS`].
 pub fn encode(commands: &[StartCommand]) -> Vec<Vec<Option<String>>> {
     let list = |words: &[String]| serde_json::to_string(words).ok();
     commands.iter().map(|c| vec![Some(c.node_id.0.to_string()), list(&c.args), list(&c.env)]).collect()

@@ -1,4 +1,4 @@
-//! The certificate directory of a host, what of it is damaged, and the authority that issues certificates.
+//! The certificate directory of a host, its damaged files, and the CA that issues certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::certificate::{Certificate, ROOT};
 use crate::fact::Fact;
 use crate::topology::HostName;
 
-/// The name, less its ending, of that user's certificate and key.
+/// The file name of root's client certificate and key, without the extension.
 const ROOT_PAIR: &str = "client.root";
 
 /// A certificate directory.
@@ -17,20 +17,21 @@ const ROOT_PAIR: &str = "client.root";
 pub struct CertificateDirectory {
     /// Its path.
     pub path: String,
-    /// Why it is none, such as a file in its place; then it has no files.
+    /// The reason why the path is not a directory. If set, `files` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
-    /// What is in it, by name. Directories are left out.
+    /// Its files. Directories are left out.
     pub files: Vec<CertificateFile>,
 }
 
 impl CertificateDirectory {
-    /// The file of that name.
+    /// Returns the file with this name.
     pub fn file(&self, name: &str) -> Option<&CertificateFile> {
         self.files.iter().find(|f| f.name == name)
     }
 
-    /// What the certificate of that name says; unknown with a reason when it is absent or cannot be read.
+    /// Returns the parsed certificate in the file with this name. It is unknown if the file is absent or
+    /// cannot be read.
     pub fn certificate(&self, name: &str) -> Fact<&Certificate> {
         match self.file(name).map(|f| &f.certificate) {
             Some(Some(fact)) => fact.as_ref(),
@@ -39,8 +40,8 @@ impl CertificateDirectory {
         }
     }
 
-    /// What surely is damaged of these certificates and their keys (but for the authority's), one a line. What is absent or
-    /// could not be read is no damage.
+    /// Returns one line for each known fault in the certificates `STEM.crt` and their keys, except the CA's
+    /// key. A file that is absent or unreadable does not count as damaged.
     pub fn damage(&self, stems: &[&str]) -> Vec<String> {
         let mut lines: Vec<String> = self.fault.iter().map(|why| format!("{}: {why}", self.path)).collect();
         for stem in stems {
@@ -54,7 +55,7 @@ impl CertificateDirectory {
                 let found = certificate.common_name.as_deref().unwrap_or("nobody").escape_debug();
                 lines.push(format!("{}/{stem}.crt is for '{found}', not for '{ROOT}'", self.path));
             }
-            // A node does not read the authority's key.
+            // A node does not read the CA's key.
             if *stem != "ca" {
                 lines.extend(self.key_damage(stem));
             }
@@ -62,14 +63,15 @@ impl CertificateDirectory {
         lines
     }
 
-    /// What surely is damaged of the key beside a certificate.
+    /// Returns the fault of `STEM.key`, if it is known to be invalid or not to match `STEM.crt`.
     pub fn key_damage(&self, stem: &str) -> Option<String> {
         let damage = key_damage(stem, self.file(&format!("{stem}.crt"))?.key.as_ref()?)?;
         Some(format!("{}/{damage}", self.path))
     }
 }
 
-/// What surely is damaged of the key `STEM.key`, in one line that begins with its name.
+/// Describes the fault of `STEM.key` in a line that begins with that name. Returns `None` if no fault is
+/// known.
 pub(crate) fn key_damage(stem: &str, told: &Fact<KeyMatch>) -> Option<String> {
     match told {
         Fact::Known(KeyMatch::NoKey) => {
@@ -89,15 +91,16 @@ pub struct CertificateFile {
     pub mode: u32,
     /// Its owner.
     pub owner: String,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// What it says, for files `*.crt`. Keys are never read.
+    /// The parsed certificate, for `*.crt` files. Keys are never read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Fact<Certificate>>,
-    /// Why it is no certificate, for files `*.crt` that were read and are none.
+    /// The parse error, for a `*.crt` file that was read and is not a certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
-    /// Whether the key beside it is its own: of `ca.crt`, `node.crt` and `client.root.crt` that have one.
+    /// The comparison with its private key. Set for `ca.crt`, `node.crt` and `client.root.crt` if the key
+    /// exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Fact<KeyMatch>>,
     /// SHA-256 as 64 lower-case hex digits, of `ca.key` only.
@@ -105,55 +108,55 @@ pub struct CertificateFile {
     pub sha256: Option<Fact<String>>,
 }
 
-/// What lies beside a certificate as its key.
+/// The result of comparing a private key with its certificate.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KeyMatch {
-    /// The certificate's own key: the two have one public key.
+    /// Both have the same public key.
     Fits,
-    /// Another key.
+    /// The key belongs to another certificate.
     Differs,
-    /// No private key in PEM form that openssl reads.
+    /// The file has no PEM private key that openssl can read.
     NoKey,
 }
 
-/// The file in which the private key of the cluster's authority lies by the caller's configuration.
+/// The file that the configuration names as the CA's private key.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AuthorityKey {
     /// Its path.
     pub path: String,
-    /// SHA-256 as 64 lower-case hex digits; `None` when there is no such file, or an empty one.
+    /// SHA-256 as 64 lower-case hex digits. `None` if the file is absent or empty.
     pub sha256: Fact<Option<String>>,
-    /// Permission bits, such as `0o600`; `None` when there is no such file, or they could not be had.
+    /// Permission bits, such as `0o600`. `None` if the file is absent or they could not be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<u32>,
 }
 
-/// The authority that issues, as it can be seen without issuing anything.
+/// The facts about the CA that can be read without issuing a certificate.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AuthorityFacts {
-    /// Where the certificates are made, for people: such as `host n1`.
+    /// The place where certificates are issued, for display, such as `host n1`.
     pub place: String,
     /// SHA-256 of its certificate, as 64 lower-case hex digits.
     pub fingerprint: String,
-    /// Its certificate is valid until then.
+    /// The time at which its certificate expires.
     pub not_after: Timestamp,
-    /// Whether its private key can be read where the certificates are made.
+    /// `true` if its private key can be read where certificates are issued.
     pub can_sign: Fact<bool>,
-    /// Whether that key is the certificate's; `None` where nobody compares them.
+    /// The comparison of that key with the certificate. `None` if the issuer does not compare them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Fact<KeyMatch>>,
-    /// Release of the `kwbase` with which certificates are [issued](crate::request::Certificates::Issue), unknown with a reason where that
-    /// cannot run; `None` where they are issued by other means.
+    /// The release of the `kwbase` that [issues](crate::request::Certificates::Issue) certificates. Unknown
+    /// if that program cannot run, and `None` if the issuer does not use `kwbase`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<Fact<String>>,
-    /// The file of its private key, where it is one.
+    /// The file of its private key, if the key is in a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_file: Option<AuthorityKeyFile>,
-    /// Fingerprint of the authority that each of these trusts, by a name for people: hosts of members, the operator.
+    /// The fingerprint of the CA that each member's host and the operator trust, by a name for display.
     pub trusted: BTreeMap<String, Fact<String>>,
-    /// Hosts whose certificates can only be made there, of the [archive](crate::request::Certificates::Archive): `deploy.sh join` replaces
-    /// whatever lies there by what it makes itself.
+    /// Hosts that can only issue their own certificates from the
+    /// [archive](crate::request::Certificates::Archive), because `deploy.sh join` replaces any existing ones.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub archive_only: BTreeSet<HostName>,
 }
@@ -161,11 +164,11 @@ pub struct AuthorityFacts {
 /// A file with a private key.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AuthorityKeyFile {
-    /// The host, which need not be one of the caller's inventory: the caller's own machine has a name, too.
+    /// The host. It may be outside the inventory, such as the caller's own machine.
     pub host: HostName,
     /// Its path there.
     pub path: String,
-    /// Permission bits, such as `0o600`; `None` when there is no such file, or they could not be had.
+    /// Permission bits, such as `0o600`. `None` if the file is absent or they could not be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<u32>,
 }

@@ -1,4 +1,4 @@
-//! What a look at a machine tells: its system, limits, disks, and the nodes that run there.
+//! The facts about a machine: its system, limits, disks, and the nodes that run there.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -11,96 +11,98 @@ use crate::fact::Fact;
 use crate::start_command::compose;
 use crate::topology::{Address, StartMode};
 
-/// Where KWDB's installer puts the program.
+/// The path at which KWDB's installer puts the program.
 pub const PROGRAM: &str = "/usr/local/kaiwudb/bin/kwbase";
-/// Where KWDB's installer keeps its record of the installation.
+/// The file in which KWDB's installer records the installation.
 pub const MODE_FILE: &str = "/etc/kaiwudb/info/MODE";
-/// Where KWDB's installer keeps the list of the other nodes.
+/// The file in which KWDB's installer lists the other nodes.
 pub const NODE_FILE: &str = "/etc/kaiwudb/info/NODE";
 /// The service of KWDB's installer.
 pub const UNIT: &str = "kaiwudb.service";
 /// The container of KWDB's installer.
 pub const CONTAINER: &str = compose::CONTAINER;
 
-/// What a look at a machine tells.
+/// The result of inspecting a machine.
 ///
-/// Where commands on the host go through a prefix such as `docker exec`, `ports`, `file_systems`, `writable`, `limits`
-/// but for `max_map_count`, `certificates` and `processes` are those inside; everything else is the machine's.
+/// If commands go through a prefix such as `docker exec`, then `ports`, `file_systems`, `writable`, `limits`
+/// (except `max_map_count`), `certificates` and `processes` describe the container. All other fields describe
+/// the machine.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Machine {
     /// Path of the program as configured.
     pub program: String,
-    /// Whether a prefix leads into a container.
+    /// `true` if commands go through a prefix that enters a container.
     pub inside: bool,
     /// Operating system.
     pub system: Fact<System>,
     /// The user who runs commands there.
     pub user: Fact<String>,
-    /// Whether that user may become root without a password (`sudo -n true`); `false` also when there is no sudo.
+    /// `true` if that user may become root without a password (`sudo -n true`). `false` if sudo is not
+    /// installed.
     pub sudo: Fact<bool>,
     /// The installer's [`MODE_FILE`]; `None` when there is none.
     pub installed: Fact<Option<Installed>>,
     /// The installer's [`NODE_FILE`]; `None` when there is none.
     pub peers: Fact<Option<Peers>>,
-    /// Where a `deploy.sh` of KWDB lies, of the usual places.
+    /// The paths at which KWDB's `deploy.sh` was found. Only the usual places are searched.
     pub deploy_scripts: Fact<Vec<String>>,
-    /// What owns the processes of the host's nodes, by the caller's configuration.
+    /// The configured owner of the node's process.
     #[serde(default, skip_serializing_if = "Owner::is_quit")]
     pub owner: Owner,
-    /// What the owner, where there is one, must start, by the caller's configuration.
+    /// The configured values that the owner's start command must have, if the owner is a unit or container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub described: Option<Described>,
-    /// The owner, where it is a unit, else the installer's [`UNIT`]; `None` when there is no such unit, or no systemd.
+    /// The unit that owns the node, or else the installer's [`UNIT`]. `None` if that unit or systemd is
+    /// absent.
     pub unit: Fact<Option<Unit>>,
-    /// The owner, where it is a container, else the installer's [`CONTAINER`]; `None` when there is no such container, or
-    /// no engine.
+    /// The container that owns the node, or else the installer's [`CONTAINER`]. `None` if that container or
+    /// its engine is absent.
     pub container: Fact<Option<Container>>,
-    /// Where something listens (TCP).
+    /// The listening TCP sockets.
     pub ports: Fact<Vec<Listener>>,
-    /// The addresses that are its own, at which a node can listen there.
+    /// The machine's own addresses, on which a node can listen.
     #[serde(default = "not_looked_at")]
     pub addresses: Fact<Vec<LocalNetwork>>,
-    /// At which addresses a node of this host is to listen, by the caller's configuration: those that are no names and do
-    /// not stand for every address.
+    /// The IP addresses on which the node is configured to listen. Host names and wildcard addresses are left
+    /// out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub binds: Vec<Address>,
-    /// Which of the addresses at which a node of this host is to listen cannot be had together, one pair a line, by the
-    /// caller's configuration.
+    /// One line for each pair of configured listeners that need the same port.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clashes: Vec<String>,
-    /// Why no output of a start can be written where the caller's configuration wants it; `None` where nothing speaks against
-    /// it.
+    /// The reason why the configured file for the start command's output cannot be written. `None` if no
+    /// reason is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_fault: Option<String>,
     /// The file systems of the directories that a node of this host uses.
     pub file_systems: Vec<FileSystem>,
-    /// Whether files can be made in the directories that an installation and a node use, or in their nearest existing
-    /// parents.
+    /// Write access to each directory that an installation or a node uses, or to its nearest existing parent.
     pub writable: Vec<Writable>,
-    /// Limits of whoever runs commands there.
+    /// The resource limits of the user who runs commands there.
     pub limits: Limits,
-    /// How far the machine's clock is from the operator's.
+    /// The offset of the machine's clock from the operator's.
     pub clock: Fact<ClockOffset>,
     /// The certificate directory; `None` on an insecure host, and when it does not exist.
     pub certificates: Fact<Option<CertificateDirectory>>,
-    /// The file in which the authority's private key lies, on the host where it does by the caller's configuration.
+    /// The CA's private key. Set only for the host that is configured to have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority_key: Option<AuthorityKey>,
-    /// What lies about that holds private keys or may hold them: a CA's, and what an operation that goes on or was cut off
-    /// has of certificates. Of such a directory also the keys and archives in it, as far as it can be looked into.
+    /// Stray files that may contain private keys: a CA's key, and the certificate files of running or
+    /// interrupted operations. For a readable directory, the keys and archives in it are listed too.
     pub leftovers: Fact<Vec<Leftover>>,
-    /// Nodes of KWDB that run there, whoever started them.
+    /// All KWDB nodes that run there, however they were started.
     pub processes: Fact<Vec<NodeProcess>>,
 }
 
 impl Machine {
-    /// As whom the unit starts the node, where a unit does and says it by name: files are told with names.
+    /// Returns the user as whom the unit runs the node. `None` for a numeric id, because the owners of files
+    /// are reported by name.
     pub(crate) fn service_user(&self) -> Option<&str> {
         let unit = self.unit.known()?.as_ref().filter(|_| !matches!(self.owner, Owner::Container { .. }))?;
         unit.user.as_deref().filter(|user| !self.inside && !user.bytes().all(|b| b.is_ascii_digit()))
     }
 
-    /// Of which unit [`unit`](Self::unit) tells.
+    /// Returns the name of the unit that [`unit`](Self::unit) describes.
     pub fn unit_name(&self) -> &str {
         match &self.owner {
             Owner::Systemd { unit } => unit,
@@ -108,7 +110,7 @@ impl Machine {
         }
     }
 
-    /// Of which container [`container`](Self::container) tells.
+    /// Returns the name of the container that [`container`](Self::container) describes.
     pub fn container_name(&self) -> &str {
         match &self.owner {
             Owner::Container { name, .. } => name,
@@ -116,7 +118,7 @@ impl Machine {
         }
     }
 
-    /// At which addresses a node of this host is to listen and surely cannot, for they are not the machine's.
+    /// Returns the configured listen addresses that the machine is known not to have.
     pub fn cannot_bind(&self) -> Vec<&Address> {
         let Fact::Known(own) = &self.addresses else { return Vec::new() };
         let foreign =
@@ -124,7 +126,7 @@ impl Machine {
         self.binds.iter().filter(foreign).collect()
     }
 
-    /// Each part that could not be told, with the reason, one a line.
+    /// Returns one line for each unknown fact, with the reason.
     pub fn unknowns(&self) -> Vec<String> {
         fn note<T>(lines: &mut Vec<String>, what: &str, fact: &Fact<T>) {
             lines.extend(fact.why_unknown().map(|why| format!("{what}: {why}")));
@@ -183,7 +185,7 @@ impl fmt::Display for System {
     }
 }
 
-/// With which method KWDB's installer installed.
+/// The method with which KWDB's installer installed a node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InstallMethod {
@@ -202,12 +204,12 @@ impl fmt::Display for InstallMethod {
     }
 }
 
-/// What [`MODE_FILE`] says. The brpc port is not recorded there.
+/// The contents of [`MODE_FILE`]. It does not record the brpc port.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Installed {
     /// Line 1.
     pub method: InstallMethod,
-    /// Line 2 as the sub-command that it starts: `single`, `single-replication`, `multi-replication`.
+    /// Line 2 (`single`, `single-replication` or `multi-replication`), as the subcommand that it selects.
     pub start_mode: StartMode,
     /// Line 3: the installation directory, or the name of the image.
     pub place: String,
@@ -226,13 +228,13 @@ pub struct Installed {
 }
 
 impl Installed {
-    /// Whether it was installed for a secure cluster.
+    /// Returns `true` if it was installed for a secure cluster.
     pub fn secure(&self) -> bool {
         self.security != "insecure"
     }
 }
 
-/// What [`NODE_FILE`] says.
+/// The contents of [`NODE_FILE`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Peers {
     /// Line 1: addresses of the other nodes at the time of the installation.
@@ -252,16 +254,16 @@ pub struct Unit {
     pub enabled: String,
     /// `MainPID`; `None` when nothing runs.
     pub main_pid: Option<u32>,
-    /// `User`: as whom it runs.
+    /// `User`: the account that runs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Of `ExecStart`.
+    /// The parsed `ExecStart`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starts: Option<StartLine>,
 }
 
 impl Unit {
-    /// Whether it runs, or is about to run or to stop.
+    /// Returns `true` if it is running, starting or stopping.
     pub fn is_up(&self) -> bool {
         self.main_pid.is_some()
             || matches!(self.active.as_str(), "active" | "activating" | "reloading" | "deactivating")
@@ -273,20 +275,20 @@ impl Unit {
 pub struct Container {
     /// `docker` or `podman`.
     pub engine: String,
-    /// The engine's word, such as `running`, `exited`, `created`.
+    /// The state as the engine reports it, such as `running`, `exited` or `created`.
     pub state: String,
     /// The image.
     pub image: String,
-    /// Of a container that owns a node: what would start it again after it was stopped for good, and the cure.
+    /// For a container that owns a node: the mechanism that would restart it after a scale-in, and the cure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returns: Option<String>,
-    /// Of its path and arguments.
+    /// The parsed command of the container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starts: Option<StartLine>,
 }
 
 impl Container {
-    /// Whether it runs.
+    /// Returns `true` if it is running, restarting or paused.
     pub fn is_up(&self) -> bool {
         matches!(self.state.as_str(), "running" | "restarting" | "paused")
     }
@@ -295,13 +297,13 @@ impl Container {
 /// A listening TCP socket.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct Listener {
-    /// The address it is bound to; `0.0.0.0` or `::` is every one.
+    /// The address to which it is bound. `0.0.0.0` and `::` mean all addresses.
     pub ip: IpAddr,
     /// The port.
     pub port: u16,
 }
 
-/// What a directory is for.
+/// The purpose of a directory.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DirectoryUse {
@@ -313,43 +315,43 @@ pub enum DirectoryUse {
     External,
 }
 
-/// The file system that a directory is on, or will be: that of its nearest existing parent.
+/// The file system of a directory, or of its nearest existing parent.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct FileSystem {
     /// The directory.
     pub directory: String,
-    /// What it is for.
+    /// The purpose of the directory.
     pub purpose: DirectoryUse,
-    /// How much room there is.
+    /// The size and the free space.
     pub space: Fact<Space>,
 }
 
-/// Room on a file system, by `df`.
+/// The space on a file system, as `df` reports it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Space {
     /// Device or other source.
     pub source: String,
-    /// Where it is mounted.
+    /// The mount point.
     pub mount: String,
-    /// Bytes in all.
+    /// Total size in bytes.
     pub size: u64,
-    /// Bytes that a user who is not root may still take.
+    /// Bytes available to users other than root.
     pub free: u64,
 }
 
-/// Whether files can be made in a directory.
+/// Write access to a directory.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Writable {
     /// The directory.
     pub directory: String,
-    /// Whether a file can be made in it, or, where it does not exist, in its nearest existing parent.
+    /// `true` if a file can be created in it, or in its nearest existing parent if it is absent.
     pub writable: Fact<bool>,
-    /// Whose that directory is, where it could be told.
+    /// The owner and mode of the directory that was tested, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rights: Option<Rights>,
 }
 
-/// Who may do what with a directory.
+/// The owner, group and mode of a directory.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Rights {
     /// Permission bits, such as `0o700`.
@@ -367,7 +369,8 @@ impl fmt::Display for Rights {
 }
 
 impl Rights {
-    /// Whether `user` surely can make no file in it. Groups other than the one of the user's own name are not known.
+    /// Returns `true` if `user` certainly cannot create a file in it. The user's groups are unknown, except
+    /// the one with the user's name.
     pub fn shut_out(&self, user: &str) -> bool {
         let may = |shift: u32| (self.mode >> shift) & 0o3 == 0o3;
         match user {
@@ -393,25 +396,25 @@ pub struct Limits {
 /// A resource limit. `None` is no limit.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Limit {
-    /// The limit in force.
+    /// The current limit.
     pub soft: Option<u64>,
-    /// Up to which a process may raise its own.
+    /// The ceiling to which a process may raise its soft limit.
     pub hard: Option<u64>,
 }
 
-/// The distance of two clocks.
+/// The offset between two clocks.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClockOffset {
-    /// By how much the machine's clock is ahead of the operator's (negative: behind), at the middle of what is
-    /// possible.
+    /// The time by which the machine's clock is ahead of the operator's; negative if it is behind. This is
+    /// the middle of the possible range.
     pub offset: SignedDuration,
-    /// By how much the offset may be wrong either way: half of the round trip that told it, without the time that the
-    /// look itself took.
+    /// The largest possible error in either direction: half of the round trip, not counting the time that the
+    /// probe ran.
     pub uncertainty: SignedDuration,
 }
 
 impl ClockOffset {
-    /// By how much this clock surely differs from `other`; zero when they may be the same.
+    /// Returns the smallest possible difference between this clock and `other`. Zero if they may agree.
     pub fn surely_from(self, other: Self) -> SignedDuration {
         let distance = self.offset.saturating_sub(other.offset).abs();
         let doubt = self.uncertainty.saturating_add(other.uncertainty);
@@ -422,7 +425,7 @@ impl ClockOffset {
     pub const OPERATOR: Self = Self { offset: SignedDuration::ZERO, uncertainty: SignedDuration::ZERO };
 }
 
-/// Something that was left lying about.
+/// A stray file or directory that may contain a private key.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Leftover {
     /// Its path.
@@ -434,7 +437,8 @@ pub struct Leftover {
 }
 
 impl Leftover {
-    /// Whether by its name an operation of ours made it, for as long as it makes and installs certificates.
+    /// Returns `true` if the name is one that an operation uses temporarily, while it issues and installs
+    /// certificates.
     pub(crate) fn is_temporary(&self) -> bool {
         let ours =
             |part: &str| part.starts_with("kwdb-scale-") || part.contains(".new-") || part.contains(".gone-");
@@ -442,7 +446,7 @@ impl Leftover {
     }
 }
 
-/// A node that runs.
+/// The process of a running node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NodeProcess {
     /// Process id.
@@ -459,7 +463,7 @@ pub struct NodeProcess {
     /// The systemd unit that started it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit: Option<String>,
-    /// The id of the container that it runs in, where that is another one than the look's.
+    /// The id of its container, unless the probe ran in the same container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<String>,
     /// Its own limit of open files.
@@ -468,15 +472,15 @@ pub struct NodeProcess {
     pub locked_memory: Fact<Limit>,
 }
 
-/// Whether a node's process is there.
+/// The state of a node's process.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProcessState {
-    /// It runs by what its host says, or something accepts connections at its address.
+    /// The host reports that it runs, or its address accepts connections.
     Running,
-    /// It does not run by what its host says. Where the host cannot be asked by this implementation: nothing listens at its
-    /// address.
+    /// The host reports that it does not run. If the implementation cannot ask the host, nothing listens at
+    /// its address.
     Stopped,
-    /// Could not be told.
+    /// The state could not be determined.
     Unknown,
 }

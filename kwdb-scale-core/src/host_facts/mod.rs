@@ -1,9 +1,11 @@
-//! What one look at a host tells, each fact known or visibly unknown.
+//! The facts about a host. Each is either known, or unknown with a reason.
 //!
-//! [`HostFacts`] is what [`NodeLifecycle::inspect`](crate::ports::NodeLifecycle::inspect) gives. Its fields up to
-//! `secure` are what every implementation can tell; [`Machine`] is the rest, told by those that can look at the
-//! machine itself. The look of [`Kwbase`](crate::kwbase::Kwbase) is one shell script in one round trip. Nothing that is secret
-//! is read: of keys only name, mode, owner and size, whether they fit their certificates, and the digest of an authority's.
+//! [`NodeLifecycle::inspect`](crate::ports::NodeLifecycle::inspect) returns [`HostFacts`]. Every
+//! implementation can report its fields up to `secure`. Those with access to the machine also report a
+//! [`Machine`]. [`Kwbase`](crate::kwbase::Kwbase) reads everything with one shell script in one round trip.
+//!
+//! No secret is read. For a key, only its name, mode, owner and size are reported, and whether it matches its
+//! certificate. For a CA's key, its digest is too.
 
 mod certificates;
 mod machine;
@@ -37,16 +39,17 @@ use crate::fact::Fact;
 use crate::start_command::{SharedFlags, StartCommand, compose};
 use crate::topology::{Address, HostName};
 
-/// What was found in a store directory.
+/// The contents of a store directory.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoreContent {
     /// The directory does not exist.
     Absent,
-    /// It exists and holds nothing that a node leaves behind.
+    /// It exists and has no files of a node.
     Empty,
-    /// It holds a node's files: the names found, such as `kwbase.start_mode`, `CURRENT`, `STORAGE_VERSION`. All of them
-    /// where a node shall join, else the first; a sign that cannot be shown is escaped with a backslash.
+    /// It has files of a node, such as `kwbase.start_mode`, `CURRENT` and `STORAGE_VERSION`. The list is
+    /// complete for a joining host, and truncated for others. Unprintable characters are escaped with a
+    /// backslash.
     InUse(Vec<String>),
 }
 
@@ -57,13 +60,13 @@ impl StoreContent {
     }
 }
 
-/// Why a fact is unknown that nobody asked for, or that an older version did not know.
+/// The reason for a fact that was not requested, or that an older version did not record.
 const NOT_LOOKED_AT: &str = "it was not inspected";
 
-/// How many names are shown where not every one matters.
+/// Number of names in a truncated listing.
 const SHOWN: usize = 10;
 
-/// The first of the names of a directory, for people.
+/// Formats the first names of a directory listing, and counts the rest.
 pub fn first_names(names: &[String]) -> String {
     let shown: Vec<&str> = names.iter().take(SHOWN).map(String::as_str).collect();
     match names.len().saturating_sub(SHOWN) {
@@ -72,7 +75,7 @@ pub fn first_names(names: &[String]) -> String {
     }
 }
 
-/// Whether a store of KWDB has entries of that name at its top: the engine's files, its own notes, its directories.
+/// Returns `true` if KWDB or its storage engine creates an entry with this name at the top of a store.
 pub fn is_of_a_store(name: &str) -> bool {
     // Not `extern`: that is the default of `--external-io-dir`, with backups and exports in it.
     const NAMES: [&str; 13] = [
@@ -105,22 +108,23 @@ pub fn is_of_a_store(name: &str) -> bool {
 pub struct StoreFacts {
     /// Absolute path on the host.
     pub path: String,
-    /// What is in it.
+    /// Its contents.
     pub content: Fact<StoreContent>,
-    /// Where something is mounted: the directory itself, or places below it.
+    /// The mount points at or below the directory.
     #[serde(default = "nothing_mounted", skip_serializing_if = "is_nothing_mounted")]
     pub mounts: Fact<Vec<String>>,
-    /// The directory itself, where the path is a link or goes through one.
+    /// The resolved path, if the path is a link or goes through one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leads_to: Option<String>,
-    /// Whether the user that commands run as may not write in the directory above, so that it cannot be moved aside. False
-    /// also where that is not known.
+    /// `true` if the directory cannot be renamed, because the user who runs commands cannot write in its
+    /// parent. `false` if that is unknown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unmovable: bool,
-    /// What lies beside it under the names to which old data is moved aside, as paths.
+    /// The paths beside it whose names are those to which old data is moved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub asides: Vec<String>,
-    /// The address that the last node here advertised, as it wrote it down (`kwbase.advertise-addr`); `None` where nothing is found.
+    /// The address that the last node here advertised, from the file `kwbase.advertise-addr`. `None` if there
+    /// is no such file.
     #[serde(default = "nothing_advertised", skip_serializing_if = "is_nothing_advertised")]
     pub advertised: Fact<Option<Address>>,
 }
@@ -149,7 +153,7 @@ fn is_nothing_mounted(mounts: &Fact<Vec<String>>) -> bool {
     mounts.known().is_some_and(Vec::is_empty)
 }
 
-/// The directory of time-series data in the first store of a node that has no `--ts-store`.
+/// Returns the time-series directory in the first store of a node that has no `--ts-store`.
 pub(crate) fn series_in(store: &str) -> String {
     format!("{}/tsdb", store.trim_end_matches('/'))
 }
@@ -163,7 +167,7 @@ pub(crate) fn exports_in(store: &str) -> String {
 }
 
 impl StoreFacts {
-    /// A directory in which nothing is mounted.
+    /// Creates the facts of a directory without mount points.
     pub fn new(path: impl Into<String>, content: Fact<StoreContent>) -> Self {
         Self {
             path: path.into(),
@@ -176,42 +180,42 @@ impl StoreFacts {
         }
     }
 
-    /// Whether it is known to be a mount point itself.
+    /// Returns `true` if the directory itself is known to be a mount point.
     pub(crate) fn is_mounted(&self) -> bool {
         self.mounts.known().is_some_and(|all| all.iter().any(|at| same_path(at, &self.path)))
     }
 
-    /// The mount point of its time-series data, or of a part of it, where that is a disk of its own.
+    /// Returns the mount point of a separate disk that holds some or all of its time-series data.
     pub(crate) fn series_mount(&self) -> Option<&str> {
         let directory = series_in(&self.path);
         self.mounted_below().find(|at| std::path::Path::new(at).starts_with(&directory))
     }
 
-    /// The mount points that are known below it.
+    /// Returns the known mount points below it.
     pub(crate) fn mounted_below(&self) -> impl Iterator<Item = &str> {
         let all = self.mounts.known().into_iter().flatten();
         all.map(String::as_str).filter(|at| !same_path(at, &self.path))
     }
 }
 
-/// What a look at an installation tells whose script, KWDB's `deploy.sh`, adds and marks the node of the host.
+/// The facts about a host whose node is added and decommissioned by KWDB's `deploy.sh`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ScriptFacts {
-    /// Why the script cannot be run at all, each in one line; empty when it can.
+    /// The reasons why the script cannot run at all, one per line. Empty if it can.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unusable: Vec<String>,
-    /// What else keeps `join` from adding a node as the host is described, each in one line. A node that runs there, and
-    /// another start mode than the cluster's, are told by other facts.
+    /// Other reasons why `join` cannot add the node as configured, one per line. A running node and a wrong
+    /// start mode are reported by other facts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unfit: Vec<String>,
-    /// Whether the archive of certificates lies where `join` opens it; `None` on an insecure cluster.
+    /// `true` if the certificate archive is where `join` expects it. `None` on an insecure cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<bool>,
-    /// Why `join` cannot make certificates of the archive that lies there; `None` where nothing speaks against it.
+    /// The reason why `join` cannot issue certificates from that archive. `None` if no reason is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_fault: Option<String>,
-    /// SHA-256 of the authority's certificate in the archive that lies there, as 64 lower-case hex digits; `None` where there
-    /// is none, or a fault.
+    /// SHA-256 of the CA's certificate in that archive, as 64 lower-case hex digits. `None` if the archive is
+    /// absent or faulty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_authority: Option<Fact<String>>,
     /// `decommission` marks every node at this address, whatever its port; `None` when it is not known.
@@ -219,37 +223,39 @@ pub struct ScriptFacts {
     pub address: Option<String>,
 }
 
-/// What is known of a host without changing anything on it.
+/// The facts that can be read from a host without changing it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct HostFacts {
     /// The host.
     pub host: HostName,
-    /// Build tag by `kwbase version`, such as `V3.2.1`.
+    /// The build tag from `kwbase version`, such as `V3.2.1`.
     pub build: Fact<String>,
     /// The configured store directories.
     pub stores: Vec<StoreFacts>,
-    /// Configured addresses at which something listens already (a fresh host has none).
+    /// The configured addresses that are already in use. A fresh host has none.
     pub listening: Fact<Vec<Address>>,
-    /// Secure mode: whether the root client certificate and key can be read where commands run, and are such;
-    /// `Known(true)` on an insecure cluster.
+    /// `true` if root's client certificate and key are valid, and readable where commands run. `Known(true)`
+    /// on an insecure cluster.
     pub can_authenticate: Fact<bool>,
-    /// Whether the host is configured for a secure cluster.
+    /// `true` if the host is configured for a secure cluster.
     pub secure: bool,
-    /// Whether a service manager starts the node there, with limits of its own.
+    /// `true` if a service manager starts the node, and applies its own limits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_service: bool,
-    /// Whether certificates are made there alone, of the archive with the authority's private key: `deploy.sh join`.
+    /// `true` if the host can only issue its own certificates, from the archive with the CA's key, as
+    /// `deploy.sh join` does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub archive_only: bool,
-    /// What hinders a script that adds and marks the node there; `None` where none does that.
+    /// The facts about `deploy.sh`. `None` if the host is not managed by that script.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub script: Option<Fact<ScriptFacts>>,
-    /// The processes that use a directory of [`stores`](Self::stores), by the kernel: one is enough to hold them all. Old data
-    /// is cleared only where there is surely none. Open files of other users' processes are seen by root alone.
+    /// The processes that use a directory of [`stores`](Self::stores), according to the kernel. One process
+    /// blocks all directories: old data is cleared only if the list is known to be empty. Only root sees the
+    /// open files of other users' processes.
     #[serde(default = "not_looked_at", skip_serializing_if = "is_not_looked_at")]
     pub users: Fact<Vec<DirectoryUser>>,
-    /// What a look at the machine tells; `None` when the implementation has no such look.
+    /// The facts about the machine. `None` if the implementation cannot inspect it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<Box<Machine>>,
     /// The flags with which a new node would start there. `None` if the implementation does not report them, which causes a warning.
@@ -267,8 +273,8 @@ pub struct HostFacts {
 }
 
 impl HostFacts {
-    /// A host of which nothing is known yet: each fact is to be filled in that can be had, and no
-    /// [store](Self::stores) is listed. `secure` is whether it is configured for a secure cluster.
+    /// Creates facts that are all unknown, with no [store](Self::stores). The caller fills in those that it
+    /// can read. `secure` is `true` if the host is configured for a secure cluster.
     pub fn new(host: impl Into<HostName>, secure: bool) -> Self {
         Self {
             host: host.into(),
@@ -321,13 +327,13 @@ impl HostFacts {
         used.map(|(path, is_used)| (path.clone(), is_used.why_unknown())).collect()
     }
 
-    /// Whether a path is one of the configured store directories.
+    /// Returns `true` if a path is one of the configured store directories.
     pub(crate) fn has_store(&self, path: &str) -> bool {
         self.stores.iter().any(|s| same_path(&s.path, path))
     }
 
-    /// `true` if a process of the machine is the node of this host: it holds the lock of a store, or was started with the path of
-    /// one. Within a container a process has another id than on the machine.
+    /// Returns `true` if a process is this host's node: it holds the lock of a store, or was started with the
+    /// path of one. Lock holders are ignored behind a prefix, because process ids differ inside a container.
     pub(crate) fn runs_as(&self, process: &NodeProcess) -> bool {
         let inside = self.machine.as_deref().is_some_and(|machine| machine.inside);
         let mut users = self.users.known().into_iter().flatten().filter(|_| !inside);
@@ -335,7 +341,7 @@ impl HostFacts {
             || process.stores.iter().any(|path| self.has_store(path))
     }
 
-    /// Without the names that nobody needs of a host where no node shall join.
+    /// Truncates the listings of the stores. Only a joining host needs them in full.
     pub(crate) fn brief(mut self) -> Self {
         for store in &mut self.stores {
             if let Fact::Known(StoreContent::InUse(names)) = &mut store.content {
@@ -345,7 +351,8 @@ impl HostFacts {
         self
     }
 
-    /// Whether nodes can be marked from here: it has kwbase and can log in as root. Not known is no.
+    /// Returns `true` if the host is known to have kwbase and root's credentials, which decommissioning a
+    /// node requires.
     pub fn can_mark(&self) -> bool {
         self.build.known().is_some() && self.can_authenticate == Fact::Known(true)
     }

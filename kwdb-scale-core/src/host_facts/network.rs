@@ -1,21 +1,22 @@
-//! The addresses that a machine has, and what listens at one.
+//! The addresses of a machine, and the state of a port.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// A network of which every address is the machine's own; mostly one address (`10.0.0.7`), sometimes more (`127.0.0.0/8`).
+/// A network whose addresses all belong to the machine. Usually one address (`10.0.0.7`), sometimes a range
+/// (`127.0.0.0/8`).
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct LocalNetwork {
     /// Its first address.
     pub ip: IpAddr,
-    /// How many bits the addresses have in common.
+    /// The length of the prefix in bits.
     pub prefix: u8,
 }
 
 impl LocalNetwork {
-    /// Whether an address is in it.
+    /// Returns `true` if the network contains `ip`.
     pub fn holds(self, ip: IpAddr) -> bool {
         let host_bits = |width: u32| width.saturating_sub(u32::from(self.prefix));
         match (self.ip.to_canonical(), ip.to_canonical()) {
@@ -29,7 +30,7 @@ impl LocalNetwork {
         }
     }
 
-    /// Whether it is one address.
+    /// Returns `true` if the network has only one address.
     fn is_one(self) -> bool {
         self.prefix == if self.ip.is_ipv4() { 32 } else { 128 }
     }
@@ -41,7 +42,7 @@ impl fmt::Display for LocalNetwork {
     }
 }
 
-/// Whether something listens at an address.
+/// The result of connecting to an address.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PortState {
@@ -49,6 +50,6 @@ pub enum PortState {
     Open,
     /// It was refused: nothing listens.
     Closed,
-    /// No answer in time: unknown.
+    /// The attempt timed out, so the state is unknown.
     NoAnswer,
 }

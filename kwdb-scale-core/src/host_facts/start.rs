@@ -1,4 +1,4 @@
-//! What starts the process of a node, and the command line with which it does.
+//! The owner of a node's process, and the command with which it starts the node.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,22 +10,23 @@ use super::{same_path, text};
 use crate::start_command::Arguments;
 use crate::topology::{Address, Locality, StartMode, is_any, with_port};
 
-/// What starts and stops the process of a node.
+/// The mechanism that starts and stops the process of a node.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Owner {
-    /// Nobody: started with `kwbase start --background`, stopped with `kwbase quit`.
+    /// No service manager. The node is started with `kwbase start --background`, and stopped with `kwbase
+    /// quit`.
     #[default]
     Quit,
-    /// Nobody: started as with [`Quit`](Self::Quit), and stopped by a signal to its process, for a node that `kwbase quit` does not
-    /// reach. The process is found by the lock of the host's first store.
+    /// Like [`Quit`](Self::Quit), but the node is stopped with a signal. Use it for a node that `kwbase quit`
+    /// cannot reach. The process is found by the lock of the host's first store.
     Pid,
     /// A unit of systemd.
     Systemd {
         /// Its name, such as `kaiwudb`.
         unit: String,
     },
-    /// A container that a person made.
+    /// A container that the operator created.
     Container {
         /// `docker` or `podman`.
         engine: String,
@@ -35,17 +36,17 @@ pub enum Owner {
 }
 
 impl Owner {
-    /// Whether the node is stopped with `kwbase quit`.
+    /// Returns `true` if the node is stopped with `kwbase quit`.
     pub fn is_quit(&self) -> bool {
         *self == Self::Quit
     }
 
-    /// Whether it is a service manager, which starts the node too.
+    /// Returns `true` for a unit or container, which also starts the node.
     pub fn is_service(&self) -> bool {
         matches!(self, Self::Systemd { .. } | Self::Container { .. })
     }
 
-    /// Checks that the names can stand on a command line. The error is field, reason and cure.
+    /// Checks that the names are safe on a command line. The error has the field, the reason and the cure.
     pub(crate) fn check(&self) -> Result<(), [String; 3]> {
         let names: &[(&str, &String)] = match self {
             Self::Quit | Self::Pid => &[],
@@ -64,13 +65,13 @@ impl Owner {
         Ok(())
     }
 
-    /// Whether paths on its command line are those of the host's description: those of a container are where a prefix
-    /// leads into it.
+    /// Returns `true` if the start command uses the same paths as the host's configuration. For a container,
+    /// that holds only if a `prefix` enters it.
     pub(crate) fn has_paths_of_host(&self, prefix: bool) -> bool {
         prefix || !matches!(self, Self::Container { .. })
     }
 
-    /// The name of the unit or container.
+    /// Returns the name of the unit or container.
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
             Self::Quit | Self::Pid => None,
@@ -91,10 +92,10 @@ impl fmt::Display for Owner {
     }
 }
 
-/// The command line with which a unit or container starts its node, as far as a change depends on it.
+/// The parts of a unit's or container's start command that an operation depends on.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct StartLine {
-    /// The sub-command of kwbase; `None` where none stands there, as in a unit that runs a script.
+    /// The subcommand of kwbase. `None` if the command has none, as in a unit that runs a script.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_mode: Option<StartMode>,
     /// The addresses of `--join`, as they are written.
@@ -107,7 +108,7 @@ pub struct StartLine {
     /// `--certs-dir`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certs_dir: Option<String>,
-    /// What `--advertise-addr` and `--listen-addr` amount to; `None` where neither names a host.
+    /// The address that results from `--advertise-addr` and `--listen-addr`. `None` if neither names a host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Address>,
     /// `--locality`.
@@ -118,18 +119,18 @@ pub struct StartLine {
     pub has_variables: bool,
 }
 
-/// What the node that a unit or container starts must be, by the description of its host. A plan and the start both hold
-/// the command line against it.
+/// The values that the configuration of a host expects in the start command of its unit or container. Both
+/// the plan and the start compare the command with them.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Described {
-    /// Paths of `--store`. None where the paths of the command line are not those of the description, as of a container
-    /// that no prefix leads into.
+    /// Paths of `--store`. Empty if the command's paths cannot be compared, as for a container that no prefix
+    /// enters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stores: Vec<String>,
-    /// `--certs-dir`; none on an insecure host, and where there are no stores.
+    /// `--certs-dir`. `None` on an insecure host, and if `stores` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certs_dir: Option<String>,
-    /// The address at which others reach the node; `None` where its machine's name is in it.
+    /// The address at which other nodes reach the node. `None` if it depends on the machine's host name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Address>,
     /// `--listen-addr`.
@@ -160,7 +161,7 @@ impl Placement {
 }
 
 impl Described {
-    /// Whether nobody else can be met at an address: it is the node's own, or none that can be dialled.
+    /// Returns `true` if an address cannot lead to another node: it is the node's own, or a wildcard.
     fn is_own(&self, address: &Address) -> bool {
         let own = [&self.address, &self.listen_addr];
         is_any(&with_port(address).0) || own.into_iter().flatten().any(|own| own == address)
@@ -184,9 +185,11 @@ impl StartLine {
         })
     }
 
-    /// Why the node that a unit or container starts by its command line, where that is told, would not be the one that
-    /// is described, or none of the cluster, and the cure. `mode` is `None` where it is not known; `nobody` tells of an
-    /// address whether it is known that no member lives there.
+    /// Returns the reason and the cure if the command would start another node than the configured one, or
+    /// one that cannot join the cluster.
+    ///
+    /// `line` is `None` if the host did not report the command, and `mode` if the cluster's is unknown.
+    /// `nobody` returns `true` for an address that is known to have no live member.
     pub(crate) fn fault(
         line: Option<&Self>,
         described: &Described,
@@ -205,8 +208,8 @@ impl StartLine {
         }
     }
 
-    /// Why its node would not be the one that is described, whatever it joins, and the cure. `mode` is `None` where it is
-    /// not known.
+    /// Returns the first difference between the command and the configuration, and the cure. Ignores
+    /// `--join`. `mode` is `None` if the cluster's is unknown.
     pub(crate) fn differs(
         &self,
         described: &Described,
@@ -229,7 +232,7 @@ impl StartLine {
         }
         let known = &described.stores;
         if !known.is_empty() {
-            // What lies in another store was not looked at.
+            // A store that is not configured has not been checked for old data.
             let other = self.stores.iter().find(|store| !known.iter().any(|k| same_path(k, store)));
             let told = match other {
                 Some(other) => Some(format!("has --store={other}")),
@@ -262,7 +265,7 @@ impl StartLine {
         None
     }
 
-    /// Why its node would join nobody, and the cure.
+    /// Returns the reason and the cure if `--join` names no live member.
     fn joins_nobody(
         &self,
         described: &Described,
@@ -280,7 +283,7 @@ impl StartLine {
     }
 }
 
-/// Whether two addresses are surely not one: a name may stand for any number.
+/// Returns `true` if two addresses certainly differ. A host name may resolve to any IP address.
 fn differ(a: &Address, b: &Address) -> bool {
     let ((a, a_port), (b, b_port)) = (with_port(a), with_port(b));
     let number = |host: &str| host.parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());

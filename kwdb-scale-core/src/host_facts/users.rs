@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What a process does with a directory of a node.
+/// The way in which a process uses a directory of a node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -23,9 +23,9 @@ pub enum DirectoryHold {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct DirectoryUser {
-    /// What it does there.
+    /// The way in which it uses the directory.
     pub hold: DirectoryHold,
-    /// Its process id on the machine; 0 where the kernel does not tell it.
+    /// Its process id on the machine, or 0 if the kernel does not report it.
     pub pid: u32,
     /// Its user, by name or number.
     pub user: String,
@@ -34,17 +34,17 @@ pub struct DirectoryUser {
 }
 
 impl DirectoryUser {
-    /// A process that uses a directory of a host's node.
+    /// Creates the description of a process.
     pub fn new(hold: DirectoryHold, pid: u32, user: impl Into<String>, name: impl Into<String>) -> Self {
         Self { hold, pid, user: user.into(), name: name.into() }
     }
 
-    /// `true` if it is a node that has the directory as its store.
+    /// Returns `true` if it is a node that has the directory as its store.
     pub fn is_node(&self) -> bool {
         self.hold == DirectoryHold::Node
     }
 
-    /// `true` if it is a node that keeps any of its data there.
+    /// Returns `true` if it is a node that keeps any of its data there.
     pub(crate) fn lives_on_it(&self) -> bool {
         matches!(self.hold, DirectoryHold::Node | DirectoryHold::Data)
     }
