@@ -1,20 +1,22 @@
-//! From the text of a failed command to an error kind to decide by.
+//! Classifies a failed kwbase command by its output.
 //!
-//! Texts: `cli/error.go`, `server/admin.go`, `server/server.go` of V2.0.4 to V3.2.1, and real output of V3.2.1.
-//! kwbase knows only the exit codes 0 and 1, so everything hangs on the text. The whole of it stays in the error's
+//! kwbase exits only with 0 or 1, so the error kind depends on the text. The output is kept as the error's
 //! source.
+//!
+//! Sources: `cli/error.go`, `server/admin.go` and `server/server.go` of V2.0.4 to V3.2.1, and real output of
+//! V3.2.1.
 
 use super::output;
 use crate::ports::{CommandEnd, CommandOutput, PortError, PortErrorKind};
 use crate::topology::HostName;
 
-/// Everything a failed command said, as the source of its error. Without terminal escapes and passwords.
+/// The output of a failed command, as the source of its error. Terminal escapes and passwords are removed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
 pub struct Said(String);
 
 struct Rule {
-    /// Any of these, in lower case.
+    /// The rule matches if the lower-case output contains any of these.
     any: &'static [&'static str],
     kind: PortErrorKind,
     says: &'static str,
@@ -24,7 +26,8 @@ const fn rule(any: &'static [&'static str], kind: PortErrorKind, says: &'static 
     Rule { any, kind, says }
 }
 
-/// In order: the first that fits counts. What names the true cause stands before what kwbase wraps around it.
+/// The first rule that matches applies. Root causes come before the generic messages that kwbase wraps them
+/// in.
 const RULES: &[Rule] = &[
     rule(
         &[
@@ -178,11 +181,11 @@ const RULES: &[Rule] = &[
         PortErrorKind::NotFound,
         "kwbase, or the container it runs in, is not there: check program and exec_prefix",
     ),
-    // A server got the request and failed in a way not listed here: what it did before is open.
+    // The server received the request and failed in another way. It may have applied a part of it.
     rule(&["rpc error"], PortErrorKind::Other, "the server failed"),
 ];
 
-/// Makes the error of a command that ended with a failure. `command` is its name, such as `node decommission`.
+/// Returns the error of a failed command. `command` is its name, such as `node decommission`.
 pub fn classify(host: &HostName, command: &str, output: &CommandOutput) -> PortError {
     let (kind, says) = kind_of(output);
     let all = output::last_lines(&format!("{}\n{}", output.stdout, output.stderr), 40);
@@ -198,7 +201,8 @@ pub fn classify(host: &HostName, command: &str, output: &CommandOutput) -> PortE
     if all.is_empty() { error } else { error.with_source(Said(all)) }
 }
 
-/// Returns `true` if kwbase itself reported that the node refused its connection. A host that refuses ours does not count.
+/// Returns `true` if kwbase reported that the node refused its connection. A refused SSH connection to the
+/// host does not count.
 pub(crate) fn node_refused(error: &PortError) -> bool {
     let said = std::error::Error::source(error).and_then(|source| source.downcast_ref::<Said>());
     error.kind() == PortErrorKind::Unreachable
@@ -207,7 +211,7 @@ pub(crate) fn node_refused(error: &PortError) -> bool {
 
 fn kind_of(output: &CommandOutput) -> (PortErrorKind, &'static str) {
     let diagnostics = output::diagnostics(&output.stderr);
-    // kwbase prints its whole help above some errors: where there is an error, only that counts.
+    // kwbase prints its whole help before some errors. If there is an error message, only that is matched.
     let text = match &diagnostics.error {
         Some(error) => [
             Some(error),
@@ -223,7 +227,7 @@ fn kind_of(output: &CommandOutput) -> (PortErrorKind, &'static str) {
         None => format!("{}\n{}", output.stdout, output.stderr).to_lowercase(),
     };
     match output.end {
-        // The shell's and the container engines' codes for a program that is not there or may not run.
+        // Shells and container engines use these codes for a program that is missing or not executable.
         CommandEnd::Exit(126 | 127) => {
             return (
                 PortErrorKind::NotFound,

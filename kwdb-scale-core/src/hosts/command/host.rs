@@ -1,4 +1,4 @@
-//! How one host runs kwbase, and the check that such a description makes sense.
+//! The configuration of kwbase on one host.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,17 @@ use crate::start_command::{Arguments, store_field};
 use crate::topology::{Address, HostName, Locality, advertised, is_any, join_address, with_port};
 use crate::version::{Capabilities, Version};
 
-/// How one host runs kwbase. Only `name` and `security` have no default.
+/// The configuration of kwbase on one host. Only `name` and `security` have no default.
 #[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
 pub struct KwbaseHost {
     /// The name by which the [`HostTransport`](crate::ports::HostTransport) knows the host.
     pub name: HostName,
-    /// The program: [`PROGRAM`] unless given ([`PROGRAM_IN_CONTAINER`](super::PROGRAM_IN_CONTAINER) in containers).
+    /// The path of kwbase. The default is [`PROGRAM`]; containers have
+    /// [`PROGRAM_IN_CONTAINER`](super::PROGRAM_IN_CONTAINER).
     #[serde(default = "default_program")]
     pub program: String,
-    /// Put before every command line on this host as argv, checks of files included, such as
-    /// `["docker", "exec", "-i", "NAME"]`.
+    /// Words that precede every command on this host, including checks of files, such as `["docker", "exec",
+    /// "-i", "NAME"]`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exec_prefix: Vec<String>,
     /// Insecure, or with certificates.
@@ -43,10 +44,11 @@ pub struct KwbaseHost {
     /// `--http-addr`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_addr: Option<Address>,
-    /// `--brpc-addr`: [`BRPC_ADDR`] unless given; left out before V3.0.0, which does not know it.
+    /// `--brpc-addr`. The default is [`BRPC_ADDR`]. The flag is omitted before V3.0.0, which does not have
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub brpc_addr: Option<Address>,
-    /// `--locality`; without it KWDB makes up `region=NODE<id>`.
+    /// `--locality`. Without it, KWDB uses `region=NODE<id>`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locality: Option<Locality>,
     /// `--attrs`.
@@ -76,15 +78,17 @@ pub struct KwbaseHost {
     /// Environment of kwbase on this host.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
-    /// `--background`. Without it the start command is the node itself and never comes back while the node lives.
+    /// `--background`. Without it, the start command is the node's process, and does not return while the
+    /// node runs.
     #[serde(default = "default_background")]
     pub background: bool,
-    /// File that takes what the start command prints, written by the transport's host (outside a container that
-    /// `exec_prefix` enters). By default `<first store>.start.log`, beside the store so that the store stays empty.
+    /// The file that receives the start command's output. It is on the machine, outside a container that
+    /// `exec_prefix` enters. The default is `<first store>.start.log`, beside the store so that the store
+    /// stays empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_file: Option<String>,
-    /// What starts and stops the node's process. [A service manager](Owner::is_service) is one of the host, outside of what
-    /// `exec_prefix` enters; nodes are then started and stopped through it alone.
+    /// The mechanism that starts and stops the node's process. A [service manager](Owner::is_service) runs on
+    /// the machine, without `exec_prefix`, and the node is then started and stopped only through it.
     #[serde(default, skip_serializing_if = "Owner::is_quit")]
     pub owner: Owner,
 }
@@ -105,7 +109,7 @@ impl std::fmt::Debug for KwbaseHost {
     }
 }
 
-/// How clients and nodes prove who they are.
+/// The way in which clients and nodes authenticate.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Security {
@@ -127,7 +131,7 @@ pub struct StoreSpec {
     /// Attributes, such as `ssd`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub attrs: Vec<String>,
-    /// Size that the allocator reckons with, such as `20%` or `200GiB`.
+    /// The capacity that the allocator assumes, such as `20%` or `200GiB`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
 }
@@ -167,7 +171,7 @@ impl From<String> for StoreSpec {
 }
 
 impl StoreSpec {
-    /// A store without attributes and size.
+    /// Creates a store without attributes and size.
     pub fn new(path: impl Into<String>) -> Self {
         Self { path: path.into(), attrs: Vec::new(), size: None }
     }
@@ -185,7 +189,8 @@ impl StoreSpec {
         }
     }
 
-    /// The flag's value. The label `path=` is needed with attributes, a size, or a `=` in the path.
+    /// Returns the value of the flag. It needs the label `path=` if there are attributes, a size, or a `=` in
+    /// the path.
     pub(crate) fn value(&self) -> String {
         if self.attrs.is_empty() && self.size.is_none() && !self.path.contains('=') {
             return self.path.clone();
@@ -201,7 +206,7 @@ impl StoreSpec {
     }
 }
 
-/// A description of a host that does not make sense.
+/// An invalid configuration of a host.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("host {}: {field}: {reason}; {cure}", host.as_str().escape_debug())]
 pub struct HostError {
@@ -209,14 +214,14 @@ pub struct HostError {
     pub host: HostName,
     /// The field, with the offending value where it is a list.
     pub field: String,
-    /// What is wrong.
+    /// The fault.
     pub reason: String,
-    /// What to do about it.
+    /// The way to correct it.
     pub cure: String,
 }
 
 impl HostError {
-    /// Two descriptions have one name.
+    /// Returns the error for two hosts with the same name.
     pub(crate) fn twice(host: HostName) -> Self {
         Self {
             host,
@@ -240,7 +245,7 @@ fn default_background() -> bool {
 }
 
 impl KwbaseHost {
-    /// A host with every default.
+    /// Creates a host with all defaults.
     pub fn new(name: impl Into<HostName>, security: Security) -> Self {
         Self {
             name: name.into(),
@@ -270,18 +275,18 @@ impl KwbaseHost {
         }
     }
 
-    /// Whether the host is configured for a secure cluster.
+    /// Returns `true` if the host is configured for a secure cluster.
     pub fn secure(&self) -> bool {
         matches!(self.security, Security::Certs { .. })
     }
 
-    /// The address at which a node of this host will be known (`address` of `node status`). `None` when neither
-    /// `advertise_addr` nor `listen_addr` names a host: the node then takes its machine's host name.
+    /// Returns the address that the node will advertise (`address` of `node status`). `None` if neither
+    /// `advertise_addr` nor `listen_addr` names a host; the node then uses its machine's host name.
     pub fn rpc_address(&self) -> Option<Address> {
         advertised(self.advertise_addr.as_ref(), self.listen_addr.as_ref())
     }
 
-    /// The address of SQL (`sql_address` of `node status`).
+    /// Returns the SQL address that the node will advertise (`sql_address` of `node status`).
     pub fn sql_address(&self) -> Option<Address> {
         if self.sql_addr.is_none() && self.advertise_sql_addr.is_none() {
             return self.rpc_address();
@@ -293,8 +298,8 @@ impl KwbaseHost {
         })
     }
 
-    /// The address at which the other nodes reach brpc: the port of `brpc_addr` (from V3.0.0 on), at its host where it
-    /// names one that can be dialled, else at the node's own. `None` where the node's is not known.
+    /// Returns the address at which other nodes reach brpc (from V3.0.0). That is `brpc_addr`, with an empty
+    /// or wildcard host replaced by the node's advertised host. `None` if that host is needed and unknown.
     pub fn brpc_address(&self) -> Option<Address> {
         let brpc = self.brpc();
         let port = brpc.port()?;
@@ -304,8 +309,8 @@ impl KwbaseHost {
         }
     }
 
-    /// What planning needs to know of the host, for [`Inventory::hosts`](crate::request::Inventory::hosts). `None` where the
-    /// address of its node is not known.
+    /// Returns the host's entry for [`Inventory::hosts`](crate::request::Inventory::hosts), or `None` if the
+    /// address of its node is unknown.
     pub fn inventory_entry(&self) -> Option<(HostName, InventoryHost)> {
         let address = self.rpc_address()?;
         let sql_address = self.sql_address().filter(|sql| *sql != address);
@@ -313,24 +318,25 @@ impl KwbaseHost {
         Some((self.name.clone(), InventoryHost { address, sql_address, brpc_address }))
     }
 
-    /// The file that takes the start command's output.
+    /// Returns the file that receives the start command's output.
     pub fn start_output(&self) -> String {
         let store = self.stores.first().map_or(STORE, |s| s.path.as_str());
         self.output_file.clone().unwrap_or_else(|| format!("{}.start.log", store.trim_end_matches('/')))
     }
 
-    /// `true` if some stores have a directory for time-series data and others none: kwbase does not start then (server/config.go).
+    /// Returns `true` if `ts_store` is set, but not once for each store. kwbase does not start then
+    /// (server/config.go).
     pub fn lacks_series_stores(&self) -> bool {
         !self.ts_store.is_empty() && self.ts_store.len() != self.stores.len()
     }
 
-    /// Every directory that must be empty before a new node starts here: stores and time-series stores.
+    /// Returns the stores and time-series stores, which must all be empty before a new node starts here.
     pub fn data_directories(&self) -> Vec<&str> {
         self.stores.iter().map(|s| s.path.as_str()).chain(self.ts_store.iter().map(String::as_str)).collect()
     }
 
-    /// Where a node of this host will listen, with defaults filled in; an unspecified host becomes `127.0.0.1`, so
-    /// that each can be probed from the host itself.
+    /// Returns the addresses on which the node will listen, with defaults filled in. An unspecified host
+    /// becomes `127.0.0.1`, so that each can be probed from the host itself.
     pub fn listening_addresses(&self) -> Vec<Address> {
         let rpc = local(self.listen_addr.as_ref(), "", PORT);
         let mut all = vec![local(self.http_addr.as_ref(), rpc.host(), HTTP_PORT)];
@@ -342,8 +348,8 @@ impl KwbaseHost {
         all
     }
 
-    /// At which addresses a node of this host will listen, as far as its machine must have them: those that are no names
-    /// and do not stand for every address. None of a container that no prefix leads into: it may have addresses of its own.
+    /// Returns the specific IP addresses on which the node will listen, and which the machine must therefore
+    /// have. Empty for a container that no prefix enters, because it may have addresses of its own.
     pub(crate) fn binds(&self) -> Vec<Address> {
         let seen = self.owner.has_paths_of_host(!self.exec_prefix.is_empty());
         let all = [&self.listen_addr, &self.sql_addr, &self.http_addr, &self.brpc_addr];
@@ -351,8 +357,8 @@ impl KwbaseHost {
         given.filter(|a| a.ip().is_some_and(|ip| !ip.is_unspecified())).cloned().collect()
     }
 
-    /// Which of the addresses at which a node of this host is to listen are one, by their flags, one pair a line: its start
-    /// fails. None where the command line is not ours. `version` decides on brpc, as for a start.
+    /// Returns one line for each pair of flags that need the same port, which would make the start fail.
+    /// Empty unless the owner is [`Owner::Quit`]. `version` decides if there is a brpc listener.
     pub(crate) fn clashes(&self, version: Option<Version>) -> Vec<String> {
         if !self.owner.is_quit() {
             return Vec::new();
@@ -370,7 +376,7 @@ impl KwbaseHost {
         all.extend(brpc.as_ref().map(|brpc| at("--brpc-addr", Some(brpc), 0)));
         let mut found = Vec::new();
         while let Some((flag, host, port)) = all.pop() {
-            // Port 0 is any that is free.
+            // Port 0 selects any free port.
             let same = all.iter().filter(|(_, h, p)| *p == port && port != 0 && overlap(h, &host));
             found.extend(same.map(|(other, ..)| format!("{other} and {flag} have port {port}")));
         }
@@ -394,14 +400,14 @@ impl KwbaseHost {
         arguments.stores().any(|path| self.stores.iter().any(|own| same_path(&own.path, path)))
     }
 
-    /// Whether `address` is this host's own node, which must not stand in its `--join` list.
+    /// Returns `true` if `address` is this host's own node, which must not be in its `--join` list.
     pub(crate) fn is_own(&self, address: &Address) -> bool {
         let own = [self.rpc_address(), self.listen_addr.clone()];
         own.iter().flatten().any(|own| own == address)
     }
 }
 
-/// Whether an address of a machine can be meant by both. Which one a name stands for is not known.
+/// Returns `true` if listeners on these two hosts would conflict. Names are not resolved.
 fn overlap(a: &str, b: &str) -> bool {
     let every = |any: &str, other: &str| match any {
         "" | "::" => true,

@@ -1,8 +1,8 @@
-//! Builders of every command line, as argv and as text.
+//! Builds the command lines of kwbase, as argv and as text.
 //!
-//! Order of flags follows the KWDB page "Cluster Scaling". What would silently mean something else cannot be
-//! built: an empty `--host` (localhost), an empty list of ids (the gateway itself), a start without `--join` (a
-//! new cluster).
+//! Flags are in the order of KWDB's page "Cluster Scaling". Commands that would silently mean something else
+//! cannot be built: an empty `--host` (localhost), an empty list of ids (the gateway itself), and a start
+//! without `--join` (a new cluster).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,22 +38,22 @@ impl fmt::Debug for CommandLine {
 }
 
 impl CommandLine {
-    /// The sub-command, such as `node status`.
+    /// Returns the subcommand, such as `node status`.
     pub fn name(&self) -> &'static str {
         self.name
     }
 
-    /// Program and arguments.
+    /// Returns the program and its arguments.
     pub fn argv(&self) -> &[String] {
         &self.argv
     }
 
-    /// What is added to the environment.
+    /// Returns the variables that are added to the environment.
     pub fn env(&self) -> &BTreeMap<String, String> {
         &self.env
     }
 
-    /// A shell text that means exactly the argv.
+    /// Returns the argv, quoted for a shell.
     pub fn text(&self) -> String {
         quote::line(&self.argv)
     }
@@ -64,7 +64,7 @@ impl CommandLine {
         self
     }
 
-    /// For a [`HostTransport`](crate::ports::HostTransport); standard input is empty.
+    /// Returns the command for a [`HostTransport`](crate::ports::HostTransport). Its standard input is empty.
     pub fn command(&self, deadline: Duration) -> Command {
         let mut command = Command::new(self.argv.iter().cloned()).deadline(deadline);
         command.env.clone_from(&self.env);
@@ -78,14 +78,16 @@ impl fmt::Display for CommandLine {
     }
 }
 
-/// Which column groups and rows `node status` gives.
+/// The column groups and rows that `node status` prints.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct StatusOptions {
-    /// `--ranges`: leaders, leases, ranges, unavailable, under-replicated (some 10 s old).
+    /// `--ranges`: leaders, leases, and all, unavailable and under-replicated ranges. The values are about 10
+    /// s old.
     pub ranges: bool,
     /// `--stats`: bytes.
     pub stats: bool,
-    /// `--decommission`: gossiped replicas and the two bits; also lists removed nodes.
+    /// `--decommission`: gossiped replicas, `is_decommissioning` and `is_draining`. It also lists removed
+    /// nodes.
     pub decommission: bool,
     /// `--all`: all of these.
     pub all: bool,
@@ -96,28 +98,28 @@ pub struct StatusOptions {
 /// `--wait` of `node decommission`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Wait {
-    /// Comes back when no replica is left, and never when they cannot move.
+    /// The command returns when no replica is left. It never returns if they cannot move.
     All,
-    /// Comes back at once.
+    /// The command returns at once.
     None,
 }
 
-/// Why a command line cannot be built.
+/// The reason why a command line cannot be built.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError {
     /// An address is unusable.
     #[error("{what} {reason}; give host:port of a live node")]
     Address {
-        /// Which one: `--host` or `--join`.
+        /// The flag: `--host` or `--join`.
         what: &'static str,
-        /// What is wrong with it.
+        /// The fault.
         reason: String,
     },
-    /// No node id: to the server that would mean the gateway itself.
+    /// The list of node ids is empty, which the server would take to mean the gateway itself.
     #[error("{0} without a node id would mean the gateway itself; name at least one node")]
     NoNodes(&'static str),
-    /// No address to join: the node would found a cluster of its own.
+    /// There is no address to join, so the node would create a new cluster.
     #[error(
         "no address to join is left for {host}: without --join the node would start a new cluster; name live \
          members other than {host} itself"
@@ -126,7 +128,7 @@ pub enum CommandError {
         /// The host that was to start a node.
         host: HostName,
     },
-    /// `kwbase start` ends with a panic.
+    /// The numbers of `--ts-store` and `--store` differ, which makes `kwbase start` panic.
     #[error(
         "{host} has {series} directories for time-series data (--ts-store) and {stores} stores, which kwbase \
          rejects; name one for each store, or none"
@@ -134,9 +136,9 @@ pub enum CommandError {
     SeriesStores {
         /// The host that was to start a node.
         host: HostName,
-        /// How many `--ts-store` it has.
+        /// Number of `--ts-store` flags.
         series: usize,
-        /// How many `--store` it has.
+        /// Number of `--store` flags.
         stores: usize,
     },
     /// Nodes of this mode do not join clusters.
@@ -176,7 +178,7 @@ impl KwbaseHost {
 
     /// `kwbase node decommission ID… --wait=…`, ids sorted and without repetition.
     ///
-    /// Marks nodes, and marks them again at each repetition: it is no way to read the status.
+    /// Each run marks the nodes as decommissioning again, so do not use it to read their status.
     pub fn node_decommission(
         &self,
         gateway: &Address,
@@ -201,9 +203,9 @@ impl KwbaseHost {
         self.node_client("node recommission", args, gateway)
     }
 
-    /// `kwbase node drain` of the node at `node`. There is no way back but a restart of that node.
+    /// `kwbase node drain` of the node at `node`. Only a restart of that node undoes it.
     ///
-    /// `drain_wait`: how long the command tries (kwbase: 10 minutes unless given).
+    /// `drain_wait` limits the time for which the command tries. kwbase's default is 10 minutes.
     pub fn node_drain(
         &self,
         node: &Address,
@@ -221,16 +223,16 @@ impl KwbaseHost {
         self.client("quit", args, node)
     }
 
-    /// `kwbase init`, which founds a cluster. **Never run by scaling**: on a node that is to join it would found a
-    /// second cluster. Here for laboratories.
+    /// `kwbase init`, which creates a cluster. It is for labs. **Scaling never runs it**: on a joining node
+    /// it would create a second cluster.
     pub fn init(&self, node: &Address) -> Result<CommandLine, CommandError> {
         self.client("init", vec!["init".to_owned()], node)
     }
 
     /// `kwbase start` or `kwbase start-single-replica` of a node that joins.
     ///
-    /// The host's own address and repetitions are taken out of `join`; what is left must not be empty. `version`
-    /// (the newest release when unknown) decides on `--brpc-addr`.
+    /// The host's own address and duplicates are removed from `join`, and at least one address must remain.
+    /// `version` decides if `--brpc-addr` is passed; `None` means the newest release.
     pub fn start(
         &self,
         mode: &StartMode,
@@ -299,10 +301,10 @@ impl KwbaseHost {
         args
     }
 
-    /// What stands before every program that is run for kwbase on this host.
+    /// Returns the words that precede every kwbase command on this host.
     pub(crate) fn prefix(&self) -> Vec<String> {
         let mut prefix = self.exec_prefix.clone();
-        // A prefix such as `docker exec` does not hand its own environment on.
+        // A prefix such as `docker exec` does not pass on its environment.
         if !prefix.is_empty() && !self.env.is_empty() {
             prefix.push("env".to_owned());
             prefix.extend(self.env.iter().map(|(k, v)| format!("{k}={v}")));
@@ -310,14 +312,15 @@ impl KwbaseHost {
         prefix
     }
 
-    /// A command line of the machine itself, outside of the prefix.
+    /// Returns a command that runs on the machine itself, without the prefix.
     pub(crate) fn on_machine(&self, name: &'static str, argv: Vec<String>) -> CommandLine {
-        // Behind a prefix the environment is handed on by other means.
+        // With a prefix, `prefix()` passes the environment as arguments.
         let env = if self.exec_prefix.is_empty() { self.env.clone() } else { BTreeMap::new() };
         CommandLine { name, argv, env }
     }
 
-    /// The same behind the prefix, with kwbase's environment: for a script that runs kwbase.
+    /// Returns a command that runs behind the prefix with kwbase's environment, such as a script that runs
+    /// kwbase.
     pub(crate) fn script(&self, name: &'static str, argv: impl IntoIterator<Item = String>) -> CommandLine {
         self.on_machine(name, self.prefix().into_iter().chain(argv).collect())
     }

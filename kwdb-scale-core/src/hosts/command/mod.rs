@@ -1,4 +1,4 @@
-//! The command lines of `kwbase`, and what it prints.
+//! The command lines of `kwbase`, and parsers of its output.
 
 pub mod error;
 mod host;
@@ -18,12 +18,12 @@ pub use line::{CommandError, CommandLine, StatusOptions, Wait};
 
 pub use crate::host_facts::PROGRAM;
 
-/// Where the container images put the program.
+/// The path of the program in KWDB's container images.
 pub const PROGRAM_IN_CONTAINER: &str = crate::start_command::compose::PROGRAM;
-/// Default store of the page.
+/// The store that KWDB's scaling page uses.
 pub const STORE: &str = "/var/lib/kaiwudb";
 pub use crate::topology::PORT;
 /// Default port of the HTTP endpoint.
 pub const HTTP_PORT: u16 = 8080;
-/// The brpc address that the page gives for every start.
+/// The brpc address that KWDB's scaling page passes to every start.
 pub const BRPC_ADDR: &str = ":27257";

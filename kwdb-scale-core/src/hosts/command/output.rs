@@ -1,13 +1,13 @@
-//! Parsers of what kwbase prints beside tables: version, failures of a start, and the form of its errors.
+//! Parsers of kwbase's output other than tables: its version, its errors, and failures of a start.
 
 use super::parse::ParseError;
 use crate::topology::StartMode;
 
-/// What `kwbase version` says.
+/// The output of `kwbase version`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct VersionOutput {
-    /// Build tag, such as `V3.2.1`; `unknown` of a build that was not made by the makefile.
+    /// The build tag, such as `V3.2.1`. It is `unknown` for a build that was not made by the makefile.
     pub build: String,
     /// `Platform:`.
     pub platform: Option<String>,
@@ -31,13 +31,15 @@ pub fn version(text: &str) -> Result<VersionOutput, ParseError> {
     })
 }
 
-/// What kwbase prints on stderr, taken apart. `ERROR: …` may span lines and end in `SQLSTATE:`, `DETAIL:`, `HINT:`.
+/// The parsed standard error of kwbase. `ERROR: …` may span lines, and be followed by `SQLSTATE:`, `DETAIL:`
+/// and `HINT:`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Diagnostics {
-    /// Lines `warning: …`, without that word. They come with success too.
+    /// The lines `warning: …`, without that prefix. A successful command may print them too.
     pub warnings: Vec<String>,
-    /// Log lines such as `E261123 … cannot reuse client connection`. Harmless with success.
+    /// Log lines such as `E261123 … cannot reuse client connection`. They are harmless if the command
+    /// succeeded.
     pub log: Vec<String>,
     /// The last error.
     pub error: Option<String>,
@@ -51,7 +53,7 @@ pub struct Diagnostics {
     pub failed: Option<String>,
 }
 
-/// Takes stderr apart.
+/// Parses the standard error of kwbase.
 pub fn diagnostics(stderr: &str) -> Diagnostics {
     let mut d = Diagnostics::default();
     let clean = clean(stderr);
@@ -87,36 +89,36 @@ pub fn diagnostics(stderr: &str) -> Diagnostics {
     d
 }
 
-/// `E261123 13:14:50.452520 28 rpc/context.go:1029  …`
+/// Returns `true` for a line such as `E261123 13:14:50.452520 28 rpc/context.go:1029  …`.
 pub(crate) fn is_log_line(line: &str) -> bool {
     let mut chars = line.chars();
     let severity = chars.next().is_some_and(|c| "IWEF".contains(c));
     severity && chars.by_ref().take(6).filter(char::is_ascii_digit).count() == 6 && chars.next() == Some(' ')
 }
 
-/// Why a start failed, as far as it is known.
+/// A recognised cause of a failed start.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum StartFailure {
-    /// `Check start mode failed!`: the cluster runs with another sub-command. The store now holds the cluster's
-    /// mode and must be emptied before another try.
+    /// `Check start mode failed!`: the cluster runs with another subcommand. The store now records the
+    /// cluster's mode, and must be emptied before a retry.
     StartMode {
-        /// With which it was started.
+        /// The node's mode.
         is: StartMode,
-        /// With which the cluster runs.
+        /// The cluster's mode.
         should: StartMode,
     },
-    /// Another process listens there.
+    /// Another process listens on one of the node's ports.
     PortInUse {
         /// The flag to change, such as `--http-addr`, when it was named.
         flag: Option<String>,
     },
-    /// The machine on which it was started has no such address.
+    /// The machine does not have an address on which the node should listen.
     AddressNotLocal {
         /// The flag with the address, such as `--listen-addr`, when it was named.
         flag: Option<String>,
     },
-    /// The machine on which it was started cannot resolve the name of an address.
+    /// The machine cannot resolve the host name in an address.
     NameUnknown {
         /// The flag with the address, such as `--listen-addr`, when it was named.
         flag: Option<String>,
@@ -127,22 +129,22 @@ pub enum StartFailure {
     BrpcPort,
     /// The store belongs to another cluster.
     OtherCluster,
-    /// The store has the start-mode file of an earlier life, or lacks the one it should have.
+    /// The store has the start mode file of an earlier node, or lacks its own.
     StartModeFile,
     /// Another process uses the store.
     StoreLocked,
-    /// Certificates absent, unreadable or of another authority.
+    /// The certificates are absent, unreadable or from another CA.
     Certificates,
     /// The release needs a licence to join (2.2.0).
     Licence,
     /// The release does not know a flag.
     UnknownFlag(String),
-    /// A file or directory may not be used.
+    /// Access to a file or directory is denied.
     Permission,
 }
 
 impl StartFailure {
-    /// One line: what happened and what to do.
+    /// Returns one line with the cause and the cure.
     pub fn advice(&self) -> String {
         match self {
             Self::StartMode { is, should } => format!(
@@ -185,7 +187,7 @@ impl StartFailure {
     }
 }
 
-/// Why a start failed, where that is known by the text that it printed, stdout and stderr together.
+/// Recognises the cause of a failed start in its combined standard output and standard error.
 pub fn start_failure(text: &str) -> Option<StartFailure> {
     let text = clean(text);
     let text = text.as_str();
@@ -204,7 +206,7 @@ pub fn start_failure(text: &str) -> Option<StartFailure> {
     }
     if let Some((_, rest)) = text.split_once("consider changing the port via ") {
         let flag = first_word(rest);
-        // kwbase gives this advice whatever hinders it.
+        // kwbase gives this advice for every failure to listen.
         return Some(if is_not_local(text) {
             StartFailure::AddressNotLocal { flag }
         } else {
@@ -241,8 +243,9 @@ fn first_word(text: &str) -> Option<String> {
     text.split_whitespace().next().map(|word| word.trim_end_matches(['.', ',', ':', ')']).to_owned())
 }
 
-/// `invalid --listen-addr: lookup NAME on 10.0.0.53:53: no such host`, whatever kept the name from being resolved. A
-/// node whose name is gone only when it listens gives the advice about its port.
+/// Recognises a failed lookup, such as `invalid --listen-addr: lookup NAME on 10.0.0.53:53: no such host`. If
+/// the lookup fails only when the node opens its listener, kwbase prints its advice to change the port
+/// instead.
 fn name_unknown(text: &str) -> Option<StartFailure> {
     let before_flag = ["invalid --", "consider changing the port via --"];
     before_flag.iter().find_map(|before| {
@@ -253,13 +256,13 @@ fn name_unknown(text: &str) -> Option<StartFailure> {
     })
 }
 
-/// `EADDRNOTAVAIL`, which Go writes with a small letter and libc with a capital one.
+/// Recognises `EADDRNOTAVAIL`, whose message starts with a lower-case letter in Go and a capital in libc.
 fn is_not_local(text: &str) -> bool {
     text.contains("annot assign requested address")
 }
 
-/// The last `lines` lines of an output that say something, on one line each: without the banner of insecure mode,
-/// colours and secrets.
+/// Returns the last `lines` lines of an output, without blank lines, the banner of insecure mode, colours and
+/// secrets.
 pub fn last_lines(text: &str, lines: usize) -> String {
     let clean = clean(text);
     let says = |l: &&str| {
@@ -274,8 +277,8 @@ pub fn last_lines(text: &str, lines: usize) -> String {
     tail.join("\n")
 }
 
-/// Text that may be shown: without terminal escapes and other control characters, `\r` taken for a line's end,
-/// and without passwords.
+/// Returns text that is safe to show. Removes terminal escapes and other control characters, turns `\r` into
+/// a line break, and redacts passwords.
 pub fn clean(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();

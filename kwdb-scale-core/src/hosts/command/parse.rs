@@ -1,8 +1,8 @@
 //! Parsers of the tables that kwbase prints with `--format=csv` (and tsv, its default without a terminal).
 //!
-//! Columns are found by name; more, fewer or moved columns do no harm, except that a column which a result cannot
-//! do without is an error. `NULL` and empty fields are unknown. A row that does not fit its header is an error: a
-//! row silently lost would be a node silently lost.
+//! Columns are found by name, so they may be added, removed or moved. Only a missing required column is an
+//! error. `NULL` and empty fields are unknown. A row that does not match its header is an error, because
+//! skipping it would lose a node.
 
 use std::str::FromStr;
 
@@ -14,7 +14,7 @@ use crate::ports::{DecommissionStatus, PortError, PortErrorKind};
 use crate::rows::{LivenessRow, NodeRow};
 use crate::topology::{Address, Locality, NodeId, StartMode};
 
-/// Why a table could not be understood.
+/// The reason why a table could not be parsed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ParseError {
@@ -24,7 +24,7 @@ pub enum ParseError {
         /// The first characters of the text.
         start: String,
     },
-    /// A row has another number of fields than its header.
+    /// A row does not have as many fields as its header.
     #[error("line {line} has {fields} fields where the header has {columns}")]
     Fields {
         /// Line number from 1.
@@ -34,7 +34,7 @@ pub enum ParseError {
         /// Columns of the header.
         columns: usize,
     },
-    /// A value is not of the kind that its column holds.
+    /// A value does not have the type of its column.
     #[error("line {line}, column '{column}': '{value}' is not a valid {expected}")]
     Value {
         /// Line number from 1.
@@ -43,10 +43,10 @@ pub enum ParseError {
         column: &'static str,
         /// Value found.
         value: String,
-        /// What was expected.
+        /// The expected type.
         expected: &'static str,
     },
-    /// A column that the result cannot do without is absent, or its value is NULL.
+    /// A required column is absent or NULL.
     #[error("line {line}: no value for '{column}'")]
     Missing {
         /// Line number from 1.
@@ -57,7 +57,7 @@ pub enum ParseError {
     /// The quoting is broken.
     #[error("not csv: {0}")]
     Csv(String),
-    /// A value that stands alone in an output is not there.
+    /// A labelled value, such as the version, is missing from the output.
     #[error("no '{0}' in the output")]
     Absent(&'static str),
 }
@@ -74,7 +74,7 @@ impl From<ParseError> for PortError {
 pub struct StatusRow {
     /// `id`.
     pub node_id: NodeId,
-    /// `address`; NULL while the gateway has not heard of the node by gossip, as the next six.
+    /// `address`. This and the next six columns are NULL until gossip about the node reaches the gateway.
     pub address: Option<Address>,
     /// `sql_address`.
     pub sql_address: Option<Address>,
@@ -88,11 +88,12 @@ pub struct StatusRow {
     pub locality: Option<Locality>,
     /// `start_mode` (releases before 2.1 do not have it).
     pub start_mode: Option<StartMode>,
-    /// `is_available`: the liveness record has not expired by the gateway's clock.
+    /// `is_available`: the liveness record has not expired, according to the gateway's clock.
     pub is_available: Option<bool>,
-    /// `is_live`: the gateway hears the node by gossip.
+    /// `is_live`: the gateway receives the node's gossip.
     pub is_live: Option<bool>,
-    /// `replicas_leaders`, of `--ranges` (as the next four; some 10 s old, and kept for dead nodes).
+    /// `replicas_leaders`. This and the next four columns need `--ranges`. They are about 10 s old, and dead
+    /// nodes keep their last values.
     pub replicas_leaders: Option<u64>,
     /// `replicas_leaseholders`.
     pub replicas_leaseholders: Option<u64>,
@@ -102,7 +103,7 @@ pub struct StatusRow {
     pub ranges_unavailable: Option<u64>,
     /// `ranges_underreplicated`.
     pub ranges_underreplicated: Option<u64>,
-    /// `live_bytes`, of `--stats` (as the next four). Estimates, so that they may fall below zero.
+    /// `live_bytes`. This and the next four columns need `--stats`. They are estimates, and may be negative.
     pub live_bytes: Option<i64>,
     /// `key_bytes`.
     pub key_bytes: Option<i64>,
@@ -112,7 +113,8 @@ pub struct StatusRow {
     pub intent_bytes: Option<i64>,
     /// `system_bytes`.
     pub system_bytes: Option<i64>,
-    /// `gossiped_replicas`, of `--decommission`: zero also when the node is down. Shown, never believed.
+    /// `gossiped_replicas`, which needs `--decommission`. It is also zero if the node is down, so it is shown
+    /// but never trusted.
     pub gossiped_replicas: Option<u64>,
     /// `is_decommissioning`.
     pub is_decommissioning: Option<bool>,
@@ -138,7 +140,7 @@ impl From<&StatusRow> for NodeRow {
 }
 
 impl From<&StatusRow> for LivenessRow {
-    /// The expiration is not among the columns: `is_available` is its only trace.
+    /// `node status` does not print the expiration. It only shows in `is_available`.
     fn from(row: &StatusRow) -> Self {
         Self {
             node_id: row.node_id,
@@ -192,26 +194,26 @@ pub fn node_ls(text: &str) -> Result<Vec<NodeId>, ParseError> {
     Table::read(text)?.rows().map(|row| row.needed("id", "node id").map(NodeId)).collect()
 }
 
-/// What `node decommission` or `node recommission` printed.
+/// The output of `node decommission` or `node recommission`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct DecommissionOutput {
-    /// One table for each change that was seen, in order of time; `--wait=none` and `recommission` print one.
+    /// One table for each change of the status, oldest first. `--wait=none` and `recommission` print one.
     pub tables: Vec<Vec<DecommissionStatus>>,
-    /// Whether the closing sentence `No more data reported on target nodes…` was printed: every target is marked
-    /// and holds no replica.
+    /// `true` if the closing sentence `No more data reported on target nodes…` was printed: every target is
+    /// decommissioning and has no replica.
     pub no_more_data: bool,
 }
 
 impl DecommissionOutput {
-    /// The last table: the state when the command ended. Empty when none was printed.
+    /// Returns the last table, which is the state when the command ended. Empty if none was printed.
     pub fn last(&self) -> &[DecommissionStatus] {
         self.tables.last().map_or(&[], Vec::as_slice)
     }
 }
 
-/// Parses `node decommission` and `node recommission`. No column of these may be missing: an unknown count is not
-/// zero.
+/// Parses `node decommission` and `node recommission`. All columns are required, because an unknown count
+/// must not be taken as zero.
 pub fn decommission(text: &str) -> Result<DecommissionOutput, ParseError> {
     let table = Table::read(text)?;
     let status = |row: Row<'_>| {
@@ -229,17 +231,18 @@ pub fn decommission(text: &str) -> Result<DecommissionOutput, ParseError> {
     Ok(DecommissionOutput { tables, no_more_data })
 }
 
-/// Parses a timestamp as kwbase prints it: `2026-11-23 12:54:11.279418`, in UTC, up to V3.2.0 with `+00:00` behind.
+/// Parses a timestamp as kwbase prints it: `2026-11-23 12:54:11.279418`, in UTC. Releases up to V3.2.0 append
+/// `+00:00`.
 pub fn timestamp(text: &str) -> Option<Timestamp> {
     let text = text.trim();
-    // A blank before the zone is not ISO 8601; the one before the time is understood.
+    // The parser accepts a space before the time, but not before the zone.
     let joined = text.replace(" +", "+").replace(" -", "-").replace(" UTC", "Z");
     Timestamp::from_str(&joined)
         .ok()
         .or_else(|| TimeZone::UTC.to_timestamp(DateTime::from_str(&joined).ok()?).ok())
 }
 
-/// A table whose header may stand there again before each further block of rows.
+/// A table whose header may be repeated before each block of rows.
 struct Table {
     header: Vec<String>,
     blocks: Vec<Vec<(u64, csv::StringRecord)>>,
@@ -299,7 +302,7 @@ impl Table {
     }
 }
 
-/// Skips what stands before the header (a login message of the host, say): its number of lines, and the rest.
+/// Skips text before the header, such as a login message. Returns the number of skipped lines, and the rest.
 fn find_header(text: &str) -> Result<(u64, &str), ParseError> {
     let is_id = |field: &str| field.trim().trim_matches('"') == "id";
     let (mut skipped, mut rest) = (0, text);
@@ -315,7 +318,7 @@ fn find_header(text: &str) -> Result<(u64, &str), ParseError> {
 }
 
 impl<'t> Row<'t> {
-    /// The text of a column; `None` when the column is absent, or its value is NULL or empty.
+    /// Returns the text of a column, or `None` if the column is absent, NULL or empty.
     fn text(&self, column: &str) -> Option<&'t str> {
         let at = self.table.header.iter().position(|h| h == column)?;
         self.record.get(at).map(str::trim).filter(|v| !v.is_empty() && *v != "NULL")

@@ -1,11 +1,11 @@
-//! The check that the description of a host makes sense: each refusal names field, reason and cure.
+//! Validates the configuration of a host. Each error names the field, the reason and the cure.
 
 use super::host::{HostError, KwbaseHost, Security};
 use crate::host_facts::Owner;
 use crate::topology::Address;
 
 impl KwbaseHost {
-    /// Checks the whole description. The first thing that is wrong is the error.
+    /// Checks the whole configuration, and returns its first fault.
     pub fn validate(&self) -> Result<(), HostError> {
         let fail = |field: &str, reason: &str, cure: &str| {
             Err(HostError {
@@ -203,7 +203,7 @@ impl KwbaseHost {
     }
 }
 
-/// Whether the text can be an address of `--host`, `--join` or a listener.
+/// Checks that an address is valid for `--host`, `--join` or a listener.
 pub(super) fn check_address(address: &Address) -> Result<(), String> {
     let text = address.as_str();
     if text.is_empty() {
@@ -228,7 +228,7 @@ pub(super) fn check_address(address: &Address) -> Result<(), String> {
     }
 }
 
-/// Flags that have a field of their own, or would make a start something else than a join.
+/// Flags that have a field of their own, or that could prevent the node from joining.
 const OWN_FLAGS: &[&str] = &[
     "advertise-addr",
     "advertise-host",
