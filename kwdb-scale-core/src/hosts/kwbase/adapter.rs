@@ -1,5 +1,5 @@
-//! [`Kwbase`]: a [`HostTransport`] and the description of the hosts make [`DecommissionControl`] and
-//! [`NodeLifecycle`].
+//! [`Kwbase`], which implements [`DecommissionControl`] and [`NodeLifecycle`] with a [`HostTransport`] and
+//! the configuration of the hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,15 +29,15 @@ use crate::ports::{
 use crate::start_command::Arguments;
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
-/// For a command that only looks.
+/// Time limit of a read-only command.
 pub(super) const LOOK: Duration = Duration::from_secs(30);
-/// For one attempt to connect.
+/// Time limit of one attempt to connect.
 pub(super) const PROBE: Duration = Duration::from_secs(3);
 
 /// Scaling with the kwbase command line, run through a [`HostTransport`].
 ///
-/// Commands on the cluster run on the host of the gateway they go through. Where that host is not known, or has no
-/// kwbase here, they run on the control host.
+/// A cluster command runs on the host of its gateway. If that host is unknown or not configured here, it runs
+/// on the control host.
 #[derive(Debug)]
 pub struct Kwbase<H: HostTransport + ?Sized> {
     pub(super) transport: Arc<H>,
@@ -65,7 +65,8 @@ impl<H: HostTransport + ?Sized> Clone for Kwbase<H> {
 }
 
 impl<H: HostTransport + ?Sized> Kwbase<H> {
-    /// Takes the hosts in, each [validated](KwbaseHost::validate); no name may stand there twice.
+    /// Creates the adapter. Fails if a host is [invalid](KwbaseHost::validate), or if two hosts have the same
+    /// name.
     pub fn new(transport: Arc<H>, hosts: impl IntoIterator<Item = KwbaseHost>) -> Result<Self, HostError> {
         let mut map = BTreeMap::new();
         for host in hosts {
@@ -85,7 +86,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         })
     }
 
-    /// Names the host on which commands run when the gateway's is not known or has no kwbase.
+    /// Sets the host on which commands run if the gateway's host is unknown or not configured.
     pub fn with_control_host(mut self, host: HostName) -> Result<Self, HostError> {
         if !self.hosts.contains_key(&host) {
             return Err(HostError {
@@ -99,7 +100,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(self)
     }
 
-    /// Gives the operator's clock, with which those of the hosts are compared. Without it their offsets are unknown.
+    /// Sets the operator's clock, with which the hosts' clocks are compared. Without it, their offsets are
+    /// unknown.
     #[must_use]
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = Some(clock);
@@ -114,34 +116,34 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         self
     }
 
-    /// Names who issues certificates for hosts that join: without one, they must lie there.
+    /// Sets the CA that issues certificates for joining hosts. Without one, the hosts must have their
+    /// certificates already.
     #[must_use]
     pub fn with_authority(mut self, authority: Authority) -> Self {
         self.authority = Some(authority);
         self
     }
 
-    /// The description of a host.
+    /// Returns the configuration of a host.
     pub fn host(&self, name: &HostName) -> Option<&KwbaseHost> {
         self.hosts.get(name)
     }
 
-    /// The transport.
     pub(crate) fn transport(&self) -> &Arc<H> {
         &self.transport
     }
 
-    /// Puts a description in place of the host's.
+    /// Replaces the configuration of a host.
     pub(crate) fn describe(&mut self, host: KwbaseHost) {
         self.hosts.insert(host.name.clone(), host);
     }
 
-    /// The host whose node is known at an address.
+    /// Returns the host whose node has this address.
     pub(crate) fn host_at(&self, address: &Address) -> Option<&KwbaseHost> {
         self.hosts.values().find(|h| h.is_own(address))
     }
 
-    /// All rows of `node status --decommission` through a gateway.
+    /// Returns all rows of `node status --decommission` through a gateway.
     pub(crate) async fn status_rows(
         &self,
         via: &Gateway,
@@ -170,7 +172,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(Installer { host: remote(host)?, model: remote(model)? })
     }
 
-    /// The host on which a command through `via` runs.
+    /// Returns the host on which a command through `via` runs.
     pub(crate) fn runner(&self, via: &Gateway) -> Result<&KwbaseHost, PortError> {
         let named = via.host.iter().chain(&self.control).find_map(|h| self.hosts.get(h));
         named.ok_or_else(|| {
@@ -236,13 +238,14 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             }
         }
         match unclear {
-            // One that is taken is enough to know that the host is not free.
+            // One address in use is enough to know that the host is not free.
             Some(why) if open.is_empty() => Fact::Unknown(why),
             _ => Fact::Known(open),
         }
     }
 
-    /// Looks on a host for processes: `what` and their ids when there are some.
+    /// Searches a host for processes that match `groups`. If there are any, returns a text with `what` and
+    /// their ids.
     pub(crate) async fn goes_on(
         &self,
         host: &KwbaseHost,
@@ -268,8 +271,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok((!pids.is_empty()).then(|| format!("{what} on host {name} ({process} {list})")))
     }
 
-    /// The same on every host on which commands through one of the gateways may run. One that cannot be asked leaves it
-    /// unknown, unless another shows it.
+    /// Searches every host on which a command through one of the gateways may run. A match on any host wins;
+    /// otherwise a host that cannot be searched is an error.
     async fn goes_on_through(
         &self,
         via: &[Gateway],
@@ -277,7 +280,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         groups: &begun::Groups,
     ) -> Result<Option<String>, PortError> {
         let mut runners: BTreeMap<&HostName, &KwbaseHost> = BTreeMap::new();
-        // Through a gateway for which no host is known no command ever ran.
+        // No command can have run through a gateway that has no known host.
         for host in via.iter().filter_map(|gateway| self.runner(gateway).ok()) {
             runners.insert(&host.name, host);
         }
@@ -288,7 +291,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         first_found(join_all(looks).await)
     }
 
-    /// Runs a script of ours on the host itself, outside of its `exec_prefix`.
+    /// Runs one of our scripts on the machine itself, without its `exec_prefix`.
     pub(crate) async fn script(
         &self,
         host: &KwbaseHost,
@@ -304,7 +307,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Err(error::classify(&host.name, "script", &output))
     }
 
-    /// [`inspect`](NodeLifecycle::inspect), and what another script found on the machine meanwhile, in the same command.
+    /// Like [`inspect`](NodeLifecycle::inspect), but also runs an extra script in the same command, and
+    /// returns its items.
     pub(crate) async fn inspect_also(
         &self,
         name: &HostName,
@@ -325,8 +329,9 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         self.logouts.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone(), found.setup.logout);
         let told = found.also.clone();
         let mut facts = inspect::facts(host, found);
-        // Only a machine without Linux's table of sockets is asked in another way. A prefix may lead into a container
-        // with a network of its own, where a probe from outside would meet the engine's proxy instead.
+        // Connect to the ports only if the machine lacks Linux's table of sockets. Not with a prefix: its
+        // container may have its own network, and a connection from outside would reach the engine's proxy
+        // instead.
         if facts.listening.known().is_none() && host.exec_prefix.is_empty() {
             facts.listening = self.listening(host).await;
         }
@@ -344,7 +349,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let question = inspect::question(host, key, also);
         let now = || self.clock.as_ref().map(|clock| clock.now());
         if self.clock.is_some() {
-            // A handshake and a login take longer than clocks may differ.
+            // Connect first, so that the handshake and the login do not inflate the round trip that measures
+            // the clock offset.
             self.transport.connect(name).await?;
         }
         let sent = now();
@@ -354,7 +360,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
                 let trip = sent.zip(now()).map(|(sent, answered)| RoundTrip { sent, answered });
                 read::read(&question, &output.stdout, &output.stderr, trip)
             }
-            // The host answers, and only the look failed.
+            // The host is reachable, and only the probe failed.
             Err(e) if matches!(e.kind(), PortErrorKind::CommandFailed | PortErrorKind::NotFound) => {
                 read::nothing(&question, &e.chain())
             }
@@ -369,7 +375,7 @@ impl From<CommandError> for PortError {
     }
 }
 
-/// What one of several looks found; an error when none did and one failed.
+/// Returns the first match of several searches. If there is none and a search failed, returns its error.
 pub(crate) fn first_found(
     looks: Vec<Result<Option<String>, PortError>>,
 ) -> Result<Option<String>, PortError> {
@@ -408,7 +414,8 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
         self.act(host, &self.named(host, via, line).await, nodes, deadline).await
     }
 
-    // The command line cannot ask without marking: `status` stays `Ok(None)`.
+    // kwbase cannot read the decommission status without marking the node, so `status` keeps its default,
+    // `Ok(None)`.
 
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
         let what =
@@ -536,8 +543,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         self.hosts.contains_key(host)
     }
 
-    /// The node's host knows it, where that is described. A refused connection proves little there: another machine may have
-    /// the address by now, and a packet filter refuses, too.
+    /// Asks the node's host, if it is configured. A refused connection is only the fallback: another machine
+    /// may have the address by now, and a packet filter refuses connections too.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         if let Some(host) = self.host_of(node) {
             let told = match self.script(host, running::look(host), LOOK).await {

@@ -1,9 +1,10 @@
-//! Looking for a command that was begun and whose end nobody waited for: a fixed shell script that looks through `/proc`.
+//! Finds commands that an interrupted operation left running, with a shell script that searches `/proc`.
 //!
-//! A process counts when it has, for each of several groups, one of the group's words among its arguments. Words reach the
-//! script as positional arguments with `=` before them, and grep through a pipe, so that nobody's own arguments look like
-//! what is sought. Items of the answer end with a NUL byte: `P<pid>` and its words, one a line, for each process, `U` when processes cannot be looked
-//! at, `E` at the end.
+//! A process matches if its arguments include one word of each group. The script receives each word with `=`
+//! before it, and passes it to grep through a pipe, so that neither matches its own search.
+//!
+//! The reply has NUL-terminated items: `P<pid>` and the arguments, one per line, for each process; `U` if
+//! processes cannot be searched; and `E` at the end.
 
 use crate::hosts::command::{CommandLine, KwbaseHost};
 use crate::hosts::probe::SEES_ALL;
@@ -11,23 +12,24 @@ use crate::hosts::reply::Reply;
 use crate::ports::{BegunMark, ClearData, CommandOutput, PortError, PortErrorKind};
 use crate::topology::Address;
 
-/// The name under which a script that clears data runs, so that it is found.
+/// The `$0` of the script that clears data, by which it is found.
 pub(super) const CLEAR: &str = "kwdb-scale-clear";
-/// The name of every other script that may go on.
+/// The `$0` of our other scripts that may outlive their connection.
 const SCRIPTS: &str = "kwdb-scale";
 
 const SCRIPT: &str = include_str!("begun.sh");
 
-/// What is sought: one word of each group.
+/// The words to search for. A process must have one word of each group.
 pub(crate) type Groups = Vec<Vec<String>>;
 
-/// The look's command line, on the machine itself: processes of its containers are seen there too.
+/// Returns the search command. It runs on the machine itself, which also sees the processes of its
+/// containers.
 pub(crate) fn command(host: &KwbaseHost, groups: &Groups) -> CommandLine {
     let script = [SEES_ALL, SCRIPT].concat();
     let mut argv: Vec<String> = ["sh", "-c", &script, "kwdb-scale-look"].map(str::to_owned).to_vec();
     for group in groups {
         argv.push("-".to_owned());
-        // Words of more than one line are nobody's.
+        // grep would take a word with a line break for two patterns.
         argv.extend(group.iter().filter(|w| !w.contains('\n')).map(|word| format!("={word}")));
     }
     host.on_machine("search for running commands", argv)
@@ -68,7 +70,7 @@ fn to(addresses: impl IntoIterator<Item = Address>) -> Vec<String> {
     addresses.into_iter().map(|address| format!("--host={address}")).collect()
 }
 
-/// `kwbase node decommission` or `recommission` of one of the nodes.
+/// Matches `kwbase node decommission` or `recommission` of one of the nodes.
 pub(crate) fn marking(begun: &BegunMark) -> Groups {
     vec![
         words(["decommission", "recommission"]),
@@ -77,30 +79,31 @@ pub(crate) fn marking(begun: &BegunMark) -> Groups {
     ]
 }
 
-/// `kwbase start` of any node, or a node itself.
+/// Matches `kwbase start` of any node, which includes the running node itself.
 pub(super) fn starting() -> Groups {
     vec![words(["start", "start-single-replica", "start-single-node"])]
 }
 
-/// The start of a unit or container.
+/// Matches our script that starts the host's unit or container.
 pub(super) fn starting_owned(host: &KwbaseHost) -> Option<Groups> {
     let name = host.owner.name()?;
     Some(vec![words([SCRIPTS]), words([name]), words(["start"])])
 }
 
-/// `kwbase node drain` or `quit` of the node at an address, or what asks before the latter.
+/// Matches `kwbase node drain` or `quit` of the node at an address, and the guard script that precedes
+/// `quit`.
 pub(super) fn stopping(address: &Address) -> Groups {
     let mut at = to([address.clone()]);
     at.push(address.to_string());
     vec![words(["drain", "quit"]), at]
 }
 
-/// The stop of the node at an address through its owner.
+/// Matches our script that stops the node at an address through its owner.
 pub(super) fn stopping_owned(address: &Address) -> Groups {
     vec![words([SCRIPTS]), words([address.as_str()])]
 }
 
-/// The clearing of the directories, or what it began.
+/// Matches the script that clears the directories, and the `find -delete` that it runs.
 pub(super) fn clearing(job: &ClearData) -> Groups {
     let paths = job.directories.iter().map(|d| d.path.trim_end_matches('/').to_owned()).collect();
     vec![words([CLEAR, "-delete"]), paths]
@@ -147,7 +150,7 @@ mod tests {
         ];
         assert_eq!(look(&groups), [child.id()]);
         child.kill().unwrap();
-        // Not even while nobody has waited for it.
+        // A zombie does not match either.
         let ended = (0..100).any(|_| {
             std::thread::sleep(std::time::Duration::from_millis(10));
             look(&groups).is_empty()

@@ -1,8 +1,9 @@
 say() { printf '%s\0' "$1"; }
-# Those of the files $2 whose words hold a line of $1. What ended meanwhile is no error.
+# Prints the cmdline files in $2 that have an argument equal to a line of $1. Processes that have ended are
+# ignored.
 with() { printf '%s' "$1" | grep -lzxFs -f - $2; }
 all=$(printf '%s\n' /proc/[0-9]*/cmdline)
-# Where other users' processes are hidden, or grep does not know this, nothing is told.
+# Give up if the processes of other users are hidden, or if grep cannot find even this script.
 if ! sees_all || [ -z "$(with "kwdb-scale-look
 " "/proc/$$/cmdline")" ]; then
   say U

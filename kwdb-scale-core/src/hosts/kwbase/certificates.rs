@@ -55,7 +55,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         })
     }
 
-    /// The issuer's certificates, staged and proven to fit the order.
+    /// Obtains certificates from the issuer, stages them on the host, and verifies that they match the order.
     async fn stage(
         &self,
         there: &Installation<'_, H>,
@@ -97,7 +97,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 }
 
-/// Neither put in place nor taken back: what lies there is not known.
+/// Returns the error for an installation whose rollback failed too, so that the state of the directory is
+/// unknown.
 fn half_done(installing: &PortError, back: &PortError) -> PortError {
     let kind = match back.kind().is_transient() {
         true => PortErrorKind::ConnectionLost,
@@ -106,7 +107,7 @@ fn half_done(installing: &PortError, back: &PortError) -> PortError {
     PortError::new(kind, format!("{}; the rollback also failed: {}", installing.chain(), back.chain()))
 }
 
-/// What a node of the host is called by its own description.
+/// Returns the host names and IP addresses that are configured for the host's node.
 fn own_names(host: &KwbaseHost) -> Vec<String> {
     let addresses =
         [&host.advertise_addr, &host.listen_addr, &host.advertise_sql_addr, &host.sql_addr].into_iter();
@@ -124,7 +125,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
         let authority = self.issuing()?;
         let found = authority.issuer.authority(LOOK).await?;
         let own = &found.certificate.fingerprint;
-        // One that trusts several trusts the one that issues, where that is among them.
+        // If a `ca.crt` has several CAs, report the issuing one if it is among them.
         let trusts = |ca: Certificate| if ca.is_or_has(own) { own.clone() } else { ca.fingerprint };
         let looks = members.iter().filter_map(|name| self.host(name)).map(|host| async move {
             let Security::Certs { certs_dir } = &host.security else {
@@ -199,7 +200,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
     }
 
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
-        // Finding primes takes its time on a busy machine; everything else is quick.
+        // Generating keys is slow on a busy machine. All other commands are quick.
         let (share, making) = (job.deadline / 12, job.deadline / 4);
         let there = self.installation(job, share)?;
         let order = self.order(job, making)?;
@@ -209,7 +210,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
             there.clean().await?;
         }
         if let Err(e) = self.stage(&self.installation(job, making)?, job, &order).await {
-            // What was staged is of no use. Where the host cannot be reached, the next look finds it.
+            // Remove the staged files. If the host is unreachable, the next inspection reports them as
+            // leftovers.
             if !e.kind().is_transient() {
                 there.clean().await?;
             }
@@ -218,7 +220,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
         let other = before.authority().is_none_or(|ca| !ca.is_or_has(&job.authority));
         match there.commit(before.has("ca.key") && other && !job.fresh, job.fresh).await {
             Ok(()) => Ok(()),
-            // The command failed, and its connection is there: what it changed is taken back at once.
+            // The command failed but the host is reachable, so roll back at once.
             Err(e) if !e.kind().is_transient() => {
                 let keep = self.issuing()?.keep_ca_key;
                 match there.restore(job.fresh, keep, job.made.as_deref()).await {

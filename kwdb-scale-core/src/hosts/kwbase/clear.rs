@@ -1,11 +1,14 @@
-//! Clearing what a removed node left on a host: a fixed shell script, and the reading of its answer.
+//! Clears the data that a removed node left on a host.
 //!
-//! The script is a constant; paths reach it as positional arguments only: three for each directory (the directory,
-//! where it goes or nothing, the SHA-256 of the sorted names that it may hold). It looks at every directory before it touches one:
-//! also at what is mounted below one. That cannot be deleted, and would be carried along by a move. It runs where the directories
-//! are; a first script asks the kernel of the machine whether a process uses one of them.
-//! What it says ends with a NUL byte and begins with a letter: `C` and what was done, `F` and why it failed, `E` at the
-//! end.
+//! `unused.sh` first asks the machine's kernel if a process uses one of the directories. Then `clear.sh` runs
+//! where the directories are. It checks all of them before it changes any, and refuses a mount point below
+//! one: that cannot be deleted, and a move would carry it along.
+//!
+//! The scripts are constants. `clear.sh` gets three arguments for each directory: its path, its destination
+//! (empty to delete it), and the SHA-256 of the sorted names that it may hold.
+//!
+//! The reply has NUL-terminated items: `C` with what was done, `F` with the reason for a failure, and `E` at
+//! the end.
 
 use super::begun;
 use crate::hosts::command::{CommandLine, HostError, KwbaseHost};
@@ -14,7 +17,7 @@ use crate::hosts::reply::Reply;
 use crate::plan::OldDirectory;
 use crate::ports::{CommandOutput, PortError, PortErrorKind};
 
-/// What both scripts begin with.
+/// The shell functions that both scripts use.
 const SAY: &str = include_str!("say.sh");
 
 /// Arguments: the [places](users::places) of the directories, and the command line of the other script.
@@ -22,14 +25,14 @@ const UNUSED: &str = include_str!("unused.sh");
 
 const SCRIPT: &str = include_str!("clear.sh");
 
-/// The script's command line.
+/// Returns the command that clears the directories.
 ///
 /// # Errors
-/// A directory that is none of the host's description.
+/// A directory is not among the host's configured data directories.
 pub(super) fn command(host: &KwbaseHost, directories: &[OldDirectory]) -> Result<CommandLine, HostError> {
     let named = |script: String| ["sh".to_owned(), "-c".to_owned(), script, begun::CLEAR.to_owned()];
     let mut argv: Vec<String> = named([SEES_ALL, users::USERS, SAY, UNUSED].concat()).into();
-    // One directory that is in use holds them all.
+    // If one directory is in use, none is cleared.
     argv.push(users::places(&host.prefix(), host.data_directories()));
     argv.extend(host.prefix());
     argv.extend(named([SAY, MOUNTS, SCRIPT].concat()));
@@ -49,7 +52,7 @@ pub(super) fn command(host: &KwbaseHost, directories: &[OldDirectory]) -> Result
     Ok(host.on_machine("clear", argv))
 }
 
-/// What was done, in one line.
+/// Parses the reply, and returns what was done in one line.
 pub(super) fn read(host: &KwbaseHost, output: &CommandOutput) -> Result<String, PortError> {
     let reply = Reply::read(&output.stdout);
     let done: Vec<&str> = reply.all('C').collect();
@@ -115,7 +118,8 @@ mod tests {
         }
     }
 
-    /// The same after a shell has run `before` in a mount namespace of its own; `None` where there can be none.
+    /// Like `run`, but first runs the shell command `before` in a new mount namespace. `None` if no namespace
+    /// can be created.
     fn run_mounted(
         before: &str,
         host: &KwbaseHost,
@@ -149,7 +153,7 @@ mod tests {
     fn a_store_is_moved_and_an_empty_one_takes_its_place() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        // A name that a shell would act on, were it not an argument.
+        // A name that a shell would expand if it were not passed as an argument.
         let a = store(&dir, "a $(touch canary) '\"--x*;");
         let aside = dir.join("a.node-5");
         let job = [directory(&a, Some(&aside))];
@@ -159,12 +163,12 @@ mod tests {
         assert_eq!(fs::read_dir(&a).unwrap().count(), 0);
         assert_eq!(fs::metadata(&a).unwrap().permissions().mode() & 0o777, 0o750);
         assert!(!Path::new("canary").exists() && !dir.join("canary").exists());
-        // Once more: the old data is where it was put, and something new is not put over it.
+        // A second run does not overwrite the data that was moved aside.
         fs::write(a.join("CURRENT"), "x").unwrap();
         let error = run(&host(&[&a]), &job).unwrap_err();
         assert!(error.contains("is there already"), "{error}");
         assert!(a.join("CURRENT").is_file());
-        // A crash between the two halves is made good.
+        // A rerun recovers from a crash between the move and the `mkdir`.
         fs::remove_dir_all(&a).unwrap();
         run(&host(&[&a]), &job).unwrap();
         assert!(a.is_dir() && aside.join("kwbase.start_mode").is_file());
@@ -241,7 +245,7 @@ mod tests {
         for (at, why) in [
             (b.join("ts db"), "something is mounted at"),
             (b.join("ts db/deep"), "something is mounted at"),
-            // Another directory's mount is none of theirs.
+            // A mount point in an unrelated directory is no obstacle.
             (store(&dir, "b"), ""),
         ] {
             for aside in [None, Some(&*aside)].into_iter().filter(|_| !why.is_empty()) {
@@ -255,7 +259,7 @@ mod tests {
                 assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
             }
         }
-        // A directory that is mounted over itself is on the file system of the one above.
+        // A directory that is bind-mounted on itself has the same device as its parent.
         let (a, b) = (store(&dir, "a"), store(&dir, "b c"));
         let bind = format!("mount --bind '{0}' '{0}'", b.display());
         let error = run_mounted(&bind, &host(&[&a, &b]), &both(Some(&aside))).unwrap().unwrap_err();
@@ -277,7 +281,7 @@ mod tests {
             assert!(error.contains("does not hold what the consent was given for"), "{error}");
             assert!(a.join("precious.doc").is_file() && a.join("kwbase.start_mode").is_file());
             fs::remove_file(a.join("precious.doc")).unwrap();
-            // Before anything of another is touched.
+            // A mismatch in the second directory is found before the first is changed.
             fs::write(b.join("new"), "x").unwrap();
             let both = [job[0].clone(), OldDirectory { path: b.display().to_string(), ..job[0].clone() }];
             assert!(run(&host(&[&a, &b]), &both).is_err());
@@ -304,7 +308,7 @@ mod tests {
             assert!(error.contains(&format!("process {} (", std::process::id())), "{error}");
             assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
         };
-        // By the lock of one store both are in use, in whichever order they stand.
+        // A lock on one store blocks both, in either order.
         let lock = open(&b.join("LOCK"));
         lock.try_lock().unwrap();
         refused(both(&a, &b));
@@ -322,7 +326,7 @@ mod tests {
     fn a_store_that_a_hidden_process_may_use_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         let a = store(&dir.path().canonicalize().unwrap(), "a");
-        // As where a mount option hides the processes of others.
+        // Simulates the mount option `hidepid`.
         let hide = "mount -t tmpfs none /proc/1";
         let Some(done) = run_mounted(hide, &host(&[&a]), &[directory(&a, None)]) else { return };
         let error = done.unwrap_err();

@@ -39,7 +39,7 @@ clear_one() {
     if [ -d "$1" ]; then
       mv -- "$1" "$2" || fail "$1 cannot be moved to $2"
     fi
-    # An empty directory takes its place, as the start expects it, with the same owner.
+    # The start expects the directory, so create an empty one with the same owner and mode.
     if [ ! -e "$1" ] && [ -d "$2" ]; then
       mkdir -- "$1" && chmod "$(stat -c %a -- "$2")" "$1" && chown "$(stat -c %u:%g -- "$2")" "$1" ||
         fail "$1 was moved to $2, and cannot be made anew"
@@ -55,7 +55,8 @@ clear_one() {
     say "Cwhat was in $1 is deleted"
   fi
 }
-# The directory's file system alone, where sync knows how: a node's disk may have a lot to write.
+# Syncs only the file system of the directory if sync supports that, because the disk of another node may have
+# much to write.
 flush() {
   [ ! -d "$1" ] || sync -f -- "$1" 2>/dev/null || sync
 }

@@ -1,4 +1,4 @@
-//! Looking at a host: from its description to the probe's question, and from the probe's answer to facts.
+//! Builds the probe's question from the configuration of a host, and converts its answer to [`HostFacts`].
 
 use std::net::IpAddr;
 
@@ -24,7 +24,7 @@ fn configured_command(host: &KwbaseHost) -> Vec<String> {
     [host.program.clone(), "start".to_owned()].into_iter().chain(stores).chain(host.start_options()).collect()
 }
 
-/// What is to be asked of `host`, on which the authority's private key may lie in a file.
+/// Returns the probe's question for `host`. `authority_key` is the path of the CA's key, if this host has it.
 pub(super) fn question(host: &KwbaseHost, authority_key: Option<&str>, also: Option<Also>) -> Question {
     let stores = host.stores.iter().map(|s| (s.path.clone(), DirectoryUse::Store));
     let series = host.ts_store.iter().map(|dir| (dir.clone(), DirectoryUse::TimeSeries));
@@ -47,19 +47,20 @@ pub(super) fn question(host: &KwbaseHost, authority_key: Option<&str>, also: Opt
     }
 }
 
-/// The directory that a start needs for its output. One beside the store the start makes.
+/// Returns the directory that must exist for a configured `output_file`. The start creates that of the
+/// default file.
 fn output_dir(host: &KwbaseHost) -> Option<String> {
     let file = host.output_file.as_ref().filter(|_| host.owner.is_quit())?;
     let (dir, _) = file.rsplit_once('/')?;
     Some(if dir.is_empty() { "/" } else { dir }.to_owned())
 }
 
-/// The probe's command line for `host`. It begins on the machine itself and enters the prefix on its own.
+/// Returns the probe's command for `host`. It starts on the machine, and enters the prefix itself.
 pub(super) fn command(host: &KwbaseHost, question: &Question) -> CommandLine {
     host.on_machine("inspect", question.argv())
 }
 
-/// What was found, as facts of the host.
+/// Converts the result of the probe to the facts of the host.
 pub(super) fn facts(host: &KwbaseHost, mut found: Found) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
     found.machine.clashes = host.clashes(version);
@@ -100,8 +101,9 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Found) -> HostFacts {
     }
 }
 
-/// Those of `addresses` that a listener of `ports` holds. A listener of one address does not hinder another address of
-/// the machine; where an address is a name, or the loopback that stands for all of them, every listener counts.
+/// Returns the `addresses` that are in use by a listener in `ports`. A listener on one IP address does not
+/// block another. For a host name, or for the loopback address that represents a wildcard, every listener on
+/// the port counts.
 pub(super) fn listening(addresses: Vec<Address>, ports: &[Listener]) -> Vec<Address> {
     let held = |address: &Address| {
         let own: Option<IpAddr> = address.host().parse().ok().filter(|ip: &IpAddr| !ip.is_loopback());

@@ -1,6 +1,7 @@
-//! The `kwbase` command line: every command of KWDB's "Cluster Scaling" page as a typed builder, parsers for what
-//! it prints, and [`Kwbase`], which makes [`DecommissionControl`](crate::ports::DecommissionControl) and
-//! [`NodeLifecycle`](crate::ports::NodeLifecycle) of any [`HostTransport`](crate::ports::HostTransport).
+//! The `kwbase` command line. It has a typed builder for every command of KWDB's "Cluster Scaling" page, and
+//! parsers for their output. [`Kwbase`] implements [`DecommissionControl`](crate::ports::DecommissionControl)
+//! and [`NodeLifecycle`](crate::ports::NodeLifecycle) with any
+//! [`HostTransport`](crate::ports::HostTransport).
 //!
 //! | on the page | here |
 //! |---|---|
@@ -9,12 +10,15 @@
 //! | `kwbase node decommission ID…` | [`KwbaseHost::node_decommission`], [`parse::decommission`] |
 //! | `kwbase quit` | [`KwbaseHost::quit`] |
 //!
-//! Besides: `node ls`, `node recommission`, `node drain`, `version`, and `init`, which scaling never runs.
+//! There are also `node ls`, `node recommission`, `node drain`, `version`, and `init`, which scaling never
+//! runs.
 //!
-//! Three habits make the answers trustworthy. `--host`, `--insecure` or `--certs-dir`, and (for `node` commands)
-//! `--format=csv` are always given, because the defaults depend on the environment and on whether a terminal
-//! is attached. Columns are found by name, so that releases may add, drop or move them. And an exit code of zero
-//! is only believed for what it proves: that the command ended, not that a node joined or left.
+//! Three rules make the results reliable:
+//!
+//! * `--host`, `--insecure` or `--certs-dir`, and for `node` commands `--format=csv` are always passed. Their
+//!   defaults depend on the environment and on the terminal.
+//! * Columns are found by name, so releases may add, drop or move them.
+//! * An exit code of zero only proves that the command ended, not that a node joined or left.
 
 mod adapter;
 mod authority;

@@ -1,5 +1,5 @@
-//! Whether a node runs, as its host tells it, in one round trip: by the kernel's table of listeners, the command lines of
-//! nodes that run, and, where something owns the process, by that.
+//! Asks a host in one round trip if its node runs. The evidence is the lock of the store, the kernel's table
+//! of listeners, the command lines of processes, and the owner if there is one.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ use crate::start_command::Arguments;
 /// is item `O`.
 const OWNER: &str = include_str!("running.sh");
 
-/// The question's command line and its environment. It begins on the machine itself: processes of its containers are seen
-/// there, too.
+/// Returns the command and its environment. It runs on the machine itself, which also sees the processes of
+/// its containers.
 pub(super) fn look(host: &KwbaseHost) -> (Vec<String>, BTreeMap<String, String>) {
     let mut argv: Vec<String> = sh(&[LISTENERS, SEES_ALL, PROCESSES, users::USERS, OWNER]).into();
     let directories = if has_paths(host) { host.data_directories() } else { Vec::new() };
@@ -30,8 +30,10 @@ pub(super) fn look(host: &KwbaseHost) -> (Vec<String>, BTreeMap<String, String>)
     (argv, host.env.clone())
 }
 
-/// Whether the node runs; `None` where the host cannot tell. No is said only on a look at everything. Where processes are hidden
-/// that is an error: a refused connection would be no proof.
+/// Parses the reply. Returns `Some(false)` only if all evidence was available, and `None` if it is
+/// inconclusive.
+///
+/// Hidden processes are an error, because the caller's fallback, a refused connection, would prove nothing.
 pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<Option<bool>, PortError> {
     let reply = Reply::read(stdout);
     if !reply.has("E") {
@@ -44,7 +46,8 @@ pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<O
         Some(Err(e)) if e.kind() == PortErrorKind::NotFound => Some(false),
         _ => None,
     };
-    // The lock tells it, whatever the path. Where the directory may not be looked into, the command line does.
+    // The lock identifies the node under any spelling of the path. If the directory is unreadable, the
+    // command line does.
     let holds = reply.all('H').any(|holder| holder.starts_with("node "));
     if owned == Some(true)
         || holds
@@ -52,7 +55,7 @@ pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<O
     {
         return Ok(Some(true));
     }
-    // A container may have a network of its own, which this table is not of.
+    // The machine's table does not cover a container that has its own network.
     let same_network = host.exec_prefix.is_empty() && !matches!(host.owner, Owner::Container { .. });
     let ports: Vec<Listener> = reply.all('L').filter_map(listener).collect();
     let own = host.listening_addresses().into_iter().take(1).collect();
@@ -77,14 +80,15 @@ fn has_paths(host: &KwbaseHost) -> bool {
     host.owner.has_paths_of_host(!host.exec_prefix.is_empty())
 }
 
-/// Whether a command line is that of the host's node: it has one of its stores, which only one process can have.
+/// Returns `true` if a command line is that of the host's node: it names one of its stores, which only one
+/// process can use.
 fn is_node(host: &KwbaseHost, node: &StopNode, words: &[&str]) -> bool {
     let has_prefix = !host.exec_prefix.is_empty();
     if !has_paths(host) {
         return false;
     }
     let arguments = Arguments::parse(words);
-    // In two containers two stores may have one path: the node of another address is another one.
+    // Two containers may use the same path for different stores, so the address must match too.
     let address = arguments.address().filter(|address| !address.ip().is_some_and(|ip| ip.is_unspecified()));
     let is_another = has_prefix && address.is_some_and(|address| address != node.address);
     host.has_store_of(&arguments) && !is_another
@@ -137,7 +141,7 @@ mod tests {
         use std::process::{Command, Stdio};
         let dir = tempfile::tempdir().unwrap();
         let store = format!("--store={}", dir.path().display());
-        // A shell that reads a file of that name.
+        // A shell that runs a file called `start` looks like a node.
         std::fs::write(dir.path().join("start"), "read -r line\n").unwrap();
         let mut node = Command::new("sh");
         let mut child =
@@ -163,7 +167,7 @@ mod tests {
         assert_eq!(hidden(&host, &["L0500000A:6691"]).unwrap(), Some(true));
         host.exec_prefix = vec!["docker".into(), "exec".into(), "c5".into()];
         assert!(cannot(&host));
-        // Whatever is hidden, systemd knows its own.
+        // systemd knows the state of its unit even if `/proc` hides processes.
         host.exec_prefix.clear();
         host.owner = Owner::Systemd { unit: "kaiwudb".into() };
         let down = "Okwdb-scale pid 0\nkwdb-scale command x\nkwdb-scale end";

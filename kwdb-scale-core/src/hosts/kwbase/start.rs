@@ -11,7 +11,7 @@ use crate::ports::{
 };
 use crate::version::Version;
 
-/// A start in the foreground never comes back: so long is waited for it to fail.
+/// The time to wait for an early failure of a start in the foreground, which otherwise never returns.
 const FOREGROUND: Duration = Duration::from_secs(5);
 /// A start prints some hundred bytes; its output file holds only the last start.
 const OUTPUT_MAX: usize = 1 << 20;
@@ -21,7 +21,7 @@ const OUTPUT_LINES: usize = 12;
 impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(super) async fn start_node(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
         let host = self.known(&node.host)?;
-        // Refused before anything runs.
+        // Validate the request before anything runs.
         host.start(&node.mode, &node.join, None)?;
         if host.owner.is_service() {
             return self.start_owned(host, node).await;
@@ -29,10 +29,10 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let version = Version::parse(&self.build(host).await?).ok();
         let line = host.start(&node.mode, &node.join, version)?;
         let output_file = host.start_output();
-        // Without what an earlier start left there, which would be taken for this one's.
+        // Empty the file, so that the output of an earlier start is not mistaken for this one's.
         let fresh = || self.transport.put(&host.name, &output_file, b"", 0o600);
         match (fresh().await, output_file.rsplit_once('/')) {
-            // Beside the store, whose parents kwbase makes too.
+            // The default file is beside the store, whose parents kwbase would create too.
             (Err(e), Some((parent, _)))
                 if e.kind() == PortErrorKind::NotFound && host.output_file.is_none() =>
             {
@@ -66,7 +66,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
     }
 
-    /// Starts through the owner, whose own command line must make a node join.
+    /// Starts the unit or container, after checking that its command would make the configured node join.
     async fn start_owned(&self, host: &KwbaseHost, node: &StartNode) -> Result<StartOutcome, PortError> {
         let owner = &host.owner;
         let look = (owner::start(host, false, 0), host.env.clone());

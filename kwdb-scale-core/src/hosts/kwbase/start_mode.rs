@@ -4,12 +4,12 @@ use crate::host_facts::START_MODE;
 use crate::hosts::command::{CommandLine, KwbaseHost};
 use crate::topology::StartMode;
 
-/// Arguments: the file and its content. A file that is there, or appears meanwhile, stays as it is. One that root writes is given
-/// to the owner of the store.
+/// Arguments: the file and its content. An existing file is never overwritten. If root runs the script, the
+/// file is given to the owner of the store.
 const SCRIPT: &str = r#"[ -e "$1" ] || (set -C; printf %s "$2" > "$1") || [ -e "$1" ] || exit
 [ "$(id -u)" != 0 ] || chown -h "$(stat -L -c %u:%g "${1%/*}")" "$1""#;
 
-/// The script's command line. It runs where the node's store is.
+/// Returns the command that writes the file. It runs behind the host's prefix, where the store is.
 pub(super) fn command(host: &KwbaseHost, mode: &StartMode) -> CommandLine {
     let store = host.stores.first().map_or("", |store| store.path.trim_end_matches('/'));
     let words = ["sh", "-c", SCRIPT, "sh", &format!("{store}/{START_MODE}"), mode.as_str()];

@@ -9,7 +9,8 @@ use crate::ports::{
     HostTransport, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState, StopNode,
 };
 
-/// Of a stop's deadline, kept for what follows the drain: kwbase waits 10 s for the process to end.
+/// The part of a stop's deadline that is reserved for the time after the drain. kwbase waits 10 s for the
+/// process to end.
 const AFTER_DRAIN: Duration = Duration::from_secs(15);
 
 /// The longest drain before a unit is stopped.
@@ -40,12 +41,12 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let host = self.runner(&node.via)?;
         let quit = host.quit(&node.address, Some(drain_wait(node.deadline)))?;
         let quit = self.named(host, &node.via, quit).await;
-        // The last confirmation may be a minute old.
+        // Check again on the host, because the last proof that the node is empty may be a minute old.
         let line = host.on_machine("quit", owner::quit(&self.guard(host, node, mode).await?, &quit));
         match self.run(host, &line, node.deadline).await {
             Ok(output) => owner::read_quit(&host.name, &output.stdout),
-            // Refused: nothing listens there, so the node is down already, unless its host knows better. A host that does
-            // not answer at all proves nothing.
+            // The node refused the connection, so it is down already, unless its host reports otherwise. A
+            // timeout proves nothing.
             Err(e) if error::node_refused(&e) => {
                 if self.is_down(node).await {
                     Ok(())
@@ -95,12 +96,13 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         })
     }
 
-    /// The host of a node that is not stopped with `kwbase quit`.
+    /// Returns the node's host, unless the node is stopped with `kwbase quit`.
     pub(super) fn owner_of(&self, node: &StopNode) -> Option<&KwbaseHost> {
         self.host_of(node).filter(|h| !h.owner.is_quit())
     }
 
-    /// Stops through the owner, guarded on the host itself.
+    /// Stops the node through its owner. The same script first checks with a remaining member that the node
+    /// is empty.
     async fn stop_owned(&self, host: &KwbaseHost, node: &StopNode, mode: Mode) -> Result<(), PortError> {
         let grace = drain_wait(node.deadline);
         let drain = host.node_drain(&node.address, Some(BEFORE_UNIT_STOP.min(grace / 2)))?;
@@ -108,7 +110,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let stop = owner::stop(host, &self.guard(host, node, mode).await?, &drain, grace.as_secs());
         let output = self.script(host, stop, node.deadline).await?;
         let report = match owner::read_stop(&host.name, &host.owner, &output.stdout) {
-            // A container made with --rm went with its process, and nothing is left that could start it again.
+            // A container created with `--rm` is deleted when its process ends, so nothing can start it
+            // again.
             Err(e)
                 if e.kind() == PortErrorKind::NotFound
                     && matches!(host.owner, Owner::Container { .. })
@@ -126,18 +129,19 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(())
     }
 
-    /// The node's host, where it is described.
+    /// Returns the node's host, if it is configured.
     pub(super) fn host_of(&self, node: &StopNode) -> Option<&KwbaseHost> {
         self.hosts.get(node.host.as_ref()?)
     }
 
-    /// Nobody takes connections at the node's address: whether it is down then. Its host knows, where that is described.
+    /// Decides if a node that refuses connections is down. If its host is configured, the host must confirm
+    /// it.
     async fn is_down(&self, node: &StopNode) -> bool {
         self.host_of(node).is_none() || matches!(self.process(node).await, Ok(ProcessState::Stopped))
     }
 }
 
-/// How long a drain may try so that what follows it still fits into `deadline`.
+/// Returns the time limit for a drain, so that the rest of the stop still fits into `deadline`.
 fn drain_wait(deadline: Duration) -> Duration {
     deadline.saturating_sub(AFTER_DRAIN).max(deadline / 2)
 }
