@@ -1,30 +1,31 @@
-# Arguments 1 to 3: systemd, container or pid; the name of the unit or container, or the store of the process; the engine, or where
-# the store is, for `holders`.
+# Arguments 1 to 3: the kind of owner (systemd, container or pid); the name of the unit or container, or for
+# pid the store; the container engine, or for pid the argument of `holders`.
 kind=$1 name=$2 engine=$3
 shift 3
 root= stores=
 [ "$(id -u)" = 0 ] || root='sudo -n'
 
-# One line for the reader, whatever is in it.
+# Prints one line of the reply. Line breaks in the text become spaces.
 say() { printf 'kwdb-scale %s\n' "$(printf '%s' "$*" | tr '\n\r\t' '   ' | cut -c 1-4000)"; }
 end() { say end; exit 0; }
 
-# A property of the unit.
+# Prints a property of the unit.
 unit() { systemctl show -p "$1" "$name" 2>/dev/null | sed -n "s/^$1=//p"; }
 
-# A field of the container, or why the engine does not report it. Engines warn before they answer.
+# Prints a field of the container, or the error of the engine. Only the last line counts, because engines
+# print warnings first.
 inside() (
   said=$($as "$engine" inspect --type container -f "$1" "$name" 2>&1 </dev/null)
   code=$?
   printf '%s\n' "$said" | tail -n 1
   exit "$code"
 )
-# A rootless container is its user's, and whoever is in docker's group needs nobody else: root is asked for what the
-# user's own engine does not have.
+# Use sudo only if the login cannot inspect the container itself. A rootless container is invisible to root,
+# and a member of the group docker needs no sudo.
 as=
 [ "$kind" != container ] || [ -z "$root" ] || inside '{{.Id}}' >/dev/null || as=$root
 
-# The node that holds the lock of the store.
+# Prints the pid of the node that holds the lock of the store, 0 for none, or the reason why it is unknown.
 process() (
   said=$(holders "$engine")
   set -- $(printf '%s\n' "$said" | sed -n 's/^node \([0-9]*\) .*/\1/p')
@@ -55,8 +56,8 @@ adopted() (
   case $found in '') echo 0 ;; ' '*) set -- $found && echo "$1" ;; *) echo "$found" ;; esac
 )
 
-# The process of the node's owner: a number, 0 for none, - when there is no such unit or container, ? and the reason
-# when that is unclear.
+# Prints the pid of the node: a number, 0 for none, - if there is no such unit or container, or ? and the
+# reason if it is unknown.
 pid() {
   if [ "$kind" = pid ]; then
     p=$(process)
@@ -71,7 +72,7 @@ pid() {
   else
     p=$(inside '{{.State.Pid}}')
     code=$?
-    # Only this: a socket or a file of the engine's own may be missing, too.
+    # Match only these messages: other errors also say that a socket or a file of the engine is missing.
     case $p in *[Nn]'o such container'* | *[Nn]'o such object'*) echo -; return ;; esac
     [ "$code" != 127 ] || p="there is no program $engine; check engine"
     [ -n "$p" ] || p="$engine ended with $code"
@@ -79,7 +80,8 @@ pid() {
   case $p in *[!0-9]*) echo "? $p" ;; *) echo "$p" ;; esac
 }
 
-# Its state, where it has no process: 'down' when it is at rest.
+# Prints the state of an owner that has no process: down if it is stopped, else the state as systemd or the
+# engine names it.
 state() {
   [ "$kind" != pid ] || { echo down; return; }
   if [ "$kind" = systemd ]; then s=$(unit ActiveState); else s=$(inside '{{.State.Status}}'); fi

@@ -3,8 +3,8 @@
 # Host names ignore case.
 lower() { printf '%s' "$1" | LC_ALL=C tr A-Z a-z; }
 
-# Of a table in csv: field $1 of the row of our node, counted from the right end, because a locality before it may
-# hold commas. Nothing when there is not exactly one such row.
+# Reads a CSV table, and prints column $1 of the row of our node. Prints nothing unless there is exactly one
+# such row. Columns are counted from the right, because the locality may contain commas.
 field() {
   awk -F, -v id="$id" -v name="$1" '
     from == "" && $1 == "id" { for (i = 1; i <= NF; i++) if ($i == name) from = NF - i; next }
@@ -12,7 +12,8 @@ field() {
     END { if (rows == 1) print value }'
 }
 
-# Asks a survivor, through kwbase, whether the node is marked and empty. Ends the script where it is not, or is not told.
+# Asks a remaining member through kwbase if the node is decommissioning and empty. Ends the script unless both
+# are confirmed.
 survivor_agrees() {
   table=$(eval "$status" 2>&1) || { say unasked "a remaining member did not report the status of node $id: $table"; end; }
   where=$(printf '%s\n' "$table" | awk -F, -v id="$id" '$1 == id { print $2 }')

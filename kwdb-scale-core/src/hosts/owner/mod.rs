@@ -1,11 +1,15 @@
-//! Who owns a node's process, and stopping and starting it through its owner.
+//! Stops and starts a node through the owner of its process.
 //!
-//! A process that a service manager started is stopped by that manager: otherwise it is started again at once, or at
-//! the next boot. Stopping is one command on the leaving host, so that nothing comes between the questions and the
-//! act: it first asks a survivor, through kwbase, whether the node's bit is set and whether it holds no replica, and
-//! looks whether the process is that node's; only then it stops the unit, container or process, disables it, and looks
-//! whether the process is gone. The answer is read line by line; an answer without its end counts for nothing.
-//! Where nobody owns the process, `kwbase quit` runs behind the same questions.
+//! A service manager must stop the process that it started, or it would restart it at once or at the next
+//! boot.
+//!
+//! A stop is one command on the leaving host, so that nothing can change between the checks and the stop. The
+//! script checks that the process is the node's, and asks a remaining member through kwbase if the node is
+//! decommissioning and has no replica. Only then does it stop and disable the unit, container or process, and
+//! verify that the process has ended. Without a service manager, `kwbase quit` runs after the same questions
+//! to a member.
+//!
+//! The reply is read line by line. A reply without its last line is an error.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +21,7 @@ use crate::hosts::reply;
 use crate::ports::{PortError, PortErrorKind};
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
-/// The first three arguments of the scripts.
+/// Returns the first three arguments of the scripts. `common.sh` describes them.
 fn arguments(host: &KwbaseHost) -> [String; 3] {
     let text = str::to_owned;
     match &host.owner {
@@ -47,26 +51,26 @@ pub(crate) fn described(host: &KwbaseHost) -> Described {
     }
 }
 
-/// What both scripts begin with.
+/// The shell functions that all scripts use.
 const COMMON: &str = include_str!("common.sh");
-/// The questions to a survivor.
+/// Defines the check with a remaining member.
 const GUARD: &str = include_str!("guard.sh");
-/// Asks, and quits.
+/// Runs that check, then `kwbase quit`.
 const QUIT: &str = include_str!("quit.sh");
-/// Looks, asks, stops, disables, looks again.
+/// Finds the process, runs that check, stops and disables the owner, and verifies that the process has ended.
 const STOP: &str = include_str!("stop.sh");
-/// Tells of the unit or container without changing it, or starts it.
+/// Reports the state of the unit or container, or starts it.
 const START: &str = include_str!("start.sh");
 
-/// What is asked of a survivor before a stop, and of whom.
+/// The commands that confirm with a remaining member that a node may be stopped.
 #[derive(Clone, Debug)]
 pub(crate) struct Guard<'a> {
     pub(crate) node: NodeId,
     pub(crate) address: &'a Address,
-    /// `node status ID --decommission --format=csv` of the node, through a survivor.
+    /// `node status ID --decommission --format=csv`, through a remaining member.
     pub(crate) status: CommandLine,
-    /// `node decommission ID --wait=none --format=csv` of it, through the same. That command marks the node. Without it the script is a
-    /// trial, which ends after the status.
+    /// `node decommission ID --wait=none --format=csv`, through the same member. It counts the replicas, but
+    /// also marks the node. Without it the script is a trial, which ends after the status.
     pub(crate) count: Option<CommandLine>,
 }
 
@@ -75,7 +79,7 @@ impl Guard<'_> {
         [
             self.node.0.to_string(),
             self.address.to_string(),
-            // The script gives these to `eval`: what the one quoting function made means exactly the argv.
+            // The script passes these to `eval`. `quote::line` makes that reproduce the argv exactly.
             quote::line(self.status.argv()),
             self.count.as_ref().map(|count| quote::line(count.argv())).unwrap_or_default(),
         ]
@@ -88,8 +92,8 @@ fn script(parts: &[&str], arguments: impl IntoIterator<Item = String>) -> Vec<St
     fixed.into_iter().chain(arguments).collect()
 }
 
-/// The command line that stops a node through its owner, and the environment of it. `grace`: what a container or process
-/// gets to end by itself, in seconds.
+/// Returns the command that stops a node through its owner, and its environment. `grace` is the number of
+/// seconds that a container or process gets to end by itself.
 pub(crate) fn stop(
     host: &KwbaseHost,
     guard: &Guard<'_>,
@@ -97,26 +101,28 @@ pub(crate) fn stop(
     grace: u64,
 ) -> (Vec<String>, BTreeMap<String, String>) {
     let stores = described(host).stores;
-    // A process without a unit or a container is found by its lock already.
+    // `Owner::Pid` finds its process by the lock, so the lock need not be checked again.
     let places = match stores.is_empty() || host.owner == Owner::Pid {
         true => String::new(),
         false => users::places(&host.prefix(), stores.iter().map(String::as_str)),
     };
     let more = guard.arguments().into_iter().chain([grace.to_string(), places, quote::line(drain.argv())]);
     let argv = script(&[COMMON, RETURNS, GUARD, STOP], arguments(host).into_iter().chain(more));
-    // Its own: what a prefix enters has another one.
+    // This is the script's environment. Commands behind a prefix get theirs as arguments.
     (argv, host.env.clone())
 }
 
-/// The command line that runs `quit` once a survivor has agreed.
+/// Returns the command that runs `quit` after a remaining member has confirmed that the node is empty.
 pub(crate) fn quit(guard: &Guard<'_>, quit: &CommandLine) -> Vec<String> {
-    // As the owner's: the look for what goes on finds the script by this word.
+    // This takes the place of the owner's kind. The search for running commands finds the script by this
+    // word.
     let fixed = ["quit".to_owned(), String::new(), String::new()];
     let more = guard.arguments().into_iter().chain([quote::line(quit.argv())]);
     script(&[COMMON, GUARD, QUIT], fixed.into_iter().chain(more))
 }
 
-/// The command line that tells of a unit, container or process, and starts a unit or container when `act`.
+/// Returns the command that reports the process of an owner. With `act`, it starts the unit or container, and
+/// watches it for `settle` seconds.
 pub(crate) fn start(host: &KwbaseHost, act: bool, settle: u64) -> Vec<String> {
     let more = [if act { "start" } else { "look" }.to_owned(), settle.to_string()];
     script(&[COMMON, START], arguments(host).into_iter().chain(more))
@@ -127,26 +133,27 @@ pub(crate) fn action(host: &KwbaseHost, action: &str) -> Vec<String> {
     script(&[COMMON, START], arguments(host).into_iter().chain([action.to_owned()]))
 }
 
-/// One line of an answer.
+/// Splits a reply into the word and the text of each of our lines.
 fn lines(stdout: &str) -> Vec<(&str, &str)> {
     stdout.lines().filter_map(reply::line).map(|(word, text)| (word, text.trim())).collect()
 }
 
-/// What a stop through the owner came to.
+/// The result of a stop through the owner.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct StopReport {
-    /// Whether it was down before.
+    /// `true` if the node was already down.
     pub(crate) was_down: bool,
-    /// The restart policy that a container keeps, because its engine cannot change it. Nothing goes by it at a boot.
+    /// The restart policy that a container keeps, because its engine cannot change it. It has no effect at
+    /// boot.
     pub(crate) kept: Option<String>,
 }
 
-/// What kept [`quit`] from its act, when something did.
+/// Parses the output of [`quit`]. Fails if the guard prevented the stop.
 pub(crate) fn read_quit(host: &HostName, stdout: &str) -> Result<(), PortError> {
     if lines(stdout).is_empty() { Ok(()) } else { read_stop(host, &"kwbase quit", stdout).map(drop) }
 }
 
-/// Reads the answer of the stop script.
+/// Parses the reply of the stop script.
 pub(crate) fn read_stop(
     host: &HostName,
     owner: &dyn fmt::Display,
@@ -185,16 +192,16 @@ pub(crate) fn read_stop(
     )
 }
 
-/// What there is to know of a unit or container before it is started.
+/// The process of a unit or container, as the start script reports it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Found {
-    /// Its process, 0 when there is none.
+    /// Its process id, or 0 if it has none.
     pub(crate) pid: Option<u32>,
     /// `true` if the unit has no process, and systemd is about to start it again.
     pub(crate) restarts: bool,
 }
 
-/// Reads the answer of the start script: what was found, or, after a start, the process that runs.
+/// Parses the reply of the start script.
 pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result<Found, PortError> {
     let mut found = Found::default();
     let mut ended = false;
@@ -216,7 +223,7 @@ pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result
 
 /// Refuses a unit or container whose command line would not make the configured node join.
 pub(crate) fn fits(host: &KwbaseHost, mode: &StartMode, line: Option<&StartLine>) -> Result<(), PortError> {
-    // Who lives now only a plan knows.
+    // Only the planner knows which members are live, so no address counts as dead here.
     let fault = StartLine::fault(line, &described(host), host.secure(), Some(mode), |_| false);
     match fault {
         None => Ok(()),
@@ -248,7 +255,7 @@ mod tests {
         let store = dir.path().canonicalize().unwrap().join("a b");
         std::fs::create_dir(&store).unwrap();
         std::fs::write(store.join("LOCK"), "").unwrap();
-        // A node's second word is the sub-command.
+        // A process counts as a node if its first argument is a subcommand such as `start`.
         std::fs::hard_link(store.join("LOCK"), store.join("start")).unwrap();
         let mut host = KwbaseHost::new("n4", Security::Insecure);
         host.owner = Owner::Pid;
@@ -267,7 +274,7 @@ mod tests {
             drop(child.stdin.take());
             child.wait().unwrap();
         };
-        // Named on the command line, and not held.
+        // This process names the store on its command line, but does not hold the lock.
         let named = Command::new("sh")
             .args(["-c", "read forever", "kwbase", "start", &format!("--store={}", store.display())])
             .stdin(Stdio::piped())
@@ -339,7 +346,7 @@ mod tests {
             let command = format!("kwbase start --insecure --store=/d -j a:1 {flags}");
             fits(&placed, &command)
         };
-        // A variable may have it in it.
+        // An unexpanded variable may contain the flag.
         for flags in ["--locality=region=a,zone=b", "--locality region=a,zone=b", "$MORE", "${MORE}"] {
             check_placed(flags).unwrap_or_else(|e| panic!("{flags}: {e}"));
         }

@@ -1,4 +1,5 @@
-# Arguments: look, log, enable or start, and for how many seconds the process is watched after a start.
+# Arguments: look, log, enable or start, and the number of seconds for which the process is watched after a
+# start.
 act=$1 settle=$2
 
 output() {
@@ -41,7 +42,7 @@ fail() {
   end
 }
 [ "$code" = 0 ] || fail "the start ended with $code: $said"
-# A unit of type simple counts as started whatever becomes of its process.
+# systemd reports a unit of type simple as started even if its process ends at once.
 while :; do
   main=$(pid)
   [ "$main" != 0 ] || break

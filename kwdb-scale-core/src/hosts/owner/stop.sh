@@ -1,5 +1,6 @@
-# Arguments: node id, its address, the shell lines that ask a survivor for its status and its count, seconds of grace, where its
-# stores are, for `holders`, or nothing, and the shell line that drains it.
+# Arguments: the node id, its address, the commands that read its status and its replica count from a
+# remaining member, the grace period in seconds, the argument of `holders` for its stores (may be empty), and
+# the command that drains it.
 id=$1 address=$2 status=$3 count=$4 grace=$5 stores=$6 drain=$7
 
 # Succeeds if the process's command line names the node's address, or the address is one of this machine's.
@@ -9,7 +10,7 @@ ours() {
   h=${at%:*}
   [ "$h" = "$(lower "$(uname -n)")" ] && return 0
   [ "$h" = "$(lower "$(hostname -f 2>/dev/null)")" ] && return 0
-  # Every machine has the loopback addresses: they tell nothing.
+  # Every machine has the loopback addresses, so they prove nothing.
   case $h in 127.* | localhost | '[::1]') return 1 ;; esac
   for a in $(hostname -I 2>/dev/null) $(awk '/\|-- /{ip=$2} /host LOCAL/{print ip}' /proc/net/fib_trie 2>/dev/null); do
     [ "$a" = "$h" ] || [ "[$a]" = "$h" ] && return 0
@@ -50,7 +51,7 @@ holds_the_stores() {
   done
 }
 
-# Takes the restart policy away. Fails with the engine's words.
+# Removes the restart policy of the container. On failure, $said has the error of the engine.
 unpolicy() {
   case $policy in '' | no) return 0 ;; esac
   [ -z "$kept" ] || { say kept "$policy"; return 0; }
@@ -116,7 +117,7 @@ fi
 survivor_agrees
 [ "$(pid)" = "$main" ] || { say unclear "its process changed from $main while a remaining member was asked"; end; }
 
-# When a process began: its number may be given to another one soon.
+# Prints the start time of a process, which detects a reused pid.
 born() { sed 's/.*) //' "/proc/$1/stat" 2>/dev/null | cut -d ' ' -f 20; }
 birth=$(born "$main")
 
@@ -132,20 +133,21 @@ elif [ "$kind" = pid ]; then
     grace=$((grace - 1))
     sleep 1
   done
-  # It drains without a limit. The second signal ends it at once, which costs nothing: it holds no replica.
+  # KWDB drains without a time limit. A second signal ends it at once, which is harmless because it has no
+  # replica.
   [ "$(pid)" != "$main" ] || signal
 else
-  # Before the stop: where this fails nothing has been done.
+  # Done before the stop, so that a failure leaves the node unchanged.
   unpolicy || { say unclear "its restart policy could not be set to no: $said"; end; }
   said=$($as "$engine" stop -t "$grace" "$name" 2>&1 </dev/null)
 fi
 code=$?
-# A container made with --rm goes with its process.
+# Succeeds if the process has ended. A container created with --rm disappears with its process.
 gone() {
   now=$(pid)
   [ "$now" = 0 ] || [ "$kind $now" = 'container -' ] || return 1
   [ -d "/proc/$main" ] && [ "$(born "$main")" = "$birth" ] || return 0
-  # Dead and not yet reaped is gone.
+  # A zombie counts as ended.
   case $(sed -n 's/^State:[^A-Z]*\([A-Z]\).*/\1/p' "/proc/$main/status" 2>/dev/null) in Z | X) return 0 ;; esac
   return 1
 }
