@@ -1,8 +1,11 @@
-//! The documented archive of certificates: `kaiwudb_certs.tar.gz` of `ca.key` and `ca.crt`.
+//! The certificate archive of KWDB's manual: `kaiwudb_certs.tar.gz`, with `ca.key` and `ca.crt`.
 //!
-//! From V3.1.0 the installer leaves `kw-certs.tar.gz`, which also holds the node's and root's pairs; both are read.
-//! An archive comes from another machine, so it is opened here, in memory, before any of it reaches a file system:
-//! only files, only names that are known, no directory but `./`, no link, no device, and no more than 64 KiB a file.
+//! From V3.1.0 the installer leaves `kw-certs.tar.gz`, which also has the pairs of the node and of root. Both
+//! are accepted.
+//!
+//! An archive comes from another machine, so it is validated in memory before any of it reaches a file
+//! system. It may contain only regular files with known names, of at most 64 KiB each, and the directory
+//! `./`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,42 +18,42 @@ use flate2::write::GzEncoder;
 pub use crate::certificate::ARCHIVE as NAME;
 use crate::certificate::Certificate;
 
-/// Most bytes of one file.
+/// Maximum size of one file, in bytes.
 pub const FILE_MAX: usize = 64 << 10;
-/// Most bytes of an archive, packed.
+/// Maximum size of a compressed archive, in bytes.
 pub const PACKED_MAX: usize = 1 << 20;
-/// Most files.
+/// Maximum number of files.
 const FILES_MAX: usize = 64;
 
-/// Why an archive is not opened.
+/// The reason why an archive is rejected.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ArchiveError {
-    /// No gzip of a tar, or cut short.
+    /// It is not a tar.gz, or is truncated.
     #[error("not a certificate archive (tar.gz): {0}")]
     Unreadable(String),
-    /// Something in it that is no known certificate file.
+    /// An entry is not a known certificate file.
     #[error(
         "the archive contains '{name}', {what}; it was not unpacked: create it again on the node that holds the CA"
     )]
     Refused {
         /// The entry, escaped.
         name: String,
-        /// What is wrong with it.
+        /// The fault.
         what: &'static str,
     },
-    /// Too many files, or too long ones.
+    /// It has too many files, or too many bytes.
     #[error("the archive exceeds {FILES_MAX} files or {PACKED_MAX} bytes; it was not unpacked")]
     TooLarge,
-    /// A file that it must hold is missing.
+    /// A required file is missing.
     #[error("the archive lacks {0}; create it again on the node that holds the CA")]
     Missing(&'static str),
-    /// `ca.crt` in it cannot be read.
+    /// Its `ca.crt` cannot be parsed.
     #[error("ca.crt in the archive: {0}")]
     Authority(String),
 }
 
-/// An opened archive. It holds a private key: `Debug` shows names only.
+/// A validated archive. It contains a private key, so `Debug` shows only the file names.
 #[derive(Clone, Eq, PartialEq)]
 pub struct Archive {
     files: BTreeMap<String, Vec<u8>>,
@@ -63,7 +66,7 @@ impl fmt::Debug for Archive {
     }
 }
 
-/// Whether a file of that name belongs into a certificate archive.
+/// Returns `true` if a certificate archive may contain a file with this name.
 pub fn is_known(name: &str) -> bool {
     let client = name
         .strip_prefix("client.")
@@ -75,16 +78,16 @@ pub fn is_known(name: &str) -> bool {
 }
 
 impl Archive {
-    /// Opens one.
+    /// Decompresses and validates an archive.
     ///
     /// # Errors
-    /// [`ArchiveError`]: it is damaged, holds something that does not belong there, or lacks `ca.crt` or `ca.key`.
+    /// [`ArchiveError`] if it is damaged, has an unexpected entry, or lacks `ca.crt` or `ca.key`.
     pub fn open(packed: &[u8]) -> Result<Self, ArchiveError> {
         if packed.len() > PACKED_MAX {
             return Err(ArchiveError::TooLarge);
         }
         let unreadable = |e: std::io::Error| ArchiveError::Unreadable(e.to_string());
-        // A gzip of nothing but zeros unpacks to a thousand times its size.
+        // Limit the decompressed size: a gzip of zeros expands a thousandfold.
         let most = (FILE_MAX + 1024) * (FILES_MAX + 1);
         let mut archive = tar::Archive::new(GzDecoder::new(packed).take(most as u64));
         let mut files = BTreeMap::new();
@@ -125,10 +128,10 @@ impl Archive {
         Self::of(files)
     }
 
-    /// An archive of the authority's certificate and private key, both in PEM.
+    /// Creates an archive of the CA's certificate and private key, both in PEM.
     ///
     /// # Errors
-    /// [`ArchiveError`]: the certificate is none.
+    /// [`ArchiveError`] if the certificate or the key is invalid.
     pub fn of_authority(certificate: &str, key: &str) -> Result<Self, ArchiveError> {
         let file = |name: &str, text: &str| (name.to_owned(), text.as_bytes().to_vec());
         Self::of(BTreeMap::from([file("ca.crt", certificate), file("ca.key", key)]))
@@ -147,35 +150,36 @@ impl Archive {
         Ok(Self { files, authority })
     }
 
-    /// The authority's certificate.
+    /// Returns the CA's certificate.
     pub fn authority(&self) -> &Certificate {
         &self.authority
     }
 
-    /// Names of the files in it.
+    /// Returns the names of its files.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.files.keys().map(String::as_str)
     }
 
-    /// The content of a file in it.
+    /// Returns the contents of one of its files.
     pub fn file(&self, name: &str) -> Option<&[u8]> {
         self.files.get(name).map(Vec::as_slice)
     }
 
-    /// The archive of `ca.key` and `ca.crt` alone, as the KWDB page packs it (`./ca.key ./ca.crt`): with more in it
+    /// Packs only `ca.key` and `ca.crt`, as KWDB's manual does (`./ca.key ./ca.crt`). With more files,
     /// `deploy.sh join` and `kwbase cert create-node` fail with "file exists".
     ///
     /// # Errors
-    /// [`ArchiveError::Unreadable`]: it cannot be packed.
+    /// [`ArchiveError::Unreadable`] if packing fails.
     pub fn pack(&self) -> Result<Vec<u8>, ArchiveError> {
         self.pack_for("")
     }
 
-    /// The same with files that belong to this user and the group of that name when root extracts them. `deploy.sh join`
-    /// extracts as root and makes certificates as its management user, who has to read the key.
+    /// Like [`pack`](Self::pack), but when root extracts the files they belong to the user and the group
+    /// called `owner`. `deploy.sh join` extracts as root, then issues certificates as its management user,
+    /// who must be able to read the key.
     ///
     /// # Errors
-    /// As [`pack`](Self::pack); a name longer than 31 bytes.
+    /// As [`pack`](Self::pack), and if `owner` is longer than 31 bytes.
     pub fn pack_for(&self, owner: &str) -> Result<Vec<u8>, ArchiveError> {
         let unwritable = |e: std::io::Error| ArchiveError::Unreadable(e.to_string());
         let mut builder = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));

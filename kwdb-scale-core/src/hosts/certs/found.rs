@@ -1,43 +1,52 @@
-//! The archive of certificates as it lies on a host: looked into there, and its key neither shown nor moved.
+//! Inspects a certificate archive on its host. The key is neither printed nor transferred.
 
 use super::archive::{FILE_MAX, PACKED_MAX};
 use crate::certificate::Certificate;
 
-/// A shell function that looks into the archive at `$1`, with `emit` and `bound` of the probe. It gives one of the items
-/// `Aabsent`, `Aother` (no file), `Adenied` and `Atools` (no tar or no gzip there), or `A` and the listing, and `C` and the
-/// certificate of `ca.crt`, and `B` and whether `ca.key` is its key: `yes`, `no`, `none` (no private key), or nothing where the host
-/// has no openssl, or too old a one. In the listing a line is the kind of an entry and the last word of its name; the last one is tar's
-/// exit code. The script opens the archive as root, so that is tried where the user may not read it.
+/// Returns the shell function `archive`, which inspects the archive at `$1`. It needs `emit` and `bound` of
+/// the probe.
+///
+/// It prints one of `Aabsent`, `Aother` (not a file), `Adenied` and `Atools` (tar or gzip is missing), or
+/// else these items:
+///
+/// * `A` and the listing. Each line has the kind of an entry and the last word of its name. The last line is
+///   tar's exit code.
+/// * `C` and the certificate in `ca.crt`.
+/// * `B` and whether `ca.key` matches it: `yes`, `no`, or `none` if it is not a private key. Omitted if
+///   openssl is missing or too old.
+///
+/// If the user cannot read the archive, the function tries sudo, because `deploy.sh` opens it as root.
 pub(crate) fn function() -> String {
     LOOK.replace("@PACKED@", &(PACKED_MAX + 1).to_string()).replace("@FILE@", &FILE_MAX.to_string())
 }
 
 const LOOK: &str = include_str!("found.sh");
 
-/// The directory itself, and what must be there besides.
+/// The listing's line for `./`, and the lines that it must have besides.
 const DIRECTORY: &str = "d ";
 const WANTED: [&str; 2] = ["- ca.crt", "- ca.key"];
-/// Exit codes of what `timeout` ended.
+/// The exit codes of a command that `timeout` has ended.
 const TOO_LONG: [&str; 3] = ["124", "137", "143"];
-/// How many entries are shown.
+/// Number of entries that an error names.
 const SHOWN: usize = 5;
 
-/// What lies where the archive is to lie. Reasons are told of the archive: `is …`.
+/// The state of the archive on a host.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) enum Found {
-    /// Nothing.
+    /// There is no such file.
     #[default]
     Absent,
-    /// Something that could not be looked into.
+    /// It could not be inspected.
     Unknown(String),
-    /// What `deploy.sh join` cannot use: the script extracts it as root, and with more in it fails.
+    /// `deploy.sh join` cannot use it, for example because it has other files too. The text continues a
+    /// sentence that begins with its path.
     Unusable(String),
-    /// An archive of `ca.crt` and `ca.key` alone, of this authority.
+    /// It has only `ca.crt` and `ca.key`. This is the CA's certificate.
     Of(Box<Certificate>),
 }
 
 impl Found {
-    /// Reads the items of the function among others.
+    /// Parses the items of [`function`], and ignores others.
     pub(crate) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Self {
         let one = |tag| items.clone().find_map(|item| item.strip_prefix(tag));
         let alone =
@@ -94,14 +103,14 @@ mod tests {
     use super::*;
     use crate::hosts::probe::COMMON;
 
-    /// It looks like a key; openssl does not read it, which tells nothing.
+    /// Looks like a key, but openssl cannot parse it, so it is neither a match nor a mismatch.
     const KEY: &[u8] = b"-----BEGIN RSA PRIVATE KEY-----\nc2VjcmV0\n-----END RSA PRIVATE KEY-----\n";
 
     fn certificate() -> Vec<u8> {
         fs::read(format!("{}/tests/data/certs/ca.crt", env!("CARGO_MANIFEST_DIR"))).unwrap()
     }
 
-    /// A new authority's certificate and key; `None` where there is no openssl.
+    /// Creates the certificate and key of a new CA. `None` if openssl is missing.
     fn authority(dir: &Path) -> Option<[Vec<u8>; 2]> {
         let (crt, key) = (dir.join("made.crt"), dir.join("made.key"));
         let made = Command::new("openssl")
@@ -151,7 +160,7 @@ mod tests {
         fs::remove_dir_all(&dir).unwrap();
     }
 
-    /// A name that ends in a slash is a directory's.
+    /// Packs an archive. A name that ends in a slash is a directory.
     fn packed(entries: &[(&str, &[u8])]) -> Vec<u8> {
         let mut builder = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
         for (name, content) in entries {
@@ -180,7 +189,7 @@ mod tests {
         all.iter().filter(there).map(|words| words.to_vec()).collect()
     }
 
-    /// What is found at `path`; nothing of a key is told.
+    /// Inspects the archive at `path`, and asserts that the key is not printed.
     fn found(shell: &[&str], path: &str, more: &str) -> Found {
         let script = format!("{COMMON}{more}{}archive \"$1\"", function());
         let output =
@@ -212,7 +221,7 @@ mod tests {
                 whole.clone(),
                 packed(&[("ca.crt", &ca), ("ca.key", KEY)]),
                 packed(&[("./", b""), ("./ca.crt", &ca), ("./ca.key", KEY)]),
-                // A key beside the certificate, too, is not told.
+                // A key inside `ca.crt` is not printed either.
                 packed(&[("ca.crt", &both), ("ca.key", KEY)]),
             ] {
                 fs::write(&file, good).unwrap();
@@ -238,7 +247,7 @@ mod tests {
                     other => panic!("{shell:?}: {words}: {other:?}"),
                 }
             }
-            // What is needed to look is not there, or does not come back.
+            // A tool is missing, or times out.
             fs::write(&file, &whole).unwrap();
             for (more, words) in [
                 ("command() { [ \"$2\" != gzip ]; }\n", "no tar or no gzip"),
@@ -253,7 +262,7 @@ mod tests {
                 }
             }
             fs::remove_file(&file).unwrap();
-            // Nobody writes into it.
+            // A FIFO without a writer would block a reader.
             let made = Command::new("mkfifo").arg(&file).status().unwrap();
             assert!(made.success());
             assert!(matches!(found(&shell, path, ""), Found::Unusable(why) if why.contains("not a file")));

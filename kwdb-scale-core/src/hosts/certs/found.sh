@@ -10,7 +10,7 @@ archive() {
   done
   emit "A$({ packed | bound tar -tvzf - 2>/dev/null; echo "$?"; } | head -c 4096 |
     sed 's/^\(.\).* \(\.\/\)\{0,1\}/\1 /' | tr -d '\000')"
-  # By either of its names: tar complains of the one that is not there.
+  # `entry` tries the name with and without ./ and ignores the error for the one that is missing.
   pem=$(entry ca.crt | tr -d '\000' | sed -n '/-----BEGIN CERTIFICATE-----/,/-----END CERTIFICATE-----/p')
   emit "C$pem"
   of_certificate=$(printf '%s\n' "$pem" | bound openssl x509 -noout -pubkey 2>/dev/null)

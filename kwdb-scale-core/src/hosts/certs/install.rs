@@ -1,10 +1,12 @@
-//! Certificates on the host that needs them: looking, staging, putting in place, putting back.
+//! Inspects, stages, installs and restores the certificates of a joining host.
 //!
-//! A new set is complete in a directory beside the certificate directory (`<dir>.new-<tag>`) before anything is
-//! replaced. Copies of what it replaces are made in there too. Then a file `commit` is made: until then nothing has
-//! changed, and from then on the change is finished by whoever comes next, or taken back where that is asked for, so that an
-//! interruption leaves the old set or the new one, never a mixture that lasts. Whoever comes next waits for a run whose operator is gone and that goes on
-//! all the same: both would write into one directory. The copies are kept as `<dir>.old-<tag>`, with mode 0700.
+//! The new set is first staged in `<dir>.new-<tag>`, together with copies of the files that it replaces. Then
+//! the file `commit` is created there. Before that, nothing has changed. After it, the next run finishes the
+//! change, or reverts it in an undo. So an interruption leaves the old set or the new one, and never a
+//! lasting mixture.
+//!
+//! A run waits for an earlier one that has outlived its connection, because both would write to the same
+//! directory. The replaced files are kept in `<dir>.old-<tag>`, with mode 0700.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,25 +21,31 @@ use crate::hosts::probe::{COMMON, LOOKS, pair};
 use crate::hosts::reply::Reply;
 use crate::ports::{CertificateState, HostTransport, PortError, PortErrorKind};
 
-/// Everything that is done there, by a verb. Answers as in [`super::on_host`]; besides `J<state>`, `P<mode> <name>` for a file
-/// that is there, `D` for a directory that may not be looked into, `M<path>` for the topmost one that is not there, and
-/// `Q<name less its ending>` before what [`LOOKS`] tells of a certificate and its key.
+/// The script for all actions; its first argument selects one. It prints the items of [`super::on_host`], and
+/// these:
+///
+/// * `J<state>`;
+/// * `P<mode> <name>` for each file that exists;
+/// * `D` if the directory is not readable;
+/// * `M<path>` for the topmost directory that is missing;
+/// * `Q<stem>`, before the result of comparing that certificate with its key (see [`LOOKS`]).
 const SCRIPT: &str = include_str!("install.sh");
 
-/// The verb `seek`: an archive of that name, and half of one. Answers as [`SCRIPT`].
+/// The action `seek`, which inspects an archive and reports a partial upload. It prints items like
+/// [`SCRIPT`].
 const SEEK: &str = include_str!("seek.sh");
 
-/// What lies in a certificate directory.
+/// The contents of a certificate directory.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Look {
     pub(crate) state: CertificateState,
     pub(crate) leftovers: Vec<String>,
-    /// Files that are there, with their modes as `ls` prints them.
+    /// The names of the files, with their modes as `ls` prints them.
     pub(crate) files: Vec<(String, String)>,
     pub(crate) ca: Option<String>,
     pub(crate) node: Option<String>,
     pub(crate) root: Option<String>,
-    /// Keys of which it is sure that they are not those of their certificates, one a line.
+    /// One line for each key that is known not to match its certificate.
     pub(crate) mismatches: Vec<String>,
     /// As [`CertificateFacts::missing`](crate::ports::CertificateFacts::missing).
     pub(crate) missing: Option<String>,
@@ -78,13 +86,13 @@ impl Look {
         })
     }
 
-    /// Whether there is a file of that name.
+    /// Returns `true` if the directory has a file with this name.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.files.iter().any(|(n, _)| n == name)
     }
 
-    /// Private keys that are not there, that others than their owner may use, or that are not those of their certificates:
-    /// kwbase does not load those.
+    /// Returns one line for each private key that kwbase would reject: it is missing, accessible to other
+    /// users, or does not match its certificate.
     pub(crate) fn key_faults(&self) -> Vec<String> {
         let key = |name: &str| match self.files.iter().find(|(n, _)| n == name) {
             None => Some(format!("{name} is not there")),
@@ -102,13 +110,14 @@ impl Look {
         keys.chain(self.mismatches.iter().cloned()).collect()
     }
 
-    /// The authority of `ca.crt`, as far as it can be read.
+    /// Returns the certificate in `ca.crt`, if it can be parsed.
     pub(crate) fn authority(&self) -> Option<Certificate> {
         Certificate::from_pem(self.ca.as_deref()?).ok()
     }
 }
 
-/// What [`LOOKS`] tells surely of keys. One of which it cannot be told is none.
+/// Returns one line for each key that the reply shows to be invalid or not to match. Unknown results are left
+/// out.
 fn mismatches(reply: &Reply<'_>) -> Vec<String> {
     let told = reply.items().windows(2).filter_map(|two| match two {
         [name, told] => Some((name.strip_prefix('Q')?, pair(told.strip_prefix("Kpair ")?))),
@@ -117,7 +126,7 @@ fn mismatches(reply: &Reply<'_>) -> Vec<String> {
     told.filter_map(|(stem, told)| key_damage(stem, &told)).collect()
 }
 
-/// What was staged on a host.
+/// The certificates that were staged on a host, in PEM.
 #[derive(Clone, Debug)]
 pub(crate) struct Staged {
     pub(crate) ca: String,
@@ -182,14 +191,14 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         answer(self.host, name, output)
     }
 
-    /// `made`: as in [`CertifyHost`](crate::ports::CertifyHost::made).
+    /// Inspects the directory. `made` is [`CertifyHost::made`](crate::ports::CertifyHost::made).
     pub(crate) async fn look(&self, made: Option<&str>) -> Result<Look, PortError> {
         let stdout = self.run("look", &[made.unwrap_or_default()], None).await?;
         let reply = Reply::read(&stdout);
         Look::of(self.host, self.dir, &reply)
     }
 
-    /// Stages a set that was made elsewhere. Gives back the certificates as they lie there.
+    /// Stages a set that was issued elsewhere. Returns the certificates as they were written.
     pub(crate) async fn stage(&self, set: &CertificateSet, owner: &str) -> Result<Staged, PortError> {
         let mut text = String::new();
         for (name, pem) in [
@@ -205,7 +214,8 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         self.staged(&self.run("stage", &args, Some(text.into_bytes())).await?)
     }
 
-    /// Stages what the documented archive holds and makes the certificates there, as the page would have it.
+    /// Extracts the archive into the staging directory and issues the certificates there, as KWDB's manual
+    /// does.
     pub(crate) async fn stage_archive(
         &self,
         archive: &Archive,
@@ -237,15 +247,17 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         })
     }
 
-    /// Puts the staged set in place. `drop_ca_key`: a `ca.key` that is there is another authority's; it goes with the
-    /// old set. `fresh`: what is there is of an earlier try, and is not kept.
+    /// Installs the staged set.
+    ///
+    /// With `drop_ca_key`, an existing `ca.key` belongs to another CA, and is moved away with the old set.
+    /// With `fresh`, existing files come from an earlier attempt, and no copy of them is kept.
     pub(crate) async fn commit(&self, drop_ca_key: bool, fresh: bool) -> Result<(), PortError> {
         let yes = |b: bool| if b { "yes" } else { "no" };
         self.run("commit", &[yes(drop_ca_key), yes(fresh)], None).await.map(|_| ())
     }
 
-    /// Puts the old set back, also over a change that was committed and could not be finished. `fresh`: there was none;
-    /// `made`: nor the directory.
+    /// Restores the old set, even after a commit that could not be finished. With `fresh`, there was no old
+    /// set, so the new one is removed. `made` is the topmost directory that the operation created.
     pub(crate) async fn restore(
         &self,
         fresh: bool,
@@ -267,13 +279,14 @@ fn packed(archive: &Archive, owner: &str) -> Result<Vec<u8>, PortError> {
     archive.pack_for(owner).map_err(|e| PortError::new(PortErrorKind::Other, e.to_string()))
 }
 
-/// Puts the archive into the directory `dir` of a host as `kaiwudb_certs.tar.gz`, with mode 0600, whole or not at all:
-/// what `deploy.sh join --tls` asks for. `owner` is the user to whom its files belong when root extracts it. It holds the
-/// authority's private key: see that [`remove_archive`] is called whatever happens. `tag` names the temporary file. May be
-/// repeated.
+/// Uploads the archive to `dir` on a host as `kaiwudb_certs.tar.gz`, which `deploy.sh join --tls` requires.
+/// The file has mode 0600, and appears atomically. May be repeated.
+///
+/// `owner` gets its files when root extracts it, and `tag` names the temporary file. The archive contains the
+/// CA's private key, so always call [`remove_archive`] afterwards.
 ///
 /// # Errors
-/// The directory is not there or cannot be written; those of the transport.
+/// The directory is missing or not writable, or the transport fails.
 pub async fn put_archive<H: HostTransport + ?Sized>(
     transport: &Arc<H>,
     host: &KwbaseHost,
@@ -284,23 +297,23 @@ pub async fn put_archive<H: HostTransport + ?Sized>(
 ) -> Result<(), PortError> {
     let there = Installation { transport, host, dir, tag, deadline };
     let packed = packed(archive, owner)?;
-    // What a lost connection cut off would be taken for the whole.
+    // The script checks the size, to detect an upload that a lost connection has truncated.
     let size = packed.len().to_string();
     there.run("put", &[archive::NAME, &size], Some(packed)).await.map(drop)
 }
 
-/// What lies where [`put_archive`] puts it.
+/// The state of the file that [`put_archive`] writes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct FoundArchive {
-    /// Whether something of that name is there.
+    /// `true` if the path exists.
     pub(crate) there: bool,
-    /// Why `deploy.sh join` could not use it, or makes certificates of another authority of it.
+    /// The reasons why `deploy.sh join` could not use it, or would issue certificates of another CA.
     pub(crate) faults: Vec<String>,
-    /// Half of one that an interruption left.
+    /// Partial uploads that an interruption left.
     pub(crate) leftovers: Vec<String>,
 }
 
-/// Looks at the archive in the directory `dir` of a host. Its key is neither shown nor moved.
+/// Inspects the archive in `dir` on a host. Its key is neither printed nor transferred.
 pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
     transport: &Arc<H>,
     host: &KwbaseHost,
@@ -330,10 +343,10 @@ pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
     Ok(FoundArchive { there: found != Found::Absent, faults: fault.into_iter().collect(), leftovers })
 }
 
-/// Removes what [`put_archive`] put there, also half of it. May be repeated.
+/// Removes the file of [`put_archive`], and any partial upload. May be repeated.
 ///
 /// # Errors
-/// It cannot be removed; those of the transport.
+/// The file cannot be removed, or the transport fails.
 pub async fn remove_archive<H: HostTransport + ?Sized>(
     transport: &Arc<H>,
     host: &KwbaseHost,
@@ -344,7 +357,7 @@ pub async fn remove_archive<H: HostTransport + ?Sized>(
     remove(&Installation { transport, host, dir, tag, deadline }, "all").await
 }
 
-/// Removes what an interrupted [`put_archive`] left, and no archive that is whole. May be repeated.
+/// Removes the partial upload of an interrupted [`put_archive`], but not a complete archive. May be repeated.
 pub(crate) async fn remove_half<H: HostTransport + ?Sized>(
     transport: &Arc<H>,
     host: &KwbaseHost,

@@ -26,7 +26,8 @@ finish() {
   done
   rm -rf -- "$new" || fail "$new cannot be removed"
 }
-# The file systems of these alone, where sync knows how: a node's disk may have a lot to write.
+# Syncs only the file systems of these paths if sync supports that, because the disk of a node may have much
+# to write.
 flush() { sync -f -- "$@" 2>/dev/null || sync; }
 space() { readlink /proc/self/ns/pid 2>/dev/null; }
 alone() {
@@ -35,7 +36,8 @@ alone() {
     if [ "$where" = "$(space)" ]; then
       [ "$pid" != "$$" ] && tr '\0' ' ' 2>/dev/null < "/proc/$pid/cmdline" | grep -qF -- "$tag" || break
     else
-      # In a container of its own, where it cannot be seen: it has its time.
+      # The earlier run is in another pid namespace, and cannot be seen. Assume that it runs for up to a
+      # minute.
       [ -n "$(find "$new/pid" -mmin -1 2>/dev/null)" ] || break
     fi
     [ "$tries" -gt 0 ] || fail "an earlier run (process $pid) still works in $new; try again when it has ended"
@@ -48,7 +50,7 @@ recover() {
   if [ -e "$new/commit" ]; then finish; elif [ -e "$new" ]; then rm -rf -- "$new"; fi || fail "$new is in the way"
   rm -rf -- "$gone" || fail "$gone cannot be removed"
 }
-# Whether a path is a directory that was not there before: `$made` or below it.
+# Succeeds if the operation created a directory: it is `$made` or below it.
 ours() { case $1 in "$made"|"$made"/*) [ -n "$made" ] ;; *) false ;; esac; }
 case $verb in
   look)
@@ -126,7 +128,7 @@ case $verb in
   restore)
     fresh=$1 keep=$2 made=$3
     alone
-    # Not finished first: what is in the way of that would be in the way of this.
+    # Do not finish the commit first: whatever made it fail would then prevent the restore too.
     if [ -e "$new/commit" ] && [ -d "$new/old" ] && [ ! -d "$old" ]; then mv -- "$new/old" "$old" || fail "$old cannot be made"; fi
     rm -f -- "$new/commit" && rm -rf -- "$new" "$gone" || fail "$new or $gone cannot be removed"
     if [ -d "$old" ]; then
@@ -143,7 +145,7 @@ case $verb in
       for name in $set5; do rm -f -- "$dir/$name" || fail "$dir/$name cannot be removed"; done
       [ "$keep" != yes ] || rm -f -- "$dir/ca.key" || fail "$dir/ca.key cannot be removed"
     fi
-    # What somebody else laid there stays, and so does the directory then.
+    # Remove the directories that the operation created, unless other files were put there.
     path=$dir
     while ours "$path"; do
       [ ! -d "$path" ] || rmdir -- "$path" 2>/dev/null || break

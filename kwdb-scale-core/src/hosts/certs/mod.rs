@@ -1,22 +1,24 @@
-//! Certificates for a host that joins a secure cluster: who issues them, how they travel, how they are installed.
+//! Issues, transfers and installs the certificates of a host that joins a secure cluster.
 //!
-//! Two ways. **Issue**, the safer one: the node's and root's certificates are made where the key of the certificate
-//! authority lies, and only `ca.crt` and the two pairs travel. **Archive**, the one that the KWDB page "Cluster Scaling"
-//! documents: `kaiwudb_certs.tar.gz` with `ca.crt` and the authority's private key is made on the node that holds
-//! them, carried to the new host, extracted there, and the certificates are made there (which the page forgets to
-//! say for the `kwbase` method).
+//! There are two methods:
 //!
-//! | item | what |
+//! * **Issue** is the safer one. The certificates of the node and of root are issued where the key of the
+//!   certificate authority (CA) is. Only `ca.crt` and the two pairs are transferred.
+//! * **Archive** follows KWDB's page "Cluster Scaling". `kaiwudb_certs.tar.gz`, with `ca.crt` and the CA's
+//!   private key, is created on the node that has them, and extracted on the new host. The certificates are
+//!   then issued there, a step that the page omits for the `kwbase` method.
+//!
+//! | item | purpose |
 //! |---|---|
-//! | [`CertificateIssuer`] | who issues: implemented by [`IssueOnHost`], or by an embedder for an authority of its own |
-//! | [`IssueOnHost`] | `kwbase cert` on the host where the authority's key lies |
-//! | [`CertificateSet`], [`Pair`] | what is issued; private keys print as `[redacted]` |
-//! | [`Archive`] | the documented archive, opened safely |
+//! | [`CertificateIssuer`] | issues certificates; implement it for a CA of your own |
+//! | [`IssueOnHost`] | the issuer that runs `kwbase cert` on the host with the CA's key |
+//! | [`CertificateSet`], [`Pair`] | the issued files; private keys print as `[redacted]` |
+//! | [`Archive`] | the manual's archive, validated in memory |
 //! | [`put_archive`], [`remove_archive`] | the archive as a file on a host, for `deploy.sh join` |
-//! | [`node_names`] | the names and addresses that a node's certificate is made for |
+//! | [`node_names`] | the names and addresses in a node's certificate |
 //!
-//! What is done on the new host is the port [`CertificateControl`](crate::ports::CertificateControl), which
-//! [`Kwbase`](crate::kwbase::Kwbase) implements.
+//! Changes on the new host go through the port [`CertificateControl`](crate::ports::CertificateControl),
+//! which [`Kwbase`](crate::kwbase::Kwbase) implements.
 
 pub mod archive;
 pub(crate) mod found;
@@ -54,10 +56,10 @@ pub struct Pair {
     pub key: Secret,
 }
 
-/// Everything that a host needs of certificates.
+/// All certificates and keys that a host needs.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CertificateSet {
-    /// `ca.crt`: the authority's certificate in PEM; more of them may follow the first.
+    /// `ca.crt`: the CA's certificate in PEM. Other certificates may follow it.
     pub ca: String,
     /// `node.crt` and `node.key`.
     pub node: Pair,
@@ -65,74 +67,81 @@ pub struct CertificateSet {
     pub root: Pair,
 }
 
-/// The authority as it can be seen without issuing anything.
+/// The facts about the CA that can be read without issuing a certificate.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct IssuingAuthority {
     /// The certificate with which it signs.
     pub certificate: Certificate,
-    /// Whether its private key can be read where the certificates are made.
+    /// `true` if its private key can be read where certificates are issued.
     pub can_sign: Fact<bool>,
-    /// Whether that key is the certificate's; `None` where nobody compares them.
+    /// The comparison of that key with the certificate. `None` if the issuer does not compare them.
     pub key: Option<Fact<KeyMatch>>,
-    /// Release of the `kwbase` with which it issues, unknown with a reason where that cannot run; `None` where it issues by
-    /// other means.
+    /// The release of the `kwbase` that issues certificates. Unknown if that program cannot run, and `None`
+    /// if the issuer does not use `kwbase`.
     pub build: Option<Fact<String>>,
-    /// Permission bits of the file of its private key, such as `0o600`; `None` where it is no file, there is none, or they
-    /// could not be had.
+    /// Permission bits of its private key, such as `0o600`. `None` if the key is not a file, is absent, or
+    /// they could not be read.
     pub key_mode: Option<u32>,
 }
 
-/// An order for certificates.
+/// A request to issue certificates.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct IssueOrder {
     /// Names and IP addresses that the node's certificate must be valid for; at least one.
     pub names: Vec<String>,
-    /// Fingerprint of the authority's certificate ([`Certificate::fingerprint`]): another one issues nothing.
+    /// The [fingerprint](Certificate::fingerprint) of the expected CA. An issuer with another CA must refuse.
     pub authority: String,
-    /// Names everything temporary that is made for the order, so that it is found again after an interruption.
-    /// Letters, digits and dashes.
+    /// A part of the name of every temporary file, by which it is found after an interruption. It has only
+    /// letters, digits and dashes.
     pub tag: String,
-    /// The present: kwbase refuses a lifetime that outlasts its authority's, so it is shortened by this.
+    /// The current time. It is used to shorten the lifetime, because kwbase refuses one that outlasts the CA.
     pub now: Timestamp,
-    /// How long it may take. An operation does not wait for longer than the whole step has, which is four times that and half a
-    /// minute.
+    /// Time limit. An operation stops waiting at the limit of the whole step, which is four times this plus
+    /// 30 s.
     pub deadline: Duration,
 }
 
-/// Issues certificates of the cluster's authority.
+/// Issues certificates from the cluster's CA.
 #[async_trait]
 pub trait CertificateIssuer: Debug + Send + Sync {
-    /// Where the certificates are made, for people: such as `host n1`.
+    /// Returns the place where certificates are issued, for display, such as `host n1`.
     fn place(&self) -> String;
 
-    /// The host and the path of the file in which the authority's private key lies, where it is one that a look at the
-    /// host can find. By default nothing is told.
+    /// Returns the host and the path of the CA's private key, if it is a file that an inspection of the host
+    /// can find. The default returns `None`.
     fn key_file(&self) -> Option<(&HostName, &str)> {
         None
     }
 
-    /// Looks at the authority. Only reads.
+    /// Inspects the CA. Changes nothing.
     async fn authority(&self, deadline: Duration) -> Result<IssuingAuthority, PortError>;
 
-    /// Makes the pair of a node and one of root. May be repeated: each call makes new ones. Leaves nothing behind,
-    /// neither on success nor on failure; what a lost connection leaves is found by the order's tag.
+    /// Issues the pairs of a node and of root. May be repeated; each call issues new ones.
+    ///
+    /// It must leave no files behind, whether it succeeds or fails. Files that a lost connection leaves are
+    /// found by the order's tag.
     async fn issue(&self, order: &IssueOrder) -> Result<CertificateSet, PortError>;
 
-    /// Makes the documented archive of the authority's certificate and **private key**, checks it, and leaves nothing
-    /// behind where it was made. Fails with [`Unsupported`](PortErrorKind::Unsupported) where the key must not leave.
+    /// Creates and validates the archive of the CA's certificate and **private key**. It must leave no files
+    /// behind.
+    ///
+    /// Fails with [`Unsupported`](PortErrorKind::Unsupported) if the key must not be exported. The default
+    /// always does.
     async fn archive(&self, order: &IssueOrder) -> Result<Archive, PortError> {
         let _ = order;
         let text = format!("{} does not export its private key: use the method issue", self.place());
         Err(PortError::new(PortErrorKind::Unsupported, text))
     }
 
-    /// What interrupted orders with this tag have left: paths, each with its place. Only reads.
+    /// Returns the paths that interrupted orders with this tag have left, each with its host. Changes
+    /// nothing. The default returns none.
     async fn leftovers(&self, tag: &str, deadline: Duration) -> Result<Vec<String>, PortError> {
         let (_, _) = (tag, deadline);
         Ok(Vec::new())
     }
 
-    /// Removes what interrupted orders with this tag have left. May be repeated.
+    /// Removes the files that interrupted orders with this tag have left. May be repeated. The default does
+    /// nothing.
     async fn clean(&self, tag: &str, deadline: Duration) -> Result<(), PortError> {
         let (_, _) = (tag, deadline);
         Ok(())
@@ -156,10 +165,10 @@ mockall::mock! {
     }
 }
 
-/// What is wrong with certificates for a host, each in one line that names the file; empty when they fit.
+/// Returns one line for each fault in a host's certificates. Each line names the file.
 ///
-/// `ca`, `node` and `root` are PEM texts, `None` when the file is not there. Whether a signature is right is proven
-/// by TLS when it is used.
+/// `ca`, `node` and `root` are PEM texts, or `None` if the file is absent. Signatures are not verified here;
+/// TLS does that when they are used.
 pub(crate) fn faults(
     ca: Option<&str>,
     node: Option<&str>,
@@ -216,7 +225,7 @@ pub(crate) fn faults(
 }
 
 impl CertificateSet {
-    /// What is wrong with it for an order, each in one line; empty when it fits.
+    /// Returns one line for each way in which the set does not satisfy an order.
     pub fn faults(&self, order: &IssueOrder) -> Vec<String> {
         let mut faults = faults(
             Some(&self.ca),
@@ -235,8 +244,8 @@ impl CertificateSet {
     }
 }
 
-/// The names and addresses that a node's certificate is made for: `wanted` first, then `extra`, then what every node
-/// is called on its own machine. Addresses that mean "all" are left out unless `extra` names them.
+/// Returns the names and addresses for a node's certificate: `wanted`, then `127.0.0.1` and `localhost`, then
+/// `extra`. Wildcard addresses are left out unless `extra` has them.
 ///
 /// ```
 /// # use kwdb_scale_core::certs::node_names;
@@ -256,15 +265,15 @@ pub fn node_names(wanted: impl IntoIterator<Item = String>, extra: &[String]) ->
     names
 }
 
-/// An IPv6 address without its brackets.
+/// Removes the brackets of an IPv6 address.
 fn bare(name: String) -> String {
     name.trim_start_matches('[').trim_end_matches(']').to_owned()
 }
 
-/// Whether `name` can stand in a certificate; the reason when it cannot.
+/// Checks that `name` is valid as a host name or IP address in a certificate.
 ///
 /// # Errors
-/// One line that names it.
+/// One line with the name and the reason.
 pub fn check_name(name: &str) -> Result<(), String> {
     let shown = name.escape_debug();
     let harmless = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '*');
@@ -279,7 +288,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Names and tag of an order are checked before anything is done.
+/// Validates the names and the tag of an order.
 fn check_order(order: &IssueOrder) -> Result<(), PortError> {
     let config = |why: String| PortError::new(PortErrorKind::Config, why);
     check_tag(&order.tag)?;
@@ -301,8 +310,8 @@ fn check_tag(tag: &str) -> Result<(), PortError> {
     Ok(())
 }
 
-/// `--lifetime` for certificates of an authority that ends before kwbase's own default of 43920 hours would: kwbase
-/// refuses those. An hour less than what is left.
+/// Returns a `--lifetime` that ends an hour before the CA, if kwbase's default of 43920 hours would outlast
+/// it. kwbase refuses a certificate that outlasts its CA.
 fn lifetime(authority: &Certificate, now: Timestamp) -> Option<String> {
     const DEFAULT: i64 = 43_920;
     let left = authority.not_after.duration_since(now).as_hours();

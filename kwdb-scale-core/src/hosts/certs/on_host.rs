@@ -1,4 +1,4 @@
-//! [`IssueOnHost`]: certificates made with `kwbase cert` on the host where the authority's key lies.
+//! [`IssueOnHost`], which issues certificates with `kwbase cert` on the host that has the CA's key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +20,15 @@ use crate::ports::{CommandOutput, HostTransport, PortError, PortErrorKind};
 use crate::secret::Secret;
 use crate::topology::HostName;
 
-/// Everything that is done there, by a verb. Temporary things lie in a fresh directory that only its owner may enter,
-/// whose name begins with the order's tag; it goes when the script ends, however that is (but for SIGKILL). Answers are
-/// items that end with a NUL byte: `F<name>:<content>`, `+` or `-` (the key can be read), `M<its mode>`, what `probe::LOOKS`
-/// tells, `L<path>`, `A<base64>`, and `E` at the end.
+/// The script for all actions; its first argument selects one. It works in a private temporary directory
+/// whose name has the order's tag, and removes that on every exit except SIGKILL.
+///
+/// The reply has NUL-terminated items: `F<name>:<content>`, `+` or `-` (the key is readable or not), `M<the
+/// key's mode>`, the items of `probe::LOOKS`, `L<path>`, `A<base64>`, and `E` at the end.
 const SCRIPT: &str = include_str!("on_host.sh");
 
-/// Issues on the host where the authority's key lies: a node of the cluster, or the operator's own machine with a
-/// transport to it.
+/// Issues certificates on the host that has the CA's key. That is a node of the cluster, or the operator's
+/// own machine if the transport reaches it.
 #[derive(Debug)]
 pub struct IssueOnHost<H: HostTransport + ?Sized> {
     transport: Arc<H>,
@@ -48,7 +49,8 @@ impl<H: HostTransport + ?Sized> Clone for IssueOnHost<H> {
 }
 
 impl<H: HostTransport + ?Sized> IssueOnHost<H> {
-    /// Of `host` only name, program, prefix and environment are used. `ca_key` and `ca_crt` are absolute paths there.
+    /// Creates the issuer. Only the name, program, prefix and environment of `host` are used. `ca_key` and
+    /// `ca_crt` are absolute paths on that host.
     ///
     /// # Errors
     /// [`Config`](PortErrorKind::Config): a path is not absolute.
@@ -86,7 +88,8 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
         answer(&self.host, verb_name(what), output)
     }
 
-    /// The authority, which must be the one of the order; with the lifetime that it can give.
+    /// Validates the order, and checks that the CA is the expected one. Returns the `--lifetime`, if the
+    /// default is too long.
     async fn ready(&self, order: &IssueOrder) -> Result<Option<String>, PortError> {
         check_order(order)?;
         let authority = self.authority(order.deadline).await?;
@@ -105,7 +108,7 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
     }
 }
 
-/// How the verb is called in errors.
+/// Returns the name of an action for error messages.
 fn verb_name(what: &'static str) -> &'static str {
     match what {
         "issue" => "cert create-node and create-client",
@@ -114,7 +117,8 @@ fn verb_name(what: &'static str) -> &'static str {
     }
 }
 
-/// Returns a script's complete reply. What a failed script printed is not shown: keys could be in it.
+/// Returns a script's complete reply. The standard output of a failed script is not shown, because it may
+/// contain keys.
 pub(super) fn answer(
     host: &KwbaseHost,
     what: &'static str,
@@ -131,7 +135,7 @@ pub(super) fn answer(
     Ok(output.stdout)
 }
 
-/// The content of a file among the items.
+/// Returns the contents of a file in a reply.
 pub(super) fn content<'a>(reply: &Reply<'a>, name: &str) -> Option<&'a str> {
     reply.all('F').find_map(|file| file.strip_prefix(name)?.strip_prefix(':'))
 }

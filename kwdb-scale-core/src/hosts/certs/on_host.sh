@@ -9,7 +9,7 @@ work() {
   trap 'rm -rf -- "$dir"' EXIT
   trap 'exit 129' HUP
   trap 'exit 130' INT
-  # When the connection goes, the next word to it must not end this before it has tidied up.
+  # A write after the connection is lost must not kill the script before it has cleaned up.
   trap 'exit 141' PIPE
   trap 'exit 143' TERM
 }

@@ -1,4 +1,4 @@
-//! Archives that mean harm, and the scripts in a real shell with a stand-in for `kwbase`.
+//! Tests of malicious archives, and of the scripts in a real shell with a fake `kwbase`.
 
 use std::fs;
 use std::io::Write as _;
@@ -26,7 +26,7 @@ mod issuing;
 const KEY: &str = "-----BEGIN RSA PRIVATE KEY-----\nc2VjcmV0\n-----END RSA PRIVATE KEY-----\n";
 const TAG: &str = "20260101T000000Z-1a2b3c4d-1";
 
-/// A set that kwbase V3.2.1 made, with its keys, but for the authority's.
+/// Reads a file of a set that kwbase V3.2.1 created. The set has all keys except the CA's.
 fn data(name: &str) -> String {
     fs::read_to_string(format!("{}/tests/data/certs/pairs/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
@@ -48,9 +48,10 @@ fn order(names: &[&str]) -> IssueOrder {
 /// Runs commands on this machine.
 #[derive(Debug, Default)]
 struct Here {
-    /// The verb of a script that fails instead, with an error of the host or of its connection.
+    /// The action that fails instead of running: with this transport error, or with exit code 1 if there is
+    /// none.
     fails: Option<(&'static str, Option<PortErrorKind>)>,
-    /// The verb of a script whose reader is gone before it says anything.
+    /// The action whose standard output is closed before it prints anything.
     unread: Option<&'static str>,
 }
 
@@ -108,7 +109,7 @@ impl HostTransport for Here {
     }
 }
 
-/// A machine: a directory whose name is awkward for shells.
+/// A fake machine, in a directory whose name needs quoting in a shell.
 struct Machine {
     root: PathBuf,
     transport: Arc<Here>,
@@ -163,7 +164,7 @@ impl Machine {
         self.root.join(format!("etc/my certs.{what}-{TAG}"))
     }
 
-    /// An older set, of another authority.
+    /// Installs an older set, from another CA.
     fn with_old(&self) {
         fs::create_dir_all(self.dir()).unwrap();
         for file in ["ca.crt", "ca.key", "node.crt", "node.key"] {
@@ -234,7 +235,7 @@ async fn a_set_is_installed_and_put_back() {
             assert_eq!(fs::metadata(machine.dir()).unwrap().permissions().mode() & 0o777, 0o700);
             assert!(!machine.beside("old").exists());
         }
-        // Twice is as good as once, and the oldest set is the one that is kept.
+        // Installing again is harmless, and keeps the backup of the oldest set.
         there.stage(&set, "").await.unwrap();
         there.commit(false, !old).await.unwrap();
         machine.is_new();
@@ -245,7 +246,7 @@ async fn a_set_is_installed_and_put_back() {
     }
 }
 
-/// A node's disk that has a lot to write does not hold an installation up, where `sync` knows file systems.
+/// A busy data disk must not delay an installation, if `sync` supports `-f`.
 #[tokio::test]
 async fn only_the_file_system_of_the_certificates_is_flushed() {
     let mut machine = Machine::new("flush");
@@ -266,7 +267,7 @@ async fn only_the_file_system_of_the_certificates_is_flushed() {
     }
 }
 
-/// A run in a container of its own cannot be seen from another one: it has a minute, and no more.
+/// A run in another container cannot be seen, so it is assumed to last for one minute.
 #[tokio::test]
 async fn a_run_that_cannot_be_seen_has_its_time() {
     let machine = Machine::new("unseen");
@@ -283,7 +284,7 @@ async fn a_run_that_cannot_be_seen_has_its_time() {
         left(age);
         let begun = std::time::Instant::now();
         there.restore(false, false, None).await.unwrap();
-        // One that is young is waited for until it is a minute old; the other is not waited for, whatever the visit takes.
+        // Only the wait for the recent run is asserted, because the script itself may be slow.
         assert!(
             !waits || begun.elapsed() > Duration::from_millis(1500),
             "{age} s old: {:?}",
@@ -294,7 +295,7 @@ async fn a_run_that_cannot_be_seen_has_its_time() {
     }
 }
 
-/// Wherever it is interrupted: the old set, or the new one after the next visit.
+/// After an interruption at any point, the next run leaves either the old set or the new one.
 #[tokio::test]
 async fn an_interruption_leaves_old_or_new() {
     for stop in ["staged", "committed", "aside moved", "half moved"] {
@@ -306,7 +307,7 @@ async fn an_interruption_leaves_old_or_new() {
             there.stage(&set, "").await.unwrap();
             let new = machine.beside("new");
             if stop != "staged" {
-                // What `commit` does, step by step.
+                // Imitates the steps of `commit`.
                 fs::create_dir(new.join("old")).unwrap();
                 for file in ["ca.crt", "ca.key", "node.crt", "node.key"] {
                     fs::copy(machine.dir().join(file), new.join("old").join(file)).unwrap();
@@ -337,7 +338,8 @@ async fn an_interruption_leaves_old_or_new() {
     }
 }
 
-/// Directories too, wherever it is interrupted, and only those; none in which anything lies.
+/// After an interruption at any point, a restore removes the directories that the installation created,
+/// unless they have other files.
 #[tokio::test]
 async fn a_directory_that_was_made_goes_with_what_lay_in_it() {
     for stop in ["staged", "committed", "half moved", "done", "half undone"] {
@@ -364,7 +366,7 @@ async fn a_directory_that_was_made_goes_with_what_lay_in_it() {
             match stop {
                 "staged" => {}
                 "done" => there.commit(false, true).await.unwrap(),
-                // What `commit` does, step by step.
+                // Imitates the steps of `commit`.
                 _ => fs::rename(new.join("owner"), new.join("commit")).unwrap(),
             }
             if stop == "half moved" {
@@ -376,7 +378,7 @@ async fn a_directory_that_was_made_goes_with_what_lay_in_it() {
                 there.restore(true, false, None).await.unwrap();
                 assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
                 let _ = made.is_some() && before == "nothing" && fs::remove_dir(machine.dir()).is_ok();
-                // Nobody would look for it otherwise.
+                // The empty directory is reported as a leftover, or no later run would remove it.
                 let left = there.look(made).await.unwrap().leftovers;
                 assert_eq!(left.len(), usize::from(made.is_some()), "{left:?}");
             }
@@ -405,7 +407,7 @@ async fn a_directory_that_was_made_goes_with_what_lay_in_it() {
     assert!(look.leftovers.is_empty() && look.files.is_empty(), "{look:?}");
 }
 
-/// An operator that is ended does not end what it began over there.
+/// A script keeps running on the host when the operator's process is killed.
 #[tokio::test]
 async fn whoever_comes_next_waits_for_a_run_that_goes_on() {
     let machine = Machine::new("alone");
@@ -422,7 +424,7 @@ async fn whoever_comes_next_waits_for_a_run_that_goes_on() {
         while slow.exists() {
             std::thread::sleep(Duration::from_millis(5));
         }
-        // In the middle of the first one's.
+        // Starts while the first run is in progress.
         scope.spawn(stage).join().unwrap();
         first.join().unwrap();
     });
@@ -460,7 +462,7 @@ async fn the_documented_archive() {
         let file = machine.root.join("tmp").join(archive::NAME);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(Archive::open(&fs::read(&file).unwrap()).unwrap(), archive);
-        // With its key where it is, and for whom it will be.
+        // The archive is inspected on the host, and its files belong to the management user.
         let of = async |dir: &str, authority: &str| {
             let found =
                 find_archive(&machine.transport, &machine.host, dir, (TAG, authority), deadline).await;
@@ -500,7 +502,7 @@ async fn the_documented_archive() {
     }
 }
 
-/// A tar of raw headers, so that it can hold what no honest tool writes.
+/// Packs a tar from raw headers, so that it can have entries which tar tools refuse to write.
 fn packed(entries: &[(&str, tar::EntryType, &[u8])]) -> Vec<u8> {
     let mut builder = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     for (name, kind, content) in entries {
@@ -555,7 +557,7 @@ fn hostile_archives_are_not_opened() {
     }
     let other = [good[1], ("ca.crt", Kind::Regular, b"-----BEGIN CERTIFICATE-----".as_slice())];
     assert!(matches!(Archive::open(&packed(&other)), Err(ArchiveError::Authority(_))));
-    // Cut short, no gzip, a bomb, too many.
+    // A truncated archive, other formats, a decompression bomb, and too many files.
     let whole = packed(&good);
     for bytes in [&whole[..whole.len() / 2], b"", b"PK\x03\x04", ca.as_bytes()] {
         assert!(Archive::open(bytes).is_err());
@@ -588,7 +590,7 @@ fn archives_of_both_names_are_read_and_the_page_s_is_made() {
     let archive = Archive::open(&full).unwrap();
     assert_eq!(archive.authority().fingerprint, authority());
     assert_eq!(archive.file("sm4.key"), Some([0, 255, 1].as_slice()));
-    // What deploy.sh and create-node can use holds no more than the two.
+    // The repacked archive has only the two files that deploy.sh and create-node accept.
     let made = Archive::open(&archive.pack().unwrap()).unwrap();
     assert_eq!(made, Archive::of_authority(&ca, KEY).unwrap());
     assert!(Archive::of_authority(&node, "no key").is_err());

@@ -1,4 +1,4 @@
-//! Installations that fail after they were committed, on the whole way through [`Kwbase`].
+//! Tests of installations through [`Kwbase`], mostly of those that fail.
 
 use super::*;
 use crate::hosts::kwbase::{Authority, Kwbase};
@@ -25,7 +25,7 @@ fn job(method: Certificates, fresh: bool) -> CertifyHost {
     }
 }
 
-/// An authority of the embedder's own, such as a vault: it has no host, and no key that could be carried anywhere.
+/// A custom issuer such as a vault. It has no host, and no key that could be exported.
 #[derive(Debug)]
 struct Vault;
 
@@ -73,11 +73,11 @@ async fn an_issuer_of_one_s_own_gives_a_host_its_certificates() {
     machine.is_old();
 }
 
-/// A key that is another certificate's, or none: kwbase starts with neither, so such a set is not put in place, and one that
-/// lies there is replaced.
+/// kwbase does not start with a key that is invalid or belongs to another certificate. Such a set is not
+/// installed, and an existing one is reported as faulty.
 #[tokio::test]
 async fn a_key_that_is_not_its_certificate_s_is_a_fault() {
-    // The host compares them with openssl. Without it nothing is said against a key.
+    // The host compares keys with openssl. Without it, no key is reported as faulty.
     if std::process::Command::new("openssl").arg("version").output().is_err() {
         assert!(std::env::var_os("CI").is_none(), "CI needs openssl");
         println!("not run: there is no openssl");
@@ -106,10 +106,10 @@ async fn a_key_that_is_not_its_certificate_s_is_a_fault() {
     }
 }
 
-/// An installation that can be committed and not be finished: what was staged, keys among it, goes with the failure.
+/// If a commit cannot be finished, the staged files, which include keys, are removed.
 #[tokio::test]
 async fn what_cannot_be_put_in_place_is_not_left_beside_it() {
-    // A file, or a link to nowhere, where the directory is to be.
+    // Puts a file or a dangling link at the path of the certificate directory.
     let in_the_way = |machine: &Machine, link: bool| {
         fs::create_dir(machine.root.join("etc")).unwrap();
         match link {
@@ -133,7 +133,8 @@ async fn what_cannot_be_put_in_place_is_not_left_beside_it() {
         assert_eq!(beside, 1, "what was in the way, alone");
         assert!(machine.dir().is_symlink() == link && (link || machine.dir().is_file()));
     }
-    // Where that fails too, nobody may think that the old set is in place, and what is left is told.
+    // If the rollback fails too, the error must not imply that the old set is in place, and the leftovers are
+    // reported.
     for (kind, told) in
         [(None, PortErrorKind::Other), (Some(PortErrorKind::Unreachable), PortErrorKind::ConnectionLost)]
     {
@@ -150,7 +151,7 @@ async fn what_cannot_be_put_in_place_is_not_left_beside_it() {
     }
 }
 
-/// A connection that goes while keys are made leaves none of them, whatever `sh` is there.
+/// A connection that is lost while keys are generated leaves none of them behind, with any `sh`.
 #[tokio::test]
 async fn keys_do_not_stay_where_nobody_waits_for_them() {
     let path = std::env::var("PATH").unwrap();

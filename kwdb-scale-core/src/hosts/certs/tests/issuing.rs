@@ -1,4 +1,4 @@
-//! What is made where the authority's key lies, and what is seen of it beforehand.
+//! Tests of issuing certificates on the CA's host, and of inspecting the CA.
 
 use super::*;
 
@@ -17,7 +17,7 @@ async fn issuing_leaves_nothing_behind() {
     let log = fs::read_to_string(machine.root.join("log")).unwrap();
     assert!(log.contains("-- 10.0.0.5 n5.example.com") && log.contains("-- root"), "{log}");
 
-    // Also when it fails; and what an interruption left is found and removed by its name.
+    // A failure leaves nothing either. Files that an interruption left are found and removed by their tag.
     fs::write(machine.root.join("broken"), "").unwrap();
     assert!(issuer.issue(&order(&["10.0.0.5"])).await.is_err());
     assert_eq!(machine.temporary(), Vec::<PathBuf>::new());
@@ -54,7 +54,7 @@ async fn what_keeps_an_authority_from_issuing_is_seen_beforehand() {
             std::process::Command::new("openssl").args(args).current_dir(machine.root.join("ca")).output();
         made.is_ok_and(|made| made.status.success())
     };
-    // Where there is no openssl that is what is told.
+    // Without openssl, the result is unknown and names that reason.
     let told = openssl(&["version"]);
     let expect = |found: Option<Fact<KeyMatch>>, known: KeyMatch| match told {
         true => assert_eq!(found, Some(Fact::Known(known))),
