@@ -1,4 +1,5 @@
-//! [`DeployScript`]: `deploy.sh` on the hosts that are described for it, kwbase for everything else.
+//! [`DeployScript`], which uses `deploy.sh` on the hosts that are configured for it, and kwbase for
+//! everything else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -36,20 +37,22 @@ const TIDY: &str = include_str!("tidy.sh");
 const SHOW: &str = include_str!("show.sh");
 const REMAINS: &str = include_str!("remains.sh");
 
-/// For a command that only looks.
+/// Time limit of a read-only command.
 pub(super) const LOOK: Duration = Duration::from_secs(30);
 /// The script prints some hundred bytes.
 const OUTPUT_MAX: usize = 1 << 20;
-/// A mark is made of three parts: the look, the script, the count. Each gets so much of the deadline.
+/// Marking a node has three parts: the inspection, the script, and the count of replicas. They share the
+/// deadline equally.
 const PARTS: u32 = 3;
 
 /// Scaling with `deploy.sh` on some hosts, and with kwbase on the others.
 ///
-/// Every node that stands on a host of the script's is owned by the unit `kaiwudb`, and stopped through it.
+/// Every node on a host that `deploy.sh` installed is owned by the unit `kaiwudb`, and is stopped through it.
 #[derive(Debug)]
 pub struct DeployScript<H: HostTransport + ?Sized> {
     pub(super) kwbase: Kwbase<H>,
-    /// The same without the prefixes that lead into containers of the script's: for what is done on the machines.
+    /// A copy of `kwbase` in which the `deploy.sh` hosts have no prefix, for commands on the machines
+    /// themselves.
     pub(super) machines: Kwbase<H>,
     pub(super) hosts: BTreeMap<HostName, DeployHost>,
 }
@@ -61,10 +64,11 @@ impl<H: HostTransport + ?Sized> Clone for DeployScript<H> {
 }
 
 impl<H: HostTransport + ?Sized> DeployScript<H> {
-    /// Takes the hosts in, each [validated](DeployHost::validate) and known to `kwbase`.
+    /// Creates the adapter. Each host must be [valid](DeployHost::validate), and configured in `kwbase`.
     ///
-    /// A container installation is described with an `exec_prefix` that leads to kwbase in its container, and with the stores
-    /// and the directory of certificates that the machine has: there they are looked at, also where no container runs.
+    /// Configure a container installation with an `exec_prefix` that enters its container, but with the
+    /// machine's paths for the stores and the certificate directory. They are inspected on the machine, even
+    /// if no container runs.
     pub fn new(
         mut kwbase: Kwbase<H>,
         hosts: impl IntoIterator<Item = DeployHost>,
@@ -111,15 +115,16 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         Ok(Self { kwbase, machines: on_machines, hosts: map })
     }
 
-    /// The kwbase command line that it falls back on.
+    /// Returns the wrapped kwbase adapter.
     pub fn kwbase(&self) -> &Kwbase<H> {
         &self.kwbase
     }
 
-    /// What the script, `kw-status` and `decommission_progress` say on a host, for display.
+    /// Returns the status that `deploy.sh`, `kw-status` and `decommission_progress` report on a host, for
+    /// display.
     ///
     /// # Errors
-    /// The host is not one of the script's, or cannot be reached.
+    /// The host does not use `deploy.sh`, or cannot be reached.
     pub async fn show(&self, host: &HostName) -> Result<Shown, PortError> {
         let Some(deploy) = self.hosts.get(host) else {
             let message = format!("host {host} does not use deploy.sh; name a host that does");
@@ -145,7 +150,8 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         })
     }
 
-    /// What a join that was cut off left on a host, each with its place; taken back first when `take_back`.
+    /// Returns the paths that an interrupted join left on a host, each with the host's name. With
+    /// `take_back`, cleans them up first.
     pub(super) async fn remains(&self, host: &DeployHost, take_back: bool) -> Result<Vec<String>, PortError> {
         let kwbase = self.kwbase.known(&host.name)?;
         let verb = if take_back { "take-back" } else { "look" };
@@ -162,13 +168,13 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         Ok(reply.all('L').map(|path| format!("{} on host {}", path.escape_debug(), host.name)).collect())
     }
 
-    /// A `deploy.sh join` that goes on on a host, with what ours does after it.
+    /// Finds a running `deploy.sh join` on a host, or our script around it.
     pub(super) async fn joining(&self, deploy: &DeployHost) -> Result<Option<String>, PortError> {
         let running = running(deploy, ScriptCommand::Join);
         self.kwbase.goes_on(self.kwbase.known(&deploy.name)?, "deploy.sh join", &running).await
     }
 
-    /// Starts a script of ours detached, which prints into a file.
+    /// Starts one of our scripts detached, with its output in `file`.
     async fn detached(
         &self,
         host: &KwbaseHost,
@@ -177,7 +183,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         wait: Duration,
     ) -> Result<Spawned, PortError> {
         let transport = self.kwbase.transport();
-        // Without what an earlier run left there, which would be taken for this one's.
+        // Empty the file, so that the output of an earlier run is not mistaken for this one's.
         transport.put(&host.name, file, b"", 0o600).await?;
         let mut command = Command::new(argv);
         command.env.clone_from(&host.env);
@@ -185,7 +191,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         transport.spawn(&host.name, &detached).await
     }
 
-    /// What a script of ours printed, which is then removed.
+    /// Returns the output of one of our scripts, and removes its file.
     async fn printed(&self, host: &KwbaseHost, file: &str) -> Result<String, PortError> {
         let transport = self.kwbase.transport();
         let text = transport.get(&host.name, file, OUTPUT_MAX).await?;
@@ -196,8 +202,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// Runs `deploy.sh decommission` on the hosts of those of `nodes` that are not marked and stand on hosts of the
-    /// script's.
+    /// Runs `deploy.sh decommission` for each of `nodes` that is on a `deploy.sh` host and is not marked yet.
     async fn decommission(&self, via: &Gateway, nodes: &[NodeId], part: Duration) -> Result<(), PortError> {
         if self.hosts.is_empty() || nodes.is_empty() {
             return Ok(());
@@ -206,7 +211,6 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         let mut ours: Vec<(&DeployHost, &KwbaseHost)> = Vec::new();
         for node in nodes {
             let Some(row) = rows.iter().find(|r| r.node_id == *node) else {
-                // Before anything is marked.
                 let message = format!("{node} is not among the nodes that {via} knows; nothing was marked");
                 return Err(PortError::new(PortErrorKind::UnknownNode, message));
             };
@@ -220,7 +224,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
                 ours.push((deploy, host));
             }
         }
-        // Everything is looked at before anything is marked.
+        // Check all hosts before any node is marked.
         let looks = join_all(ours.iter().map(|(deploy, host)| self.look(deploy, host))).await;
         let mut runs = Vec::new();
         for ((deploy, host), found) in ours.into_iter().zip(looks) {
@@ -255,12 +259,13 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         join_all(runs).await.into_iter().collect()
     }
 
-    /// What of a `deploy.sh decommission` still goes on, its loop left out: that marks nobody any more.
+    /// Finds a `deploy.sh decommission` that may still mark a node. Its background loop does not count,
+    /// because that only polls.
     async fn marking(&self, deploy: &DeployHost, begun: &BegunMark) -> Result<Option<String>, PortError> {
         const WHAT: &str = "deploy.sh decommission";
         let host = self.kwbase.known(&deploy.name)?;
         let mut groups = begun::marking(begun);
-        // The script goes to the node itself, by the loopback address.
+        // Do not match `--host`: the script connects to the node itself, by the loopback address.
         groups.truncate(2);
         if let Some(found) = self.kwbase.goes_on(host, WHAT, &groups).await? {
             return Ok(Some(found));
@@ -273,13 +278,14 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
                 let said = output::read(ScriptCommand::Decommission, &String::from_utf8_lossy(&text));
                 Ok(said.completed.is_none().then_some(found))
             }
-            // Its end was seen: the file was fetched, and removed then.
+            // The caller saw the script end, and has fetched and removed the file.
             Err(e) if e.kind() == PortErrorKind::NotFound => Ok(None),
             Err(e) => Err(e),
         }
     }
 
-    /// Ends the script's loops and removes outputs that lie about. What cannot be done is told and does no harm.
+    /// Kills the script's background loops, and removes leftover output files. A failure is harmless, and
+    /// only logged.
     async fn tidy<'a>(&self, hosts: impl Iterator<Item = &'a DeployHost>) {
         let tidied = hosts.map(|deploy| async move {
             let kwbase = self.kwbase.known(&deploy.name)?;
@@ -292,12 +298,12 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
     }
 }
 
-/// Where a run of the script prints.
+/// Returns the file that receives the output of a run of the script.
 fn output_file(deploy: &DeployHost, command: ScriptCommand) -> String {
     format!("{}/kwdb-scale.{}.out", deploy.install_dir.trim_end_matches('/'), command.word())
 }
 
-/// A run of the script, or of what runs it.
+/// Matches a run of `deploy.sh`, or our script around it.
 fn running(deploy: &DeployHost, command: ScriptCommand) -> begun::Groups {
     let dir = deploy.install_dir.trim_end_matches('/');
     let file = output_file(deploy, command);
@@ -310,12 +316,14 @@ fn script(text: &str, arguments: impl IntoIterator<Item = String>) -> Vec<String
     fixed.into_iter().chain(arguments).collect()
 }
 
-/// In containers the script runs `docker exec -it`, which wants a terminal.
+/// Returns the argument that requests a terminal. For containers the script runs `docker exec -it`, which
+/// needs one.
 fn terminal(method: InstallMethod) -> String {
     if method == InstallMethod::Container { "terminal".to_owned() } else { String::new() }
 }
 
-/// The script marks every node whose SQL address has the host's address, whatever its port.
+/// Fails if the script would mark a node that is not in `nodes`, or none at all. It marks every node whose
+/// SQL address has the host `own`, whatever its port.
 fn only_these(deploy: &DeployHost, own: &str, rows: &[StatusRow], nodes: &[NodeId]) -> Result<(), PortError> {
     let there: Vec<NodeId> = rows
         .iter()
@@ -343,7 +351,7 @@ fn only_these(deploy: &DeployHost, own: &str, rows: &[StatusRow], nodes: &[NodeI
     Ok(())
 }
 
-/// The members that the script can be given: IPv4 with a port.
+/// Returns the members of `join` that the script accepts: IPv4 addresses with a port.
 fn seeds(host: &KwbaseHost, join: &[Address]) -> Result<Vec<String>, PortError> {
     let numeric = |a: &&Address| a.host().parse::<Ipv4Addr>().is_ok() && a.port().is_some_and(|p| p != 0);
     let mut found: Vec<String> = Vec::new();
@@ -375,11 +383,12 @@ impl<H: HostTransport + ?Sized> DecommissionControl for DeployScript<H> {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let part = deadline / PARTS;
         self.decommission(via, nodes, part).await?;
-        // The script says what it began: the count, and the mark of nodes elsewhere, are the server's own.
+        // The script only reports that it began. kwbase gets the counts from the server, and marks the nodes
+        // on other hosts.
         self.kwbase.mark(via, nodes, part).await
     }
 
-    /// The script runs on the node's own host, which is gone.
+    /// Uses kwbase, because the script would have to run on the node's own host, which is gone.
     async fn mark_gone(
         &self,
         via: &Gateway,
@@ -428,7 +437,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
         let Some(deploy) = self.hosts.get(host) else { return self.kwbase.inspect(host).await };
         let kwbase = self.kwbase.known(host)?;
-        // The script needs more than a node does.
+        // Also inspect what the script needs, in the same command.
         let (mut facts, told) = self.machines.inspect_also(host, Some(look::also(deploy, kwbase))).await?;
         let script = match told {
             Fact::Known(items) => {
@@ -454,7 +463,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         let mode = self.look(deploy, kwbase).await?.fit_to_join(deploy, kwbase, &node.mode)?;
         let status = match mode.method {
             InstallMethod::Bare => kwbase.node_status(&mode.address(), StatusOptions::default())?,
-            // As the script asks it, but for the terminal.
+            // The same command as the script's, without the terminal.
             InstallMethod::Container => {
                 let exec_prefix = ["docker", "exec", "-i", CONTAINER].map(str::to_owned).to_vec();
                 let program = PROGRAM_IN_CONTAINER.to_owned();
@@ -475,7 +484,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
             terminal(mode.method),
             file.clone(),
             node.deadline.as_secs().to_string(),
-            // Given to `eval`: what the one quoting function made means exactly the argv.
+            // The script passes this to `eval`. `quote::line` makes that reproduce the argv exactly.
             quote::line(status.argv()),
         ];
         let more = seeds.filter(|_| deploy.all_seeds);
@@ -483,7 +492,7 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         tracing::debug!(host = %deploy.name, dir, "deploy.sh join");
         match self.detached(kwbase, argv, &file, node.deadline).await? {
             Spawned::Running(pid) => Ok(StartOutcome::StillStarting(pid)),
-            // The script has removed its output then, also for a caller that is gone.
+            // On success the script removes its own output file, in case the caller is gone.
             Spawned::Ended(end) if end.success() => Ok(StartOutcome::Started),
             Spawned::Ended(end) => {
                 Ok(StartOutcome::Failed(failed_join(end, &self.printed(kwbase, &file).await?)))
@@ -527,7 +536,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         let Some(deploy) = self.hosts.get(&job.host) else { return self.kwbase.clear_data(job).await };
         let kwbase = self.kwbase.known(&job.host)?;
-        // A node in a container has its store under another path, by which the clearing would not know it.
+        // A node in a container names its store by another path, so the clearing script might not recognise
+        // it.
         if !kwbase.exec_prefix.is_empty() && self.look(deploy, kwbase).await?.runs() {
             let message = format!("KWDB runs on host {}, and may be a member; nothing was cleared", job.host);
             return Err(PortError::new(PortErrorKind::Config, message));
@@ -578,10 +588,11 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
     }
 }
 
-/// Why no node came of a join, on one or more lines.
+/// Explains why a join failed, in one or more lines.
 fn failed_join(end: CommandEnd, text: &str) -> String {
     let (mut code, mut died, mut failed, mut log) = (None, false, Vec::new(), Vec::new());
-    // Up to the line with its exit code the script speaks; after that, the commands that put everything back.
+    // Output before the line with the exit code is from `deploy.sh`. Later output is from the commands that
+    // restore the files.
     let (mut script, mut after) = (Vec::new(), Vec::new());
     for line in text.lines() {
         match reply::line(line) {
@@ -598,7 +609,8 @@ fn failed_join(end: CommandEnd, text: &str) -> String {
     if let Some(code) = code {
         let end = CommandEnd::Exit(code);
         match output::judge(ScriptCommand::Join, end, &script.join("\n")) {
-            // It was cut short because its node had died, or looked before that: its own end says nothing then.
+            // The node died, so the script's own result is misleading: it was killed, or it checked too
+            // early.
             Err(DeployError::NoMarker { .. } | DeployError::NotJoinedYet(_) | DeployError::Start(_))
             | Ok(_)
                 if died =>
@@ -626,7 +638,7 @@ fn failed_join(end: CommandEnd, text: &str) -> String {
     lines.join("\n")
 }
 
-/// The last lines that say something, as one.
+/// Returns the last lines that are not blank, joined into one.
 fn reason(lines: &[&str]) -> String {
     crate::hosts::command::output::last_lines(&lines.join("\n"), 3).replace('\n', "; ")
 }
@@ -653,7 +665,7 @@ mod tests {
             let words = failed_join(EXIT_1, text);
             assert!(words.contains(ended) && !words.contains("the node runs"), "{words}");
         }
-        // It never came to the unit.
+        // Failures before the unit was started.
         let unlogged = "/opt/k/utils/kaiwudb_log.sh: line 77: /opt/k/log/2026-11-27: Permission denied\n";
         for (text, told) in [
             (unlogged, "could not write to its log /opt/k/log/2026-11-27"),
@@ -663,7 +675,7 @@ mod tests {
             let words = failed_join(EXIT_1, &format!("{text}kwdb-scale exit 1\n"));
             assert!(words.contains(told) && !words.contains(ended), "{words}");
         }
-        // The loop in the script was ended before the script itself, which then says what it takes from that.
+        // The script's loop was killed before the script itself, which then reports a failed start.
         let first = format!("{}kwdb-scale exit 1\nkwdb-scale died\n", red("Start KaiwuDB failed."));
         assert!(failed_join(EXIT_1, &first).contains(ended));
     }
@@ -683,7 +695,7 @@ mod tests {
                 "sh: fork: no memory\n",
                 "ended early (signal 9); its last output was: sh: fork: no memory",
             ),
-            // What could not be put back afterwards has its own reason.
+            // A failed restore is reported with its own reason.
             (
                 EXIT_1,
                 "tar: x\nkwdb-scale exit 2\ncp: read-only\nkwdb-scale failed the unit could not be put back\n",
@@ -695,7 +707,7 @@ mod tests {
         }
     }
 
-    /// Runs the script of a join in a directory, with a `deploy.sh` of these lines and without systemd.
+    /// Runs `join.sh` in a temporary tree without systemd. `deploy` is the body of a fake `deploy.sh`.
     fn run_join(deploy: &str, change: impl FnOnce(&std::path::Path)) -> String {
         use std::fs;
         let dir = tempfile::tempdir().unwrap();
@@ -727,7 +739,7 @@ mod tests {
 
     #[test]
     fn the_script_of_a_join_says_why_it_failed() {
-        // As after a prompt on a terminal: the last line is not ended.
+        // The last line has no line break, as after a prompt on a terminal.
         let words = run_join("printf 'out of luck'; exit 3", |_| {});
         assert!(words.contains("out of luck") && words.contains("exit code 3"), "{words}");
         let words = run_join("", |dir| std::fs::remove_file(dir.join("etc/kaiwudb/info/MODE")).unwrap());

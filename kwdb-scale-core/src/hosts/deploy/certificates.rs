@@ -1,4 +1,5 @@
-//! [`CertificateControl`] for hosts of the script's: it makes the certificates itself, of the archive that is put there.
+//! [`CertificateControl`] for hosts that use `deploy.sh`. The script issues the certificates itself, so only
+//! the archive is uploaded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +18,17 @@ use crate::ports::{
 use crate::request::Certificates;
 use crate::topology::HostName;
 
-/// A host of the script's for which the archive is wanted.
+/// A `deploy.sh` host that needs the archive.
 struct Archived<'a> {
     deploy: &'a DeployHost,
-    /// How its machine is reached: the script, and so the archive, is on the machine, never in a container.
+    /// Its configuration without the prefix. The script and the archive are on the machine, never in a
+    /// container.
     machine: KwbaseHost,
 }
 
 impl<H: HostTransport + ?Sized> DeployScript<H> {
-    /// The host when it is the script's; an error when the script cannot have what is wanted.
+    /// Returns the job's host, or `None` if it does not use `deploy.sh`. Fails if the script does not support
+    /// the job.
     fn archived(&self, job: &CertifyHost) -> Result<Option<Archived<'_>>, PortError> {
         let Some(deploy) = self.hosts.get(&job.host) else { return Ok(None) };
         let fail = |why: &str| {
@@ -66,7 +69,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
             return self.kwbase.look(job).await;
         };
         let of = (job.tag.as_str(), job.authority.as_str());
-        // First of all: what is found after its end is left for good.
+        // Check for a running join first. If there is none, the files that are found afterwards are real
+        // leftovers.
         let joining = match self.joining(deploy).await {
             Ok(found) => found.map(Fact::Known),
             Err(e) => Some(Fact::Unknown(e.chain())),
@@ -92,7 +96,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         };
         let (share, making): (Duration, Duration) = (job.deadline / 8, job.deadline / 4);
         let transport = self.transport();
-        // Whoever makes the certificates there has to read the key.
+        // The user who issues the certificates there must be able to read the key.
         let mode = self.look(deploy, &machine).await?.usable(deploy)?;
         let user = mode.certificates_owner();
         let of = (job.tag.as_str(), job.authority.as_str());
@@ -129,7 +133,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         };
         let share = job.deadline / 2;
         self.remains(deploy, true).await?;
-        // One that was there before is not ours.
+        // Keep an archive that was there before the operation.
         if job.fresh {
             remove_archive(self.transport(), &machine, deploy.ca_dir(), &job.tag, share).await?;
         }

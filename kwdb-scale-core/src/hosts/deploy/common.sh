@@ -1,19 +1,20 @@
 root=
 [ "$(id -u)" = 0 ] || root='sudo -n'
-# A property of the unit.
+# Prints a property of the unit.
 unit() { systemctl show -p "$1" kaiwudb 2>/dev/null | sed -n "s/^$1=//p"; }
-# Ends every process of a run of the script, which is told by its command line: $1 install directory, $2 sub-command. All at
-# once: a script whose subshell ends alone takes that for a failure and goes on.
+# Kills all processes of a run of deploy.sh, found by their command line: $1 is the install directory, $2 the
+# subcommand. They are killed together, because deploy.sh would treat the end of only its subshell as a
+# failure and continue.
 end_runs() {
   runs=
   for process in /proc/[0-9]*; do
-    # Processes end while they are looked at.
+    # A process may end during the search.
     line=$({ tr '\0' ' ' <"$process/cmdline"; } 2>/dev/null) || continue
     case $line in "/bin/bash $1/deploy.sh $2 "*) runs="$runs ${process#/proc/}" ;; esac
   done
   [ -z "$runs" ] || $root kill $runs 2>/dev/null
 }
-# The places of an installation, by the root of its tree.
+# Sets the paths of an installation. $1 is the root of its tree.
 tree() {
   certs=$1/etc/kaiwudb/certs
   service=$1/etc/systemd/system/kaiwudb.service
@@ -21,11 +22,11 @@ tree() {
   mode=$1/etc/kaiwudb/info/MODE
   kept=$1/etc/kaiwudb/before-join
 }
-# Whether the installation is a container's: the script changes its compose file then, and not the unit.
+# Succeeds for a container installation, where deploy.sh edits the compose file instead of the unit.
 in_container() { [ "$(sed -n 1p "$mode" 2>/dev/null)" = container ]; }
-# What docker tells of the container; nothing where there is none. The script calls docker without sudo, too.
+# Prints a field of the container, or nothing if there is none. Like deploy.sh, it calls docker without sudo.
 box() { docker inspect --type container -f "$1" kaiwudb-container 2>/dev/null </dev/null; }
-# Puts back what a join kept aside.
+# Restores the files that were saved before a join.
 put_back() {
   $root sh -c 'cp -a "$1/service" "$2" && cp -a "$1/MODE" "$3" &&
     if [ -e "$1/compose" ]; then cp -a "$1/compose" "$5"; fi &&
@@ -35,7 +36,8 @@ put_back() {
     rm -rf "$1" "$2q" "$5q"' sh "$kept" "$service" "$mode" "$certs" "$compose" &&
     $root systemctl daemon-reload
 }
-# The script deletes everything in the directory; what is none of what it makes belongs to somebody.
+# deploy.sh empties the certificate directory. This restores the files that it does not recreate, such as
+# certificates of other clients.
 others_back() {
   $root sh -c 'cd "$1" 2>/dev/null || exit 0
     for file in .[!.]* *; do

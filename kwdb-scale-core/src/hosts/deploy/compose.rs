@@ -1,4 +1,5 @@
-//! What a container installation starts: its `docker-compose.yml`, read line by line, as `deploy.sh` changes it.
+//! Checks the `docker-compose.yml` of a container installation. It is read line by line, because `deploy.sh`
+//! edits it that way.
 //!
 //! Source: `create_compose` of `kaiwudb_install.sh`, V2.2.2 to V3.2.1.
 
@@ -13,10 +14,11 @@ use crate::start_command::compose::STORE;
 use crate::start_command::{Arguments, Environment, SharedFlags, split};
 use crate::topology::Address;
 
-/// Where the script, and so everybody, asks the node from within the container.
+/// The node's address inside its container. `deploy.sh` uses it, and so does this module.
 pub(super) const ADDRESS: &str = "127.0.0.1:26257";
 
-/// Why the file would not start the node that is described, once the script has added its `--join`, and the cure.
+/// Returns the reason and the cure if the file would not start the configured node after the script has added
+/// its `--join`.
 pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(String, &'static str)> {
     const AGAIN: &str = "correct it, or install again";
     let starts: Vec<&str> = text.lines().filter(|line| line.contains(PROGRAM_IN_CONTAINER)).collect();
@@ -46,7 +48,7 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
         return Some(fault);
     }
 
-    // What is mounted and published, in the short form: `- OUTSIDE:INSIDE`.
+    // Mounts and published ports, in the short form `- OUTSIDE:INSIDE`.
     let pairs: Vec<(&str, &str)> = text.lines().filter_map(pair).collect();
     let outside = |inside: &str| pairs.iter().find(|(_, to)| *to == inside).map(|(from, _)| *from);
     match outside(STORE) {
@@ -72,7 +74,7 @@ pub(super) fn fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(Str
         );
         return Some((what, AGAIN));
     }
-    // The node tells the others the port that it has in the container.
+    // The node advertises the brpc port that it has in the container.
     let brpc = port("brpc-addr");
     if brpc.is_some() && published(brpc) != brpc {
         let brpc = brpc.unwrap_or_default();
@@ -102,7 +104,7 @@ fn words(line: &str, environment: Option<&str>) -> Vec<String> {
     split(line).into_iter().flat_map(expand).collect()
 }
 
-/// A line of a list of mounts or ports.
+/// Parses a list item that is a mount or a published port.
 fn pair(line: &str) -> Option<(&str, &str)> {
     let item = line.trim().strip_prefix("- ")?.trim().trim_matches(['"', '\'']);
     let (outside, inside) = item.split_once(':')?;
@@ -189,7 +191,8 @@ services:
             let (told, _) = told(&FILE.replacen(from, to, 1), &host).unwrap_or_default();
             assert!(told.contains(words), "{words}: {told}");
         }
-        // The installer's variable is docker-compose's own, and stands for nothing; one of the container's does.
+        // docker-compose expands `$NAME` to nothing. `$$NAME` reaches the container, and may contain the
+        // flag.
         host.locality = Some("region=a".into());
         assert!(told(FILE, &host).unwrap().0.contains("has no --locality"));
         assert_eq!(told(&FILE.replace(" $KAI", " $$KAI"), &host), None);

@@ -1,7 +1,7 @@
-# Runs deploy.sh decommission. It is started detached, so that the loop which the script leaves behind neither keeps the
-# caller waiting nor dies with it. Arguments: install directory, terminal or empty.
+# Runs deploy.sh decommission. It is started detached, so that the background loop of deploy.sh neither blocks
+# the caller nor dies with it. Arguments: the install directory, and terminal or an empty string.
 dir=$1 terminal=$2
-# The script does not remove what an earlier run wrote.
+# deploy.sh does not remove the file of an earlier run.
 $root rm -f "$dir/decommission_progress"
 if [ -n "$terminal" ]; then
   export dir

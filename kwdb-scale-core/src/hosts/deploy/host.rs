@@ -1,4 +1,4 @@
-//! How one host runs `deploy.sh`.
+//! The configuration of `deploy.sh` on one host.
 
 use std::path::Path;
 
@@ -8,31 +8,32 @@ use super::CERTS_DIR;
 use crate::hosts::command::HostError;
 use crate::topology::HostName;
 
-/// How one host runs `deploy.sh`. The host is described to [`Kwbase`](crate::kwbase::Kwbase) as well.
+/// The configuration of `deploy.sh` on one host. The host must be configured in
+/// [`Kwbase`](crate::kwbase::Kwbase) too.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DeployHost {
     /// The host.
     pub name: HostName,
     /// Absolute path of the directory that holds `deploy.sh`.
     pub install_dir: String,
-    /// Absolute path of the directory in which `kaiwudb_certs.tar.gz` lies when a node joins a secure cluster; the
-    /// installation directory when `None`, as on the manual's page.
+    /// Absolute path of the directory that has `kaiwudb_certs.tar.gz` when a node joins a secure cluster.
+    /// `None` means `install_dir`, as in KWDB's manual.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_dir: Option<String>,
-    /// Whether the archive, and the CA's private key that it brings, stay on the host after the join.
+    /// `true` to leave the archive and the CA's private key on the host after the join.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keep_ca_key: bool,
-    /// Whether all members that are known as seeds are written into the unit after the join. The script writes one.
+    /// `true` to add all known members to the unit's `--join` after the join. The script adds only one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_seeds: bool,
-    /// Put before every absolute path of the installation (`/etc/kaiwudb`, the unit file): for a host whose tree lies
-    /// in a directory, as in tests. Empty otherwise.
+    /// A prefix for every absolute path of the installation, such as `/etc/kaiwudb` and the unit file. Tests
+    /// use it for a host whose tree is in a directory. Otherwise it is empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub root: String,
 }
 
 impl DeployHost {
-    /// A host with every default.
+    /// Creates a host with all defaults.
     pub fn new(name: impl Into<HostName>, install_dir: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -44,15 +45,15 @@ impl DeployHost {
         }
     }
 
-    /// Where the archive of certificates is to lie.
+    /// Returns the directory of the certificate archive.
     pub fn ca_dir(&self) -> &str {
         self.ca_dir.as_deref().unwrap_or(&self.install_dir)
     }
 
-    /// Checks the description. The first thing that is wrong is the error.
+    /// Checks the configuration, and returns its first fault.
     ///
-    /// The script uses its own directory and that of the archive unquoted in shell texts, so only harmless characters are
-    /// taken.
+    /// The script uses its own directory and that of the archive unquoted in shell commands, so only harmless
+    /// characters are accepted.
     pub fn validate(&self) -> Result<(), HostError> {
         let check = |field: &str, path: &str| {
             let fail = |reason: &str, cure: &str| {

@@ -1,9 +1,11 @@
-# Runs deploy.sh join with the certificates, the unit, a container's compose file and MODE kept aside, and puts them back when
-# no node came of it.
-# It is started detached and goes on by itself: it ends when the truth is known.
-# Arguments: install directory, IP:PORT to join, tls or empty, directory of the archive, root of the tree, keep or empty
-# (the CA's key and the archive), terminal or empty, output file, seconds after which nobody reads that, shell line that asks the new node
-# for its status; then more members to write into the unit.
+# Saves the certificates, the unit, the compose file and MODE, runs deploy.sh join, and restores them if the
+# node fails to start. It runs detached, until the node has joined, has died, or has not answered for ten
+# minutes.
+#
+# Arguments: the install directory; IP:PORT to join; tls or empty; the directory of the archive; the root of
+# the tree; keep or empty (keeps the CA key and the archive); terminal or empty; the output file; the seconds
+# after which the caller no longer reads that file; the command that asks the new node for its status; then
+# more members to add to the unit.
 dir=$1 addr=$2 secure=$3 ca=$4 top=$5 keep=$6 terminal=$7 output=$8 read_for=$9
 shift 9
 status=$1
@@ -16,7 +18,7 @@ keep_aside() {
     if [ -e "$5" ]; then cp -a "$5" "$1/compose"; fi &&
     if [ -d "$4" ]; then cp -a "$4" "$1/certs"; fi && : >"$1/complete"' sh "$kept" "$service" "$mode" "$certs" "$compose"
 }
-# What a join that was cut off left. Only root sees into it.
+# Restore the backup of an interrupted join. Only root can read it.
 if $root test -e "$kept/complete"; then
   put_back || { echo "kwdb-scale failed what an earlier join kept in $kept could not be put back"; exit 96; }
 fi
@@ -27,13 +29,14 @@ keep_aside || {
   exit 96
 }
 
-# The script's prompt for the directory is answered through its standard input. It reads nothing else.
+# deploy.sh prompts for the directory of the archive, which is answered on standard input. It reads nothing
+# else.
 export dir addr
 run='exec "$dir/deploy.sh" join --addr "$addr"'
 [ -z "$secure" ] || run="$run --tls"
 before=$(unit ExecMainStartTimestampMonotonic)
-# Whether the unit's process was started since. While systemd reloads it may not answer, and of a unit that it has
-# forgotten it tells 0: neither is a start.
+# Succeeds if the process of the unit has started since then. systemd may print nothing during a reload, and
+# prints 0 for a unit that it has unloaded. Neither counts as a start.
 started() {
   at=$(unit ExecMainStartTimestampMonotonic)
   [ "${at:-0}" != 0 ] && [ "$at" != "$before" ]
@@ -43,16 +46,17 @@ if in_container; then
   container=yes
   old=$(box '{{.Id}}')
 fi
-# Whether the node ended. docker starts its container again and again (restart: on-failure), and the unit goes on; one that
-# was there before has another id, because the script changed the file that it is made by.
+# Succeeds if the node has died. With restart: on-failure, docker keeps restarting the container while the
+# unit stays active, so a restart counts. An older container is recognised by its id, which changes with the
+# compose file.
 ended() {
   [ "$(unit MainPID)" != 0 ] || return 0
   [ -n "$container" ] || return 1
   case $(box '{{.Id}} {{.RestartCount}}') in '' | "$old "* | *' 0') return 1 ;; esac
-  # One that came up after all is no failure.
+  # A node that answers after a restart has not failed.
   ! eval "$status" >/dev/null 2>&1
 }
-# With a terminal sudo hands on to its commands what can be read there. So the answer waits for the question.
+# With a terminal, sudo passes pending input to its own commands. So the answer is sent only after the prompt.
 answer() {
   left=240
   while [ -n "$secure" ] && [ $left -gt 0 ] && ! grep -q -e 'where the CA is stored' -e '^kwdb-scale exit' "$output"; do
@@ -62,13 +66,13 @@ answer() {
   printf '%s\n' "$ca"
 }
 if [ -n "$terminal" ]; then
-  # docker wants one.
+  # deploy.sh runs docker exec -it, which needs a terminal.
   answer | script -qec "$run" /dev/null &
 else
   printf '%s\n' "$ca" | sh -c "$run" &
 fi
 script=$!
-# The script asks a node that died for its status for ten minutes more. That is cut short.
+# deploy.sh would poll a dead node for ten more minutes, so it is killed.
 dead=
 while kill -0 "$script" 2>/dev/null; do
   if started && ended; then
@@ -80,10 +84,10 @@ while kill -0 "$script" 2>/dev/null; do
   sleep 1
 done
 wait "$script"
-# On a line of its own: what was cut short, and a prompt on a terminal, leave theirs unfinished.
+# Start a new line, because a killed script or a prompt leaves its last line unfinished.
 printf '\nkwdb-scale exit %s\n' $?
 
-# The script's word is not taken: the node itself tells whether it is in a cluster, and the unit whether it runs.
+# The result of deploy.sh is not trusted. Ask the node if it is in a cluster, and systemd if it runs.
 joined= tries=0
 while [ -z "$dead" ]; do
   main=$(unit MainPID)
@@ -93,7 +97,7 @@ while [ -z "$dead" ]; do
   [ "$tries" -le 300 ] || break
   sleep 2
 done
-# Its certificates are made: nobody needs the archive with the CA's private key any more.
+# The certificates are issued, so the private key of the CA and its archive are no longer needed.
 if [ -z "$dead" ] && [ -n "$secure" ] && [ -z "$keep" ]; then
   $root rm -f "$certs/ca.key" "$ca/kaiwudb_certs.tar.gz"
 fi

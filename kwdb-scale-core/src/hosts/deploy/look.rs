@@ -1,5 +1,5 @@
-//! What an installation looks like before the script is run. It changes nothing, and is a part of the one look at a host;
-//! by itself it is run again right before the script is.
+//! Inspects an installation before `deploy.sh` runs, without changing it. The inspection is a part of the
+//! host's probe, and is repeated alone just before the script runs.
 
 use super::host::DeployHost;
 use super::{CERTS_DIR, UNIT, compose};
@@ -18,50 +18,50 @@ use crate::topology::StartMode;
 
 const SCRIPT: &str = include_str!("look.sh");
 
-/// What was found.
+/// The result of `look.sh`.
 #[derive(Clone, Default)]
 pub(super) struct Installation {
     /// Root, or sudo without a password.
     privileged: bool,
-    /// Root without sudo.
+    /// `true` if commands run as root, but sudo is not installed.
     no_sudo: bool,
     deploy_sh: bool,
     unit: bool,
-    /// `ExecStart` of the unit's file, which the script changes; `None` where the file cannot be read.
+    /// `ExecStart` in the unit's file, which the script edits. `None` if the file cannot be read.
     starts: Option<String>,
     /// The environment file of the unit or container, which may contain secrets. `None` if it cannot be read.
     environment: Option<String>,
-    /// What systemd knows of it.
+    /// `ExecStart` as systemd has loaded it.
     shown: Option<String>,
     mode: Option<String>,
-    /// `docker-compose.yml` of a container installation, which the script changes instead of the unit.
+    /// `docker-compose.yml` of a container installation, which the script edits instead of the unit.
     compose: Option<String>,
-    /// What docker says of its container, where that runs; `None` where docker does not answer.
+    /// The status of the container, or empty if it does not run. `None` if docker does not answer.
     docker: Option<String>,
-    /// What kwbase in its image says of its release.
+    /// The output of `kwbase version` in its image.
     release: Option<String>,
     pid: Option<u32>,
-    /// Whether the directory of certificates is there.
+    /// `true` if the certificate directory exists.
     certs: bool,
     archive: Found,
     store_key: bool,
     terminal: bool,
-    /// Whether the host knows the user who is to run kwbase.
+    /// `true` if the user who will run kwbase exists on the host.
     user: Option<bool>,
-    /// Whether no file can be made in the installation's directory.
+    /// `true` if no file can be created in the install directory.
     dir_closed: bool,
-    /// The same of the directory in which there is no archive yet.
+    /// `true` if the archive is absent, and no file can be created in its directory.
     archive_closed: bool,
 }
 
-/// The look, for the probe or alone.
+/// Returns the inspection script, to add to the probe or to run alone.
 pub(super) fn also(host: &DeployHost, kwbase: &KwbaseHost) -> Also {
     let archive = if kwbase.secure() { host.ca_dir().trim_end_matches('/') } else { "" };
     let paths = [&host.install_dir, archive, &host.root].map(str::to_owned);
     Also { script: format!("{}{SCRIPT}", found::function()), arguments: paths.into() }
 }
 
-/// Reads the items of the answer; `None` when it was cut off.
+/// Parses the items of the reply. Returns `None` if it is truncated.
 pub(super) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Option<Installation> {
     if items.clone().last() != Some("E") {
         return None;
@@ -95,11 +95,11 @@ pub(super) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Option<I
     Some(found)
 }
 
-/// What is wrong with an installation.
+/// A reason why the script cannot run.
 type Fault = (PortErrorKind, String);
 
 impl Installation {
-    /// What the checks are told of it.
+    /// Returns the facts for the checks.
     pub(super) fn facts(&self, host: &DeployHost, kwbase: &KwbaseHost) -> ScriptFacts {
         let (mode, unusable) = self.faults(host);
         let mut unfit = mode.as_ref().map_or_else(Vec::new, |mode| self.unfit(mode, kwbase));
@@ -121,12 +121,13 @@ impl Installation {
         }
     }
 
-    /// Why the script's output cannot be kept. To show what it says needs no file.
+    /// Returns the reason why the script's output file cannot be written. `show` needs no file, so this is
+    /// not among the `faults`.
     fn output_fault(&self, host: &DeployHost) -> Option<String> {
         self.dir_closed.then(|| closed(&host.install_dir, "the script's output is kept"))
     }
 
-    /// Why the script cannot use the archive that lies there.
+    /// Returns the reason why the script cannot use the existing archive.
     fn archive_fault(&self, host: &DeployHost) -> Option<String> {
         match &self.archive {
             Found::Unusable(why) => Some(format!("{}/{ARCHIVE} {why}", host.ca_dir().trim_end_matches('/'))),
@@ -134,7 +135,7 @@ impl Installation {
         }
     }
 
-    /// What the installer wrote, and why the script cannot be run.
+    /// Returns the parsed MODE file, and the reasons why the script cannot run.
     fn faults(&self, host: &DeployHost) -> (Option<Mode>, Vec<Fault>) {
         let mut faults = Vec::new();
         if !self.deploy_sh {
@@ -187,7 +188,7 @@ impl Installation {
         (mode, faults)
     }
 
-    /// What the installer wrote, when the script can be run at all.
+    /// Returns the parsed MODE file, or the first reason why the script cannot run.
     pub(super) fn usable(&self, host: &DeployHost) -> Result<Mode, PortError> {
         match self.faults(host) {
             (Some(mode), faults) if faults.is_empty() => Ok(mode),
@@ -198,12 +199,12 @@ impl Installation {
         }
     }
 
-    /// Whether the unit has a process, or the container runs without it.
+    /// Returns `true` if the unit has a process, or the container runs without the unit.
     pub(super) fn runs(&self) -> bool {
         self.pid.is_some_and(|pid| pid != 0) || self.docker.as_ref().is_some_and(|state| !state.is_empty())
     }
 
-    /// The release of kwbase in the image.
+    /// Returns the release of kwbase in the image.
     pub(super) fn build(&self) -> Fact<String> {
         let Some(said) = &self.release else { return Fact::unknown("docker does not answer") };
         match output::version(said) {
@@ -223,7 +224,8 @@ impl Installation {
         }
     }
 
-    /// What keeps `join` from adding the node that is described, whatever runs there and lies there as yet.
+    /// Returns the reasons why `join` cannot add the configured node. A running node and the archive are
+    /// checked elsewhere.
     fn unfit(&self, mode: &Mode, kwbase: &KwbaseHost) -> Vec<String> {
         let mut faults = Vec::new();
         match (mode.security, kwbase.secure()) {
@@ -257,7 +259,7 @@ impl Installation {
             ),
             _ => {}
         }
-        // The look whether the store is empty must have been at this directory.
+        // The check for old data must have covered the directory that the node will use.
         if !kwbase.data_directories().contains(&mode.data_root.as_str()) {
             faults.push(format!(
                 "it is installed with its data in {} and the host is configured with stores {}: correct one of them",
@@ -280,7 +282,7 @@ impl Installation {
                 mode.user.escape_debug()
             ));
         }
-        // Both would tell of an installation for something else.
+        // After any of the faults above, these would only repeat the mismatch.
         if faults.is_empty() {
             let fault =
                 if container { self.compose_fault(mode, kwbase) } else { self.unit_fault(mode, kwbase) };
@@ -296,8 +298,8 @@ impl Installation {
         faults
     }
 
-    /// Why the unit of a container installation would not start the node that is described once the script has added its
-    /// `--join` to the compose file.
+    /// Returns the reason why a container installation would not start the configured node after the script
+    /// has added its `--join` to the compose file.
     fn compose_fault(&self, mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
         let composes =
             |shown: &String| shown.split_whitespace().any(|word| word.ends_with("/docker-compose"));
@@ -315,7 +317,8 @@ impl Installation {
         Some(format!("its docker-compose.yml {what}: {cure}"))
     }
 
-    /// Why the unit would not start the node that is described once the script has added its `--join`.
+    /// Returns the reason why the unit would not start the configured node after the script has added its
+    /// `--join`.
     fn unit_fault(&self, mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
         let fault = |what: &str, cure: &str| Some(format!("its unit {UNIT} {what}: {cure}"));
         let Some(text) = &self.starts else {
@@ -325,7 +328,8 @@ impl Installation {
         let Some(line) = unexpanded(text) else {
             return fault("has no line that begins with ExecStart=", "write it, or install again");
         };
-        // A file that was not read again, a drop-in, a line that goes on: the script's change would not be what starts.
+        // With a missing reload, a drop-in or a continuation line, the script would edit a line that is not
+        // in effect.
         if self.shown.as_deref().and_then(unexpanded).as_ref() != Some(&line) {
             return fault(
                 "has a different command line in its file than systemd has loaded",
@@ -351,7 +355,8 @@ impl Installation {
         fault(&what, cure)
     }
 
-    /// Whether `deploy.sh join` can be run to start the node that is meant.
+    /// Returns the parsed MODE file if `deploy.sh join` can start the configured node, and otherwise the
+    /// reason.
     pub(super) fn fit_to_join(
         &self,
         host: &DeployHost,
@@ -392,7 +397,7 @@ impl Installation {
     }
 }
 
-/// What is told of a directory in which no file can be made.
+/// Returns the message for a directory that is not writable.
 fn closed(dir: &str, what: &str) -> String {
     format!(
         "cannot create a file in {dir}, where {what}; create the directory and let the user write there, or run \
@@ -423,7 +428,7 @@ mod tests {
         read(change(text.join("\0")).split('\0')).unwrap()
     }
 
-    /// With an archive of the authority of the tests.
+    /// Adds an archive of the test CA to a reply.
     fn archived(text: String) -> String {
         let pem = std::fs::read_to_string(format!("{}/tests/data/certs/ca.crt", env!("CARGO_MANIFEST_DIR")));
         text.replace("Aabsent", &format!("A- ca.key\n- ca.crt\n0\0C{}", pem.unwrap()))
@@ -517,7 +522,7 @@ mod tests {
             let told = unfit(&|t| t.replace(from, to), &inside);
             assert!(told.contains(words), "{words}: {told}");
         }
-        // Without its unit, as after docker-compose up by hand.
+        // The container runs without its unit, as after a manual `docker-compose up`.
         let error = answer(|t| container(t).replace("\0G", "\0GUp 3 days"));
         let error = error.fit_to_join(&host, &inside, &StartMode::MultiReplica).unwrap_err();
         assert!(error.to_string().contains("runs there already"), "{error}");
@@ -532,7 +537,7 @@ mod tests {
             answer(change).facts(&host, kwbase).unfit.join("; ")
         };
         let unset = "VKAIWUDB_START_ARG=\"\"";
-        // As it is after a join, and with flags in the file that is made for them.
+        // A unit is accepted with any `--join` or none, and with more flags in its environment file.
         for good in [" --join 10.0.0.1:26257 ", ""] {
             let joined = |t: String| t.replace("  --join 10.0.0.4:26257", good);
             assert_eq!(unfit(&joined, &insecure), "");
@@ -548,7 +553,8 @@ mod tests {
             (EXEC, "/opt/node.sh", "does not run kwbase start, as /etc"),
             (EXEC, "", "no line that begins with ExecStart="),
             (&format!("L{EXEC}"), "Y", "cannot be read"),
-            // Changed and not read again, in a drop-in, on two lines.
+            // The file differs from what systemd has loaded: a continuation line, then a drop-in or a missing
+            // reload.
             (&format!("L{EXEC}"), "L/k/kwbase start \\", "run systemctl daemon-reload"),
             (&format!("argv[]={EXEC}"), "argv[]=/k/kwbase start --insecure", "run systemctl daemon-reload"),
             // More flags.
@@ -556,7 +562,7 @@ mod tests {
         ] {
             let told = unfit(&|t| t.replace(from, to), &insecure);
             assert!(told.starts_with("its unit kaiwudb ") && told.contains(words), "{words}: {told}");
-            // The look right before the join refuses it as well.
+            // The inspection just before the join refuses it too.
             let last =
                 answer(|t| t.replace(from, to)).fit_to_join(&host, &insecure, &StartMode::MultiReplica);
             assert!(last.unwrap_err().to_string().contains(words), "{words}");
@@ -566,7 +572,7 @@ mod tests {
         insecure.locality = Some("region=a".into());
         assert!(unfit(&|t| t, &insecure).contains("has no --locality"));
         assert_eq!(unfit(&|t| t.replace(unset, "VKAIWUDB_START_ARG=\"--locality=region=a\""), &insecure), "");
-        // What the variable stands for may have it.
+        // If the environment file is unreadable, its variable may contain the flag.
         assert_eq!(unfit(&|t| t.replace(unset, "Y"), &insecure), "");
     }
 
@@ -587,7 +593,7 @@ mod tests {
         let bad = answer(|t| t.replace("D+", "D-").replace("S+", "S-").replace("10.0.0.4", "10.0.0.9"));
         let bad = bad.facts(&host, &insecure);
         assert_eq!((bad.unusable.len(), bad.unfit.len()), (2, 1), "{bad:?}");
-        // What runs there and which mode it has is told by others.
+        // A running node and the start mode are reported by other facts.
         let single = |t: String| t.replace("multi-", "single-").replace(" start ", " start-single-replica ");
         let others = answer(|t| single(t).replace("P0", "P17"));
         assert_eq!(others.facts(&host, &insecure).unfit, [""; 0]);
@@ -605,7 +611,8 @@ mod tests {
         assert!(answer(|t| t.replace("Mbare", "M")).facts(&host, &secure).address.is_none());
     }
 
-    /// The directory of certificates is closed to others than its owner. The script would delete a key that is not seen.
+    /// Only its owner can read the certificate directory, and the script would delete a key that the
+    /// inspection missed.
     #[test]
     fn the_key_of_an_encrypted_store_is_seen_by_sudo() {
         let dir = tempfile::tempdir().unwrap();
@@ -621,13 +628,13 @@ mod tests {
         assert!(found.store_key && !found.certs);
     }
 
-    /// What is written there at the join is tried before anything is done.
+    /// The directories in which the join writes are tested before anything changes.
     #[test]
     fn directories_in_which_no_file_can_be_made_are_told() {
         let dir = tempfile::tempdir().unwrap();
         let open = dir.path().to_str().unwrap();
         let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
-        // Not even root makes one in /proc.
+        // Not even root can create a file in /proc.
         for (install_dir, ca_dir, told) in [
             (open, None, [0, 0]),
             (open, Some(open), [0, 0]),

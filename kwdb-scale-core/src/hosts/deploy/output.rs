@@ -1,8 +1,8 @@
-//! What `deploy.sh` prints, taken apart.
+//! Parses the output of `deploy.sh`.
 //!
-//! The script ends with exit code 0 and its usage when it does not understand its command line, with 0 when it has
-//! only begun, and puts its errors on standard output. So a run counts as done only when it ended with 0 **and**
-//! printed the marker of its command, such as `[JOIN COMPLETED]:`; anything else is a failure, or unknown.
+//! The script exits with 0 after printing its usage, and also when it has only begun its work. It prints
+//! errors on standard output. So a run counts as successful only if it exited with 0 **and** printed the
+//! marker of its command, such as `[JOIN COMPLETED]:`. Anything else is a failure, or has an unknown outcome.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use crate::hosts::command::output::{clean, last_lines};
 use crate::ports::{CommandEnd, CommandOutput, PortError, PortErrorKind};
 use crate::topology::HostName;
 
-/// Lines of an output that are shown.
+/// Number of last lines that an error shows.
 const LINES: usize = 6;
 
 /// A sub-command of `deploy.sh` that scaling uses.
@@ -27,7 +27,7 @@ pub enum ScriptCommand {
 }
 
 impl ScriptCommand {
-    /// The word on the command line.
+    /// Returns the subcommand as it is typed.
     pub fn word(self) -> &'static str {
         match self {
             Self::Join => "join",
@@ -36,7 +36,7 @@ impl ScriptCommand {
         }
     }
 
-    /// What stands before the last line of a run that came to its end.
+    /// Returns the prefix of the last line of a completed run.
     pub fn marker(self) -> &'static str {
         match self {
             Self::Join => "[JOIN COMPLETED]:",
@@ -52,22 +52,22 @@ impl fmt::Display for ScriptCommand {
     }
 }
 
-/// A run's output without colours.
+/// The parsed output of a run, without colours.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ScriptOutput {
-    /// What follows the marker of the command, when it was printed.
+    /// The text after the command's marker, if that was printed.
     pub completed: Option<String>,
     /// Texts of ` [ERROR] date time …`, in order.
     pub errors: Vec<String>,
     /// Texts of ` [WARN] date time …`.
     pub warnings: Vec<String>,
-    /// Whether the script printed its usage instead of doing anything.
+    /// `true` if the script printed its usage instead of doing anything.
     pub usage: bool,
-    /// The last lines, for a person.
+    /// The last lines, for display.
     pub last: String,
 }
 
-/// Takes the output of a run of `command` apart.
+/// Parses the output of a run of `command`.
 pub fn read(command: ScriptCommand, text: &str) -> ScriptOutput {
     let clean = clean(text);
     let mut output = ScriptOutput { last: last_lines(text, LINES), ..ScriptOutput::default() };
@@ -87,7 +87,7 @@ pub fn read(command: ScriptCommand, text: &str) -> ScriptOutput {
     output
 }
 
-/// Without the date and the time that `log_err` puts before its text.
+/// Removes the date and the time that `log_err` puts before its text.
 fn undated(text: &str) -> &str {
     let text = text.trim();
     let mut words = text.splitn(3, ' ');
@@ -101,7 +101,7 @@ fn undated(text: &str) -> &str {
     }
 }
 
-/// Why a run of `deploy.sh` did not do what it should.
+/// The reason why a run of `deploy.sh` failed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeployError {
@@ -111,18 +111,18 @@ pub enum DeployError {
     /// `join` on a host on which KWDB runs.
     #[error("KWDB runs there already, and may be a member; use another host")]
     AlreadyRunning,
-    /// `decommission` on a host on which it does not.
+    /// `decommission` on a host on which KWDB does not run.
     #[error(
         "KWDB does not run there, and deploy.sh decommission works only on a running node; start it, or give the \
          host the method kwbase, which marks dead nodes too"
     )]
     NotRunning,
-    /// Line 2 of MODE.
+    /// The mode in line 2 of MODE cannot join a cluster.
     #[error(
         "the installation's mode cannot join a cluster; install with --multi-replica or --single-replica"
     )]
     ModeNotSupported,
-    /// The script did not take the address.
+    /// The script rejected the address to join.
     #[error("the script rejected the address to join ({0}); it accepts only an IPv4 address and a port")]
     Address(String),
     /// There is no archive, or it could not be used.
@@ -131,7 +131,7 @@ pub enum DeployError {
     /// The service did not start, or did not answer in time.
     #[error("the node did not start or did not answer in time ({0}); see the logs of the node")]
     Start(String),
-    /// It runs and does not answer.
+    /// The node runs, but did not answer when the script checked.
     #[error(
         "the node runs but had not joined when the script checked ({0}); the cluster's status shows whether it joins"
     )]
@@ -139,19 +139,20 @@ pub enum DeployError {
     /// kwbase did not mark the nodes.
     #[error("the node could not be marked: {0}")]
     Decommission(String),
-    /// The node did not answer when the script asked it for its number, and the script took the error for the number.
+    /// The node did not answer the script's request for its id, and the script used the error message as the
+    /// id.
     #[error(
         "the node did not answer the script's request for its id (kwbase node status); nothing was marked; \
          check that the node answers, and try again"
     )]
     NumberUntold,
-    /// The sudo password.
+    /// The script could not use sudo.
     #[error(
         "the script could not use sudo ({0}); let the user run sudo without a password, or run commands as root \
          (the script waits only one second for passwordless sudo)"
     )]
     Sudo(String),
-    /// It could not write its error into its log, and then prints none.
+    /// The script could not write to its log, in which case it prints no error.
     #[error(
         "the script failed without a reason, because it could not write to its log {0}; remove that file \
          (another user's run today may own it), or let the user of deploy.sh write there, and try again to see \
@@ -164,10 +165,10 @@ pub enum DeployError {
     /// Another `[ERROR]`.
     #[error("{0}")]
     Failed(String),
-    /// No marker and no error: it may have been done.
+    /// The script printed neither its marker nor an error. It may have done its work.
     #[error("the script ended with {end} without reporting completion: {last}")]
     NoMarker {
-        /// How it ended.
+        /// Its exit status.
         end: CommandEnd,
         /// Its last lines.
         last: String,
@@ -175,7 +176,7 @@ pub enum DeployError {
 }
 
 impl DeployError {
-    /// What to decide by.
+    /// Returns the error's category.
     pub fn kind(&self) -> PortErrorKind {
         match self {
             Self::NotInstalled => PortErrorKind::NotFound,
@@ -194,7 +195,8 @@ impl DeployError {
         }
     }
 
-    /// As the error of a port. What kwbase said inside keeps the kind that it has there.
+    /// Converts it to a [`PortError`]. An error of `kwbase node decommission` is classified as if kwbase had
+    /// been run directly.
     pub fn on(self, host: &HostName, command: ScriptCommand) -> PortError {
         if let Self::Decommission(text) = &self {
             let said = CommandOutput {
@@ -211,13 +213,13 @@ impl DeployError {
     }
 }
 
-/// What helps where there is no archive. What kwbase says of the certificates names its own reason.
+/// Returns the cure if the archive is missing. Other errors come from kwbase, and explain themselves.
 fn put_it_there(why: &str) -> &'static str {
     let absent = why.contains(ARCHIVE) && why.contains("No such file");
     if absent { "; put kaiwudb_certs.tar.gz with ca.crt and ca.key there" } else { "" }
 }
 
-/// The script's own words, and what they mean.
+/// Classifies an error message of the script.
 fn known(command: ScriptCommand, text: &str) -> DeployError {
     let has = |words: &str| text.contains(words);
     let text = || text.to_owned();
@@ -242,7 +244,7 @@ fn known(command: ScriptCommand, text: &str) -> DeployError {
     {
         DeployError::Certificates(why.trim().to_owned())
     } else if let Some((_, why)) = text().split_once("Decommission from cluster failed:") {
-        // It gives kwbase no other words than numbers.
+        // The script passes only node ids, so a parse error means that it mistook an error message for one.
         if why.contains("unable to parse") && why.contains("strconv.ParseInt") {
             DeployError::NumberUntold
         } else {
@@ -253,7 +255,7 @@ fn known(command: ScriptCommand, text: &str) -> DeployError {
     }
 }
 
-/// Judges a run: its words after the marker, or why it does not count.
+/// Returns the text after the marker if a run succeeded, and otherwise its error.
 pub fn judge(command: ScriptCommand, end: CommandEnd, text: &str) -> Result<String, DeployError> {
     let output = read(command, text);
     if let Some(error) = output.errors.last() {
@@ -267,8 +269,8 @@ pub fn judge(command: ScriptCommand, end: CommandEnd, text: &str) -> Result<Stri
     }
 }
 
-/// The day's log, of which the shell says that it could not be opened. The script prints an error only after it has
-/// written it there.
+/// Returns the path of the script's daily log if the shell could not open it. The script prints an error only
+/// after it has logged it.
 fn unlogged(text: &str) -> Option<String> {
     let clean = clean(text);
     let of_a_day = |part: &&str| {
@@ -278,8 +280,8 @@ fn unlogged(text: &str) -> Option<String> {
     clean.lines().flat_map(|line| line.split(": ")).find(of_a_day).map(str::to_owned)
 }
 
-/// The content of `decommission_progress`: a number of replicas, for display. The script writes `0` on any failure
-/// too, and leaves the file of an earlier run lying, so it is never believed.
+/// Parses `decommission_progress`, which has a number of replicas. Use it only for display: the script also
+/// writes `0` on any failure, and does not remove the file of an earlier run.
 pub fn progress(text: &str) -> Option<u64> {
     text.trim().parse().ok()
 }
@@ -306,13 +308,13 @@ mod tests {
             "\u{1b}[1;32m[JOIN COMPLETED]:\u{1b}[0mNode has been joined to the cluster successfully.\n";
         let words = "Node has been joined to the cluster successfully.";
         assert_eq!(judge(ScriptCommand::Join, OK, text), Ok(words.to_owned()));
-        // Neither half is enough.
+        // Neither the marker nor the exit code is enough alone.
         assert!(matches!(
             judge(ScriptCommand::Join, CommandEnd::Exit(1), text),
             Err(DeployError::NoMarker { .. })
         ));
         assert!(matches!(judge(ScriptCommand::Join, OK, "all is well\n"), Err(DeployError::NoMarker { .. })));
-        // The marker of another command is none.
+        // The marker of another command does not count.
         assert!(judge(ScriptCommand::Decommission, OK, text).is_err());
     }
 

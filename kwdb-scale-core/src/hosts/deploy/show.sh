@@ -1,4 +1,5 @@
-# Shows what the script and its helpers say, each between marks. Arguments: install directory, terminal or empty.
+# Prints the output of deploy.sh and its helpers, each after a marker line. Arguments: the install directory,
+# and terminal or empty.
 dir=$1 terminal=$2
 export dir
 mark() { printf '\nkwdb-scale %s\n' "$1"; }

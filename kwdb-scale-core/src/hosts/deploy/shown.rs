@@ -1,4 +1,4 @@
-//! What the script and its helpers say of a host, for a person.
+//! The status that `deploy.sh` and its helpers report for a host.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,21 @@ use crate::hosts::command::parse::{self, StatusRow};
 use crate::hosts::reply;
 use crate::ports::CommandEnd;
 
-/// What the script and its helpers say of a host, for a person. Nothing is decided by it.
+/// The status that `deploy.sh` and its helpers report for a host. It is only for display.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Shown {
-    /// `deploy.sh status`: whether KWDB runs there; `None` when the script did not say.
+    /// `true` if `deploy.sh status` reports that KWDB runs. `None` if it reported neither state.
     pub running: Option<bool>,
-    /// `deploy.sh cluster --status`, whose exit code is always 0: its rows, empty when it printed none.
+    /// The rows of `deploy.sh cluster --status`, which always exits with 0. Empty if it printed none.
     pub cluster: Vec<StatusRow>,
-    /// `kw-status` (from V3.1.0): its rows, empty where it is not there or failed.
+    /// The rows of `kw-status` (from V3.1.0). Empty if it is missing or failed.
     pub kw_status: Vec<StatusRow>,
-    /// `decommission_progress`: replicas left by the node's own gauge. Zero may mean a failure, or an earlier run.
+    /// `decommission_progress`: the remaining replicas, by the node's own gauge. Zero may come from a failure
+    /// or an earlier run.
     pub progress: Option<u64>,
 }
 
-/// Takes the output of `show.sh` apart.
+/// Parses the output of `show.sh`.
 pub(super) fn shown(stdout: &str) -> Shown {
     let mut parts: BTreeMap<&str, String> = BTreeMap::new();
     let (mut part, mut exit) = ("", None);
@@ -37,7 +38,7 @@ pub(super) fn shown(stdout: &str) -> Shown {
         }
     }
     let text = |name: &str| parts.get(name).cloned().unwrap_or_default();
-    // A warning, or a line of the script, may stand before the table.
+    // A warning or a line of the script may precede the table.
     let rows = |name: &str| {
         let clean = plain_table(&clean(&text(name)));
         let from = clean.find("id\t").or_else(|| clean.find("id,"));
@@ -52,9 +53,10 @@ pub(super) fn shown(stdout: &str) -> Shown {
     }
 }
 
-/// With a terminal, as the script has it in containers, kwbase draws its table: as without one.
+/// Converts a table with borders to TSV. kwbase draws borders on a terminal, which the script uses for
+/// containers.
 ///
-/// That terminal may show the end of the input (`^@`) before the first word.
+/// That terminal may echo the end of the input (`^@`) before the first word.
 fn plain_table(text: &str) -> String {
     let id = |cell: &str| cell.split_whitespace().next_back().unwrap_or_default().to_owned();
     if !text.lines().any(|line| line.split_once(" | ").is_some_and(|(first, _)| id(first) == "id")) {
