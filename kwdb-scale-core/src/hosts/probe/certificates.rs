@@ -1,5 +1,6 @@
-//! Reads what the probe tells of the certificate directory. Of keys it tells only whether they fit, and of an authority's key
-//! its digest, by which copies are told from other files of the name.
+//! Parses the probe's items about the certificate directory. For a key, the probe only reports if it matches
+//! its certificate. For a CA's key it adds a digest, which distinguishes a real copy from another file with
+//! that name.
 
 use super::Question;
 use super::told::Facts;
@@ -8,7 +9,7 @@ use crate::fact::Fact;
 use crate::host_facts::{AuthorityKey, CertificateDirectory, CertificateFile, KeyMatch, TEXT, text};
 use crate::hosts::reply;
 
-/// Reads what was told of the directory. `items` stand in the order of the files.
+/// Parses the certificate directory. In `items`, the details of a file follow its `cert` item.
 pub(super) fn directory(
     question: &Question,
     items: &[&str],
@@ -66,7 +67,7 @@ fn file(value: &str) -> Option<CertificateFile> {
     })
 }
 
-/// Whether a key is that of a certificate.
+/// Parses the comparison of a key with its certificate.
 pub(crate) fn pair(value: &str) -> Fact<KeyMatch> {
     match value {
         "yes" => Fact::Known(KeyMatch::Fits),
@@ -84,7 +85,7 @@ fn digest(value: &str) -> Fact<String> {
     Fact::unknown("the host has no sha256sum and no openssl")
 }
 
-/// What was told of the configured key, where one is configured on this host.
+/// Returns the facts about the CA's key, if the configuration places it on this host.
 pub(super) fn authority_key(question: &Question, facts: &Facts<'_>, missing: &str) -> Option<AuthorityKey> {
     let path = question.authority_key.clone()?;
     let sha256 = match facts.one("cakey").map(|told| told.split_once(' ').unwrap_or((told, ""))) {

@@ -83,7 +83,7 @@ if [ -n "$certs" ]; then
   for file in ca.crt client.root.crt client.root.key; do
     if [ -f "$certs/$file" ] && [ -r "$certs/$file" ]; then emit "C+$file"; else emit "C-$file"; fi
   done
-  # A link to nothing is in the way of a directory as a file is.
+  # Like a file, a dangling link prevents the creation of the directory.
   if [ -L "$certs" ] && [ ! -e "$certs" ]; then emit 'Kcerts file'
   elif [ ! -e "$certs" ]; then
     nearest "$certs"
@@ -123,7 +123,8 @@ if [ -n "$cakey" ]; then
   elif [ "$near" != "$cakey" ] && [ -d "$near" ] && [ -x "$near" ]; then emit 'Kcakey absent'
   else emit 'Kcakey denied'; fi
 fi
-# Networks of which every address is the machine's own. Only those lines are read of what may be a long table.
+# Report the networks whose addresses belong to the machine. The table may be long, so grep selects the lines
+# first.
 if [ -r /proc/net/fib_trie ] && table=$(bound grep -B 4 ' LOCAL' /proc/net/fib_trie 2>/dev/null); then
   at=
   printf '%s\n' "$table" | while read -r first second rest; do
@@ -142,7 +143,7 @@ if [ -r /proc/net/fib_trie ] && table=$(bound grep -B 4 ' LOCAL' /proc/net/fib_t
     [ "$on" = 0 ] || emit "Kaddress ${any#*:}"
   done
 fi
-# Exports are in `extern` of a store, or in a directory that follows the stores.
+# Exports are in `extern` of a store, or in one of the directories that follow the stores in the arguments.
 number=0
 for dir do
   number=$((number + 1))

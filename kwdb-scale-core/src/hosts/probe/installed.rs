@@ -1,11 +1,11 @@
-//! What the installer wrote about a host: `/etc/kaiwudb/info/MODE` and `/etc/kaiwudb/info/NODE`.
+//! Parses the installer's records `/etc/kaiwudb/info/MODE` and `/etc/kaiwudb/info/NODE`.
 //!
-//! Both are lines without names; the meaning of a line is its number. Source: `kaiwudb_install` of V2.0.4 to V3.2.1.
+//! Their lines have no labels, and are identified by position. Source: `kaiwudb_install` of V2.0.4 to V3.2.1.
 
 use crate::host_facts::{InstallMethod, Installed, MODE_FILE, NODE_FILE, Peers};
 use crate::topology::{Address, StartMode};
 
-/// What the installer was told of security.
+/// The security mode of an installation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum InstallSecurity {
     /// `insecure`.
@@ -17,7 +17,7 @@ pub(crate) enum InstallSecurity {
 }
 
 impl InstallSecurity {
-    /// The word in the file.
+    /// Returns the word that the file has for it.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Insecure => "insecure",
@@ -32,7 +32,7 @@ impl InstallSecurity {
 pub(crate) struct Mode {
     /// Line 1: `bare` or `container`.
     pub(crate) method: InstallMethod,
-    /// Line 2: `single`, `single-replication` or `multi-replication`, as the sub-command that it stands for.
+    /// Line 2 (`single`, `single-replication` or `multi-replication`), as the subcommand that it selects.
     pub(crate) start_mode: StartMode,
     /// Line 3: `/usr/local/kaiwudb`, or the image's name.
     pub(crate) program: String,
@@ -46,20 +46,20 @@ pub(crate) struct Mode {
     pub(crate) user: String,
     /// Line 8.
     pub(crate) security: InstallSecurity,
-    /// Line 9, from V2.2.0: whether the store is encrypted. `None` where the line is not there.
+    /// Line 9, from V2.2.0: `true` if the store is encrypted. `None` in older files.
     pub(crate) encrypted_store: Option<bool>,
     /// The last line: this node's address, which the script compares with `sql_address` of `node status`.
     pub(crate) host: String,
 }
 
 impl Mode {
-    /// The address at which the node of this installation is known.
+    /// Returns the address that the node of this installation advertises.
     pub(crate) fn address(&self) -> Address {
         Address::new(format!("{}:{}", self.host, self.port))
     }
 
-    /// Who makes the certificates, and reads the authority's key for it. A container does it as root, and the installer makes
-    /// no user for one.
+    /// Returns the user who issues the certificates, and so must read the CA's key. For a container that is
+    /// root, because the installer creates no user.
     pub(crate) fn certificates_owner(&self) -> &str {
         if self.method == InstallMethod::Container { "root" } else { &self.user }
     }
@@ -81,17 +81,17 @@ impl From<Mode> for Installed {
     }
 }
 
-/// A file of the installer that cannot be understood.
+/// A file of the installer that cannot be parsed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("line {line} of {file} is '{}', not {expected}", found.escape_debug())]
 pub(crate) struct InfoError {
-    /// Which file.
+    /// The path of the file.
     pub(crate) file: &'static str,
     /// Line number from 1.
     pub(crate) line: usize,
-    /// What stands there; empty when there is no such line.
+    /// The text of the line. Empty if there is no such line.
     pub(crate) found: String,
-    /// What was expected.
+    /// A description of the expected value.
     pub(crate) expected: &'static str,
 }
 

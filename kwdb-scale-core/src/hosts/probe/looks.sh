@@ -1,4 +1,4 @@
-# The first PEM text of the input in hexadecimal digits.
+# Prints the first PEM block of the input in hexadecimal.
 digits() {
   sed -n -e '/-----END/q' -e '/-----BEGIN/d' -e p | base64 -d 2>/dev/null | od -An -v -tx1 2>/dev/null | tr -d ' \n'
 }
@@ -9,7 +9,8 @@ pair() {
   elif ! command -v openssl >/dev/null 2>&1; then emit 'Kpair the host has no openssl'
   else
     of_key=$(bound openssl pkey -in "$2" -pubout -passin pass: 2>/dev/null </dev/null)
-    # A certificate holds the public key as it is. To have openssl read the certificate takes ten times as long.
+    # A certificate contains the public key verbatim. Searching for it is ten times as fast as parsing the
+    # certificate with openssl.
     held=$(printf '%s\n' "$of_key" | digits)
     case $held,$(digits < "$1") in
     ,*) ;;
@@ -35,7 +36,8 @@ version() {
   if [ -z "$path" ] || [ ! -e "$path" ]; then emit 'Kversion-state absent'
   elif [ ! -f "$path" ] || [ ! -x "$path" ]; then emit 'Kversion-state denied'
   else
-    # The owner of the program could make root run anything. An owner who cannot reach the file cannot change it.
+    # Run the program as its owner, who could otherwise make root run anything. Stay root if setpriv is
+    # missing, or if the owner cannot reach the file, as below /root.
     drop=
     if [ "$(id -u)" = 0 ] && [ ! -O "$path" ]; then
       drop=$(stat -L -c 'setpriv --reuid=%u --regid=%g --clear-groups' -- "$path" 2>/dev/null)

@@ -1,33 +1,36 @@
-//! The one script that looks at a host, and its command line.
+//! The script that inspects a host, and its command line.
 //!
-//! Two constants make it: one that runs on the machine, and one that it runs in turn, behind the host's prefix where
-//! there is one (`docker exec …`), so that one exec tells both what only the machine knows and what kwbase will meet.
-//! Paths reach them as positional arguments only. They are for any POSIX sh, and change nothing but this: to learn
-//! whether files can be made in a directory, an empty file `.kwdb-scale-PID` is made there and removed at once. In a
-//! directory that holds a node's files nothing is made; there the permission bits answer. Whatever might hang (a dead
-//! network file system, a service manager, an engine) is given 5 seconds where there is a `timeout`.
+//! It has an outer part that runs on the machine, and an inner part that the outer one runs behind the host's
+//! prefix (`docker exec …`). So one command reports both the machine and the environment in which kwbase
+//! runs.
 //!
-//! Who needs more of the machine than this adds a script of its own ([`Also`]), so that a host is asked once all the same.
+//! Both parts are constants for any POSIX sh, and receive paths only as arguments. Their only change is a
+//! test of write access, which creates and removes an empty file `.kwdb-scale-PID`. In a directory with a
+//! node's files they read the permission bits instead. Commands that might hang (on a dead network file
+//! system, a service manager or a container engine) get 5 seconds if the host has `timeout`.
 //!
-//! The answer is a list of items that end with a NUL byte and begin with a letter, so that no file name, however
-//! strange, can be taken for something else:
+//! Callers can append an [`Also`], so that the host is still asked only once.
+//!
+//! The reply is a list of NUL-terminated items that begin with a letter, so no file name can be mistaken for
+//! another item:
 //!
 //! | item | meaning |
 //! |---|---|
-//! | `K<key> <value>` | a fact by its key; the keys stand in `read` |
-//! | `X<item>` | an item of the script that was added |
-//! | `S<state>` | the next directory: `absent`, `dir`, `denied`, or `other` (neither absent nor a directory) |
-//! | `N<name>` | an entry of it; names that KWDB uses come first, and again among the others |
-//! | `M` | it holds more entries than are told |
-//! | `P` | what is mounted in it can be told |
-//! | `P<path>` | something is mounted there: the directory itself, or a place below |
-//! | `W` | the directory above may not be written, so that this one cannot be renamed |
-//! | `B<address>` | what the last node there advertised, by `kwbase.advertise-addr`; nothing where that cannot be read |
-//! | `A<path>` | what lies beside the directory under a name to which old data is moved aside |
-//! | `C+` or `C-<name>` | a file of the certificate directory can be read, or cannot |
-//! | `T`, `L<hex>` | the kernel's table of sockets could be read; an address and port in it that listens |
-//! | `E` | the end of the inner part; without it that part was cut off and counts for nothing |
-//! | `Z<code>` | the end, with the exit code of the inner part; an answer without it counts for nothing |
+//! | `K<key> <value>` | a fact; `read` has the keys |
+//! | `X<item>` | an item of the appended script |
+//! | `S<state>` | the next directory: `absent`, `dir`, `denied`, or `other` (it exists, but is not a directory) |
+//! | `N<name>` | an entry of it; the names that KWDB uses come first, and are repeated among the others |
+//! | `M` | it has more entries than are listed |
+//! | `R<path>` | its resolved path, if that differs |
+//! | `P` | its mount points can be read |
+//! | `P<path>` | a mount point at or below it |
+//! | `W` | its parent is not writable, so it cannot be renamed |
+//! | `B<address>` | the contents of its `kwbase.advertise-addr`; empty if that is unreadable |
+//! | `A<path>` | a path beside it with a name to which old data is moved |
+//! | `C+<name>` or `C-<name>` | a file of the certificate directory is readable, or is not |
+//! | `T`, `L<hex>` | the kernel's table of sockets is readable; a listening address and port |
+//! | `E` | the end of the inner part; without it, that part is ignored |
+//! | `Z<code>` | the end, with the exit code of the inner part; without it, the whole reply is ignored |
 
 mod certificates;
 pub(crate) mod installed;
@@ -46,20 +49,21 @@ use processes::{KEPT, PROCESSES};
 use crate::host_facts::{CONTAINER, Described, DirectoryUse, Owner, UNIT, series_in};
 use crate::topology::Address;
 
-/// Whether a directory holds anything.
+/// Defines `used`, which tests if a directory is not empty.
 pub(crate) const USED: &str = include_str!("used.sh");
 
-/// What would start a container again. The stop of a node asks it, too.
+/// Defines `returns`, which finds what would restart a container. The stop script uses it too.
 pub(crate) const RETURNS: &str = include_str!("returns.sh");
 
-/// What every part begins with.
+/// The definitions that every script begins with.
 pub(crate) const COMMON: &str = include_str!("common.sh");
 
-/// Whether a key is that of a certificate, and what a program says of its version. Also defines `run_kwbase`.
+/// Defines `pair`, which compares a key with its certificate, `version`, which runs `kwbase version`, and
+/// `run_kwbase`.
 pub(crate) const LOOKS: &str = concat!(include_str!("../command/image.sh"), include_str!("looks.sh"));
 
-/// What is mounted at a directory, which is named by its physical path, and below it: each place is given to a function.
-/// Blanks are escaped in the kernel's table (`\040`). The clearing of old data asks it, too.
+/// Defines `mounts`, which calls a function for each mount point at or below a resolved path. It decodes the
+/// escapes of the kernel's table (`\040`). The script that clears old data uses it too.
 pub(crate) const MOUNTS: &str = include_str!("mounts.sh");
 
 /// Finds file systems of `/etc/fstab` that should be mounted above a directory. Needs [`MOUNTS`].
@@ -69,31 +73,38 @@ const FSTAB: &str = include_str!("fstab.sh");
 const CLOCK: &str = r#"emit "Kclock $(date +%s.%N)"
 "#;
 
-/// Whether the user is root, or sudo takes no password.
+/// Sets `may_root` to `yes` if the user is root or has passwordless sudo.
 const MAY_ROOT: &str = include_str!("may_root.sh");
 
-/// What only the machine knows. Arguments: container engines in one word, the name of the container, that of the unit, the
-/// directory for the output of a start or nothing, the [places](users::places) of the node's directories, and the
-/// command line of the inner part.
+/// The outer part. Arguments: the container engines in one word, the name of the container, the name of the
+/// unit, the directory for a start's output (may be empty), the [places](users::places) of the node's
+/// directories, and the command of the inner part.
 const OUTSIDE: &str = include_str!("outside.sh");
 
-/// What a node of the host will meet. Arguments: the program, the certificate directory or nothing, the file of the
-/// authority's private key or nothing, how many of the directories that follow must be empty, and the directories.
-/// Temporary directories of certificates are found by the names that `certs::install` and `certs::on_host` give them.
+/// The inner part. Arguments: the program, the certificate directory and the CA's key file (both may be
+/// empty), the number of the following directories that must be empty, and the directories.
+///
+/// It finds temporary certificate directories by the names that `certs::install` and `certs::on_host` give
+/// them.
 const INSIDE: &str = include_str!("inside.sh");
 
-/// What listens, by the kernel's table. The look whether a node runs asks it, too.
+/// Lists the listening sockets from the kernel's table. The check for a running node uses it too.
 pub(crate) const LISTENERS: &str = include_str!("listeners.sh");
 
-/// Whether the processes of all users are seen: else that none is found means nothing. What hides them (`hidepid`) hides the first
-/// one, too, unless that is the user's own, as in a container: there only who may trace others (`CAP_SYS_PTRACE`) sees them.
+/// Defines `sees_all`, which succeeds if the processes of all users are visible. Otherwise a search that
+/// finds none proves nothing.
+///
+/// `hidepid` normally hides process 1 too. If that is the user's own, as in a container, only a user with
+/// `CAP_SYS_PTRACE` sees the others.
 pub(crate) const SEES_ALL: &str = include_str!("sees_all.sh");
 
 /// The end of the inner part.
 const END: &str = "emit E\n";
 
-/// A script that looks at the machine as well: within the probe, or [alone](Self::alone). It finds `emit`, which gives an item
-/// of its answer, `bound`, before what might hang, and `may_root`, `yes` or `no`.
+/// An extra script that inspects the machine, within the probe or [alone](Self::alone).
+///
+/// It may use `emit` to print an item, `bound` to limit the time of a command, and the variable `may_root`
+/// (`yes` or `no`).
 #[derive(Clone, Debug)]
 pub(crate) struct Also {
     /// The script.
@@ -103,14 +114,14 @@ pub(crate) struct Also {
 }
 
 impl Also {
-    /// Its part of the probe, after which its arguments are gone.
+    /// Returns its text for the probe, which ends by shifting its arguments away.
     fn part(&self) -> String {
         let (script, count) = (&self.script, self.arguments.len());
-        // In a shell of its own, so that it takes no name of the probe's.
+        // A subshell keeps it from overwriting the probe's variables and functions.
         format!("(\nemit() {{ printf 'X%s\\0' \"$1\"; }}\n{script}\n) </dev/null\nshift {count}\n")
     }
 
-    /// The command line that runs it without the probe.
+    /// Returns the command that runs it without the probe.
     pub(crate) fn alone(self) -> Vec<String> {
         let mut argv: Vec<String> = sh(&[MAY_ROOT, &self.script]).into();
         argv.extend(self.arguments);
@@ -118,55 +129,56 @@ impl Also {
     }
 }
 
-/// A shell script that begins with [`COMMON`].
+/// Returns the command for a shell script that consists of [`COMMON`] and `parts`.
 pub(crate) fn sh(parts: &[&str]) -> [String; 4] {
     ["sh".to_owned(), "-c".to_owned(), format!("{COMMON}{}", parts.concat()), "sh".to_owned()]
 }
 
-/// Where the installer's container may be.
+/// The engines that may run the installer's container.
 const ENGINES: &str = "docker podman";
 
-/// What the probe is to look at.
+/// The input of the probe.
 #[derive(Clone, Debug)]
 pub(crate) struct Question {
-    /// The program.
+    /// The path of kwbase.
     pub(crate) program: String,
-    /// What leads to it from the machine.
+    /// The words that precede kwbase, such as `docker exec NAME`.
     pub(crate) prefix: Vec<String>,
-    /// What owns the processes of the host's nodes: its unit or container is looked at, else the installer's.
+    /// The owner of the node. Its unit or container is inspected, or else the installer's.
     pub(crate) owner: Owner,
-    /// What that must start.
+    /// The values that the owner's start command must have.
     pub(crate) described: Option<Described>,
-    /// At which addresses the node will listen, those that are names or stand for all of them left out.
+    /// The IP addresses on which the node will listen, without host names and wildcards.
     pub(crate) binds: Vec<Address>,
-    /// The directory for the output of a start, where it is one that the start does not make.
+    /// The directory for a start's output, unless the start creates it.
     pub(crate) output_dir: Option<String>,
     /// The certificate directory of a secure host.
     pub(crate) certs_dir: Option<String>,
-    /// The file of the authority's private key, where it is this host's.
+    /// The file of the CA's private key, if it is on this host.
     pub(crate) authority_key: Option<String>,
     /// Directories, those that must be empty first.
     pub(crate) directories: Vec<(String, DirectoryUse)>,
-    /// What else looks at the machine.
+    /// An extra script to run in the same command.
     pub(crate) also: Option<Also>,
 }
 
 impl Question {
-    /// How many of the directories must be empty before a node starts here.
+    /// Returns the number of directories that must be empty before a node starts here.
     pub(crate) fn stores(&self) -> usize {
         self.directories.iter().filter(|(_, purpose)| *purpose != DirectoryUse::External).count()
     }
 
-    /// Where time-series data lies without `--ts-store`. A mount or a link may put it on a disk of its own.
+    /// Returns the time-series directory of a host without `--ts-store`. A mount or a link may put it on a
+    /// separate disk.
     fn default_series(&self) -> Option<String> {
         let first = |wanted| self.directories.iter().find(|(_, purpose)| *purpose == wanted);
         let (store, _) = first(DirectoryUse::Store).filter(|_| first(DirectoryUse::TimeSeries).is_none())?;
         Some(series_in(store))
     }
 
-    /// The command line, which begins on the machine itself.
+    /// Returns the command, which starts on the machine itself.
     pub(crate) fn argv(&self) -> Vec<String> {
-        // A slash at the end would let the search for an existing parent stop at the directory's own name.
+        // With a trailing slash, the search for an existing parent would not go up at its first step.
         let bare = |dir: &String| match dir.trim_end_matches('/') {
             "" => "/".to_owned(),
             dir => dir.to_owned(),

@@ -16,7 +16,8 @@ unescape() {
   done
 }
 mounts() {
-  # A shell reads the kernel's table sign by sign, and it is long where containers run.
+  # A shell reads one byte at a time, and the table is long on a host with containers. So sed shortens it
+  # first.
   points=$(sed 's/^[^ ]* [^ ]* [^ ]* [^ ]* \([^ ]*\) .*/\1/' /proc/self/mountinfo)
   while read -r point; do
     unescape "$point"

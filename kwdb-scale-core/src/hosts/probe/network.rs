@@ -1,4 +1,4 @@
-//! Reads what the probe tells of the host's network: where something listens, and which addresses it has.
+//! Parses the probe's items about the host's listening sockets and addresses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -6,7 +6,8 @@ use super::told::Facts;
 use crate::fact::Fact;
 use crate::host_facts::{Listener, LocalNetwork};
 
-/// `0100007F:6691`, or 32 digits for IPv6: words of 4 bytes in the machine's order, which is taken for little-endian.
+/// Parses a socket of `/proc/net/tcp`, such as `0100007F:6691`, or with 32 digits for IPv6. The address
+/// consists of 4-byte words in the machine's byte order, which is assumed to be little-endian.
 pub(crate) fn listener(value: &str) -> Option<Listener> {
     let (address, port) = value.rsplit_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
@@ -28,7 +29,8 @@ pub(crate) fn listener(value: &str) -> Option<Listener> {
     Some(Listener { ip, port })
 }
 
-/// Every machine has an address of IPv4, that of its loopback: where none was told, nothing was.
+/// Returns the machine's addresses. Every machine has an IPv4 loopback address, so a list without IPv4 means
+/// that they are unknown.
 pub(super) fn addresses(facts: &Facts<'_>, missing: &str) -> Fact<Vec<LocalNetwork>> {
     let (four, six) = (facts.all("address"), facts.all("address6"));
     let mut all: Vec<LocalNetwork> = four.iter().filter_map(|value| network(value)).collect();

@@ -47,8 +47,9 @@ elif unit=$(bound systemctl show -p LoadState -p ActiveState -p UnitFileState -p
   grep -ls -e '^[^#;]*--join' -- $files /dev/null </dev/null | while IFS= read -r text; do emit "Kjoin-file $text"; done
 elif [ ! -d /run/systemd/system ]; then emit 'Kunit-state absent'
 else emit 'Kunit-state denied'; fi
-# A rootless container is its user's, and whoever is in docker's group needs nobody else: root is asked for what the
-# user's own engine does not have. Where that may not be, a daemon has told of every container, and podman has not.
+# Use sudo only if the login cannot inspect the container itself, because a rootless container is invisible to
+# root. Without sudo, the answer of a Docker daemon covers all containers, but that of podman omits those of
+# root.
 inspect() {
   state=$(bound "$@" inspect --type container -f '{{.State.Status}} {{.Config.Image}} {{json .Path}} {{json .Args}} {{json .Config.Env}}' \
     "$container" 2>&1 </dev/null)
@@ -57,7 +58,7 @@ seen() {
   via=
   inspect "$1" && return 0
   [ "$uid" != 0 ] || return 1
-  # Nor does a daemon answer root that is not there.
+  # If there is no daemon, sudo does not help.
   case $state in *'annot connect to'*) [ -S /var/run/docker.sock ] || return 1 ;; esac
   if [ "$may_root" = yes ]; then via='sudo -n'; inspect $via "$1"; return; fi
   case ${1##*/} in podman*) state="${state##*
@@ -68,8 +69,8 @@ engine=
 for name in $engines; do
   command -v "$name" >/dev/null 2>&1 || continue
   engine=$name
-  # A podman that is asked for the first time makes its storage: where there is none, it has no container. One that was told of another
-  # storage may have made the directory above.
+  # The first podman command creates its storage, so do not run it if there is none: it then has no container
+  # either. The parent directory proves nothing, because a podman with another storage may have created it.
   if [ "$name" = podman ] && [ "$engines" != podman ] && [ ! -e /var/lib/containers/storage ] &&
     [ ! -e "${HOME:-/root}/.local/share/containers/storage" ] && ! grep -qs '^ *graphroot' /etc/containers/storage.conf; then
     emit "Kcontainer-absent $name"
@@ -86,14 +87,14 @@ for name in $engines; do
   *'cannot be seen without sudo') emit "Kcontainer-unknown $name: $state" ;;
   *[Nn]'o such container'*|*[Nn]'o such object'*) emit "Kcontainer-absent $name" ;;
   *'annot connect to'*|*'onnection refused'*|*'s the docker daemon running'*)
-    # A daemon that does not run runs no container; the one that a node is said to be in is another matter.
+    # A stopped daemon runs no container. But if the node is configured to run in one, its state is unknown.
     if [ -S /var/run/docker.sock ] || [ "$engines" = "$name" ]; then emit "Kcontainer-unknown $name: $(printf '%s' "$state" | line)"
     else emit "Kcontainer-absent $name"; fi ;;
   *) emit "Kcontainer-unknown $name: $(printf '%s' "$state" | line)" ;;
   esac
 done
 [ -n "$engine" ] || emit 'Kcontainer-absent none'
-# A shell reads sign by sign, and such a file gives its first one alone then.
+# Use cat: a shell reads one byte at a time, and this file then returns only its first byte.
 [ -r /proc/sys/vm/max_map_count ] && emit "Kmaps $(cat /proc/sys/vm/max_map_count)"
 if stat -c %a / >/dev/null 2>&1; then
   for path in /tmp/kaiwudb_certs /tmp/kaiwudb_certs.tar.gz "${HOME:-/root}"/kaiwudb_certs.tar.gz "${HOME:-/root}"/kaiwudb_certs \
@@ -106,7 +107,7 @@ if stat -c %a / >/dev/null 2>&1; then
 fi
 "$@" </dev/null
 code=$?
-# The kernel of the machine knows the processes of its containers, too.
+# Runs on the machine, whose kernel also knows the processes of its containers.
 users "$places" | while IFS= read -r text; do emit "Kuse $text"; done
 emit 'Kuse-looked yes'
 emit "Kclock $(date +%s.%N)"

@@ -1,4 +1,5 @@
-//! The nodes that run on a host, by their command lines. A machine may run many: no program is run for each.
+//! Finds the nodes on a host by their command lines. The scripts start no process per node, because a machine
+//! may run many.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +8,23 @@ use crate::host_facts::{NodeProcess, text};
 use crate::start_command::Arguments;
 use crate::topology::Address;
 
-/// What starts a node.
+/// The subcommands that start a node.
 const STARTS: [&str; 3] = ["start", "start-single-replica", "start-single-node"];
 
-/// Leaves their files in `nodes`, and gives one item with all command lines: words on lines of their own, below a line with the file's
-/// name. The look whether a node runs asks it, too. Wants [`SEES_ALL`](super::SEES_ALL) before it.
+/// Sets `nodes` to the `cmdline` files of the nodes, and prints them all in one item: a header with each
+/// file's name, then one argument per line. The check for a running node uses it too.
+/// [`SEES_ALL`](super::SEES_ALL) must precede it.
 pub(crate) const PROCESSES: &str = include_str!("processes.sh");
 
-/// Tells the user and the limits of each process in `nodes`, and its container or unit, by its control group.
+/// Reports the user and the limits of each process in `nodes`, and the container or unit that its control
+/// group names.
 ///
-/// A unit counts only for its main process, or if it has none and runs kwbase, because a login may run in a service too. The container in which the script itself runs does
-/// not count.
+/// A login may run in a service too. So a unit counts only for its main process, or if it has none and runs
+/// kwbase. The container in which the script itself runs does not count.
 pub(super) const KEPT: &str = include_str!("kept.sh");
 
-/// The words of the nodes' command lines by their processes, as [`PROCESSES`] told them. Newlines inside words look like more words; no
-/// flag of kwbase has one.
+/// Returns the arguments of each node by its pid, from the item of [`PROCESSES`]. An argument with a line
+/// break is split, but no flag of kwbase has one.
 pub(crate) fn command_lines<'a>(items: &[&'a str]) -> BTreeMap<u32, Vec<&'a str>> {
     let mut all: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
     for told in items.iter().filter_map(|item| item.strip_prefix("Knodes ")) {
@@ -34,7 +37,7 @@ pub(crate) fn command_lines<'a>(items: &[&'a str]) -> BTreeMap<u32, Vec<&'a str>
             }
         }
     }
-    // A blank line stands between two files.
+    // `head` separates two files with a blank line.
     for words in all.values_mut() {
         words.pop_if(|word| word.is_empty());
     }
@@ -42,12 +45,12 @@ pub(crate) fn command_lines<'a>(items: &[&'a str]) -> BTreeMap<u32, Vec<&'a str>
     all
 }
 
-/// The process of a file such as `/proc/7/cmdline`.
+/// Returns the pid in a path such as `/proc/7/cmdline`.
 fn process(file: &str) -> Option<u32> {
     file.strip_prefix("/proc/")?.split('/').next()?.parse().ok()
 }
 
-/// What was told of each node that runs.
+/// Returns the facts about each running node.
 pub(super) fn processes(items: &[&str]) -> Vec<NodeProcess> {
     let told = |key: &str| items.iter().find_map(|item| item.strip_prefix(key)).unwrap_or_default();
     let owners: BTreeMap<u32, &str> = told("Kowners ")

@@ -1,5 +1,4 @@
-//! The reading of the probe's answer. It is total: whatever the bytes, there is a result, and what was not told in
-//! full is unknown.
+//! Parses the probe's reply. Any input has a result: a fact that is missing or incomplete is unknown.
 
 use std::collections::BTreeSet;
 
@@ -22,39 +21,39 @@ use crate::hosts::command::output;
 use crate::hosts::reply::{self, Reply};
 use crate::topology::Address;
 
-/// None is seen, and not all would be.
+/// The reason if no node is visible, but some may be hidden.
 const HIDDEN: &str = "/proc hides the processes of other users; let commands run as root there (sudo)";
 
-/// What the operator's clock showed before the probe was sent and after it was answered.
+/// The operator's clock before the probe was sent, and after it was answered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoundTrip {
     pub(crate) sent: Timestamp,
     pub(crate) answered: Timestamp,
 }
 
-/// What the probe found.
+/// The result of the probe.
 #[derive(Clone)]
 pub(crate) struct Found {
     pub(crate) build: Fact<String>,
     pub(crate) stores: Vec<StoreFacts>,
-    /// Whether the three files that commands log in with can be read.
+    /// `true` if the three files with which commands log in are readable.
     pub(crate) can_authenticate: Fact<bool>,
     pub(crate) machine: Machine,
     /// The command of the container if one owns the node, and otherwise of the unit.
     pub(crate) command: Launch,
     pub(crate) setup: Setup,
-    /// Who uses the directories of its node.
+    /// The processes that use the node's directories.
     pub(crate) users: Fact<Vec<DirectoryUser>>,
-    /// The items of the script that the question added; none where it added none.
+    /// The items of the extra script. Empty if the question had none.
     pub(crate) also: Fact<Vec<String>>,
 }
 
-/// Everything is unknown, for one reason.
+/// Returns a result in which every fact is unknown for the same reason.
 pub(crate) fn nothing(question: &Question, why: &str) -> Found {
     read_items(question, &[], &[], None, why)
 }
 
-/// Reads the answer. `stderr` tells why the inner part did not come, where it did not.
+/// Parses the reply. If the inner part is missing, `stderr` provides the reason.
 pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option<RoundTrip>) -> Found {
     let (also, items): (Vec<&str>, Vec<&str>) =
         Reply::read(stdout).items().iter().partition(|item| item.starts_with('X'));
@@ -62,8 +61,8 @@ pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option
     let (Some(code), true) = (code, stdout.ends_with('\0')) else {
         return nothing(question, "the answer of the host was cut off");
     };
-    // The outer part comes first and begins with the clock; the inner one ends with E. What an inner part that was cut
-    // off told of itself is left out.
+    // The outer part comes first, and begins with the clock. The inner part ends with `E`; if that is
+    // missing, its items are dropped.
     let end = items.iter().rposition(|item| *item == "E");
     let begin = items.iter().position(|item| reply::keyed(item).is_none_or(|(key, _)| INNER.contains(&key)));
     let found = match (begin, end) {
@@ -90,10 +89,10 @@ pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option
     Found { also: Fact::Known(also), ..found }
 }
 
-/// Keys with which the inner part may begin before any other item.
+/// The keys with which the inner part begins if there are no stores.
 const INNER: [&str; 1] = ["version-state"];
 
-/// `missing` is why an item that is not there is not there.
+/// Builds the result from the items of both parts. `missing` is the reason for facts whose items are absent.
 fn read_items(
     question: &Question,
     outer: &[&str],
@@ -102,7 +101,7 @@ fn read_items(
     missing: &str,
 ) -> Found {
     let (out, within) = (Facts::of(outer), Facts::of(inner));
-    // Why a part of the machine is not told: for the outer part `missing` only when there is none at all.
+    // `missing` applies to the outer part only if all of it is absent.
     let silent = if outer.is_empty() { missing } else { SILENT };
     let secure = question.certs_dir.is_some();
     let (stores, can_authenticate, ports) = listed(question, inner, missing);
@@ -154,7 +153,7 @@ fn read_items(
         leftovers: leftovers(&out, &within, missing),
         processes: match (within.one("proc-looked"), processes(inner)) {
             (Some("yes"), found) => Fact::Known(found),
-            // Those that are seen run, whatever else does.
+            // A visible node is running, even if others may be hidden.
             (Some(_), found) if !found.is_empty() => Fact::Known(found),
             (Some(_), _) => Fact::unknown(HIDDEN),
             _ if inner.is_empty() => Fact::unknown(missing),
@@ -192,7 +191,7 @@ fn read_items(
     }
 }
 
-/// A name as it is, but for signs that cannot be shown.
+/// Escapes the control characters and backslashes in a file name.
 fn shown(name: &str) -> String {
     let mut text = String::new();
     for c in name.chars() {
@@ -209,7 +208,7 @@ fn listed_if<T>(facts: &Facts<'_>, looked: &str, why: &str, list: impl FnOnce() 
     }
 }
 
-/// Store directories, the readable certificates and the listening sockets: items that stand in an order.
+/// Parses the items that are not keyed: the stores, the readable certificates and the listening sockets.
 fn listed(
     question: &Question,
     items: &[&str],
@@ -236,7 +235,7 @@ fn listed(
                         other => Fact::unknown(format!("the host reported '{}'", text(other).escape_debug())),
                     },
                 );
-                // Only of a directory that can be entered it is asked.
+                // Mount points are probed only for a directory that can be entered.
                 if value == "dir" {
                     store.mounts = Fact::unknown("the host has no /proc/self/mountinfo");
                 }
@@ -324,13 +323,14 @@ fn listed(
     (stores.collect(), can, Fact::from_option(ports, no_table))
 }
 
-/// What `probe::LOOKS` told: the release of the program, and whether the key is the certificate's, where there is a key.
+/// Parses the items of `probe::LOOKS`: the program's release, and the comparison of the key with the
+/// certificate if there is a key.
 pub(crate) fn looks(program: &str, items: &[&str]) -> (Fact<String>, Option<Fact<KeyMatch>>) {
     let facts = Facts::of(items);
     (build(program, &facts, SILENT), facts.one("pair").map(pair))
 }
 
-/// The release that a program tells of itself.
+/// Returns the release that `kwbase version` printed.
 fn build(program: &str, facts: &Facts<'_>, missing: &str) -> Fact<String> {
     let said = facts.one("version").unwrap_or_default();
     match facts.one("version-state") {
@@ -461,8 +461,8 @@ fn exports(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<(String
     directories.collect()
 }
 
-/// A line of `df -Pk`: source, 1024-byte blocks, used, available, share, mount. The first and the last may hold blanks.
-/// Also returns the used bytes.
+/// Parses a line of `df -Pk`: source, 1024-byte blocks, used, available, percentage and mount point. The
+/// first and the last may contain spaces. Also returns the used bytes.
 fn space(line: &str) -> Option<(Space, u64)> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let at = words.windows(4).position(|w| match w {
@@ -508,15 +508,15 @@ fn read_rights(value: &str, of: &str) -> Option<Rights> {
     (words.next()? == of).then(|| Rights { mode, owner: text(owner), group: text(group) })
 }
 
-/// The machine's clock stands twice in the answer. The first reading was made after the probe was sent, the second
-/// before it was answered; both bound the offset.
+/// Computes the clock offset from the machine's two readings. The first was taken after the probe was sent,
+/// and the second before it was answered, so together they bound the offset.
 fn clock(readings: &[&str], trip: Option<RoundTrip>, silent: &str) -> Fact<ClockOffset> {
     let Some(trip) = trip else { return Fact::unknown("no clock to compare with was given") };
     let ([first, .., last], true) = (readings, readings.len() > 1) else { return Fact::unknown(silent) };
     let (Some(first), Some(last)) = (reading(first), reading(last)) else {
         return Fact::unknown("the host reported its time in an unexpected format");
     };
-    // Without fractions a reading stands for the whole second that it begins.
+    // A reading without a fraction may be up to a second early.
     let most = first.0.saturating_add(first.1).ok().map(|t| t.duration_since(trip.sent));
     let least = last.0.duration_since(trip.answered);
     match most {
@@ -547,11 +547,11 @@ fn octal(word: &str) -> Option<u32> {
     u32::from_str_radix(word, 8).ok()
 }
 
-/// What both parts of the probe found. Nothing was left only where both have looked.
+/// Merges the leftovers that both parts found. An empty list is known only if both parts searched.
 fn leftovers(out: &Facts<'_>, within: &Facts<'_>, missing: &str) -> Fact<Vec<Leftover>> {
     let list = |facts: &Facts<'_>, silent: &str| match facts.one("left-looked") {
         Some(_) => {
-            // The login's home is among all homes too.
+            // The login's home is searched twice: by itself, and as one of /home/*.
             let mut seen = BTreeSet::new();
             let once = facts.all("left").iter().filter(|line| seen.insert(**line));
             Fact::Known(once.filter_map(|v| leftover(v)).collect::<Vec<_>>())

@@ -1,7 +1,10 @@
 
-# Sets `again` where something would start the container again that a stop does not take away: what, and the cure;
-# `policy` to its restart policy, and `kept` where the engine cannot change that. Podman learnt it in 5.1; until then
-# only podman-restart.service goes by it, at a boot. Arguments: its name, and the engine's command line.
+# Checks if something would restart a container after it is stopped. Arguments: its name, and the command of
+# its engine.
+#
+# Sets `again` to that mechanism and the cure, `policy` to the restart policy, and `kept` if the engine cannot
+# change the policy. Podman can since 5.1. Before that, only podman-restart.service applies the policy, at
+# boot.
 returns() {
   again= kept= box=$1
   shift
@@ -10,7 +13,7 @@ returns() {
     policy=unknown
   user=
   case "$(id -u) $*" in 0\ * | *' sudo '*) ;; *) user=--user ;; esac
-  # podman-compose sets the label also where its unit is not installed.
+  # podman-compose sets the label even if its unit is not installed.
   case $label in
   '' | '<no value>') ;;
   *)
@@ -21,7 +24,7 @@ returns() {
     ;;
   esac
   others="container-$box.service"
-  # KWDB's installer runs its container by a unit.
+  # The installer of KWDB runs its container through a unit.
   [ "$box" != kaiwudb-container ] || others="$others kaiwudb.service"
   case $policy in
   '' | no) ;;

@@ -1,4 +1,4 @@
-//! The probe in real shells.
+//! Tests of the probe in real shells.
 
 use std::fs::{self, Permissions};
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ mod processes;
 const VERSION: &str =
     "#!/bin/sh\nif [ \"$1\" = version ]; then echo 'KaiwuDB Version:  V3.2.1'; else exit 1; fi\n";
 
-/// A directory of its own, which goes with it.
+/// A temporary directory that is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -58,7 +58,7 @@ impl Scratch {
         }
     }
 
-    /// Every path below, to see what a look leaves.
+    /// Lists all paths below the directory, to detect files that the probe leaves.
     fn all(&self) -> Vec<PathBuf> {
         let (mut found, mut next) = (Vec::new(), vec![self.0.clone()]);
         while let Some(dir) = next.pop() {
@@ -80,7 +80,7 @@ impl Drop for Scratch {
     }
 }
 
-/// The shells that are here: `sh` always, and in CI all.
+/// Returns the installed shells. `sh` is always among them, and CI requires all.
 pub(super) fn shells() -> Vec<Vec<&'static str>> {
     let all = [&["sh"][..], &["dash"], &["bash", "--posix"], &["busybox", "sh"]];
     let there = |words: &&&[&'static str]| {
@@ -96,7 +96,8 @@ pub(super) fn shells() -> Vec<Vec<&'static str>> {
     all.iter().filter(there).map(|words| words.to_vec()).collect()
 }
 
-/// What the shell prints, with `home` for the user's home and its `bin` first in the path.
+/// Runs the probe, and returns its standard output and error. `home` becomes `HOME`, and its `bin` is first
+/// in `PATH`.
 fn answer(shell: &[&str], question: &Question, home: &Path) -> (String, String) {
     let argv = question.argv();
     let mut words = argv.iter().map(String::as_str).collect::<Vec<_>>();
@@ -157,12 +158,12 @@ fn what_every_linux_host_tells() {
         assert_eq!(machine.writable.len(), 3, "{shell:?}");
         assert!(machine.writable.iter().all(|w| w.writable == Fact::Known(true)), "{shell:?}");
         if cfg!(target_os = "linux") {
-            // A container engine or a service manager may be there and not answer.
+            // A container engine or a service manager may be installed without answering.
             let unknown: Vec<String> = machine.unknowns();
             let odd = |line: &&String| !line.starts_with(UNIT) && !line.starts_with(CONTAINER);
             assert_eq!(unknown.iter().filter(odd).count(), 0, "{shell:?}: {unknown:#?}");
             let clock = machine.clock.known().unwrap();
-            // The clocks are one and the same.
+            // Both readings come from the same clock.
             assert_eq!(clock.surely_from(ClockOffset::OPERATOR), SignedDuration::ZERO, "{clock:?}");
             assert!(machine.limits.open_files.known().unwrap().soft.is_none_or(|n| n > 0));
             let maps = fs::read_to_string("/proc/sys/vm/max_map_count").unwrap().trim().parse().unwrap();
@@ -171,7 +172,7 @@ fn what_every_linux_host_tells() {
             let holds = |ip: &str| own.iter().any(|n| n.holds(ip.parse().unwrap()));
             assert!(holds("127.0.0.1") && holds("127.9.8.7"), "{shell:?}: {own:?}");
             for one in own.iter().filter(|n| n.prefix == if n.ip.is_ipv4() { 32 } else { 128 }) {
-                // An address of one link alone needs its name to be bound.
+                // A link-local address cannot be bound without the name of its interface.
                 if !matches!(one.ip, IpAddr::V6(ip) if ip.is_unicast_link_local()) {
                     std::net::TcpListener::bind((one.ip, 0)).unwrap_or_else(|e| panic!("{one}: {e}"));
                 }
@@ -211,8 +212,8 @@ fn stores_as_real_shells_see_them() {
     assert_eq!(scratch.all(), before, "nothing is made in a store in use");
 }
 
-/// The stores as the shell tells of them in a mount namespace that `prepare` has made, which runs what follows `args`. `None`
-/// where none can be made, which CI does not go without.
+/// Probes the stores in a new mount namespace. The script `prepare` sets that up from `args`, then runs the
+/// words that follow them. `None` if no namespace can be created, which fails in CI.
 fn stores_among_mounts(
     shell: &[&str],
     question: &Question,
@@ -246,7 +247,7 @@ fn mounts_as_real_shells_see_them() {
     for dir in ["whole", "used/tsdb/deep", &format!("used/{odd}/x"), "used2/y", "plain"] {
         scratch.dir(dir);
     }
-    // What is mounted stands by the physical path.
+    // The kernel lists mount points by their resolved paths.
     std::os::unix::fs::symlink(scratch.path("used"), scratch.path("link")).unwrap();
     let question = scratch.question(&["whole", "used", "link", "plain", "no/such"]);
     for shell in shells() {
@@ -281,7 +282,7 @@ fn a_store_whose_parent_may_not_be_written_cannot_be_moved() {
         scratch.file(name, "", 0o644);
     }
     let question = scratch.question(&["open/store", "closed/store", "closed/absent"]);
-    // The superuser may write wherever the file system lets anybody, which busybox does not ask it.
+    // busybox reports every directory as writable for root, even on a read-only file system.
     for shell in shells().into_iter().filter(|shell| !shell.contains(&"busybox")) {
         let closes =
             "at=$1; shift; mount -t tmpfs none \"$at\"; mkdir \"$at/store\"; : >\"$at/store/CURRENT\"
@@ -303,7 +304,7 @@ fn a_directory_that_may_not_be_read_is_unknown() {
     let found = look(&["sh"], &question, &scratch.0);
     fs::set_permissions(&locked, Permissions::from_mode(0o700)).unwrap();
     if may_all_the_same {
-        // The superuser may look everywhere.
+        // Root can read every directory.
         assert_eq!(found.stores[0].content, Fact::Known(StoreContent::Empty));
         assert_eq!(found.stores[1].content, Fact::Known(StoreContent::Absent));
     } else {
@@ -383,10 +384,10 @@ fn service_container_deploy_script_and_leftovers() {
     engine("echo 'permission denied while trying to connect' >&2; exit 1");
     let machine = see();
     assert!(!machine.unit.known().unwrap().as_ref().unwrap().is_up());
-    // A podman of this machine may say that it has no such container; of docker nothing is known then either.
+    // Even if this machine's podman reports no such container, docker's error leaves the state unknown.
     assert!(machine.container.why_unknown().unwrap().contains("permission denied"));
 
-    // The container that owns the host's node is asked for by its name, of its engine alone.
+    // A container that owns the node is looked up by its name, and only in its engine.
     let owner = |engine: &str| Owner::Container { engine: engine.to_owned(), name: "kw7".to_owned() };
     engine(
         "case \"$*\" in *Status*' kw7') echo 'WARN[0000] words' >&2; echo 'exited kwdb:1' ;; *Labels*) echo kw.service ;; esac",
@@ -424,7 +425,7 @@ fn nodes_that_run() {
     let scratch = Scratch::new("running");
     let question = scratch.question(&["store"]);
     let store = scratch.path("store");
-    // A shell under the name of kwbase, which reads the file `start` of its directory.
+    // A fake node: a shell called kwbase that runs the file `start`.
     scratch.file("start", "read -r line\n", 0o644);
     let spec = format!("--store=path={store},attrs=ssd");
     let mut child = Command::new("sh")
@@ -448,8 +449,8 @@ fn nodes_that_run() {
     child.wait().unwrap();
 }
 
-/// Where `/proc` hides the processes of others it mostly hides the first one. Within a container that may be one's own, and the
-/// others be hidden all the same: but for who may trace them.
+/// If `/proc` hides other users' processes, it usually hides process 1. In a container, that may be the
+/// user's own while the others are still hidden, unless the user has `CAP_SYS_PTRACE`.
 #[cfg(target_os = "linux")]
 #[test]
 #[ignore = "needs root"]
@@ -511,7 +512,7 @@ fn what_stands_behind_a_prefix_is_told_through_it() {
     question.prefix = vec!["env".into(), "THROUGH=it".into()];
     let found = look(&["sh"], &question, &scratch.0);
     assert!(found.machine.inside && found.build.known().is_some());
-    // The way in fails: what the machine itself tells is known all the same.
+    // If the prefix fails, the facts about the machine itself are still known.
     question.prefix = vec!["sh".into(), "-c".into(), "echo 'no such container' >&2; exit 7".into()];
     let argv = question.argv();
     let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
@@ -535,7 +536,7 @@ fn the_directory_for_the_output_of_a_start() {
             assert_eq!(fault, words.map(|dir| format!("the directory {dir} is not there")), "{shell:?}");
         }
     }
-    // Who may write everywhere does not meet this.
+    // Root can write everywhere, so this case uses a prepared reply.
     let told = INSTALLED.replace("Ksudo no|", "Ksudo no|Koutput denied|").replace('|', "\0");
     let output = Question { output_dir: Some("/var/log".into()), ..question };
     let fault = read(&output, &told, "", None).machine.output_fault;
@@ -547,7 +548,7 @@ fn another_script_is_asked_in_the_same_command() {
     let scratch = Scratch::new("also");
     scratch.file("d/CURRENT", "", 0o644);
     let plain = scratch.question(&["d"]);
-    // It takes names of the probe's, reads what it is given and leaves in the middle.
+    // The script overwrites names of the probe, reads standard input, and exits early.
     let script = "emit \"A$1\"\nemit \"B$2 $may_root\"\nemit E\nline() { :; }\nname=x\ncat\nexit 3\n";
     let also = Also { script: script.to_owned(), arguments: ["a  b", "$(id)"].map(str::to_owned).into() };
     let question = Question { also: Some(also.clone()), ..plain.clone() };
@@ -560,7 +561,7 @@ fn another_script_is_asked_in_the_same_command() {
             "{items:?}"
         );
         assert_eq!((&items[2..], other.also), (&["E".to_owned()][..], Fact::Known(vec![])));
-        // And nothing of the probe's own is lost.
+        // The probe's own results are unaffected.
         assert_eq!((found.stores, found.build), (other.stores, other.build), "{shell:?}");
         let (own, other) = (found.machine, other.machine);
         assert_eq!((own.user, own.sudo, own.system), (other.user, other.sudo, other.system), "{shell:?}");

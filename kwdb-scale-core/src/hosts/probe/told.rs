@@ -1,4 +1,4 @@
-//! The items that the probe's answer consists of.
+//! The keyed items of the probe's reply.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::fact::Fact;
 use crate::host_facts::{Limit, text};
 use crate::hosts::reply;
 
-/// Why an item is not known that did not come.
+/// The reason for a fact whose item is missing.
 pub(super) const SILENT: &str = "the host did not report it";
 
 /// The facts of a list of items, by key and in order.
@@ -21,7 +21,7 @@ impl<'a> Facts<'a> {
         Self(map)
     }
 
-    /// Returns `true` if nothing was told.
+    /// Returns `true` if there are no items.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -1,4 +1,4 @@
-# Whether a directory holds anything but what every new file system has.
+# Succeeds if a directory contains anything but lost+found.
 used() (
   cd "$1" 2>/dev/null || exit 1
   for name in .[!.]* ..?* *; do

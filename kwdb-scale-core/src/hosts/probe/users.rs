@@ -1,16 +1,17 @@
-//! Who uses the directories of a host's node, by the kernel's tables of locks and open files.
+//! Finds the processes that use a node's directories, from the kernel's tables of locks and open files.
 //!
-//! One shell function answers that everywhere: in the look at a host, before old data is cleared, and where a node's process is
-//! looked for. The text of `--store` proves nothing: a relative path, a link or a container's mount leads to the same directory.
+//! The same shell function serves the probe, the check before old data is cleared, and the search for a
+//! node's process. Comparing the text of `--store` is not enough: a relative path, a link or a container's
+//! mount may lead to the same directory.
 
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryHold, DirectoryUser, text};
 use crate::hosts::command::quote;
 
-/// Defines `users`. Wants [`SEES_ALL`](super::probe::SEES_ALL) before it.
+/// Defines `users`. [`SEES_ALL`](super::probe::SEES_ALL) must precede it.
 pub(crate) const USERS: &str = concat!(include_str!("used.sh"), include_str!("users.sh"));
 
-/// The command line for `users` that looks at directories, behind the prefix that leads to them.
+/// Returns the argument of `users`: a command that inspects the directories behind `prefix`.
 pub(crate) fn places<'a>(prefix: &[String], directories: impl IntoIterator<Item = &'a str>) -> String {
     let paths = directories.into_iter().map(|path| match path.trim_end_matches('/') {
         "" => "/".to_owned(),
@@ -23,7 +24,7 @@ pub(crate) fn places<'a>(prefix: &[String], directories: impl IntoIterator<Item 
     quote::line(prefix.iter().cloned().chain(script).chain(paths))
 }
 
-/// Reads what `users` printed.
+/// Parses the output of `users`.
 pub(crate) fn read<'a>(lines: impl IntoIterator<Item = &'a str>) -> Fact<Vec<DirectoryUser>> {
     let mut found = Vec::new();
     for line in lines {
@@ -63,7 +64,8 @@ mod tests {
     use crate::hosts::probe::tests::shells;
     use crate::start_command::Arguments;
 
-    /// What each shell says, run behind `through`. `None` where that cannot be run, which CI does not go without.
+    /// Runs `users` in each shell behind `through`, and returns their common result. `None` if `through`
+    /// cannot run, which fails in CI.
     fn said(through: &[&str], places: &str) -> Option<Fact<Vec<DirectoryUser>>> {
         let script = format!("{SEES_ALL}{USERS}users \"$1\"");
         let mut answers: Vec<Fact<Vec<DirectoryUser>>> = Vec::new();
@@ -87,7 +89,7 @@ mod tests {
         said(through, &places(&[], directories.iter().map(|d| d.to_str().unwrap())))
     }
 
-    /// This process, and what it does.
+    /// Asserts that this process is the only user, and returns its kind of use.
     fn mine(found: &Fact<Vec<DirectoryUser>>) -> DirectoryHold {
         let [user] = &found.known().unwrap()[..] else { panic!("{found:?}") };
         assert_eq!(user.pid, std::process::id());
@@ -112,7 +114,7 @@ mod tests {
         std::os::unix::fs::symlink(&store, &link).unwrap();
         let both = [&*series, &*link];
         assert_eq!(users_of(&[], &both).unwrap(), Fact::Known(Vec::new()));
-        // kwbase takes a lock of POSIX, the simulated node one of BSD.
+        // kwbase takes a POSIX lock, and the simulated node a BSD lock.
         let lock = open(&store.join("LOCK"));
         fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
         assert_eq!(mine(&users_of(&[], &both).unwrap()), DirectoryHold::Lock);
@@ -121,7 +123,7 @@ mod tests {
         lock.try_lock().unwrap();
         assert_eq!(mine(&users_of(&[], &[&store]).unwrap()), DirectoryHold::Lock);
         assert_eq!(mine(&users_of(&[], &both).unwrap()), DirectoryHold::Lock);
-        // Another namespace has the directory at another place.
+        // In another mount namespace, the directory has another path.
         let bind = format!("mount --bind \"$0\" {}; \"$@\"", quote::quote(series.to_str().unwrap()));
         let through = ["unshare", "-rm", "sh", "-ec", &bind, store.to_str().unwrap()];
         if let Some(found) = users_of(&through, &[&series]) {
@@ -148,7 +150,8 @@ mod tests {
         };
         let (store, series, other) = (data("a store"), data("ts"), data("other"));
         let (within, below) = (data("a store/within"), data("ts/db"));
-        // A shell under that name, which reads the file `start` and waits for its standard input. It has none of the files open.
+        // A fake node: a shell called kwbase that runs the file `start` and waits for input. It has no data
+        // file open.
         fs::write(dir.join("start"), "read -r line\n").unwrap();
         let mut node = Command::new("sh");
         node.arg0("kwbase").current_dir(&dir).stdin(Stdio::piped());
@@ -202,7 +205,7 @@ mod tests {
         }
     }
 
-    /// As in containers: a file may have another device than its directory.
+    /// In an overlay, as in containers, a file may have another device than its directory.
     #[test]
     #[ignore = "needs root"]
     fn an_open_file_is_seen_in_every_layer_of_an_overlay() {
@@ -216,7 +219,7 @@ mod tests {
         let script = format!("{SEES_ALL}{USERS}users \"$1\"");
         let all = at("all").display().to_string();
         for name in ["old", "new"] {
-            // The shell that asks has the file open itself.
+            // The shell that runs the search has the file open itself.
             let mut shell = Command::new("unshare");
             shell
                 .args(["-m", "sh", "-ec", mount])
@@ -243,13 +246,13 @@ mod tests {
         let store = scratch.path().join("store");
         fs::create_dir(&store).unwrap();
         let elsewhere = ["unshare", "-rmpf", "--mount-proc"];
-        // Nothing lies there, so nobody has anything of it.
+        // An empty directory is known to be unused, even from another pid namespace.
         if let Some(found) = users_of(&elsewhere, &[&store]) {
             assert_eq!(found, Fact::Known(Vec::new()));
         }
         let lock = open(&store.join("LOCK"));
         lock.try_lock().unwrap();
-        // On a container's own layer there is no process outside of it, and this test cannot make one.
+        // On overlayfs the script assumes that no outside process exists, so skip this case there.
         let layer = Command::new("stat").args(["-f", "-c", "%t"]).arg(&store).output().unwrap().stdout;
         if let Some(found) = users_of(&elsewhere, &[&store]).filter(|_| layer != b"794c7630\n") {
             assert!(found.why_unknown().unwrap().contains("commands run in a container"), "{found:?}");

@@ -1,7 +1,8 @@
-# Who uses the directories of a host's node, by the kernel's own tables: a node keeps a lock on the file LOCK of each store,
-# whatever path it was started with. Nothing is locked to find out. Wants `sees_all` before it.
+# Finds the processes that use the directories of a node, from the tables of the kernel. A node holds a lock
+# on the file LOCK of each store, whatever path it was started with. This script takes no lock itself. It
+# needs `sees_all`.
 
-# Device and inode of a directory and of all above it, in one line.
+# Prints the device and inode of a directory and of all its ancestors, in one line.
 ways() {
   set -- "$1/."
   while [ $# -lt 24 ]; do
@@ -11,10 +12,11 @@ ways() {
   echo $(stat -L -c '%d %i' "$@" 2>/dev/null)
 }
 
-# Runs where the directories are, which may be a container. The last argument is `locks`, `above` or `files`.
-# locks: a line for each directory that holds anything: device and inode of its LOCK (0 0 without one), type of the file system.
-# above: the `ways` of each directory that holds anything.
-# files: device and inode of every file below the directories, a line each. It fails after 20 s.
+# Runs where the directories are, which may be a container. The last argument selects the output:
+# locks: for each non-empty directory, the device and inode of its LOCK (0 0 without one), and the type of the
+# file system.
+# above: for each non-empty directory, the output of `ancestors`.
+# files: the device and inode of every file below the directories, one per line. It fails after 20 s.
 places() {
   eval "wanted=\${$#}"
   number=0 last=$#
@@ -25,7 +27,8 @@ places() {
     if [ "$wanted" = files ]; then
       limit=
       if timeout 20 true 2>/dev/null; then limit='timeout 20'; fi
-      # The first one needs to look at names only. Not every find knows it. In an overlay a file may have another device than its directory.
+      # The first find needs no stat for each file, but not every find has -printf. In an overlay, a file may
+      # have another device than its directory.
       form=$(stat -L -c %d "$dir/") || return 1
       [ "$(stat -f -c %t "$dir/")" != 794c7630 ] || form=%D
       $limit find "$dir/" -xdev -type f -printf "$form %i\n" 2>/dev/null ||
@@ -41,27 +44,28 @@ places() {
   done
 }
 
-# Open regular files of the processes that can be seen, or of the one that is given: device, inode and path in /proc.
+# Prints the open regular files of all visible processes, or of process $1: device, inode and path in /proc.
 opened() {
   find -L /proc/${1:-[0-9]*}/fd -maxdepth 1 -type f -exec stat -L -c '%d %i %n' {} + 2>/dev/null
 }
 
-# Why the locks on a file system of that type cannot all be seen from here.
+# Succeeds and prints the reason if some locks on a file system of type $1 may be invisible from here.
 unseen() {
   case $1 in
-  # A container's own layer. Nobody outside has it.
+  # overlayfs: the layer of a container, which no process outside of it uses.
   794c7630) return 1 ;;
   # ext, xfs, btrfs, tmpfs, zfs, f2fs, jfs, bcachefs
   ef53 | 58465342 | 9123683e | 1021994 | 2fc12fc1 | f2f52010 | 3153464a | ca451a4e) ;;
   *) echo "they are on a file system (type $1) that other machines or programs may use"; return 0 ;;
   esac
-  # The number that the kernel gives to the first namespace.
+  # The fixed inode number of the initial pid namespace.
   space=$(readlink /proc/self/ns/pid)
   [ "$space" != 'pid:[4026531836]' ] || return 1
   echo 'commands run in a container there, which shows no processes outside of it'
 }
 
-# Ids of the processes that hold the lock of a file, given by device and inode; 0 where the kernel does not tell which.
+# Prints the ids of the processes that lock a file, given by device and inode. The id is 0 if the kernel does
+# not report it.
 lockers() {
   major=$((($1 >> 8) & 4095)) minor=$((($1 & 255) | (($1 >> 12) & 1048320)))
   key=$(printf '%02x:%02x:%s' "$major" "$minor" "$2")
@@ -70,7 +74,7 @@ lockers() {
     case $at in
     "$key") ;;
     00:*:"$2")
-      # Where a file system has no device of its own, the table may name another one than `stat`.
+      # For a file system without a real device, /proc/locks may name another device than `stat`.
       [ "$major" = 0 ] || continue
       if ls "/proc/$pid/fd/" >/dev/null 2>&1; then
         opened "$pid" | grep -q "^$1 $2 " || continue
@@ -82,7 +86,7 @@ lockers() {
   done
 }
 
-# `node` for a kwbase that was started as a node, else `lock`.
+# Prints `node` if a process was started as a node, and otherwise `lock`.
 role() {
   case $(tr '\0' '\n' 2>/dev/null < "/proc/$1/cmdline" | sed -n 2p) in
   start | start-single-replica | start-single-node) echo node ;;
@@ -90,16 +94,19 @@ role() {
   esac
 }
 
-# Ids of nodes that were started with one of the directories, or with one above or below. No lock tells of time-series data.
-# A machine may run many nodes: no program is run for each. The argument is the output of `places` for `above`.
-# This guards a deletion within the same script, so it cannot use the parser in `start_command`. A test compares the two.
+# Prints the ids of nodes that were started with one of the directories, or with one above or below. This
+# finds time-series data, which has no lock. It starts no process per node, because a machine may run many.
+# The argument is the output of `places` for `above`.
+# This guards a deletion within the same script, so it cannot use the parser in `start_command`. A test
+# compares the two.
 beside() {
   own=$1
   started=$(grep -l -e start /proc/[0-9]*/cmdline 2>/dev/null)
   [ -n "$started" ] || return 0
   {
     printf '%s\n' "$own" | sed 's/^/own /'
-    # Their directories as their processes have them, and all above. A second file has the first one named. No command line is longer.
+    # Stat the directories of each node as its process sees them, and their ancestors. /dev/null makes head
+    # print file names. No command line exceeds 2 MiB.
     head -c 2097152 $started /dev/null 2>/dev/null | tr '\000' '\n' | awk '
       /^==> \/proc\/[0-9]+\/cmdline <==$/ { split($2, part, "/"); pid = part[3]; word = node = follows = 0; next }
       ++word == 2 { node = /^start(-single-replica|-single-node)?$/ }
@@ -117,7 +124,8 @@ beside() {
     ($1 " " $2) in is || /\/\.$/ && ($1 " " $2) in above { split($3, part, "/"); print part[3] }'
 }
 
-# Prints a line for each process: what it does there, its id, its user and its name. Arguments: `lock`, `data` or `file`, and the ids.
+# Prints a line for each process: how it uses the directory, its id, its user and its name. Arguments: `lock`,
+# `data` or `file`, and the ids.
 named() {
   how=$1 told=' '
   shift
@@ -135,9 +143,9 @@ named() {
   done
 }
 
-# Prints who holds a lock, `node` or `lock` first. Where there may be others that are not seen from here: `unseen` and the reason;
-# where nothing can be told: `unknown` and the reason. The argument is a command line for `eval` that runs `places` where the
-# directories are.
+# Prints a line for each lock holder, beginning with `node` or `lock`. Adds `unseen` and the reason if there
+# may be invisible ones, or `unknown` and the reason if the locks cannot be read. The argument is a command
+# for `eval` that runs `places` where the directories are.
 holders() {
   [ -r /proc/locks ] || { echo 'unknown the host has no /proc/locks'; return; }
   found=$(eval "$1 locks" 2>/dev/null </dev/null) || { echo 'unknown its directories cannot be looked at'; return; }
@@ -159,7 +167,7 @@ END
 
 # Fails if the directories or open files of some process cannot be read. Even without `hidepid`, that needs root for other users' processes.
 sees_files() {
-  # Root with CAP_SYS_PTRACE reads all that can be read.
+  # Root with CAP_SYS_PTRACE can read all processes.
   case $(id -u)$(sed -n 's/^CapEff:.*\(.\)....$/\1/p' /proc/self/status) in 0[89a-f]) return 0 ;; esac
   for process in /proc/[0-9]*; do
     [ -r "$process/fd" ] && [ -e "$process/root" ] && continue
@@ -168,8 +176,9 @@ sees_files() {
   done
 }
 
-# Prints who uses the directories, by a lock or, where no lock is held, as a node that has data there, or by an open file: `node`, `lock`,
-# `data` or `file` first. Or one line: `unknown` and the reason. The argument is that of `holders`.
+# Prints a line for each process that uses the directories. It looks for lock holders (`node`, `lock`), then
+# for nodes with data there (`data`), then for open files (`file`). Prints `unknown` and the reason if it
+# cannot decide. The argument is that of `holders`.
 users() {
   said=$(holders "$1")
   case $said in
@@ -177,7 +186,7 @@ users() {
   'unseen '*) echo "unknown its locks cannot all be seen: ${said#unseen }"; return ;;
   'unknown '*) echo "$said"; return ;;
   esac
-  # Nobody uses an empty directory.
+  # Empty directories are not in use.
   own=$(eval "$1 above" 2>/dev/null </dev/null) || { echo 'unknown its directories cannot be looked at'; return; }
   [ -n "$own" ] || return 0
   nodes=$(beside "$own")

@@ -1,10 +1,9 @@
-//! The reading of answers, whole and damaged.
+//! Tests of parsing complete and damaged replies.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// What keeps a process is told by its control group.
 #[test]
 fn what_keeps_a_process() {
     let id = "0123456789abcdef".repeat(4);
@@ -34,7 +33,7 @@ fn what_keeps_a_process() {
     assert_eq!(kept, expected);
 }
 
-/// The items of an answer of a host that is installed by KWDB's installer.
+/// The reply of a host that KWDB's installer has set up, with `|` for NUL.
 pub(super) const INSTALLED: &str = "Kclock 100.25|Kos-ID debian|Kos-VERSION_ID 12|Kkernel 6.1|Karch x86_64|Kuser ops|Ksudo no|\
     Kmode-state there|Kmode bare|Kmode multi-replication|Kmode /usr/local/kaiwudb|Kmode /data|Kmode 26257|Kmode 8080|Kmode kaiwudb|\
     Kmode tls|Kmode false|Kmode 10.0.0.4|Knode-state there|Knode 10.0.0.1 10.0.0.2|Knode 22|Knode root|Kdeploy-looked yes|\
@@ -75,17 +74,17 @@ fn an_answer_is_read_item_by_item() {
     assert_eq!((space.size, space.free), (1_024_000, 512_000));
     assert_eq!(machine.limits.open_files, Fact::Known(Limit { soft: Some(1024), hard: None }));
     assert!(machine.limits.locked_memory.known().is_none());
-    // Read half a second apart within two: the offset is known but for three quarters of a second.
+    // Two readings 0.5 s apart in a round trip of 2 s leave an uncertainty of 0.75 s.
     let clock = machine.clock.known().unwrap();
     assert_eq!(clock.uncertainty, SignedDuration::from_millis(750));
     assert_eq!(clock.offset, SignedDuration::from_millis(9_500));
     assert_eq!(clock.surely_from(ClockOffset::OPERATOR), SignedDuration::from_millis(8_750));
 
-    // A date without fractions is right within its second.
+    // A reading without a fraction adds a second to the range.
     let coarse = INSTALLED.replace("100.25", "100.%N").replace("100.75", "100.").replace('|', "\0");
     let clock = *read(&question(), &coarse, "", Some(trip)).machine.clock.known().unwrap();
     assert_eq!(clock.uncertainty, SignedDuration::from_millis(1_500));
-    // A clock that was set back in between says nothing.
+    // If the clock jumped between the readings, the offset is unknown.
     let back = INSTALLED.replace("100.25", "50.0").replace('|', "\0");
     assert!(read(&question(), &back, "", Some(trip)).machine.clock.known().is_none());
 }
@@ -105,11 +104,11 @@ fn addresses_that_a_machine_has_not() {
     let told: Vec<String> = machine.addresses.known().unwrap().iter().map(ToString::to_string).collect();
     assert_eq!(told, ["10.0.0.8", "127.0.0.0/8", "::1"]);
     assert_eq!(machine.cannot_bind(), [&Address::new("10.0.0.7:26257"), &Address::new("[::2]")]);
-    // A machine that has none told none.
+    // Without an IPv4 address, the addresses are unknown.
     let machine = read(six);
     assert!(machine.cannot_bind().is_empty());
     assert!(machine.unknowns().contains(&"addresses: the host has no /proc/net/fib_trie".to_owned()));
-    // A router takes them all for its own.
+    // With `ip_nonlocal_bind`, every address can be bound.
     assert!(read("Kaddress 0.0.0.0/0|Kaddress ::/0|").cannot_bind().is_empty());
 }
 
@@ -154,7 +153,7 @@ proptest! {
         let end = if ends { "E\0Kclock 5.5\0Z0\0" } else { "Z1\0" };
         for text in [String::from_utf8_lossy(&bytes).into_owned(), items.clone(), format!("{items}{end}")] {
             let found = read(&question, &text, &text, Some(trip));
-            // One answer for each question, whatever was said.
+            // There is one result for each directory, whatever the input.
             prop_assert_eq!(found.stores.len(), 1);
             let directories: Vec<&str> = found.machine.file_systems.iter().map(|f| &*f.directory).collect();
             prop_assert!(matches!(directories[..], ["/data"] | ["/data", "/data/tsdb"]));

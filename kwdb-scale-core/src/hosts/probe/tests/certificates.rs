@@ -1,4 +1,4 @@
-//! What is told of certificates and their keys.
+//! Tests of the facts about certificates and their keys.
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn certificates_are_read_and_keys_are_not() {
         assert!(dir.certificate("other.crt").why_unknown().unwrap().contains("there is no"));
         assert!(found.machine.writable.iter().any(|w| w.directory == dir.path));
     }
-    // A key that is one; without openssl it is not looked into.
+    // Add a real key for root. Without openssl, only its header is checked.
     let cut_off = "-----BEGIN RSA PRIVATE KEY-----\nKEYMATERIAL\n";
     match key_pair(&scratch, "made", "root") {
         true => {
@@ -60,7 +60,8 @@ fn certificates_are_read_and_keys_are_not() {
     assert_eq!(found.can_authenticate, Fact::Known(false));
 }
 
-/// Real keys, made on the spot: none is kept in the source.
+/// Generates a key and its certificate with openssl, so that none is kept in the source. Returns `false` if
+/// that fails.
 fn key_pair(scratch: &Scratch, name: &str, user: &str) -> bool {
     let (key, crt) = (scratch.path(&format!("{name}.key")), scratch.path(&format!("{name}.crt")));
     let words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 9 -subj";
@@ -121,7 +122,7 @@ fn damage_and_digests_of_keys() {
     assert!(dir.damage(&[])[0].contains("it is not a directory"), "{dir:?}");
 }
 
-/// What the scripts of `certs` leave when they are killed, by the names that they give it.
+/// The probe recognises by their names the files that the scripts of `certs` leave when they are killed.
 #[test]
 fn temporary_files_of_certificates_are_leftovers() {
     let scratch = Scratch::new("cut-off");
@@ -138,7 +139,7 @@ fn temporary_files_of_certificates_are_leftovers() {
             .map(|l| (l.path[scratch.0.to_str().unwrap().len() + 1..].to_owned(), l.mode))
             .collect::<Vec<_>>()
     };
-    // Kept on purpose, and files of others.
+    // A backup that is kept on purpose, and unrelated files, are not leftovers.
     scratch.file(&format!("etc/certs.old-{tag}/node.key"), "x", 0o600);
     scratch.file("temp/kwdb-scale-notes.txt", "x", 0o644);
     scratch.dir("temp/kwdb-scale-shells-1");
@@ -165,12 +166,12 @@ fn temporary_files_of_certificates_are_leftovers() {
     for shell in shells() {
         assert_eq!(told(&question, &shell), want, "{shell:?}");
     }
-    // They lie beside what a link leads to.
+    // If the certificate directory is a link, leftovers are beside its target.
     std::os::unix::fs::symlink(scratch.path("etc/certs"), scratch.path("link")).unwrap();
     question.certs_dir = Some(scratch.path("link"));
     assert_eq!(told(&question, &["sh"]), want);
 
-    // A part that did not come may have had more to tell; what is known is told.
+    // If the inner part is missing, the outer part's leftovers are reported, but an empty list is unknown.
     let (stdout, _) = answer(&["sh"], &question, &scratch.0);
     let outer = stdout.split_once("Sabsent").unwrap().0;
     let outside = |more: &str| read(&question, &format!("{outer}{more}Z1\0"), "", None).machine.leftovers;

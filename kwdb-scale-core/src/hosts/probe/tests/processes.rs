@@ -1,4 +1,4 @@
-//! The unit or container that keeps a node's process.
+//! Tests of finding the unit or container of a node's process.
 
 use super::*;
 
