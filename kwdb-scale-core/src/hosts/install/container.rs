@@ -56,7 +56,8 @@ fn publish(text: &mut String, name: &str, model: Option<&str>, wanted: &str) -> 
     let port = Address::new(wanted).port().unwrap_or(inside);
     match file.all("ports").find(|entry| entry.pair().is_some_and(|(_, to)| to.parse() == Ok(inside))) {
         Some(entry) if entry.pair().is_some_and(|(from, _)| from.parse() == Ok(port)) => {}
-        // The node tells its peers the brpc port that it has in the container.
+        // The node advertises the brpc port that it has in the container, so both sides must use the same
+        // number.
         Some(entry) if name == "brpc-addr" => {
             *text = with_value(text, entry, &format!("{port}:{port}"));
             return Ok(join_address(&host, port).to_string());

@@ -276,7 +276,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             let (mode, bytes) = (format!("{:o}", file.mode), file.text.len().to_string());
             self.on_host(installation, &["write", &file.path, &mode, &bytes], file.text).await
         };
-        // With its unit, a host counts as installed.
+        // The unit is written last, because a host that has one counts as installed.
         let unit = texts.pop();
         for file in texts {
             write(file).await?;
