@@ -1,4 +1,4 @@
-//! One host, from what the cluster tells of its node and from the command that started it.
+//! Drafts the configuration of one host from its node's status and start command.
 
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{CertificateDirectory, NodeProcess, UNIT};
@@ -11,7 +11,7 @@ use kwdb_scale_core::topology::{Address, HostName, Locality, NodeClass};
 use super::text;
 use crate::spec::{HostSpec, OwnerKind, Sudo, Transport};
 
-/// Flags that were meant for that one start.
+/// Flags that apply to a single start, and are not copied.
 const ONCE: [&str; 6] = [
     "help",
     "import-filename",
@@ -24,18 +24,18 @@ const ONCE: [&str; 6] = [
 const RELATIVE: &str = "relative to the directory in which the node was started; write the absolute path";
 const INSIDE: &str = "inside its container";
 
-/// A host, and what could not be found out about it.
+/// The drafted configuration of a host, with notes on what could not be determined.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Found {
     pub(super) host: HostSpec,
-    /// Lines for a person, without the sign of a comment.
+    /// Comments for the reader, without the leading `#`.
     pub(super) notes: Vec<String>,
     /// The path of the CA's key, if commands on the host can read one.
     pub(super) ca_key: Option<String>,
     is_contained: bool,
 }
 
-/// What keeps the process of a node running.
+/// The mechanism that keeps a node's process running.
 #[derive(Clone, Debug, PartialEq)]
 enum Keeper {
     /// A unit of systemd.
@@ -45,7 +45,7 @@ enum Keeper {
     Nothing,
 }
 
-/// `None` if the process of the node at this address is not found on its host.
+/// Returns the owner of the node at this address, or `None` if its process is not found on the host.
 fn keeper(facts: &HostFacts, address: &Address) -> Option<Keeper> {
     let machine = facts.machine.as_deref()?;
     let holds = |process: &&NodeProcess| {
@@ -72,13 +72,14 @@ fn needs_sudo(facts: &HostFacts) -> bool {
     })
 }
 
-/// A comment that becomes a setting when its sign is taken away.
+/// Returns a note that becomes a valid setting when it is uncommented.
 fn line(setting: &str, why: &str) -> String {
     format!("{setting}  # {}", why.replace(char::is_control, " "))
 }
 
 impl Found {
-    /// `None` if the address of the node is not known: nothing could be found by it.
+    /// Drafts the host of a node. Returns `None` if the node's address is unknown, because the host could not
+    /// be matched to it.
     pub(super) fn of(
         name: HostName,
         node: &Node,
@@ -101,7 +102,7 @@ impl Found {
             found.host.transport = Some(Transport::Local);
         } else {
             found.host.transport = Some(Transport::Ssh);
-            // What `ssh` is called with is the name unless given.
+            // `ssh` defaults to the host's name.
             found.host.ssh = Some(address.host().to_owned()).filter(|host| host != name.as_str());
         }
         match node.class {
@@ -136,7 +137,7 @@ impl Found {
         Some(found)
     }
 
-    /// Takes over what the inspection of the host shows, other than the node's owner.
+    /// Adds the results of the host's inspection, other than the node's owner.
     fn inspected(&mut self, facts: &HostFacts) {
         let Some(machine) = facts.machine.as_deref() else { return };
         if self.host.transport == Some(Transport::Ssh) {
@@ -170,7 +171,7 @@ impl Found {
         }
     }
 
-    /// Two descriptions of one address would be refused.
+    /// Returns `true` if both hosts have the same address, which a configuration must not have.
     pub(super) fn has_address_of(&self, other: &Self) -> bool {
         self.host.as_kwbase().rpc_address() == other.host.as_kwbase().rpc_address()
     }
@@ -263,7 +264,8 @@ impl Found {
         }
     }
 
-    /// Takes a path over. `is_fit` says that it needs not be absolute.
+    /// Sets a path, or adds it as a comment if it is relative or in a container. With `is_fit`, it need not
+    /// be absolute.
     fn path(&mut self, path: &str, change: impl FnOnce(&mut HostSpec, String), is_fit: bool) {
         let why = match path.starts_with('/') || is_fit {
             _ if self.is_contained => Some(INSIDE),
@@ -277,7 +279,8 @@ impl Found {
         self.set_unless(None, change);
     }
 
-    /// Changes the description. What a reason speaks against, or what would make it unsound, becomes a comment.
+    /// Applies a change to the configuration. It becomes a comment instead if `why` is given, or if it would
+    /// make the host invalid.
     fn set_unless(&mut self, why: Option<&str>, change: impl FnOnce(&mut HostSpec)) {
         let mut changed = self.host.clone();
         change(&mut changed);
@@ -294,7 +297,7 @@ impl Found {
         }
     }
 
-    /// Names the addresses at which the cluster knows the node, where they do not follow from the flags.
+    /// Sets the advertised addresses, unless they follow from the other flags.
     fn fit_addresses(&mut self, address: &Address, sql: Option<&Address>) {
         let without = HostSpec { advertise_addr: None, ..self.host.clone() };
         if without.as_kwbase().rpc_address().as_ref() == Some(address) {

@@ -22,7 +22,7 @@ use crate::review::resolve;
 use crate::spec::{CertificatesSpec, ClusterSpec, HostSpec, Transport};
 use host::Found;
 
-/// For the look at one host.
+/// Time limit for inspecting one host.
 const LOOK: Duration = Duration::from_secs(20);
 
 /// A configuration generated from what the nodes of a running cluster report.
@@ -44,11 +44,11 @@ const LOOK: Duration = Duration::from_secs(20);
 #[derive(Clone, Debug)]
 pub struct Draft {
     spec: ClusterSpec,
-    /// The first lines.
+    /// The comments at the top of the file.
     head: Vec<String>,
-    /// What holds for every host.
+    /// The notes that apply to every host.
     shared: Vec<String>,
-    /// By the place of the host.
+    /// The other notes of each host, in the order of the hosts.
     notes: Vec<Vec<String>>,
 }
 
@@ -101,7 +101,7 @@ impl ClusterBuilder {
     }
 }
 
-/// Looks at every host: it tells what keeps its node running.
+/// Inspects every host of a builder's configuration.
 async fn look(hosts: ClusterBuilder) -> BTreeMap<HostName, Fact<HostFacts>> {
     let names: Vec<HostName> = hosts.spec().host.iter().filter_map(|host| host.name.clone()).collect();
     let lifecycle = match hosts.build().await {
@@ -122,7 +122,7 @@ async fn look(hosts: ClusterBuilder) -> BTreeMap<HostName, Fact<HostFacts>> {
     join_all(looks).await.into_iter().collect()
 }
 
-/// Only an address of this machine can be bound.
+/// Returns `true` if an address belongs to this machine, which is the case if it can be bound.
 fn is_of_this_machine(ip: IpAddr) -> bool {
     !ip.is_unspecified() && UdpSocket::bind((ip, 0)).is_ok()
 }
@@ -176,7 +176,7 @@ impl Draft {
             let missing = "No readable ca.key was found. To issue certificates for new nodes, add [certificates] with ca_host and ca_key.";
             head.extend(spec.certificates.is_none().then(|| missing.to_owned()));
         }
-        // Those of all hosts, which follow the members.
+        // Without seeds, all configured hosts are used, so the list follows changes of the members.
         spec.cluster.seeds = None;
         let shared =
             found.first().filter(|_| found.len() > 1).map(|first| first.notes.clone()).unwrap_or_default();
@@ -265,7 +265,8 @@ fn label(name: &str) -> Option<String> {
     (is_name && is_word).then_some(label)
 }
 
-/// What people call the hosts: by the first part of their names where all have names that differ there, else `n` and the node's id.
+/// Names the hosts by the first label of their DNS names if all have one and they differ. Otherwise each is
+/// `n` and its node's id.
 fn names(nodes: &[&Node]) -> BTreeMap<NodeId, HostName> {
     let label = |node: &&Node| label(node.address.known()?.host());
     let labels: BTreeSet<String> = nodes.iter().filter_map(label).collect();
@@ -275,7 +276,8 @@ fn names(nodes: &[&Node]) -> BTreeMap<NodeId, HostName> {
     nodes.iter().filter_map(|node| Some((node.id, HostName::new(label(node)?)))).collect()
 }
 
-/// Takes out of the hosts what most of them have alike. Only a key that every host has can have a default: no host could do without it.
+/// Moves the most common value of each key into the defaults. A key that some host lacks gets no default,
+/// because a host cannot unset one.
 fn with_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
     let mut tables: Vec<Table> = hosts.iter().map(|host| Table::try_from(host).unwrap_or_default()).collect();
     let mut defaults = Table::new();
@@ -286,7 +288,8 @@ fn with_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
         else {
             continue;
         };
-        // Those of the environment are added to the host's.
+        // A default `env` is merged with the host's instead of being replaced, so all hosts must have the
+        // same.
         let is_alike = key != "env" || count(most) == tables.len();
         // Hosts without SSH ignore a default for sudo.
         let concerned =

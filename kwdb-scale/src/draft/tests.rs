@@ -11,7 +11,7 @@ use serde_json::json;
 use super::*;
 use crate::spec::Resolved;
 
-/// What the cluster tells of live nodes at these addresses.
+/// Returns an observation of live nodes at these addresses.
 pub(crate) fn observed(nodes: &[(u32, &str)]) -> Observation {
     let (gateway, now) = (Address::new(nodes[0].1), "2026-12-22T12:00:00Z".parse::<Timestamp>().unwrap());
     let cluster = ClusterRow {
@@ -57,7 +57,7 @@ fn command(id: u32, line: &str) -> StartCommand {
     StartCommand::new(NodeId(id), line.split(' '), ["KWBASE_BACKGROUND_RESTART=1"])
 }
 
-/// Drafts an insecure cluster, whose description must be sound and survive as text.
+/// Drafts an insecure cluster, and asserts that the configuration is valid and round-trips through its text.
 fn draft(nodes: &[(u32, &str)], commands: &[StartCommand], is_here: bool) -> Draft {
     let draft = Draft::of(ClusterSpec::insecure("orders", []), &observed(nodes), commands, |_| is_here);
     let text = draft.to_string();
@@ -151,7 +151,7 @@ fn what_cannot_be_known_is_a_comment() {
     );
 }
 
-/// What keeps a node running is told by its host.
+/// The owner of a node comes from the inspection of its host.
 #[test]
 fn a_unit_is_the_owner_and_a_container_has_paths_of_its_own() {
     let kept = |keeper: serde_json::Value| {

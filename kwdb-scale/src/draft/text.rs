@@ -1,4 +1,4 @@
-//! A description as the text of a `cluster.toml`, with comments.
+//! Formats a configuration as the text of a `cluster.toml`, with comments.
 
 use std::fmt::Write as _;
 
@@ -23,13 +23,13 @@ const FIRST: [&str; 12] = [
     "brpc_addr",
 ];
 
-/// The keys and values that are not at their default.
+/// Returns the keys and values that are not at their default.
 pub(super) fn table(value: &impl Serialize) -> Table {
-    // Only a value that no TOML can hold fails, and a description has none.
+    // This fails only for a value that TOML cannot represent, and a configuration has none.
     let mut table = Table::try_from(value).unwrap_or_default();
     if let Some(Value::Array(stores)) = table.get_mut("stores") {
         for store in stores {
-            // A path stands for a store without attributes and size.
+            // A store without attributes and size is written as its path.
             let path = store.as_table().filter(|store| store.len() == 1).and_then(|store| store.get("path"));
             if let Some(path) = path.cloned() {
                 *store = path;
@@ -39,7 +39,7 @@ pub(super) fn table(value: &impl Serialize) -> Table {
     table
 }
 
-/// `key = value`, one a line.
+/// Returns a line `key = value` for each entry.
 pub(super) fn settings(table: &Table) -> Vec<String> {
     let rank = |key: &str| FIRST.iter().position(|first| *first == key).unwrap_or(FIRST.len());
     let mut entries: Vec<(&String, &Value)> = table.iter().collect();
@@ -47,7 +47,7 @@ pub(super) fn settings(table: &Table) -> Vec<String> {
     entries.into_iter().map(|(key, value)| format!("{key} = {value}")).collect()
 }
 
-/// The settings of `now` that `before` does not have.
+/// Returns the settings of `now` that `before` does not have.
 pub(super) fn difference(before: &HostSpec, now: &HostSpec) -> Vec<String> {
     let (before, mut now) = (table(before), table(now));
     now.retain(|key, value| before.get(key) != Some(value));
