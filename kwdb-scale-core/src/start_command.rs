@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_survive_and_nothing_else_is_taken_for_them() {
+    fn rows_round_trip_and_malformed_rows_are_rejected() {
         let all = [
             StartCommand::new(NodeId(4), ["k b", "start", "--store=/it's \"x\""], ["A=1"]),
             command("kwbase start"),

@@ -72,8 +72,8 @@ impl CertificateDirectory {
 
 /// Describes the fault of `STEM.key` in a line that begins with that name. Returns `None` if no fault is
 /// known.
-pub(crate) fn key_damage(stem: &str, told: &Fact<KeyMatch>) -> Option<String> {
-    match told {
+pub(crate) fn key_damage(stem: &str, key_match: &Fact<KeyMatch>) -> Option<String> {
+    match key_match {
         Fact::Known(KeyMatch::NoKey) => {
             Some(format!("{stem}.key: this is not a PEM private key, or is truncated or encrypted"))
         }

@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_cannot_stand_on_a_command_line() {
+    fn unsafe_unit_and_container_names_are_rejected() {
         assert_eq!(Owner::Systemd { unit: "kaiwudb".into() }.check(), Ok(()));
         for bad in ["", "-x", "a b", "a;b", "$(id)", "a\nb"] {
             let error = Owner::Systemd { unit: bad.to_owned() }.check().unwrap_err();

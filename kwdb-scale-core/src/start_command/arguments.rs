@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_of_wrappers_are_not_the_nodes() {
+    fn flags_of_wrapper_programs_are_ignored() {
         let parsed =
             parse("docker run --cluster-name x kwdb/kwdb ./kwbase --cache 1GiB start-single-replica");
         assert_eq!(parsed.flags, [("cache".to_owned(), "1GiB".to_owned())]);
@@ -188,14 +188,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_switch_hides_no_flag() {
+    fn an_unknown_switch_does_not_consume_the_next_flag() {
         let parsed = parse("kwbase start --new-switch --max-offset 1s --insecure=0 --use-raft-store=T");
         assert_eq!(parsed.get("max-offset"), Some("1s"));
         assert!(!parsed.is_set("insecure") && parsed.is_set("use-raft-store"));
     }
 
     #[test]
-    fn only_a_variable_of_its_own_may_hide_flags() {
+    fn only_a_standalone_variable_may_expand_to_more_flags() {
         assert!(parse("kwbase start --insecure $MORE").has_variables);
         assert!(!parse("kwbase start --cache $SIZE --advertise-addr=$(hostname)").has_variables);
     }

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_of_flags_has_the_same_flags() {
+    fn flags_round_trip_through_a_command() {
         let flags =
             parse("--max-offset=1.5us --cluster-name a --disable-cluster-name-verification --use-raft-store");
         assert_eq!(SharedFlags::parse(&flags.known().unwrap().command()), flags);

@@ -68,7 +68,7 @@ fn draft(nodes: &[(u32, &str)], commands: &[StartCommand], is_here: bool) -> Dra
 
 /// The row that a real V3.2.1 wrote.
 #[test]
-fn a_recorded_node_is_described() {
+fn the_recorded_start_command_of_a_real_node_becomes_a_host() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/observed/13b-kv_node_status-raw.txt");
     let text = std::fs::read_to_string(file).unwrap();
     let cell = |begin: &str| text.lines().find(|line| line.starts_with(begin)).map(str::to_owned);
@@ -86,7 +86,7 @@ fn a_recorded_node_is_described() {
 }
 
 #[test]
-fn thirty_alike_hosts_are_thirty_short_tables() {
+fn settings_that_most_hosts_share_become_defaults() {
     let addresses: Vec<String> = (1..=30).map(|i| format!("db{i}.example.com:26257")).collect();
     let nodes: Vec<(u32, &str)> = (1..).zip(addresses.iter().map(String::as_str)).collect();
     let start = "/usr/local/kaiwudb/bin/kwbase start --insecure --store=/data --ts-store /ts --brpc-addr=:27257 --listen-addr=0.0.0.0:26257";
@@ -112,7 +112,7 @@ fn thirty_alike_hosts_are_thirty_short_tables() {
 }
 
 #[test]
-fn what_cannot_be_known_is_a_comment() {
+fn values_that_cannot_be_determined_become_comments() {
     let nodes = [(1, "10.0.0.1:26257"), (4, "10.0.0.4:26257"), (6, "10.0.0.6:26257")];
     let start = "start --insecure --brpc-addr=:27257";
     let commands = [
@@ -199,7 +199,7 @@ fn a_unit_is_the_owner_and_a_container_has_paths_of_its_own() {
 }
 
 #[test]
-fn hosts_are_called_as_people_call_them() {
+fn hosts_are_named_by_their_dns_labels_or_else_by_node_id() {
     let names = |addresses: [&str; 2]| {
         let observation = observed(&[(1, addresses[0]), (5, addresses[1])]);
         let names = names(&observation.nodes.values().collect::<Vec<_>>());

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_is_that_of_the_certificate() {
+    fn an_archive_whose_key_does_not_match_its_certificate_is_unusable() {
         let dir = std::env::temp_dir().join(format!("kwdb-archive-keys-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let Some([crt, key]) = authority(&dir) else {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_there() {
+    fn only_an_intact_archive_of_the_cas_two_files_is_usable() {
         let dir = std::env::temp_dir().join(format!("kwdb-archive-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let file = dir.join("kaiwudb_certs.tar.gz");
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_that_may_not_be_read() {
+    fn an_unreadable_archive_is_unknown_and_an_unreported_one_is_absent() {
         assert_eq!(Found::read(["Adenied"].into_iter()), Found::Unknown("it is not readable".to_owned()));
         assert_eq!(Found::read(["S+", "E"].into_iter()), Found::Absent);
     }

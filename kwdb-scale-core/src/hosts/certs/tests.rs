@@ -210,7 +210,7 @@ impl Drop for Machine {
 }
 
 #[tokio::test]
-async fn a_set_is_installed_and_put_back() {
+async fn certificates_are_installed_and_restored() {
     for old in [false, true] {
         let machine = Machine::new(&format!("install {old}"));
         if old {
@@ -269,7 +269,7 @@ async fn only_the_file_system_of_the_certificates_is_flushed() {
 
 /// A run in another container cannot be seen, so it is assumed to last for one minute.
 #[tokio::test]
-async fn a_run_that_cannot_be_seen_has_its_time() {
+async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
     let machine = Machine::new("unseen");
     machine.with_old();
     let there = machine.there();
@@ -297,7 +297,7 @@ async fn a_run_that_cannot_be_seen_has_its_time() {
 
 /// After an interruption at any point, the next run leaves either the old set or the new one.
 #[tokio::test]
-async fn an_interruption_leaves_old_or_new() {
+async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates() {
     for stop in ["staged", "committed", "aside moved", "half moved"] {
         for back in [false, true] {
             let machine = Machine::new(&format!("{stop} {back}"));
@@ -341,7 +341,7 @@ async fn an_interruption_leaves_old_or_new() {
 /// After an interruption at any point, a restore removes the directories that the installation created,
 /// unless they have other files.
 #[tokio::test]
-async fn a_directory_that_was_made_goes_with_what_lay_in_it() {
+async fn a_restore_removes_only_the_directories_that_the_installation_created() {
     for stop in ["staged", "committed", "half moved", "done", "half undone"] {
         for before in ["nothing", "above", "directory"] {
             let machine = Machine::new(&format!("made {stop} {before}"));
@@ -409,7 +409,7 @@ async fn a_directory_that_was_made_goes_with_what_lay_in_it() {
 
 /// A script keeps running on the host when the operator's process is killed.
 #[tokio::test]
-async fn whoever_comes_next_waits_for_a_run_that_goes_on() {
+async fn a_second_staging_waits_for_the_first() {
     let machine = Machine::new("alone");
     let order = order(&["10.0.0.5"]);
     let archive = machine.issuer().archive(&order).await.unwrap();
@@ -436,7 +436,7 @@ async fn whoever_comes_next_waits_for_a_run_that_goes_on() {
 }
 
 #[tokio::test]
-async fn the_documented_archive() {
+async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
     for keep in [false, true] {
         let machine = Machine::new(&format!("archive {keep}"));
         let order = order(&["10.0.0.5"]);
@@ -574,7 +574,7 @@ fn hostile_archives_are_not_opened() {
 }
 
 #[test]
-fn archives_of_both_names_are_read_and_the_page_s_is_made() {
+fn the_installers_full_archive_is_read_and_repacked_with_only_the_ca() {
     use tar::EntryType as Kind;
     let (ca, node) = (data("ca.crt"), data("node.crt"));
     // As an installer from V3.1.0 packs it.
@@ -597,7 +597,7 @@ fn archives_of_both_names_are_read_and_the_page_s_is_made() {
 }
 
 #[test]
-fn names_and_lifetimes() {
+fn node_names_are_normalised_and_lifetimes_end_before_the_ca() {
     let wanted = ["n5.example.com", "[::1]", "0.0.0.0", "::", "", "10.0.0.5"].map(str::to_owned);
     let names = node_names(wanted, &["0.0.0.0".to_owned()]);
     assert_eq!(names, ["n5.example.com", "::1", "10.0.0.5", "127.0.0.1", "localhost", "0.0.0.0"]);

@@ -330,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_colours_and_no_secrets() {
+    fn clean_removes_colours_and_redacts_passwords() {
         let text = "\u{1b}[1;31mbad\u{1b}[0m postgresql://root:se@cret@h:1/db?x --import-password=abc\nnext";
         assert_eq!(
             clean(text),
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn start_failures_by_their_text() {
+    fn start_failures_are_recognised_by_their_text() {
         let f = start_failure;
         assert_eq!(
             f("ERROR: Check start mode failed! Node start mode is start, should be start-single-replica\n"),

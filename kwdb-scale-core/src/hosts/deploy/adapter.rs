@@ -655,7 +655,7 @@ mod tests {
     const EXIT_1: CommandEnd = CommandEnd::Exit(1);
 
     #[test]
-    fn why_no_node_came_of_a_join() {
+    fn a_failed_join_distinguishes_a_dead_node_from_an_error_of_the_script() {
         let ended = "the unit was started and its process ended";
         let red =
             |text: &str| format!("{:90}\r\u{1b}[31m [ERROR] 2026-11-27 12:57:07 {text} \u{1b}[0m\n", "");
@@ -681,7 +681,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_that_was_not_run_says_why() {
+    fn a_join_that_did_not_run_to_its_end_reports_why() {
         const KILLED: CommandEnd = CommandEnd::Signal(9);
         for (end, text, told) in [
             (
@@ -738,7 +738,7 @@ mod tests {
     }
 
     #[test]
-    fn the_script_of_a_join_says_why_it_failed() {
+    fn the_join_script_reports_why_it_failed() {
         // The last line has no line break, as after a prompt on a terminal.
         let words = run_join("printf 'out of luck'; exit 3", |_| {});
         assert!(words.contains("out of luck") && words.contains("exit code 3"), "{words}");

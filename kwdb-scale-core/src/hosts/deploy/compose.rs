@@ -161,7 +161,7 @@ services:
     }
 
     #[test]
-    fn what_the_installer_writes_is_held_against_the_description() {
+    fn a_compose_file_that_differs_from_the_configuration_is_a_fault() {
         let mode = "container\nmulti-replication\nkwdb/kwdb:3.2.1\n/data/kw\n26258\n8080\nkaiwudb\ntls\nfalse\n10.0.0.4";
         let mode = installed::mode(mode).unwrap();
         let mut host = KwbaseHost::new("n4", Security::Certs { certs_dir: CERTS.into() });

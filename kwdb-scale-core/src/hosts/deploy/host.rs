@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_that_the_script_would_take_for_something_else() {
+    fn paths_that_are_unsafe_for_the_script_are_rejected() {
         assert_eq!(DeployHost::new("n4", "/opt/kwdb_install").validate(), Ok(()));
         for bad in
             ["", "kwdb_install", "/opt/a b", "/opt/$(id)", "/opt/a;b", "/opt/../etc", "/opt/-x", "/a\nb"]

@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_fit_names_its_cure() {
+    fn each_obstacle_to_a_join_is_named_in_the_refusal() {
         let host = DeployHost::new("n4", "/opt/k");
         let multi = StartMode::MultiReplica;
         let insecure = kwbase(Security::Insecure);
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_fit_by_its_compose_file() {
+    fn a_container_installation_is_checked_by_its_compose_file() {
         const FILE: &str = "\0G\0RKaiwuDB Version: V3.2.1\0F    ports:\n      - 26257:26257\n    volumes:\n      \
                             - /var/lib/kaiwudb:/kaiwudb/deploy/kaiwudb-container\n        /kaiwudb/bin/kwbase  start \
                             $KAIWUDB_START_ARG --insecure --listen-addr=0.0.0.0:26257 --advertise-addr=10.0.0.4:26257 \
@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_that_starts_something_else() {
+    fn a_unit_that_differs_from_the_configuration_is_refused() {
         let host = DeployHost::new("n4", "/opt/k");
         let mut insecure = kwbase(Security::Insecure);
         let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
@@ -577,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_hinders_is_told() {
+    fn reports_every_obstacle() {
         let (host, insecure) = (DeployHost::new("n4", "/opt/k"), kwbase(Security::Insecure));
         let good = answer(|t| t).facts(&host, &insecure);
         let address = Some("10.0.0.4".to_owned());
@@ -614,7 +614,7 @@ mod tests {
     /// Only its owner can read the certificate directory, and the script would delete a key that the
     /// inspection missed.
     #[test]
-    fn the_key_of_an_encrypted_store_is_seen_by_sudo() {
+    fn the_key_of_an_encrypted_store_is_found_with_sudo() {
         let dir = tempfile::tempdir().unwrap();
         let sudo = dir.path().join("sudo");
         let text = "#!/bin/sh\n[ \"$*\" = '-n test -e /nonexistent/etc/kaiwudb/certs/sm4.key' ]\n";
@@ -630,7 +630,7 @@ mod tests {
 
     /// The directories in which the join writes are tested before anything changes.
     #[test]
-    fn directories_in_which_no_file_can_be_made_are_told() {
+    fn unwritable_directories_are_reported() {
         let dir = tempfile::tempdir().unwrap();
         let open = dir.path().to_str().unwrap();
         let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
@@ -657,7 +657,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_answer_is_none() {
+    fn a_truncated_reply_is_rejected() {
         for text in ["", "S+\0D+\0", "noise"] {
             assert!(read(text.split_terminator('\0')).is_none());
         }

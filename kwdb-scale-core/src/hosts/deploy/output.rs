@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_marker_in_colour_and_exit_code_zero() {
+    fn success_needs_both_the_marker_and_exit_code_zero() {
         let text =
             "\u{1b}[1;32m[JOIN COMPLETED]:\u{1b}[0mNode has been joined to the cluster successfully.\n";
         let words = "Node has been joined to the cluster successfully.";
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn status_is_told_in_words() {
+    fn status_returns_the_text_after_its_marker() {
         for text in ["KaiwuDB is runnning now.", "KaiwuDB is not runnning."] {
             let line = format!("\u{1b}[1;32m[STATUS COMPLETED]:\u{1b}[0m{text}\n");
             assert_eq!(judge(ScriptCommand::Status, OK, &line), Ok(text.to_owned()));
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_that_could_not_be_logged_is_not_printed() {
+    fn an_unwritable_log_is_recognised_from_the_shells_message() {
         for why in ["Permission denied", "No such file or directory"] {
             let text =
                 format!("{BLANKS}/opt/k/utils/kaiwudb_log.sh: line 77: /opt/k/log/2026-11-27: {why}\n");
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kwbase_said_inside_keeps_its_kind() {
+    fn an_error_of_kwbase_inside_the_script_keeps_its_kind() {
         let e = error(
             ScriptCommand::Decommission,
             "Decommission from cluster failed: ERROR: rpc error: code = Unknown desc = node cannot be decommissioned \
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_that_the_script_took_for_a_number() {
+    fn an_error_message_used_as_a_node_id_is_a_transient_failure() {
         let text = "Decommission from cluster failed: ERROR: unable to parse ERROR:: strconv.ParseInt: parsing \"ERROR:\": \
                     invalid syntax Failed running \"node decommission\" bash: line 2: Is: command not found bash: line 6: \
                     Failed: command not found";

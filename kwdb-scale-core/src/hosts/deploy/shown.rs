@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_read_as_it_comes_with_a_terminal_and_without() {
+    fn status_tables_are_parsed_with_and_without_a_terminal() {
         let drawn = answer(&format!("^@  {}", TABLE.replace('\n', "\r\n")));
         assert_eq!((drawn.running, drawn.kw_status.len(), drawn.progress), (Some(true), 1, Some(17)));
         let told: Vec<_> =

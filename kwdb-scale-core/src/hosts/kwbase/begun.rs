@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_tells_nothing_is_an_error() {
+    fn an_incomplete_or_failed_search_is_an_error() {
         let host = KwbaseHost::new("n5", Security::Insecure);
         let output = |stdout: &str, code| CommandOutput {
             end: CommandEnd::Exit(code),

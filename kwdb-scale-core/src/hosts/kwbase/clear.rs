@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn what_a_store_holds_is_deleted_and_the_store_stays() {
+    fn deleting_empties_the_store_and_keeps_its_directory() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
         let (a, b, other) = (store(&dir, "a"), store(&dir, "b"), store(&dir, "other"));
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn nothing_is_touched_when_one_directory_must_not_be() {
+    fn nothing_is_cleared_if_one_path_is_unsafe() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
         let (a, b) = (store(&dir, "a"), store(&dir, "b"));
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn what_came_after_the_consent_is_not_cleared() {
+    fn a_store_with_files_added_after_the_consent_is_not_cleared() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
         let (a, b) = (store(&dir, "a"), store(&dir, "b"));
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_was_cut_off_is_no_success() {
+    fn a_truncated_reply_is_an_error() {
         let host = host(&[Path::new("/d/a")]);
         let output = |stdout: &str, code| CommandOutput {
             end: CommandEnd::Exit(code),

@@ -125,7 +125,7 @@ mod tests {
     const NODE: &str = "Knodes ==> /proc/17/cmdline <==\n/k/kwbase\nstart\n--store\npath=/d/5/";
 
     #[test]
-    fn a_node_runs_by_its_store_or_by_its_port() {
+    fn a_running_node_is_recognised_by_its_store_or_its_port() {
         let host = host();
         assert_eq!(told(&host, &[]), None, "a machine without such a table");
         assert_eq!(told(&host, &["T"]), Some(false));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_proven_where_processes_are_hidden() {
+    fn hidden_processes_are_an_error_without_other_evidence() {
         let mut host = host();
         let hidden =
             |host: &KwbaseHost, items: &[&str]| asked(host, &[&["T", "Kproc-looked hidden"], items].concat());
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn its_owner_has_a_say() {
+    fn the_pid_of_the_unit_shows_if_the_node_runs() {
         let mut host = host();
         host.owner = Owner::Systemd { unit: "kaiwudb".into() };
         let said = |pid| format!("Okwdb-scale pid {pid}\nkwdb-scale command x\nkwdb-scale end");
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_of_one_machine_may_have_stores_of_one_path() {
+    fn containers_with_the_same_store_path_are_distinguished_by_address() {
         let mut host = host();
         host.exec_prefix = vec!["docker".into(), "exec".into(), "c5".into()];
         assert_eq!(told(&host, &[NODE]), Some(true));

@@ -26,7 +26,7 @@ mod tests {
     use crate::topology::HostName;
 
     #[test]
-    fn a_missing_file_is_written_and_one_that_is_there_stays() {
+    fn a_missing_file_is_written_and_an_existing_one_is_kept() {
         let dir = std::env::temp_dir().join(format!("kwdb start-mode {}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let mut host = KwbaseHost::new(HostName::new("n5"), Security::Insecure);

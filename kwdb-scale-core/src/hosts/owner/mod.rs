@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_its_end_counts_for_nothing() {
+    fn a_truncated_stop_reply_leaves_the_outcome_unknown() {
         for text in ["", "kwdb-scale stopped", "noise\n"] {
             let error = read_stop(&host(), &unit(), text).unwrap_err();
             assert!(error.kind().may_have_been_done(), "{text:?}");
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_an_error_by_which_nothing_was_done() {
+    fn a_refused_stop_is_reported_as_having_changed_nothing() {
         let text = "kwdb-scale refused node 4 holds 7 replicas\nkwdb-scale end\n";
         let error = read_stop(&host(), &unit(), text).unwrap_err();
         assert!(!error.kind().may_have_been_done());

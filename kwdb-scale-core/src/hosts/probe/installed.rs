@@ -174,7 +174,7 @@ mod tests {
                         insecure\nfalse\n10.0.0.4\n";
 
     #[test]
-    fn an_installation() {
+    fn the_mode_file_of_a_bare_installation_is_parsed() {
         let mode = mode(MODE).unwrap();
         assert_eq!((mode.method, mode.start_mode.clone()), (InstallMethod::Bare, StartMode::MultiReplica));
         assert_eq!((mode.security, mode.encrypted_store), (InstallSecurity::Insecure, Some(false)));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_and_security() {
+    fn the_mode_file_of_a_secure_container_installation_is_parsed() {
         let text = MODE.replace("bare", "container").replace("multi", "single").replace("insecure", "tlcp");
         let installed = Installed::from(mode(&text).unwrap());
         assert_eq!(
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_names_its_line() {
+    fn an_invalid_mode_file_is_rejected_with_its_line_number() {
         for (from, to, line) in [
             ("bare", "vm", 1),
             ("multi-replication", "multi", 2),
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_of_an_installation() {
+    fn the_node_file_is_parsed() {
         let found = peers("10.0.0.2 10.0.0.3\n22\nroot\n").unwrap();
         assert_eq!(found.addresses, ["10.0.0.2", "10.0.0.3"]);
         assert_eq!((found.ssh_port, found.ssh_user.as_deref()), (Some(22), Some("root")));

@@ -127,7 +127,7 @@ fn look(shell: &[&str], question: &Question, home: &Path) -> Found {
 }
 
 #[test]
-fn what_every_linux_host_tells() {
+fn the_probe_reports_the_basic_facts_of_this_machine() {
     let scratch = Scratch::new("plain");
     let question = scratch.question(&["no/such", "empty"]);
     scratch.dir("empty");
@@ -187,7 +187,7 @@ fn what_every_linux_host_tells() {
 }
 
 #[test]
-fn stores_as_real_shells_see_them() {
+fn the_contents_of_stores_are_listed_in_every_shell() {
     let scratch = Scratch::new("stores");
     scratch.dir("empty dir/lost+found");
     scratch.file("file", "", 0o644);
@@ -241,7 +241,7 @@ fn stores_among_mounts(
 
 #[test]
 #[ignore = "needs root"]
-fn mounts_as_real_shells_see_them() {
+fn mount_points_in_stores_are_found_in_every_shell() {
     let scratch = Scratch::new("mounts");
     let odd = "a b\tc\\040d%s";
     for dir in ["whole", "used/tsdb/deep", &format!("used/{odd}/x"), "used2/y", "plain"] {
@@ -315,7 +315,7 @@ fn a_directory_that_may_not_be_read_is_unknown() {
 }
 
 #[test]
-fn programs_that_are_not_there_or_fail() {
+fn a_missing_or_failing_program_has_an_unknown_build() {
     let scratch = Scratch::new("program");
     let mut question = scratch.question(&["store"]);
     for (text, mode, words) in [
@@ -337,7 +337,7 @@ fn programs_that_are_not_there_or_fail() {
 }
 
 #[test]
-fn service_container_deploy_script_and_leftovers() {
+fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     let scratch = Scratch::new("managed");
     let question = scratch.question(&["store"]);
     let home = scratch.dir("home");
@@ -421,7 +421,7 @@ fn service_container_deploy_script_and_leftovers() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn nodes_that_run() {
+fn a_running_node_is_reported_with_its_flags_and_limits() {
     let scratch = Scratch::new("running");
     let question = scratch.question(&["store"]);
     let store = scratch.path("store");
@@ -454,7 +454,7 @@ fn nodes_that_run() {
 #[cfg(target_os = "linux")]
 #[test]
 #[ignore = "needs root"]
-fn hidden_processes_are_not_taken_for_none() {
+fn hidden_processes_are_unknown_rather_than_absent() {
     let hide = "mount -t proc -o hidepid=2 none /proc";
     let without = "setpriv --inh-caps=-sys_ptrace --bounding-set=-sys_ptrace";
     for shell in shells() {
@@ -493,7 +493,7 @@ fn hidden_processes_are_not_taken_for_none() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn ports_that_listen() {
+fn a_listening_port_is_reported() {
     let scratch = Scratch::new("ports");
     let question = scratch.question(&["store"]);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -506,7 +506,7 @@ fn ports_that_listen() {
 }
 
 #[test]
-fn what_stands_behind_a_prefix_is_told_through_it() {
+fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
     let scratch = Scratch::new("prefix");
     let mut question = scratch.question(&["store"]);
     question.prefix = vec!["env".into(), "THROUGH=it".into()];
@@ -524,7 +524,7 @@ fn what_stands_behind_a_prefix_is_told_through_it() {
 }
 
 #[test]
-fn the_directory_for_the_output_of_a_start() {
+fn a_missing_or_unwritable_output_directory_is_a_fault() {
     let scratch = Scratch::new("output");
     let mut question = scratch.question(&["empty"]);
     let (here, missing) = (scratch.dir("log"), scratch.path("no/such"));
@@ -544,7 +544,7 @@ fn the_directory_for_the_output_of_a_start() {
 }
 
 #[test]
-fn another_script_is_asked_in_the_same_command() {
+fn an_extra_script_runs_in_the_probe_without_affecting_it() {
     let scratch = Scratch::new("also");
     scratch.file("d/CURRENT", "", 0o644);
     let plain = scratch.question(&["d"]);

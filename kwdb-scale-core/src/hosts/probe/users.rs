@@ -140,7 +140,7 @@ mod tests {
     /// A node has no lock on its time-series data, and none on a directory within its store.
     #[test]
     #[ignore = "needs root"]
-    fn a_node_uses_what_is_its_own_beside_its_lock() {
+    fn a_node_uses_the_directories_on_its_command_line_even_without_a_lock() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().canonicalize().unwrap();
         let data = |name: &str| {
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn what_cannot_be_seen_is_unknown() {
+    fn users_are_unknown_if_locks_may_be_invisible_or_the_reply_is_malformed() {
         let scratch = tempfile::tempdir().unwrap();
         let store = scratch.path().join("store");
         fs::create_dir(&store).unwrap();

@@ -3,7 +3,7 @@
 # needs `sees_all`.
 
 # Prints the device and inode of a directory and of all its ancestors, in one line.
-ways() {
+ancestors() {
   set -- "$1/."
   while [ $# -lt 24 ]; do
     eval "above=\${$#}"
@@ -37,7 +37,7 @@ places() {
     fi
     [ -r "$dir" ] && [ -x "$dir" ] || { echo "closed $dir"; continue; }
     used "$dir/" || continue
-    if [ "$wanted" = above ]; then ways "$dir"; continue; fi
+    if [ "$wanted" = above ]; then ancestors "$dir"; continue; fi
     if [ -e "$dir/LOCK" ]; then lock=$(stat -L -c '%d %i' "$dir/LOCK") || return 1; else lock='0 0'; fi
     kind=$(stat -f -c %t "$dir/") || return 1
     echo "$lock $kind"

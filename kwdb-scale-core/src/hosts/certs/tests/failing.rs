@@ -57,7 +57,7 @@ impl CertificateIssuer for Vault {
 }
 
 #[tokio::test]
-async fn an_issuer_of_one_s_own_gives_a_host_its_certificates() {
+async fn a_custom_issuer_provides_the_certificates_of_a_host() {
     let machine = Machine::new("vault");
     machine.with_old();
     let kwbase = Kwbase::new(Arc::new(Here::default()), [machine.host.clone()]).unwrap();
@@ -76,7 +76,7 @@ async fn an_issuer_of_one_s_own_gives_a_host_its_certificates() {
 /// kwbase does not start with a key that is invalid or belongs to another certificate. Such a set is not
 /// installed, and an existing one is reported as faulty.
 #[tokio::test]
-async fn a_key_that_is_not_its_certificate_s_is_a_fault() {
+async fn a_key_that_does_not_match_its_certificate_is_a_fault() {
     // The host compares keys with openssl. Without it, no key is reported as faulty.
     if std::process::Command::new("openssl").arg("version").output().is_err() {
         assert!(std::env::var_os("CI").is_none(), "CI needs openssl");
@@ -108,7 +108,7 @@ async fn a_key_that_is_not_its_certificate_s_is_a_fault() {
 
 /// If a commit cannot be finished, the staged files, which include keys, are removed.
 #[tokio::test]
-async fn what_cannot_be_put_in_place_is_not_left_beside_it() {
+async fn a_failed_installation_removes_the_staged_files() {
     // Puts a file or a dangling link at the path of the certificate directory.
     let in_the_way = |machine: &Machine, link: bool| {
         fs::create_dir(machine.root.join("etc")).unwrap();
@@ -153,7 +153,7 @@ async fn what_cannot_be_put_in_place_is_not_left_beside_it() {
 
 /// A connection that is lost while keys are generated leaves none of them behind, with any `sh`.
 #[tokio::test]
-async fn keys_do_not_stay_where_nobody_waits_for_them() {
+async fn a_lost_connection_leaves_no_temporary_keys() {
     let path = std::env::var("PATH").unwrap();
     for shell in ["dash", "bash", "busybox"] {
         let there = path.split(':').map(|dir| PathBuf::from(dir).join(shell)).find(|file| file.exists());

@@ -46,7 +46,7 @@ async fn another_authority_or_a_hostile_name_issues_nothing() {
 }
 
 #[tokio::test]
-async fn what_keeps_an_authority_from_issuing_is_seen_beforehand() {
+async fn inspecting_the_ca_reports_a_bad_key_or_program() {
     let machine = Machine::new("unable");
     let look = async || machine.issuer().authority(Duration::from_secs(20)).await.unwrap();
     let openssl = |args: &[&str]| {

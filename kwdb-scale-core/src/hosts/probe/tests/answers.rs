@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
-fn what_keeps_a_process() {
+fn a_process_is_reported_with_its_unit_or_container() {
     let id = "0123456789abcdef".repeat(4);
     let node =
         |pid: u32, store: &str| format!("==> /proc/{pid}/cmdline <==\nkwbase\nstart\n--store={store}\n");
@@ -58,7 +58,7 @@ pub(super) fn question() -> Question {
 }
 
 #[test]
-fn an_answer_is_read_item_by_item() {
+fn a_complete_reply_is_parsed() {
     let second = |s: i64| jiff::Timestamp::from_second(s).unwrap();
     let trip = RoundTrip { sent: second(90), answered: second(92) };
     let machine = read(&question(), &INSTALLED.replace('|', "\0"), "", Some(trip)).machine;
@@ -90,7 +90,7 @@ fn an_answer_is_read_item_by_item() {
 }
 
 #[test]
-fn addresses_that_a_machine_has_not() {
+fn listen_addresses_that_the_machine_lacks_are_found() {
     let own = ["127.0.0.0/8", "10.0.0.8/32", "x", "10.0.0.9/33"].map(|n| format!("Kaddress {n}|")).concat();
     let six = "Kaddress6 00000000000000000000000000000001|Kaddress6 1|";
     let mut question = question();
@@ -113,7 +113,7 @@ fn addresses_that_a_machine_has_not() {
 }
 
 #[test]
-fn an_answer_that_was_cut_off_counts_for_nothing() {
+fn a_truncated_reply_leaves_every_fact_unknown() {
     let whole = INSTALLED.replace('|', "\0");
     for end in 0..whole.len() {
         let found = read(&question(), &whole[..end], "", None);
@@ -141,7 +141,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn no_bytes_make_the_reading_panic(
+    fn parsing_arbitrary_replies_never_panics(
         bytes in proptest::collection::vec(any::<u8>(), 0..300),
         items in mangled(),
         secure in any::<bool>(),

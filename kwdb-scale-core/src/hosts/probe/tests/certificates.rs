@@ -71,7 +71,7 @@ fn key_pair(scratch: &Scratch, name: &str, user: &str) -> bool {
 }
 
 #[test]
-fn damage_and_digests_of_keys() {
+fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
     let scratch = Scratch::new("damage");
     scratch.dir("certs");
     if !key_pair(&scratch, "certs/node", "node") || !key_pair(&scratch, "certs/ca", "the CA") {
