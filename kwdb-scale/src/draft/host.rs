@@ -26,7 +26,7 @@ const INSIDE: &str = "inside its container";
 
 /// The drafted configuration of a host, with notes on what could not be determined.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Found {
+pub(super) struct HostDraft {
     pub(super) host: HostSpec,
     /// Comments for the reader, without the leading `#`.
     pub(super) notes: Vec<String>,
@@ -77,7 +77,7 @@ fn line(setting: &str, why: &str) -> String {
     format!("{setting}  # {}", why.replace(char::is_control, " "))
 }
 
-impl Found {
+impl HostDraft {
     /// Drafts the host of a node. Returns `None` if the node's address is unknown, because the host could not
     /// be matched to it.
     pub(super) fn of(

@@ -20,7 +20,7 @@ use crate::builder::ClusterBuilder;
 use crate::error::Error;
 use crate::review::resolve;
 use crate::spec::{CertificatesSpec, ClusterSpec, HostSpec, Transport};
-use host::Found;
+use host::HostDraft;
 
 /// Time limit for inspecting one host.
 const LOOK: Duration = Duration::from_secs(20);
@@ -149,9 +149,9 @@ impl Draft {
             let is_here = node.address.known().is_some_and(&is_here);
             let facts = observation.hosts.get(&name);
             let name = machine_names.get(&node.id).cloned().unwrap_or(name);
-            match Found::of(name, node, command, facts, is_here) {
+            match HostDraft::of(name, node, command, facts, is_here) {
                 // A new node may have the address of one that is dead.
-                Some(host) if found.iter().any(|other: &Found| other.has_address_of(&host)) => {
+                Some(host) if found.iter().any(|other: &HostDraft| other.has_address_of(&host)) => {
                     lost.push(node.id)
                 }
                 Some(host) => found.push(host),

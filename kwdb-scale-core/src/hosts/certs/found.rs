@@ -32,7 +32,7 @@ const SHOWN: usize = 5;
 
 /// The state of the archive on a host.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) enum Found {
+pub(crate) enum ArchiveState {
     /// There is no such file.
     #[default]
     Absent,
@@ -45,7 +45,7 @@ pub(crate) enum Found {
     Of(Box<Certificate>),
 }
 
-impl Found {
+impl ArchiveState {
     /// Parses the items of [`function`], and ignores others.
     pub(crate) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Self {
         let one = |tag| items.clone().find_map(|item| item.strip_prefix(tag));
@@ -151,8 +151,10 @@ mod tests {
             ] {
                 fs::write(&file, packed(&[("./ca.crt", &crt), ("./ca.key", key)])).unwrap();
                 match (found(&shell, file.to_str().unwrap(), ""), fault) {
-                    (Found::Of(_), None) => {}
-                    (Found::Unusable(why), Some(words)) => assert!(why.contains(words), "{shell:?}: {why}"),
+                    (ArchiveState::Of(_), None) => {}
+                    (ArchiveState::Unusable(why), Some(words)) => {
+                        assert!(why.contains(words), "{shell:?}: {why}")
+                    }
                     (other, _) => panic!("{shell:?}: {fault:?}: {other:?}"),
                 }
             }
@@ -190,14 +192,14 @@ mod tests {
     }
 
     /// Inspects the archive at `path`, and asserts that the key is not printed.
-    fn found(shell: &[&str], path: &str, more: &str) -> Found {
+    fn found(shell: &[&str], path: &str, more: &str) -> ArchiveState {
         let script = format!("{COMMON}{more}{}archive \"$1\"", function());
         let output =
             Command::new(shell[0]).args(&shell[1..]).args(["-c", &script, "sh", path]).output().unwrap();
         assert!(output.stderr.is_empty(), "{shell:?}: {}", String::from_utf8_lossy(&output.stderr));
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(!stdout.contains("c2VjcmV0"), "{shell:?}: {stdout}");
-        Found::read(stdout.split_terminator('\0'))
+        ArchiveState::read(stdout.split_terminator('\0'))
     }
 
     #[test]
@@ -216,7 +218,7 @@ mod tests {
         let many: Vec<(String, &[u8])> = (0..400).map(|n| (format!("file-{n}"), &b""[..])).collect();
         let many: Vec<(&str, &[u8])> = many.iter().map(|(name, content)| (name.as_str(), *content)).collect();
         for shell in shells() {
-            assert_eq!(found(&shell, path, ""), Found::Absent, "{shell:?}");
+            assert_eq!(found(&shell, path, ""), ArchiveState::Absent, "{shell:?}");
             for good in [
                 whole.clone(),
                 packed(&[("ca.crt", &ca), ("ca.key", KEY)]),
@@ -225,7 +227,9 @@ mod tests {
                 packed(&[("ca.crt", &both), ("ca.key", KEY)]),
             ] {
                 fs::write(&file, good).unwrap();
-                let Found::Of(of) = found(&shell, path, "") else { panic!("{shell:?}: a good archive") };
+                let ArchiveState::Of(of) = found(&shell, path, "") else {
+                    panic!("{shell:?}: a good archive")
+                };
                 assert_eq!(*of, Certificate::from_pem(&String::from_utf8_lossy(&ca)).unwrap(), "{shell:?}");
             }
             let cut = whole.len() - 40;
@@ -243,7 +247,7 @@ mod tests {
             ] {
                 fs::write(&file, &bad).unwrap();
                 match found(&shell, path, "") {
-                    Found::Unusable(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
+                    ArchiveState::Unusable(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
                     other => panic!("{shell:?}: {words}: {other:?}"),
                 }
             }
@@ -257,7 +261,7 @@ mod tests {
                 ),
             ] {
                 match found(&shell, path, more) {
-                    Found::Unknown(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
+                    ArchiveState::Unknown(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
                     other => panic!("{shell:?}: {words}: {other:?}"),
                 }
             }
@@ -265,7 +269,9 @@ mod tests {
             // A FIFO without a writer would block a reader.
             let made = Command::new("mkfifo").arg(&file).status().unwrap();
             assert!(made.success());
-            assert!(matches!(found(&shell, path, ""), Found::Unusable(why) if why.contains("not a file")));
+            assert!(
+                matches!(found(&shell, path, ""), ArchiveState::Unusable(why) if why.contains("not a file"))
+            );
             fs::remove_file(&file).unwrap();
         }
         fs::remove_dir_all(&dir).unwrap();
@@ -273,7 +279,10 @@ mod tests {
 
     #[test]
     fn an_unreadable_archive_is_unknown_and_an_unreported_one_is_absent() {
-        assert_eq!(Found::read(["Adenied"].into_iter()), Found::Unknown("it is not readable".to_owned()));
-        assert_eq!(Found::read(["S+", "E"].into_iter()), Found::Absent);
+        assert_eq!(
+            ArchiveState::read(["Adenied"].into_iter()),
+            ArchiveState::Unknown("it is not readable".to_owned())
+        );
+        assert_eq!(ArchiveState::read(["S+", "E"].into_iter()), ArchiveState::Absent);
     }
 }

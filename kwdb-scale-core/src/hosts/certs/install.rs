@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::found::{self, Found};
+use super::found::{self, ArchiveState};
 use super::on_host::{answer, content};
 use super::{Archive, CertificateSet, IssueOrder, archive, brief, check_tag};
 use crate::certificate::Certificate;
@@ -326,21 +326,21 @@ pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
     let stdout = there.run_script(&script, "seek", &[archive::NAME], None).await?;
     let reply = Reply::read(&stdout);
     let place = format!("{}/{}", dir.trim_end_matches('/'), archive::NAME);
-    let found = Found::read(reply.items().iter().copied());
+    let found = ArchiveState::read(reply.items().iter().copied());
     let fault = match &found {
-        Found::Absent => Some(format!("{place} is not there")),
-        Found::Unknown(why) => Some(format!("{place} could not be inspected: {why}")),
-        Found::Unusable(why) => Some(format!("{place} {why}")),
-        Found::Of(ca) if !ca.is_or_has(authority) => Some(format!(
+        ArchiveState::Absent => Some(format!("{place} is not there")),
+        ArchiveState::Unknown(why) => Some(format!("{place} could not be inspected: {why}")),
+        ArchiveState::Unusable(why) => Some(format!("{place} {why}")),
+        ArchiveState::Of(ca) if !ca.is_or_has(authority) => Some(format!(
             "{place} is from a different CA ({}) than the cluster's ({})",
             brief(&ca.fingerprint),
             brief(authority)
         )),
-        Found::Of(_) => None,
+        ArchiveState::Of(_) => None,
     };
     let leftovers = reply.all('L');
     let leftovers = leftovers.map(|path| format!("{} on host {}", path.escape_debug(), host.name)).collect();
-    Ok(FoundArchive { there: found != Found::Absent, faults: fault.into_iter().collect(), leftovers })
+    Ok(FoundArchive { there: found != ArchiveState::Absent, faults: fault.into_iter().collect(), leftovers })
 }
 
 /// Removes the file of [`put_archive`], and any partial upload. May be repeated.

@@ -18,8 +18,8 @@ use crate::fact::Fact;
 use crate::host_facts::{CONTAINER, InstallMethod, Owner};
 use crate::hosts::command::parse::StatusRow;
 use crate::hosts::kwbase::{
-    HostError, Kwbase, KwbaseHost, PROGRAM, PROGRAM_IN_CONTAINER, Security, StatusOptions, begun,
-    first_found, quote,
+    HostError, Kwbase, KwbaseHost, PROGRAM, PROGRAM_IN_CONTAINER, Security, StatusOptions, first_found,
+    quote, search,
 };
 use crate::hosts::reply::{self, Reply};
 use crate::installation::{self, InstallHost};
@@ -35,7 +35,7 @@ const JOIN: &str = include_str!("join.sh");
 const DECOMMISSION: &str = include_str!("decommission.sh");
 const TIDY: &str = include_str!("tidy.sh");
 const SHOW: &str = include_str!("show.sh");
-const REMAINS: &str = include_str!("remains.sh");
+const LEFTOVERS: &str = include_str!("leftovers.sh");
 
 /// Time limit of a read-only command.
 pub(super) const LOOK: Duration = Duration::from_secs(30);
@@ -159,7 +159,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         let dir = host.install_dir.trim_end_matches('/');
         let arguments = [verb, dir, host.root.as_str(), keep].map(str::to_owned);
         let output =
-            self.kwbase.script(kwbase, (script(REMAINS, arguments), kwbase.env.clone()), LOOK).await?;
+            self.kwbase.script(kwbase, (script(LEFTOVERS, arguments), kwbase.env.clone()), LOOK).await?;
         let reply = Reply::read(&output.stdout);
         if !reply.is_complete() {
             let message = format!("the search for files left by a join on {} was cut off", host.name);
@@ -171,7 +171,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
     /// Finds a running `deploy.sh join` on a host, or our script around it.
     pub(super) async fn joining(&self, deploy: &DeployHost) -> Result<Option<String>, PortError> {
         let running = running(deploy, ScriptCommand::Join);
-        self.kwbase.goes_on(self.kwbase.known(&deploy.name)?, "deploy.sh join", &running).await
+        self.kwbase.find_running_command(self.kwbase.known(&deploy.name)?, "deploy.sh join", &running).await
     }
 
     /// Starts one of our scripts detached, with its output in `file`.
@@ -264,14 +264,16 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
     async fn marking(&self, deploy: &DeployHost, begun: &BegunMark) -> Result<Option<String>, PortError> {
         const WHAT: &str = "deploy.sh decommission";
         let host = self.kwbase.known(&deploy.name)?;
-        let mut groups = begun::marking(begun);
+        let mut groups = search::marking(begun);
         // Do not match `--host`: the script connects to the node itself, by the loopback address.
         groups.truncate(2);
-        if let Some(found) = self.kwbase.goes_on(host, WHAT, &groups).await? {
+        if let Some(found) = self.kwbase.find_running_command(host, WHAT, &groups).await? {
             return Ok(Some(found));
         }
         let running = running(deploy, ScriptCommand::Decommission);
-        let Some(found) = self.kwbase.goes_on(host, WHAT, &running).await? else { return Ok(None) };
+        let Some(found) = self.kwbase.find_running_command(host, WHAT, &running).await? else {
+            return Ok(None);
+        };
         let file = output_file(deploy, ScriptCommand::Decommission);
         match self.kwbase.transport().get(&host.name, &file, OUTPUT_MAX).await {
             Ok(text) => {
@@ -304,7 +306,7 @@ fn output_file(deploy: &DeployHost, command: ScriptCommand) -> String {
 }
 
 /// Matches a run of `deploy.sh`, or our script around it.
-fn running(deploy: &DeployHost, command: ScriptCommand) -> begun::Groups {
+fn running(deploy: &DeployHost, command: ScriptCommand) -> search::Groups {
     let dir = deploy.install_dir.trim_end_matches('/');
     let file = output_file(deploy, command);
     let program = [format!("{dir}/deploy.sh"), format!("{}/deploy.sh", deploy.install_dir), file.clone()];

@@ -6,10 +6,10 @@ use super::{CERTS_DIR, UNIT, compose};
 use crate::fact::Fact;
 use crate::host_facts::{CONTAINER, InstallMethod, MODE_FILE, ScriptFacts, StartLine};
 use crate::hosts::certs::archive::NAME as ARCHIVE;
-use crate::hosts::certs::found::{self, Found};
+use crate::hosts::certs::found::{self, ArchiveState};
 use crate::hosts::command::{KwbaseHost, PROGRAM_IN_CONTAINER, output};
 use crate::hosts::owner;
-use crate::hosts::probe::Also;
+use crate::hosts::probe::ExtraScript;
 use crate::hosts::probe::installed::{self, InstallSecurity, Mode};
 use crate::hosts::probe::launch::Launch;
 use crate::ports::{PortError, PortErrorKind};
@@ -43,7 +43,7 @@ pub(super) struct Installation {
     pid: Option<u32>,
     /// `true` if the certificate directory exists.
     certs: bool,
-    archive: Found,
+    archive: ArchiveState,
     store_key: bool,
     terminal: bool,
     /// `true` if the user who will run kwbase exists on the host.
@@ -55,10 +55,10 @@ pub(super) struct Installation {
 }
 
 /// Returns the inspection script, to add to the probe or to run alone.
-pub(super) fn also(host: &DeployHost, kwbase: &KwbaseHost) -> Also {
+pub(super) fn also(host: &DeployHost, kwbase: &KwbaseHost) -> ExtraScript {
     let archive = if kwbase.secure() { host.ca_dir().trim_end_matches('/') } else { "" };
     let paths = [&host.install_dir, archive, &host.root].map(str::to_owned);
-    Also { script: format!("{}{SCRIPT}", found::function()), arguments: paths.into() }
+    ExtraScript { script: format!("{}{SCRIPT}", found::function()), arguments: paths.into() }
 }
 
 /// Parses the items of the reply. Returns `None` if it is truncated.
@@ -66,7 +66,7 @@ pub(super) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Option<I
     if items.clone().last() != Some("E") {
         return None;
     }
-    let mut found = Installation { archive: Found::read(items.clone()), ..Installation::default() };
+    let mut found = Installation { archive: ArchiveState::read(items.clone()), ..Installation::default() };
     for item in items {
         let mut rest = item.chars();
         let tag = rest.next();
@@ -107,14 +107,14 @@ impl Installation {
             unfit.push(closed(host.ca_dir(), "the certificate archive is placed"));
         }
         let authority = match &self.archive {
-            Found::Absent | Found::Unusable(_) => None,
-            Found::Unknown(why) => Some(Fact::Unknown(why.clone())),
-            Found::Of(ca) => Some(Fact::Known(ca.fingerprint.clone())),
+            ArchiveState::Absent | ArchiveState::Unusable(_) => None,
+            ArchiveState::Unknown(why) => Some(Fact::Unknown(why.clone())),
+            ArchiveState::Of(ca) => Some(Fact::Known(ca.fingerprint.clone())),
         };
         ScriptFacts {
             unusable: unusable.into_iter().map(|(_, what)| what).chain(self.output_fault(host)).collect(),
             unfit,
-            archive: kwbase.secure().then_some(self.archive != Found::Absent),
+            archive: kwbase.secure().then_some(self.archive != ArchiveState::Absent),
             archive_fault: self.archive_fault(host),
             archive_authority: authority,
             address: mode.map(|mode| mode.host),
@@ -130,8 +130,10 @@ impl Installation {
     /// Returns the reason why the script cannot use the existing archive.
     fn archive_fault(&self, host: &DeployHost) -> Option<String> {
         match &self.archive {
-            Found::Unusable(why) => Some(format!("{}/{ARCHIVE} {why}", host.ca_dir().trim_end_matches('/'))),
-            Found::Absent | Found::Unknown(_) | Found::Of(_) => None,
+            ArchiveState::Unusable(why) => {
+                Some(format!("{}/{ARCHIVE} {why}", host.ca_dir().trim_end_matches('/')))
+            }
+            ArchiveState::Absent | ArchiveState::Unknown(_) | ArchiveState::Of(_) => None,
         }
     }
 
@@ -386,7 +388,7 @@ impl Installation {
         if let Some(fault) = self.archive_fault(host) {
             return fail(format!("{fault}: make it again on the node that holds the CA"));
         }
-        if kwbase.secure() && self.archive == Found::Absent {
+        if kwbase.secure() && self.archive == ArchiveState::Absent {
             let dir = host.ca_dir();
             return fail(format!(
                 "{dir}/{ARCHIVE} is not there: make the archive of ca.crt and ca.key on the node that holds the CA, and \

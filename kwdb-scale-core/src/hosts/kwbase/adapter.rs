@@ -10,14 +10,14 @@ use futures_util::future::join_all;
 
 use super::authority::Authority;
 use super::cluster_name::ClusterName;
-use super::{begun, clear, inspect, running, start_mode};
+use super::{clear, inspect, running, search, start_mode};
 use crate::fact::Fact;
 use crate::hosts::command::{
     CommandError, CommandLine, HostError, KwbaseHost, StatusOptions, Wait, error, output, parse,
 };
 use crate::hosts::install::{self, Installer, Remote};
 use crate::hosts::owner;
-use crate::hosts::probe::Also;
+use crate::hosts::probe::ExtraScript;
 use crate::hosts::probe::read::{self, RoundTrip};
 use crate::installation::{InstallHost, Installation};
 use crate::logout::Logout;
@@ -246,25 +246,25 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
     /// Searches a host for processes that match `groups`. If there are any, returns a text with `what` and
     /// their ids.
-    pub(crate) async fn goes_on(
+    pub(crate) async fn find_running_command(
         &self,
         host: &KwbaseHost,
         what: &str,
-        groups: &begun::Groups,
+        groups: &search::Groups,
     ) -> Result<Option<String>, PortError> {
-        self.goes_on_if(host, what, groups, |_| true).await
+        self.find_running_command_if(host, what, groups, |_| true).await
     }
 
-    /// Like [`goes_on`](Self::goes_on), but counts only processes whose words `accept` accepts.
-    async fn goes_on_if(
+    /// Like [`find_running_command`](Self::find_running_command), but counts only processes whose words `accept` accepts.
+    async fn find_running_command_if(
         &self,
         host: &KwbaseHost,
         what: &str,
-        groups: &begun::Groups,
+        groups: &search::Groups,
         accept: impl Fn(&[&str]) -> bool,
     ) -> Result<Option<String>, PortError> {
-        let output = self.transport.run(&host.name, &begun::command(host, groups).command(LOOK)).await?;
-        let pids = begun::read(host, &output, accept)?;
+        let output = self.transport.run(&host.name, &search::command(host, groups).command(LOOK)).await?;
+        let pids = search::read(host, &output, accept)?;
         let list: Vec<String> = pids.iter().map(u32::to_string).collect();
         let process = if pids.len() == 1 { "process" } else { "processes" };
         let (name, list) = (&host.name, list.join(", "));
@@ -273,11 +273,11 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
     /// Searches every host on which a command through one of the gateways may run. A match on any host wins;
     /// otherwise a host that cannot be searched is an error.
-    async fn goes_on_through(
+    async fn find_running_command_via(
         &self,
         via: &[Gateway],
         what: &str,
-        groups: &begun::Groups,
+        groups: &search::Groups,
     ) -> Result<Option<String>, PortError> {
         let mut runners: BTreeMap<&HostName, &KwbaseHost> = BTreeMap::new();
         // No command can have run through a gateway that has no known host.
@@ -287,7 +287,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         if let (true, Some(gateway)) = (runners.is_empty(), via.first()) {
             self.runner(gateway)?;
         }
-        let looks = runners.into_values().map(|host| self.goes_on(host, what, groups));
+        let looks = runners.into_values().map(|host| self.find_running_command(host, what, groups));
         first_found(join_all(looks).await)
     }
 
@@ -312,7 +312,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(crate) async fn inspect_also(
         &self,
         name: &HostName,
-        also: Option<Also>,
+        also: Option<ExtraScript>,
     ) -> Result<(HostFacts, Fact<Vec<String>>), PortError> {
         let host = self.known(name)?;
         let mut found = self.probe(host, also).await?;
@@ -341,8 +341,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(super) async fn probe(
         &self,
         host: &KwbaseHost,
-        also: Option<Also>,
-    ) -> Result<read::Found, PortError> {
+        also: Option<ExtraScript>,
+    ) -> Result<read::Report, PortError> {
         let name = &host.name;
         let key = self.authority.as_ref().and_then(|a| a.issuer.key_file());
         let key = key.filter(|(at, _)| *at == name).map(|(_, path)| path);
@@ -420,7 +420,7 @@ impl<H: HostTransport + ?Sized> DecommissionControl for Kwbase<H> {
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
         let what =
             format!("kwbase node decommission or recommission of {}", crate::topology::ids(&begun.nodes));
-        self.goes_on_through(&begun.via, &what, &begun::marking(begun)).await
+        self.find_running_command_via(&begun.via, &what, &search::marking(begun)).await
     }
 }
 
@@ -503,9 +503,9 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         match begun {
             BegunWork::Start(name) => {
                 let host = self.known(name)?;
-                if let Some(groups) = begun::starting_owned(host) {
+                if let Some(groups) = search::starting_owned(host) {
                     let what = format!("the start of {}", host.owner);
-                    if let Some(found) = self.goes_on(host, &what, &groups).await? {
+                    if let Some(found) = self.find_running_command(host, &what, &groups).await? {
                         return Ok(Some(found));
                     }
                     let look = (owner::start(host, false, 0), host.env.clone());
@@ -523,17 +523,20 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
                         .map(|pid| format!("the node of {} on host {name} (process {pid})", host.owner)));
                 }
                 let is_own = |words: &[&str]| host.has_store_of(&Arguments::parse(words));
-                self.goes_on_if(host, "the node that was started", &begun::starting(), is_own).await
+                self.find_running_command_if(host, "the node that was started", &search::starting(), is_own)
+                    .await
             }
             BegunWork::ClearData(job) => {
                 let host = self.known(&job.host)?;
-                self.goes_on(host, "the clearing of old data", &begun::clearing(job)).await
+                self.find_running_command(host, "the clearing of old data", &search::clearing(job)).await
             }
             BegunWork::Stop { node, via } => {
                 let what = format!("the drain or stop of {}", node.node);
-                let through = self.goes_on_through(via, &what, &begun::stopping(&node.address)).await;
+                let through =
+                    self.find_running_command_via(via, &what, &search::stopping(&node.address)).await;
                 let Some(host) = self.owner_of(node) else { return through };
-                let by_owner = self.goes_on(host, &what, &begun::stopping_owned(&node.address)).await;
+                let by_owner =
+                    self.find_running_command(host, &what, &search::stopping_owned(&node.address)).await;
                 first_found(vec![through, by_owner])
             }
         }

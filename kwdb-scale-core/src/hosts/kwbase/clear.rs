@@ -10,7 +10,7 @@
 //! The reply has NUL-terminated items: `C` with what was done, `F` with the reason for a failure, and `E` at
 //! the end.
 
-use super::begun;
+use super::search;
 use crate::hosts::command::{CommandLine, HostError, KwbaseHost};
 use crate::hosts::probe::{MOUNTS, SEES_ALL, users};
 use crate::hosts::reply::Reply;
@@ -30,7 +30,7 @@ const SCRIPT: &str = include_str!("clear.sh");
 /// # Errors
 /// A directory is not among the host's configured data directories.
 pub(super) fn command(host: &KwbaseHost, directories: &[OldDirectory]) -> Result<CommandLine, HostError> {
-    let named = |script: String| ["sh".to_owned(), "-c".to_owned(), script, begun::CLEAR.to_owned()];
+    let named = |script: String| ["sh".to_owned(), "-c".to_owned(), script, search::CLEAR.to_owned()];
     let mut argv: Vec<String> = named([SEES_ALL, users::USERS, SAY, UNUSED].concat()).into();
     // If one directory is in use, none is cleared.
     argv.push(users::places(&host.prefix(), host.data_directories()));

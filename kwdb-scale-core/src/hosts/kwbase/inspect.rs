@@ -6,8 +6,8 @@ use crate::fact::Fact;
 use crate::host_facts::{DirectoryUse, HostFacts, Listener, Placement, same_path, text};
 use crate::hosts::command::{CommandLine, KwbaseHost, Security};
 use crate::hosts::owner;
-use crate::hosts::probe::read::Found;
-use crate::hosts::probe::{Also, Question};
+use crate::hosts::probe::read::Report;
+use crate::hosts::probe::{ExtraScript, Question};
 use crate::start_command::{Arguments, SharedFlags};
 use crate::topology::Address;
 use crate::version::Version;
@@ -25,7 +25,11 @@ fn configured_command(host: &KwbaseHost) -> Vec<String> {
 }
 
 /// Returns the probe's question for `host`. `authority_key` is the path of the CA's key, if this host has it.
-pub(super) fn question(host: &KwbaseHost, authority_key: Option<&str>, also: Option<Also>) -> Question {
+pub(super) fn question(
+    host: &KwbaseHost,
+    authority_key: Option<&str>,
+    also: Option<ExtraScript>,
+) -> Question {
     let stores = host.stores.iter().map(|s| (s.path.clone(), DirectoryUse::Store));
     let series = host.ts_store.iter().map(|dir| (dir.clone(), DirectoryUse::TimeSeries));
     let external = external_directory(&configured_command(host)).filter(|dir| dir.starts_with('/'));
@@ -61,7 +65,7 @@ pub(super) fn command(host: &KwbaseHost, question: &Question) -> CommandLine {
 }
 
 /// Converts the result of the probe to the facts of the host.
-pub(super) fn facts(host: &KwbaseHost, mut found: Found) -> HostFacts {
+pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
     found.machine.clashes = host.clashes(version);
     let listening = found.machine.ports.as_ref().map(|ports| listening(host.listening_addresses(), ports));

@@ -22,13 +22,13 @@
 
 mod adapter;
 mod authority;
-pub(crate) mod begun;
 mod certificates;
 mod clear;
 mod cluster_name;
 mod inspect;
 mod log;
 mod running;
+pub(crate) mod search;
 mod start;
 mod start_mode;
 mod stop;

@@ -194,7 +194,7 @@ pub(crate) fn read_stop(
 
 /// The process of a unit or container, as the start script reports it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Found {
+pub(crate) struct OwnerProcess {
     /// Its process id, or 0 if it has none.
     pub(crate) pid: Option<u32>,
     /// `true` if the unit has no process, and systemd is about to start it again.
@@ -202,8 +202,8 @@ pub(crate) struct Found {
 }
 
 /// Parses the reply of the start script.
-pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result<Found, PortError> {
-    let mut found = Found::default();
+pub(crate) fn read_start(host: &HostName, owner: &Owner, stdout: &str) -> Result<OwnerProcess, PortError> {
+    let mut found = OwnerProcess::default();
     let mut ended = false;
     let fail = |kind, what: String| Err(PortError::new(kind, format!("{owner} on {host}: {what}")));
     for (word, rest) in lines(stdout) {

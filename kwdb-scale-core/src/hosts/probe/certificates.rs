@@ -3,7 +3,7 @@
 //! that name.
 
 use super::Question;
-use super::told::Facts;
+use super::items::Facts;
 use crate::certificate::Certificate;
 use crate::fact::Fact;
 use crate::host_facts::{AuthorityKey, CertificateDirectory, CertificateFile, KeyMatch, TEXT, text};

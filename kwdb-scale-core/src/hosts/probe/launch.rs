@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::told::Facts;
+use super::items::Facts;
 use crate::canonical::sha256_hex;
 use crate::fact::Fact;
 use crate::host_facts::{Limit, Setup, text};

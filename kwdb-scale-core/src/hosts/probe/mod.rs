@@ -9,7 +9,7 @@
 //! node's files they read the permission bits instead. Commands that might hang (on a dead network file
 //! system, a service manager or a container engine) get 5 seconds if the host has `timeout`.
 //!
-//! Callers can append an [`Also`], so that the host is still asked only once.
+//! Callers can append an [`ExtraScript`], so that the host is still asked only once.
 //!
 //! The reply is a list of NUL-terminated items that begin with a letter, so no file name can be mistaken for
 //! another item:
@@ -34,13 +34,13 @@
 
 mod certificates;
 pub(crate) mod installed;
+mod items;
 pub(crate) mod launch;
 pub(crate) mod network;
 pub(crate) mod processes;
 pub(crate) mod read;
 #[cfg(test)]
 mod tests;
-mod told;
 pub(crate) mod users;
 
 pub(crate) use certificates::pair;
@@ -106,14 +106,14 @@ const END: &str = "emit E\n";
 /// It may use `emit` to print an item, `bound` to limit the time of a command, and the variable `may_root`
 /// (`yes` or `no`).
 #[derive(Clone, Debug)]
-pub(crate) struct Also {
+pub(crate) struct ExtraScript {
     /// The script.
     pub(crate) script: String,
     /// Its positional arguments.
     pub(crate) arguments: Vec<String>,
 }
 
-impl Also {
+impl ExtraScript {
     /// Returns its text for the probe, which ends by shifting its arguments away.
     fn part(&self) -> String {
         let (script, count) = (&self.script, self.arguments.len());
@@ -159,7 +159,7 @@ pub(crate) struct Question {
     /// Directories, those that must be empty first.
     pub(crate) directories: Vec<(String, DirectoryUse)>,
     /// An extra script to run in the same command.
-    pub(crate) also: Option<Also>,
+    pub(crate) also: Option<ExtraScript>,
 }
 
 impl Question {
@@ -183,7 +183,7 @@ impl Question {
             "" => "/".to_owned(),
             dir => dir.to_owned(),
         };
-        let also = self.also.as_ref().map(Also::part).unwrap_or_default();
+        let also = self.also.as_ref().map(ExtraScript::part).unwrap_or_default();
         let mut argv: Vec<String> = sh(&[
             CLOCK,
             MAY_ROOT,

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::told::Facts;
+use super::items::Facts;
 use crate::fact::Fact;
 use crate::host_facts::{Listener, LocalNetwork};
 

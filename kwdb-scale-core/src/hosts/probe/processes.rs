@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::told::{SILENT, limit};
+use super::items::{SILENT, limit};
 use crate::host_facts::{NodeProcess, text};
 use crate::start_command::Arguments;
 use crate::topology::Address;

@@ -6,10 +6,10 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::certificates::{authority_key, directory, pair};
 use super::installed::{self, InfoError};
+use super::items::{Facts, SILENT, limit};
 use super::launch::Launch;
 use super::network::{addresses, listener};
 use super::processes::processes;
-use super::told::{Facts, SILENT, limit};
 use super::{Question, users};
 use crate::fact::Fact;
 use crate::host_facts::{
@@ -33,7 +33,7 @@ pub(crate) struct RoundTrip {
 
 /// The result of the probe.
 #[derive(Clone)]
-pub(crate) struct Found {
+pub(crate) struct Report {
     pub(crate) build: Fact<String>,
     pub(crate) stores: Vec<StoreFacts>,
     /// `true` if the three files with which commands log in are readable.
@@ -49,12 +49,12 @@ pub(crate) struct Found {
 }
 
 /// Returns a result in which every fact is unknown for the same reason.
-pub(crate) fn nothing(question: &Question, why: &str) -> Found {
+pub(crate) fn nothing(question: &Question, why: &str) -> Report {
     read_items(question, &[], &[], None, why)
 }
 
 /// Parses the reply. If the inner part is missing, `stderr` provides the reason.
-pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option<RoundTrip>) -> Found {
+pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option<RoundTrip>) -> Report {
     let (also, items): (Vec<&str>, Vec<&str>) =
         Reply::read(stdout).items().iter().partition(|item| item.starts_with('X'));
     let code = items.last().and_then(|last| last.strip_prefix('Z'));
@@ -86,7 +86,7 @@ pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option
         }
     };
     let also = also.iter().filter_map(|item| item.strip_prefix('X')).map(str::to_owned).collect();
-    Found { also: Fact::Known(also), ..found }
+    Report { also: Fact::Known(also), ..found }
 }
 
 /// The keys with which the inner part begins if there are no stores.
@@ -99,7 +99,7 @@ fn read_items(
     inner: &[&str],
     trip: Option<RoundTrip>,
     missing: &str,
-) -> Found {
+) -> Report {
     let (out, within) = (Facts::of(outer), Facts::of(inner));
     // `missing` applies to the outer part only if all of it is absent.
     let silent = if outer.is_empty() { missing } else { SILENT };
@@ -160,7 +160,7 @@ fn read_items(
             _ => Fact::unknown("the host has no /proc"),
         },
     };
-    Found {
+    Report {
         build: build(&question.program, &within, missing),
         stores,
         can_authenticate: match &machine.certificates {

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use jiff::SignedDuration;
 
 use self::answers::{INSTALLED, question};
-use super::read::{Found, RoundTrip, read};
+use super::read::{Report, RoundTrip, read};
 use super::*;
 use crate::fact::Fact;
 use crate::host_facts::*;
@@ -118,7 +118,7 @@ fn answer(shell: &[&str], question: &Question, home: &Path) -> (String, String) 
     (String::from_utf8_lossy(&output.stdout).into_owned(), stderr)
 }
 
-fn look(shell: &[&str], question: &Question, home: &Path) -> Found {
+fn look(shell: &[&str], question: &Question, home: &Path) -> Report {
     let sent = jiff::Timestamp::now();
     let (stdout, stderr) = answer(shell, question, home);
     let trip = RoundTrip { sent, answered: jiff::Timestamp::now() };
@@ -550,7 +550,8 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
     let plain = scratch.question(&["d"]);
     // The script overwrites names of the probe, reads standard input, and exits early.
     let script = "emit \"A$1\"\nemit \"B$2 $may_root\"\nemit E\nline() { :; }\nname=x\ncat\nexit 3\n";
-    let also = Also { script: script.to_owned(), arguments: ["a  b", "$(id)"].map(str::to_owned).into() };
+    let also =
+        ExtraScript { script: script.to_owned(), arguments: ["a  b", "$(id)"].map(str::to_owned).into() };
     let question = Question { also: Some(also.clone()), ..plain.clone() };
     for shell in shells() {
         let (found, other) = (look(&shell, &question, &scratch.0), look(&shell, &plain, &scratch.0));

@@ -17,7 +17,7 @@ pub(super) const CLEAR: &str = "kwdb-scale-clear";
 /// The `$0` of our other scripts that may outlive their connection.
 const SCRIPTS: &str = "kwdb-scale";
 
-const SCRIPT: &str = include_str!("begun.sh");
+const SCRIPT: &str = include_str!("search.sh");
 
 /// The words to search for. A process must have one word of each group.
 pub(crate) type Groups = Vec<Vec<String>>;
