@@ -188,7 +188,9 @@ const RULES: &[Rule] = &[
 /// Returns the error of a failed command. `command` is its name, such as `node decommission`.
 pub fn classify(host: &HostName, command: &str, output: &CommandOutput) -> PortError {
     let (kind, says) = kind_of(output);
-    let all = output::last_lines(&format!("{}\n{}", output.stdout, output.stderr), 40);
+    // NUL bytes mark the reply of one of our scripts, which may contain an environment file.
+    let stdout = if output.stdout.contains('\0') { "" } else { &output.stdout };
+    let all = output::last_lines(&format!("{stdout}\n{}", output.stderr), 40);
     let error = output::diagnostics(&output.stderr).error;
     let first = error.as_deref().unwrap_or(&all).lines().next().unwrap_or_default().trim();
     let message = if says.is_empty() || matches!(kind, PortErrorKind::Config | PortErrorKind::Other) {
@@ -252,6 +254,14 @@ fn kind_of(output: &CommandOutput) -> (PortErrorKind, &'static str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_reply_of_a_killed_script_is_not_quoted() {
+        let (stdout, stderr) = ("Kcompose-environment TOKEN=secret\0".to_owned(), "Killed".to_owned());
+        let output = CommandOutput { end: CommandEnd::Exit(137), stdout, stderr, truncated: false };
+        let text = classify(&HostName::new("n1"), "inspect", &output).chain();
+        assert!(text.contains("Killed") && !text.contains("secret"), "{text}");
+    }
 
     #[test]
     fn only_the_output_of_kwbase_shows_that_a_node_refused() {
