@@ -1,9 +1,11 @@
-//! Waiting for an even spread of ranges and leases.
+//! Waits for an even spread of ranges and leases.
 //!
-//! Even is what KWDB itself leaves as it is: the counts of every store within the threshold of its target, or within 2 ranges and 5 leases,
-//! rounded as the allocator does; in several samples. When the spread becomes no more even for the policy's time, and nothing is being
-//! copied, the cluster has settled, uneven, and the figures are told; likewise when the time for it is over. Neither is a failure: the
-//! node has joined, and KWDB goes on.
+//! The spread is even when KWDB's allocator would leave it alone: in several samples, every store's counts
+//! are within the threshold of its target, or within 2 ranges and 5 leases, rounded as the allocator rounds.
+//!
+//! The step also ends, and reports the counts, if the spread has not improved for the policy's time and no
+//! range is being copied, or if its deadline passes. Neither is a failure: the node has joined, and KWDB
+//! keeps balancing.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -21,11 +23,12 @@ use crate::rows::{Query, RangeKind};
 use crate::time::later;
 use crate::topology::{NodeClass, NodeId, StoreId};
 
-/// Nodes write their counts every ten seconds; samples closer than that are the same.
+/// Nodes publish their counts every ten seconds, so samples that are closer together would be identical.
 const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
-/// The default for leases, which no setting changes (`leaseRebalanceThreshold`, allocator.go).
+/// The allocator's threshold for leases, which is not configurable (`leaseRebalanceThreshold`, allocator.go).
 const LEASE_THRESHOLD: f64 = 0.05;
-/// The difference in leases that the allocator leaves whatever the mean (`shouldTransferLeaseWithoutStats`, allocator.go).
+/// The difference in leases that the allocator always tolerates (`shouldTransferLeaseWithoutStats`,
+/// allocator.go).
 const LEASES_LEFT: f64 = 5.0;
 
 pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
@@ -42,7 +45,7 @@ pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
 
 struct Count {
     node: NodeId,
-    /// Its node, and the store where that has several.
+    /// Display name: the node, and also the store if the node has several.
     of: String,
     ranges: u64,
     leases: u64,
@@ -61,7 +64,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         };
     }
     if let (true, Fact::Known(ranges)) = (has_ranges, &ctx.obs.ranges) {
-        // Copies to old members go on for ever in a cluster that is in use.
+        // Count only copies to new nodes as progress. In a busy cluster, copies between old members never
+        // stop.
         let is_new = |store: &StoreId| {
             ctx.obs
                 .node_of_store(*store)
@@ -74,7 +78,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         return Verdict::Again;
     }
     match evenness(ctx, work, has_ranges && ctx.obs.ranges.known().is_some()) {
-        // The counts are those of all ranges, and relational ones alone can make them even.
+        // The counts can be even although the new nodes have only relational ranges. List the ranges once
+        // more, to report the time-series ones.
         Verdict::Done(_) if !has_ranges && !ctx.state.ledger.joined.is_empty() => {
             work.lists_ranges = true;
             Verdict::Again
@@ -87,8 +92,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     }
 }
 
-/// Adds how many time-series ranges the new nodes have, where the cluster has some. KWDB evens out all ranges together, so to wait for
-/// these is no help.
+/// Appends the number of time-series ranges on each new node to `note`, if the cluster has any. The step does
+/// not wait for these, because KWDB balances only the total number of ranges.
 #[allow(clippy::cast_precision_loss)]
 fn with_series(ctx: &Ctx<'_>, note: String) -> String {
     let ranges = match &ctx.obs.ranges {
@@ -121,7 +126,10 @@ fn with_series(ctx: &Ctx<'_>, note: String) -> String {
     }
 }
 
-/// `knows_copies` is `true` if this poll has listed the ranges. A copy from an earlier poll may have finished long ago.
+/// Decides whether the spread is even, has settled, or needs more time.
+///
+/// `knows_copies` is `true` if this poll has listed the ranges. A copy from an earlier poll may have finished
+/// long ago.
 fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdict {
     let counts = match counts(ctx) {
         Ok(counts) => counts,
@@ -139,7 +147,7 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verd
         .collect::<Vec<_>>()
         .join(", ");
     let targets = targets(ctx.obs, &work.factors, counts.iter().map(|c| (c.node, c.ranges)));
-    // The counts as they would be if every store had the mean as its target.
+    // Shift each count by its store's target, so that all counts can be compared with the mean.
     let average = mean(counts.iter().map(|c| c.ranges));
     let levels =
         counts.iter().zip(&targets).map(|(c, target)| (c.ranges as f64 - target + average).round() as u64);
@@ -159,7 +167,8 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verd
     } else {
         work.samples.reset();
     }
-    // Ranges are split and merged for ever on a cluster that is used: told is whether the spread becomes more even.
+    // In a busy cluster the counts keep changing as ranges split and merge, so only a more even spread counts
+    // as progress.
     let uneven = unevenness(levels.clone());
     let since = match &work.best {
         Some((least, since)) if uneven + RANGES_LEFT >= *least => *since,
@@ -172,7 +181,7 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verd
     let patience = if is_near { policy.settled_after.min(STATUS_INTERVAL * 2) } else { policy.settled_after };
     if !even && ctx.at.duration_since(since) >= patience {
         if let Some((range, store)) = work.moves.watch.copies().under_way().filter(|_| knows_copies) {
-            // The counts change when it has arrived.
+            // The counts will change when the copy finishes, so restart the timer.
             work.best = Some((uneven, ctx.at));
             return Verdict::Wait(format!("{range} to be copied to {store}, for an even spread: {figures}"));
         }
@@ -196,7 +205,7 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verd
         .map_or_else(|| Verdict::Wait(format!("an even spread ({figures})")), Verdict::Moving)
 }
 
-/// Tells how many ranges the new nodes have, and how many they get.
+/// Reports how many ranges the new nodes have, and how many they should get.
 #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
 fn on_new(ctx: &mut Ctx<'_>, counts: &[Count], targets: &[f64]) -> Option<WaitReason> {
     let joined: Vec<NodeId> = ctx.state.ledger.joined.values().copied().collect();
@@ -210,7 +219,7 @@ fn on_new(ctx: &mut Ctx<'_>, counts: &[Count], targets: &[f64]) -> Option<WaitRe
     Some(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() })
 }
 
-/// Counts of every store of live members, or why they cannot be had.
+/// Returns the counts of every store of the live members, or the reason why they are unavailable.
 fn counts(ctx: &Ctx<'_>) -> Result<Vec<Count>, String> {
     let now = match &ctx.obs.server_time {
         Fact::Known(now) => *now,
@@ -243,7 +252,7 @@ fn mean(values: impl Iterator<Item = u64> + Clone) -> f64 {
     values.clone().sum::<u64>() as f64 / values.count().max(1) as f64
 }
 
-/// Returns `true` if none is further from the mean than the threshold of it, or than `least`.
+/// Returns `true` if every value is within `threshold` times the mean, or within `least`, of the mean.
 ///
 /// KWDB's limits are whole numbers. It rounds the upper one up, and the lower one with `round`: down for ranges, and up for leases.
 #[allow(clippy::cast_precision_loss)]
@@ -264,7 +273,7 @@ fn is_near(ranges: impl Iterator<Item = u64> + Clone, threshold: f64) -> bool {
     within(ranges, 2.0 * threshold, 2.0 * RANGES_LEFT, f64::floor)
 }
 
-/// How far all are from the mean together.
+/// Returns the sum of the distances of all values from the mean.
 #[allow(clippy::cast_precision_loss)]
 fn unevenness(values: impl Iterator<Item = u64> + Clone) -> f64 {
     let mean = mean(values.clone());
@@ -280,18 +289,19 @@ mod tests {
         assert!(!even([10, 16, 11]));
     }
 
-    /// KWDB moves nothing here, because its limits are whole numbers: nobody should wait for a more even spread.
+    /// KWDB rounds its limits to whole numbers and moves nothing at these counts, so the step must not wait
+    /// for more.
     #[test]
     fn what_the_allocator_leaves_is_even() {
         let ranges = |values: [u64; 4]| super::within(values.into_iter(), 0.05, 2.0, f64::floor);
-        // Mean 9.25: fewer than 7, or more than 12, would be moved.
+        // With a mean of 9.25, the allocator accepts 7 to 12 ranges.
         assert!(ranges([10, 10, 10, 7]) && !ranges([11, 10, 10, 6]));
         let leases = |values: [u64; 4]| super::within(values.into_iter(), 0.05, 5.0, f64::ceil);
-        // Mean 15.25: fewer than 11, or more than 21.
+        // With a mean of 15.25, it accepts 11 to 21 leases.
         assert!(leases([21, 15, 14, 11]) && !leases([17, 17, 17, 10]));
     }
 
-    /// A real V3.2.1 stayed at the first counts for five minutes.
+    /// A real V3.2.1 cluster stayed at 71, 71, 71 and 63 ranges for five minutes.
     #[test]
     fn a_spread_at_which_kwdb_stops_is_near() {
         let is_near = |values: [u64; 4]| super::is_near(values.into_iter(), 0.05);

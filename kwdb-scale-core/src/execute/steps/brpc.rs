@@ -26,7 +26,7 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
     }
 }
 
-/// Returns a wait while the port is known to be blocked. A repair only warns.
+/// Returns a wait while the port is known to be blocked. When dead nodes are being replaced, only warns.
 pub(super) fn await_open(ctx: &mut Ctx<'_>, work: &mut Joining, host: &HostName) -> Option<Verdict> {
     if std::mem::replace(&mut work.is_brpc_done, true)
         || !Capabilities::of(ctx.obs.version().known().copied()).brpc_addr

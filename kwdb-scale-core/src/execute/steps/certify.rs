@@ -1,7 +1,7 @@
-//! Certificates on a host before its node starts, and the old ones back when the operation is undone.
+//! Installs certificates on a host before its node starts, and restores the old ones in an undo.
 //!
-//! Proven by looking: the authority's certificate is the cluster's, the node's covers its addresses, the keys are there and
-//! private, and nothing temporary is left anywhere.
+//! The step is done when an inspection shows that the CA certificate is the cluster's, the node certificate
+//! covers the host's addresses, the keys exist and are private, and no temporary file is left.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -16,21 +16,22 @@ use crate::ports::{CertificateState, CertifyHost};
 use crate::request::Certificates;
 use crate::topology::HostName;
 
-/// For a join whose node has joined to remove what it needed for that, where its end cannot be seen.
+/// Time allowed for `deploy.sh join` to clean up after its node has joined, if the host cannot show whether
+/// the script is still running.
 const TIDIES: SignedDuration = SignedDuration::from_secs(20);
 
-/// How long making and installing may take.
+/// Returns the deadline for creating and installing certificates.
 pub(in super::super) fn deadline(ledger: &Ledger) -> SignedDuration {
     let policy = &ledger.plan.policy;
     policy.start_deadline.saturating_add(policy.act_deadline.saturating_mul(4))
 }
 
-/// With all that the port needs.
+/// Builds the port's request for a certificate installation.
 pub(in super::super) fn job(state: &State, at: Timestamp, certification: &Certification) -> CertifyHost {
     job_of(&state.ledger, at, certification)
 }
 
-/// The same by the ledger alone.
+/// Like [`job`], but needs only the ledger.
 pub(in super::super) fn job_of(ledger: &Ledger, at: Timestamp, certification: &Certification) -> CertifyHost {
     let entry = ledger.plan.request.inventory.hosts.get(&certification.host);
     let mut names: Vec<String> = Vec::new();
@@ -53,7 +54,7 @@ pub(in super::super) fn job_of(ledger: &Ledger, at: Timestamp, certification: &C
     }
 }
 
-/// The one that was begun, or a new one.
+/// Returns the installation that the journal records for `host`, or a new one.
 fn certification(
     state: &State,
     at: Timestamp,
@@ -104,7 +105,7 @@ pub(super) fn judge(
         None => return Verdict::Again,
     };
     let mut certification = certification(ctx.state, ctx.at, host, method, authority);
-    // What an act does whose answer was lost may only come.
+    // An action whose answer was lost may still take effect.
     let in_doubt = matches!(&ctx.state.ledger.last, Some((_, ActResult::Failed { kind, .. })) if kind.may_have_been_done());
     let ours = certification.fresh && !facts.present.is_empty();
     work.is_unchanged |= facts.state == CertificateState::Untouched && !ours && !in_doubt;
@@ -135,7 +136,7 @@ pub(super) fn judge(
             Vec::new(),
         );
     }
-    // Certificates must not change under a node that runs.
+    // Inspect the host first: certificates must not be replaced under a running node.
     if !work.inspects_host {
         work.inspects_host = true;
         return Verdict::Again;
@@ -170,7 +171,7 @@ pub(super) fn judge(
     )
 }
 
-/// A stop also tells what temporary is left: private keys may be in it.
+/// Adds the leftover temporary files to the evidence of a stop, because they may contain private keys.
 fn with_leftovers(mut verdict: Verdict, leftovers: &[String]) -> Verdict {
     if let Verdict::Stop(stopped) = &mut verdict {
         let told = leftovers.iter().map(|path| format!("left behind: {path}"));
@@ -179,12 +180,14 @@ fn with_leftovers(mut verdict: Verdict, leftovers: &[String]) -> Verdict {
     verdict
 }
 
-/// What the end of an operation has to look at: hosts whose join had the archive.
+/// Returns the certificates to inspect at the end of an operation: those of hosts that joined with an
+/// archive.
 pub(super) fn look_end(state: &State, at: Timestamp) -> Vec<CertifyHost> {
     state.ledger.joined_by_archive().map(|c| job(state, at, c)).collect()
 }
 
-/// Takes back what a join left that was cut off although its node joined. `None` when nothing is left.
+/// Cleans up after a `deploy.sh join` that was interrupted after its node had joined. Returns `None` if
+/// nothing is left.
 pub(super) fn judge_end(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let joined: Vec<Certification> = ctx.state.ledger.joined_by_archive().cloned().collect();
     for certification in joined {
@@ -217,8 +220,8 @@ pub(super) fn judge_end(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     None
 }
 
-/// A join that goes on tidies up by itself, though its node has joined, and is waited for. Where that cannot be told, it
-/// has its time.
+/// Returns a wait while `deploy.sh join` is still running, because it cleans up after itself. If that cannot
+/// be checked, waits for a fixed time.
 fn tidies(ctx: &Ctx<'_>, host: &HostName, joining: Option<&Fact<String>>) -> Option<Verdict> {
     match joining? {
         Fact::Known(what) => Some(Verdict::Wait(format!("{what} to end"))),
@@ -227,7 +230,7 @@ fn tidies(ctx: &Ctx<'_>, host: &HostName, joining: Option<&Fact<String>>) -> Opt
     }
 }
 
-/// What an undo has to look at.
+/// Returns the certificates to inspect in an undo.
 pub(super) fn look_undo(state: &State, at: Timestamp) -> Vec<CertifyHost> {
     state
         .ledger
@@ -237,7 +240,7 @@ pub(super) fn look_undo(state: &State, at: Timestamp) -> Vec<CertifyHost> {
         .collect()
 }
 
-/// Whether a node that was started on the host did not join and was seen to run no more.
+/// Returns `true` if the node that was started on `host` did not join, and is confirmed to have exited.
 pub(super) fn start_failed(state: &State, host: &HostName) -> bool {
     let ended = |(act, unseen): &(Act, Option<String>)| {
         matches!(act, Act::Start { host: started, .. } if started == host) && unseen.is_none()
@@ -245,7 +248,8 @@ pub(super) fn start_failed(state: &State, host: &HostName) -> bool {
     !state.ledger.joined.contains_key(host) && state.run.over.iter().any(ended)
 }
 
-/// Puts the old certificates back where no node runs with the new ones. `None` when there is nothing left to do.
+/// Restores the old certificates on hosts where no node runs with the new ones. Returns `None` if nothing is
+/// left to do.
 pub(super) fn judge_undo(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let ledger = &ctx.state.ledger;
     let joined = ledger.joined_by_archive().filter(|c| ledger.started.contains(&c.host));
@@ -259,7 +263,8 @@ pub(super) fn judge_undo(ctx: &mut Ctx<'_>) -> Option<Verdict> {
                 if let Some(waiting) = tidies(ctx, host, facts.joining.as_ref()).filter(|_| started) {
                     return Some(waiting);
                 }
-                // Where a node may run nothing changes but that the archive goes, and what a join left that was cut off.
+                // If a node may be running, keep its certificates. Remove only the archive and the leftovers
+                // of an interrupted join.
                 let ours = if !started || start_failed(ctx.state, host) {
                     let ours = certification.fresh && !facts.present.is_empty();
                     facts.state != CertificateState::Untouched || !facts.leftovers.is_empty() || ours

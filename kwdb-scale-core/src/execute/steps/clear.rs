@@ -1,7 +1,8 @@
-//! Clearing what removed nodes left on a host that shall join.
+//! Clears the data that removed nodes left on a joining host.
 //!
-//! Before the act: the nodes are removed (marked and expired) through two members, no range names one of their stores,
-//! nobody is live at the host's address, nothing listens there, and no process uses the directories. Done: the directories hold no node's files.
+//! The action requires that two members see the nodes as removed (marked and expired), no range has a replica
+//! on their stores, no node is live at the host's address, nothing listens there, and no process uses the
+//! directories. The step is done when the directories hold no files of a node.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +49,7 @@ pub(super) fn judge(
         match facts.stores.iter().find(|s| s.path == directory.path).map(|s| &s.content) {
             Some(Fact::Known(StoreContent::Absent | StoreContent::Empty)) => {}
             Some(Fact::Known(StoreContent::InUse(names))) => {
-                // What an earlier try has cleared is missing by right.
+                // Files may be missing if an earlier attempt has cleared them.
                 if let Some(why) = differs(directory, names, ctx.state.ledger.attempted) {
                     return Verdict::stop_with(
                         StopReason::GateClosed,
@@ -100,7 +101,8 @@ pub(super) fn judge(
     verdict::attempt(ctx, act, &format!("clearing old data on host {host}"))
 }
 
-/// Why a directory does not hold what the consent was given for. `tried`: something may be missing by right.
+/// Describes how a directory differs from the listing that the user consented to. If `tried` is set, missing
+/// files are accepted, because an earlier attempt may have cleared them.
 pub(super) fn differs(directory: &OldDirectory, names: &[String], tried: bool) -> Option<String> {
     let listed: BTreeSet<&String> = directory.entries.iter().map(|e| &e.name).collect();
     let there: BTreeSet<&String> = names.iter().collect();
@@ -113,7 +115,7 @@ pub(super) fn differs(directory: &OldDirectory, names: &[String], tried: bool) -
     })
 }
 
-/// Why the nodes are not, or not yet, proven removed.
+/// Returns a wait or a stop unless the nodes are proven to be removed.
 fn not_removed(
     ctx: &mut Ctx<'_>,
     host: &HostName,

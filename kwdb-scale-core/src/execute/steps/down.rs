@@ -1,5 +1,5 @@
-//! What is seen of nodes that were told to stop, from one step to the next: whether they are down, since when, and whether something has
-//! started them again.
+//! Tracks stopped nodes across steps: whether they are down, since when, and whether something has restarted
+//! them.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -12,19 +12,20 @@ use crate::ports::ProcessState;
 use crate::time::later;
 use crate::topology::NodeId;
 
-/// Liveness never expires sooner after a node's end: V3.2.1 renews it every 7.5 s for 15 s, older releases every 4.5 s for 9 s.
+/// Minimum time from a node's exit until its liveness expires. V3.2.1 renews the record every 7.5 s for 15 s,
+/// and older releases every 4.5 s for 9 s.
 const LEAST_EXPIRY: SignedDuration = SignedDuration::from_millis(7_500);
-/// The clocks of members differ a little.
+/// Allowance for clock differences between members.
 const MARGIN: SignedDuration = SignedDuration::from_millis(50);
 
-/// How many members say that its liveness has expired.
+/// Returns the number of members that report the node's liveness as expired.
 pub(super) fn expired(ctx: &Ctx<'_>, node: NodeId) -> usize {
     let views = seen(ctx.looked);
     let rows = views.iter().filter_map(|view| view.row(node));
     rows.filter(|(row, now)| row.expiration.is_some_and(|e| e <= *now)).count()
 }
 
-/// The longest time until a member will say so.
+/// Returns the time until the node's liveness has expired for every member that answered.
 pub(super) fn expires_in(ctx: &Ctx<'_>, node: NodeId) -> SignedDuration {
     let views = seen(ctx.looked);
     let rows = views.iter().filter_map(|view| view.row(node));
@@ -32,7 +33,7 @@ pub(super) fn expires_in(ctx: &Ctx<'_>, node: NodeId) -> SignedDuration {
     left.max().unwrap_or_default().saturating_add(MARGIN)
 }
 
-/// Takes in what a look shows of a node.
+/// Updates the node's state from this poll.
 pub(super) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
     let needed = ctx.state.views_needed();
     let ledger = &ctx.state.ledger;
@@ -58,18 +59,19 @@ pub(super) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
     }
 }
 
-/// The stop of a node is about to be done.
+/// Resets the node's state just before its stop command, and remembers when its process started.
 pub(super) fn begins(ctx: &mut Ctx<'_>, node: NodeId) {
     let started_at = ctx.obs.nodes.get(&node).and_then(|n| n.started_at.known().copied());
     ctx.state.run.down.insert(node, Down { started_at, ..Down::default() });
 }
 
-/// `true` if its stop was done in this run.
+/// Returns `true` if the node's stop command succeeded in this run.
 pub(super) fn is_told(ctx: &Ctx<'_>, node: NodeId) -> bool {
     ctx.state.run.down.get(&node).is_some_and(|down| down.is_told)
 }
 
-/// `true` if it was down and is up again, or has started again since its stop: its service manager does that.
+/// Returns `true` if the node is up again after being down, or has restarted since its stop, typically
+/// through its service manager.
 pub(super) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired: usize) -> bool {
     let Some(down) = ctx.state.run.down.get(&node) else { return false };
     let started_again = match (down.started_at, ctx.obs.nodes.get(&node).map(|n| &n.started_at)) {
@@ -79,8 +81,9 @@ pub(super) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired: usize) -> bool {
     down.is_back || down.is_told && expired == 0 && started_again
 }
 
-/// Until when a node that is down must stay so: the policy's time after its liveness has expired. Where its host has shown all along that
-/// the process has ended, the shortest time in which that can happen is enough.
+/// Returns the time until which a stopped node must stay down: the policy's `stays_down` after its liveness
+/// expired. If its host has continuously shown the process as exited, counts from the earliest possible
+/// expiry instead, if that is sooner.
 pub(super) fn stays_until(ctx: &Ctx<'_>, node: NodeId) -> Timestamp {
     let stays_down = ctx.state.policy().stays_down;
     let down = ctx.state.run.down.get(&node);

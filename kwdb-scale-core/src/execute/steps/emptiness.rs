@@ -1,8 +1,8 @@
 //! The proof that marked nodes are empty, whether they are live or dead.
 //!
-//! Nodes are empty if two remaining members count no replica on their stores, in several samples that are spaced by the server's clock,
-//! while the nodes stay marked. If the port has a status, each sample also needs that to be zero through both members. A node's own
-//! gauges are never used.
+//! Nodes are empty if two remaining members count no replica on their stores in several samples, spaced by
+//! the server's clock, while the nodes stay marked. If the port can read the decommission status, that must
+//! also show zero through both members in each sample. A node's own gauges are never used.
 
 use std::collections::BTreeSet;
 
@@ -36,9 +36,9 @@ pub(super) enum Count {
     Skipped,
     /// No member answered.
     Failed(Verdict),
-    /// Some member counts replicas. The number is the first member's.
+    /// At least one member counts replicas. Contains the first member's count.
     Left(u64),
-    /// No member counts a replica, at this time of the server. Call [`Counts::confirm`].
+    /// No member counts a replica. Contains the server's time. Call [`Counts::confirm`] next.
     Zero(Timestamp),
 }
 
@@ -67,7 +67,7 @@ pub(super) fn look(
     look
 }
 
-/// Returns what to do unless two members report that all nodes are still marked.
+/// Returns a wait or a stop unless two members report that all nodes are still marked.
 pub(super) fn unless_marked(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
     let (id, bit) =
@@ -134,7 +134,8 @@ impl Counts {
         Count::Zero(server_time)
     }
 
-    /// Takes a count of zero as a sample. Returns the number of samples if they prove the nodes empty, or else what to wait for.
+    /// Records a count of zero as a sample. Returns the number of samples if they prove that the nodes are
+    /// empty, and otherwise a wait or a stop.
     pub(super) fn confirm(
         &self,
         ctx: &mut Ctx<'_>,
@@ -168,7 +169,7 @@ impl Counts {
 
 /// Records a count, and reports it if it has changed.
 fn report(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left: u64) {
-    // After a resume the first count is not the whole.
+    // After a resume the first count is below the total, so also use the count from the time of the mark.
     let held = nodes.iter().filter_map(|node| ctx.state.ledger.held.get(node));
     let held = held.fold(0_u64, |sum, count| sum.saturating_add(*count));
     let drain = &mut work.moves.watch;
@@ -199,7 +200,8 @@ fn bytes_on(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<
         };
         return rows.iter().map(size).sum();
     }
-    // A store's own figures lag, and those of a dead one never change.
+    // A store's own figures lag, and those of a dead store never change. Scale its size by the share of its
+    // replicas that are left.
     let bytes: Option<u64> =
         sizes.iter().filter(|row| stores.contains(&row.store_id)).map(|row| row.logical_bytes).sum();
     let reported: Option<u64> =
@@ -207,14 +209,14 @@ fn bytes_on(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<
     Some((bytes? as f64 * (replicas as f64 / reported?.max(1) as f64).min(1.0)) as u64)
 }
 
-/// Looks again as soon as replicas may be counted, at `due` or later.
+/// Schedules the next poll for `due`, or for the next allowed scan if that is later.
 fn wake_for_count(ctx: &mut Ctx<'_>, work: &Removal, due: Timestamp) {
     let next = work.moves.watch.next_scan().unwrap_or(ctx.at);
     ctx.wake(due.max(next));
 }
 
-/// What is waited for while the server's own status does not say that the nodes are marked and empty, through every member
-/// that was asked. `None` too where the port has no status.
+/// Describes what to wait for, unless the decommission status from every queried member shows the nodes as
+/// marked and empty. Also returns `None` if the port cannot read the status.
 fn objection(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
     ctx.looked.statuses.iter().find_map(|(gateway, said)| {
         let said = match said {

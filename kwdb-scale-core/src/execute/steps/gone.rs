@@ -1,9 +1,11 @@
-//! Removing dead nodes whose machines will not come back: the mark, and the wait until the others have replaced their replicas.
+//! Removes dead nodes whose machines will not come back: marks them, and waits until the other nodes have
+//! replaced their replicas.
 //!
-//! A dead node is marked only while no member sees it alive, its host shows no process, and every range has a live majority. The
-//! mark then stays whatever happens: without it the dead node would count as a member again, and the repair would stop. Where
-//! another member goes down no more ranges are sent to their queues, and the repair waits for it. A node that comes back in the
-//! middle is emptied like any leaving one, and is never stopped from here.
+//! A dead node is marked only if no member sees it live, its host shows no process, and every range has a
+//! live majority. The mark is never cleared afterwards, because the dead node would count as a member again
+//! and the repair would stop. If another member goes down, we stop sending ranges to the replicate queues and
+//! wait for it. A dead node that comes back is emptied like any leaving node, but this operation never stops
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -32,11 +34,12 @@ use crate::time::later;
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 use crate::zone::ZoneSet;
 
-/// After a mark that failed: so long the liveness table may take to show that it was set all the same.
+/// Time to wait after a failed mark command, in case the liveness table shows that the mark was set anyway.
 const SHOWS: SignedDuration = SignedDuration::from_secs(5);
-/// A round of the servers' scanners, and its jitter: the repair may begin so long after a store counts as dead.
+/// One round of the servers' scanners, plus jitter. The repair may begin this long after a store counts as
+/// dead.
 const SCANNER: SignedDuration = SignedDuration::from_mins(20);
-/// Replicas that have not moved for this long are waiting for something.
+/// Time without progress after which the wait names the member that may be delaying the repair.
 const IDLE: SignedDuration = SignedDuration::from_mins(1);
 
 fn settings() -> Query {
@@ -57,7 +60,8 @@ pub(super) fn look_mark(state: &State, gate: &Gate, at: Timestamp, nodes: &[Node
     look
 }
 
-/// Any member may see a node alive that the first two hold for dead.
+/// Adds a liveness query for every member, because any of them may see a node live that the first two
+/// consider dead.
 pub(super) fn ask_every_member(state: &State, look: &mut Look) {
     for gateway in state.members() {
         if !look.asks.iter().any(|(address, _)| *address == gateway.sql_address) {
@@ -85,7 +89,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
         Some((Act::MarkGone { .. }, ActResult::Done(_) | ActResult::Counted(_))) => {
             return Verdict::Wait(format!("{needed} members to see the mark of {list}"));
         }
-        // The server can answer an error after it has set the mark.
+        // The server can return an error after it has set the mark.
         Some((Act::MarkGone { .. }, ActResult::Failed { .. })) if lately => {
             return Verdict::Wait(format!(
                 "the mark of {list} to appear, in case the failed command has set it"
@@ -115,7 +119,8 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
     verdict::attempt(ctx, Act::MarkGone { nodes: nodes.to_vec() }, &format!("marking {list}"))
 }
 
-/// What to do about nodes that are not gone: somebody sees them alive, or their host shows their process.
+/// Returns a verdict if a supposedly dead node is running: a member sees it live, or its host shows its
+/// process.
 fn alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let by = seen_alive(ctx.obs, nodes);
     let mut lines: Vec<String> =
@@ -152,7 +157,8 @@ fn alive(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     ))
 }
 
-/// Where no new host has joined, a member that does not know the dead stores would remove live replicas instead of dead ones.
+/// Unless a new host has joined, waits until every member considers the dead nodes' stores dead. Before that,
+/// a member would remove live replicas instead of dead ones.
 fn not_known_yet(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     if !ctx.state.ledger.plan.change.add.is_empty() {
         return None;
@@ -167,7 +173,8 @@ fn not_known_yet(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     last_to_know(ctx, nodes).map(Verdict::Wait)
 }
 
-/// The member that is the last to hold the dead nodes' stores for dead, and when it does. `None` if all do.
+/// Describes the wait for the last member to consider the dead nodes' stores dead. Returns `None` if all
+/// members already do.
 fn last_to_know(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
     let known = |(node, until): (NodeId, Fact<Timestamp>)| until.known().map(|until| (*until, node));
     let (until, node) = unaware(ctx.obs, nodes).into_iter().filter_map(known).max()?;
@@ -179,7 +186,7 @@ fn last_to_know(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
     ))
 }
 
-/// Ranges that have no live majority, and what keeps that from being known; as lines.
+/// Describes the ranges that have no live majority, or the reason why that is unknown.
 fn without_majority(ctx: &Ctx<'_>) -> Vec<String> {
     let missing = missing(ctx);
     if !missing.is_empty() {
@@ -241,7 +248,8 @@ pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeI
         Count::Left(left) => return moving(ctx, &mut work.moves, left, nodes, &ranges, hindered),
         Count::Zero(server_time) => server_time,
     };
-    // The removal of a live node leaves this wait to its guard, which can take the mark back.
+    // Wait for surplus replicas to be dropped. For live nodes the guard does this, because it can
+    // recommission them.
     let idle = work.moves.watch.idle(ctx.at) >= ctx.state.policy().stall_after;
     if !ranges.surplus.is_empty() && !idle {
         work.samples.reset();
@@ -259,12 +267,13 @@ pub(super) fn judge_repair(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeI
     ))
 }
 
-/// Ranges of a look that has read them all.
+/// The ranges that matter to a repair, from a poll that listed all ranges.
 #[derive(Default)]
 struct Ranges {
-    /// With a replica on a dead node.
+    /// Ranges with a replica on a dead node.
     on_dead: Vec<RangeRow>,
-    /// With more voters than they need now, wherever those are. For as long as there are any, KWDB may remove a live replica.
+    /// Ranges with more voters than they now need, on any nodes. While there are any, KWDB may remove a live
+    /// replica.
     surplus: BTreeSet<RangeId>,
 }
 
@@ -286,7 +295,8 @@ impl Ranges {
         }
     }
 
-    /// Those to send to their queues: relational ones to which nothing is being copied, first those with a surplus.
+    /// Returns the ranges to send to the replicate queues: relational ones that are not being copied. Ranges
+    /// with surplus voters go before all others.
     fn to_send(&self, rows: &[RangeRow]) -> Vec<RangeId> {
         let ready = |r: &&RangeRow| r.kind == RangeKind::Relational && r.learners.is_empty();
         let first: Vec<RangeId> =
@@ -298,7 +308,7 @@ impl Ranges {
     }
 }
 
-/// Has servers look at ranges sooner than their scanners would, unless something hinders that.
+/// Asks servers to process ranges before their scanners would, unless the repair is `hindered`.
 fn send(
     ctx: &mut Ctx<'_>,
     moves: &mut Moves,
@@ -314,7 +324,8 @@ fn send(
         moves.short = ranges.to_send(rows);
         moves.only_drops = moves.short.first().is_some_and(|range| ranges.surplus.contains(range));
     }
-    // A range that has lost a replica for good is not left to the scanner, unless the caller wants that.
+    // These ranges have permanently lost a replica, so use the full pace unless the caller chose the
+    // server's.
     let pace = if hindered || ctx.state.ledger.plan.request.options.pace == Pace::Server {
         Pace::Server
     } else {
@@ -338,8 +349,8 @@ fn send(
     });
 }
 
-/// What the repair waits for, where another member is not as it should be or ranges have lost their majority. The mark stays all
-/// the same.
+/// Describes what the repair waits for if another member is unhealthy or ranges have lost their majority. The
+/// dead nodes stay marked meanwhile.
 fn hindered(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String> {
     let mut why = unfit_others(ctx, nodes);
     if scanned {
@@ -354,7 +365,7 @@ fn hindered(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String
     Some(format!("the other members to be healthy: {first}"))
 }
 
-/// Describes the members that are down, draining or not heard, and the nodes that the gateway does not know.
+/// Describes the members that are down, draining or not live, and the nodes that the gateway does not know.
 fn unfit_others(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
     let trouble = |node: &Node| {
         let name = name(&ctx.state.ledger, node.id);
@@ -369,7 +380,7 @@ fn unfit_others(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
     remaining(ctx).filter(|node| !nodes.contains(&node.id)).filter_map(trouble).chain(missing(ctx)).collect()
 }
 
-/// Says what becomes of a node that was said to be gone and is back.
+/// Notifies the caller of each supposedly dead node that is running again.
 fn note_returned(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let back: BTreeSet<NodeId> = seen_alive(ctx.obs, nodes).into_iter().map(|(id, _)| id).collect();
     for id in back {
@@ -381,7 +392,8 @@ fn note_returned(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     }
 }
 
-/// Replicas are left: fine while they are replaced; a stall is explained and stops the operation.
+/// Waits while the remaining replicas are being replaced. If they stall, stops the operation with an
+/// explanation.
 fn moving(
     ctx: &mut Ctx<'_>,
     moves: &mut Moves,
@@ -393,13 +405,14 @@ fn moving(
     let limit = ctx.state.policy().stall_after;
     moves.watch.copying(ctx.at, &ranges.on_dead);
     let idle = moves.watch.idle(ctx.at);
-    // Most repairs end without that member, so it is named only when replicas have stopped moving.
+    // Most repairs finish before the last member considers the stores dead, so mention that member only when
+    // replicas have stopped moving.
     let unaware = || last_to_know(ctx, nodes).filter(|_| idle >= IDLE.min(limit / 2));
     let waiting = match hindered.clone().or_else(unaware) {
         Some(why) => Verdict::Wait(format!("{why}; replicas left: {left}")),
         None => stall::waiting(ctx, moves, nodes, left),
     };
-    // A member that does not know the dead stores begins when it holds them for dead.
+    // This is no stall yet if a member starts its repairs only once it considers the stores dead.
     let begins = match (dead_for_all(ctx.obs, nodes), &ctx.obs.server_time) {
         (Fact::Known(dead), Fact::Known(now)) => later(dead, SCANNER) > *now,
         _ => idle < limit.saturating_mul(2),
@@ -419,14 +432,15 @@ fn moving(
     Verdict::Stop(stopped)
 }
 
-/// Removed nodes that run all the same: their replicas are gone, and somebody has to end them. `None` when none does.
+/// Returns a wait or a stop if a removed node is running again. It has no replicas, and the user has to stop
+/// it.
 pub(super) fn runs_again(ctx: &Ctx<'_>) -> Option<Verdict> {
     let gone = ctx.state.ledger.plan.gone();
     let by = seen_alive(ctx.obs, &gone);
     let (id, _) = by.first()?;
     let name = name(&ctx.state.ledger, *id);
     let waiting = format!("{name} to stop: it is empty and marked, but running again");
-    // One that was ended just now counts as alive for a moment.
+    // A node that has just been stopped still counts as live for a moment.
     if ctx.at.duration_since(ctx.entered()) < ctx.state.policy().act_deadline {
         return Some(Verdict::Wait(waiting));
     }

@@ -1,17 +1,18 @@
-//! Keeps every quorum while a mark lowers the number of replicas that ranges need.
+//! Protects the quorum of ranges that drop replicas because a mark has lowered the number of members.
 //!
-//! A range that gives up replicas must not do so while a remaining member is down or draining: KWDB removes only replicas that
-//! it holds for live (`RemoveTarget`, allocator.go), so that the one that is down would stay and live ones would go.
-//! Therefore:
+//! A range must not drop replicas while a remaining member is down or draining. KWDB removes only replicas
+//! that it considers live (`RemoveTarget`, allocator.go), so it would keep the unavailable replica and drop
+//! live ones. Therefore:
 //!
-//! 1. As soon as all remaining members show the mark, these ranges are sent to their replicate queues. No data is
-//!    copied. Time-series ranges are left to KWDB's scanner, which takes up to 20 minutes.
-//! 2. Until none is left they are counted at every look. Then each remaining member must renew its liveness record once more,
-//!    which proves that it was up all the time.
-//! 3. If one is down or draining meanwhile, the mark of the live leaving nodes is taken back, the ranges are sent to their
-//!    queues to grow again, and the mark is set anew when the cluster is fit for it.
+//! 1. As soon as all remaining members show the mark, these ranges are sent to their replicate queues. No
+//!    data is copied. Time-series ranges are left to KWDB's scanner, which takes up to 20 minutes.
+//! 2. The ranges are counted at every poll until none is left. Then each remaining member must renew its
+//!    liveness record once more, which proves that it was up throughout.
+//! 3. If a member is down or draining meanwhile, the live leaving nodes are recommissioned, and the ranges
+//!    are sent to their queues to regain their replicas. The nodes are marked again when the cluster is
+//!    healthy.
 //!
-//! Ranges that keep their size are no concern of this: KWDB swaps their replicas one for one.
+//! Ranges that keep their number of replicas need no protection, because KWDB swaps those one for one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,10 +36,12 @@ use crate::shrinking::{Shrinking, shrinking_from, time_to_shrink};
 use crate::time::later;
 use crate::topology::{NodeId, RangeId};
 
-/// Ranges that servers can be asked to look at have given up their replicas by then.
+/// Time after the start of the step during which ranges are counted more often. Ranges that we send to the
+/// replicate queues have dropped their replicas by then.
 const YOUNG: SignedDuration = SignedDuration::from_mins(1);
 
-/// `true` while the operation must not be left alone: a mark is set, and ranges may still give up replicas.
+/// Returns `true` while the operation must keep running, because a node is marked and ranges may still drop
+/// replicas.
 pub(in super::super) fn is_needed(state: &State) -> bool {
     match (state.step_at_hand(), &state.work) {
         (_, Work::Suspend | Work::Continue { .. } | Work::Recheck { .. }) => false,
@@ -74,7 +77,8 @@ pub(super) fn look(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeI
             look.add(&first.sql_address, query);
         }
     }
-    // Every member that stays must show the mark: each counts by what it has heard itself.
+    // Ask every remaining member for the mark, because each computes the number of replicas from its own view
+    // of the members.
     for gateway in state.rested_gateways(at) {
         if !gateways.contains(&gateway) {
             look.asks.push((gateway.sql_address.clone(), Query::Liveness));
@@ -86,7 +90,7 @@ pub(super) fn look(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeI
 
 pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     if matches!(&ctx.state.ledger.last, Some((_, result)) if !matches!(result, ActResult::Failed { .. })) {
-        // The next act of this step has its own tries.
+        // The last action succeeded, so reset the retry count for the next one.
         ctx.state.pacing.tries = 0;
         ctx.state.pacing.failing_since = None;
     }
@@ -126,7 +130,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) ->
     }
 }
 
-/// A mark that was set anew takes a moment to be seen.
+/// Returns a wait until the members see a mark that was just set again.
 fn mark_to_be_seen(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let done = matches!(
         &ctx.state.ledger.last,
@@ -144,7 +148,8 @@ fn is_recent(ctx: &Ctx<'_>) -> bool {
     ctx.state.pacing.acted_at.is_some_and(|acted| ctx.at.duration_since(acted) < limit)
 }
 
-/// Counts the ranges that give up replicas, and steps in when a remaining member is down or draining.
+/// Counts the ranges that are dropping replicas, and recommissions the leaving nodes if a remaining member is
+/// down or draining.
 fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdict> {
     if guard.is_over {
         return None;
@@ -152,7 +157,7 @@ fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdi
     let marked = nodes.iter().copied().chain(rivals::marked_by_others(ctx)).collect::<BTreeSet<_>>();
     let before = ctx.obs.counted_members() + marked.len();
     if let Fact::Known(found) = shrinking_from(ctx.obs, before) {
-        // At first half of the time may be spent on counting, as it is over soon.
+        // At first, counting may take half of the time, because this phase is short.
         let is_young = ctx.at.duration_since(ctx.entered()) < YOUNG;
         let pause = if is_young { ctx.state.pacing.scan_took } else { scan_pause(ctx.state) };
         let next = later(ctx.at, pause);
@@ -189,7 +194,7 @@ fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdi
         remaining(ctx).filter_map(|n| Some((n.id, *n.expiration.known()?))).collect();
     let mut unproven = guard.unproven.take().unwrap_or_else(|| expirations.clone());
     unproven.retain(|node, expired| expirations.get(node).is_none_or(|now| now <= expired));
-    // A drain that begins now is no concern any more: the node is up.
+    // At this point a member that is draining but up does no harm.
     let lost = troubles.iter().find(|(node, _)| unproven.contains_key(node) && !is_up(ctx, *node));
     let is_proven = unproven.is_empty();
     guard.unproven = Some(unproven);
@@ -215,11 +220,12 @@ fn is_up(ctx: &Ctx<'_>, node: NodeId) -> bool {
     ctx.obs.nodes.get(&node).is_some_and(|n| n.is_healthy() == Fact::Known(true))
 }
 
-/// Sends the ranges that give up replicas to their queues, once all members show the mark.
+/// Sends the ranges that must drop replicas to their queues, once all members show the mark.
 fn send(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], left: &Shrinking) {
     let needed = ctx.state.views_needed();
     let shown = nodes.iter().all(|n| bit(ctx.looked, *n, needed) == Bit::Set);
-    // One of two operations is about to take its mark back, and these ranges may want all their replicas then.
+    // If a concurrent operation has just marked a node, one of the two is about to recommission, and these
+    // ranges may then need all their replicas.
     if !shown || guard.rivals.is_fresh(ctx.at) {
         return guard.urgent.pause();
     }
@@ -231,7 +237,8 @@ fn send(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], left: &Shrinking
     ctx.send(|sender| guard.urgent.judge(sender, &wanted));
 }
 
-/// Takes the mark of the live leaving nodes back. That of a dead one stays: without it nothing would repair its ranges.
+/// Recommissions the live leaving nodes. A dead one stays marked, because otherwise nothing would repair its
+/// ranges.
 fn take_back(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], why: &str) -> Option<Verdict> {
     let can_come_back = ctx.state.ledger.withdrawable();
     let live: Vec<NodeId> =
@@ -256,8 +263,8 @@ fn take_back(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], why: &str) 
     Some(verdict::attempt(ctx, Act::Recommission { nodes: live }, &format!("recommissioning {list}")))
 }
 
-/// Ranges that have given up replicas and want them back. One that has all its voters is no better off in a queue, whoever of
-/// them is down. Also returns the number of replicas that they lack.
+/// Returns the ranges that have dropped replicas and need them back, and the number of replicas that they
+/// lack. Omits ranges that have all their voters, even if one is down, because the queue cannot help them.
 fn grown_back(ctx: &Ctx<'_>, members: usize) -> (Vec<Wanted>, usize) {
     let health = range_health(ctx.obs, members, &BTreeSet::new());
     let need: BTreeMap<RangeId, u32> =
@@ -274,7 +281,8 @@ fn grown_back(ctx: &Ctx<'_>, members: usize) -> (Vec<Wanted>, usize) {
     (wanted.collect(), ranges.map(lacking).sum())
 }
 
-/// The mark was taken back: waits for the members, and sets it anew.
+/// Handles the time after a temporary recommission: waits until the cluster is healthy, then marks the nodes
+/// again.
 fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     let needed = ctx.state.views_needed();
     let taken_back: Vec<NodeId> = ctx.state.ledger.withdrawn.iter().copied().collect();
@@ -300,21 +308,22 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
             verb(&taken_back, "is", "are")
         ));
     }
-    // With those whose mark stayed, because they are down.
+    // This includes nodes that stayed marked because they are down.
     let is_set = |n: &NodeId| bit(ctx.looked, *n, needed) == Bit::Set;
     let marked: BTreeSet<NodeId> = nodes.iter().copied().filter(is_set).collect();
     let counted = ctx.obs.counted_members();
     let (wanted, lacking) = grown_back(ctx, counted);
     ctx.send(|sender| work.guard.urgent.judge(sender, &wanted));
-    // Ranges that grow back are progress, however long that takes.
+    // Restart the timeout whenever ranges regain replicas.
     if ctx.obs.ranges.known().is_some() && work.guard.least_lacking.is_none_or(|least| lacking < least) {
         (work.guard.least_lacking, ctx.state.pacing.gate_since) = (Some(lacking), None);
     }
-    // Where it was never taken back, or is set anew already, the act says so once more.
+    // If all nodes are marked already, skip the health check and repeat the mark, so that the journal records
+    // it.
     let why = if marked.len() < nodes.len() { unfit(ctx, &marked, counted) } else { Vec::new() };
     let Some(first) = why.first().cloned() else {
         ctx.state.pacing.gate_since = None;
-        // Replicas have come back meanwhile, so the count starts again.
+        // Replicas have moved back meanwhile, so reset the step's state.
         *work = Emptying::default();
         let act = Act::Mark { nodes: nodes.to_vec() };
         return verdict::attempt(ctx, act, &format!("marking {}", names(&ctx.state.ledger, nodes)));

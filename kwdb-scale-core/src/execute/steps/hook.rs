@@ -1,7 +1,7 @@
 //! Decides when the caller's hooks start, and what their results mean.
 //!
-//! Hooks run beside the operation, one after another. A step usually waits for its hook. The removal of dead nodes and an undo only wait
-//! at their end, and report a failure instead of stopping.
+//! Hooks run one at a time, concurrently with the operation. A step usually waits for its hook. The removal
+//! of dead nodes and an undo wait only at their end, and report a failure instead of stopping.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ fn has_succeeded(ledger: &Ledger, hook: Hook, node: NodeId) -> bool {
     ledger.hook(hook, node).is_some_and(|run| run.result == Some(Ok(())))
 }
 
-/// Adds the queries that show which hook a node is owed.
+/// Adds the queries that show which hook matches a node's state.
 pub(super) fn add_queries(state: &State, at: Timestamp, look: &mut Look) {
     if let Some(first) = state.gateways(at).first() {
         for query in [Query::Liveness, Query::Nodes, Query::Stores] {
@@ -54,7 +54,7 @@ fn owed(ctx: &Ctx<'_>, node: NodeId) -> Result<Owed, Verdict> {
     }
 }
 
-/// Starts a planned hook, or skips it if the node is no longer owed that hook.
+/// Starts a planned hook, or skips it if it no longer matches the node's state.
 fn start(ctx: &Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
     let ledger = &ctx.state.ledger;
     let reason = match owed(ctx, node) {
@@ -121,7 +121,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
     }
 }
 
-/// Starts the hooks of a repair again that an earlier run did not finish. Their steps are done already.
+/// Restarts the hooks of a repair that an earlier run did not finish. Their steps are already done.
 pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let (hook, node) = *ctx.state.run.interrupted_hooks.first()?;
     let verdict = start(ctx, hook, node);
@@ -135,14 +135,15 @@ pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     Some(Verdict::Again)
 }
 
-/// Returns the next hook that an undo owes: `removed` for the nodes that have left, then `joined` for those that it keeps.
+/// Returns the next hook that an undo must run: `removed` for the nodes that have left, then `joined` for
+/// those that stay.
 ///
 /// `emptied` are the marked nodes that went down by themselves and hold no replicas.
 pub(super) fn judge_undo(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Verdict> {
     let (ledger, state) = (&ctx.state.ledger, &*ctx.state);
     let left = &(&ledger.stopped | &ledger.removed_gone()) | emptied;
     let announced = ledger.hooks.iter().filter(|run| run.hook != Hook::Joined).map(|run| run.node);
-    // The run that set an adopted mark may have run `leaving`.
+    // If we took over a node's mark, the operation that set it may have run `leaving`.
     let adopted = ledger.marked.iter().copied().filter(|node| ledger.plan.adopts(*node));
     let kept = announced.chain(adopted).chain(ledger.joined.values().copied());
     let candidates =
@@ -165,7 +166,7 @@ pub(super) fn judge_undo(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Ve
     })
 }
 
-/// Describes a run that has failed.
+/// Returns a warning if this run of a hook has failed.
 pub(in super::super) fn failure(ledger: &Ledger, run: &HookRun) -> Option<String> {
     let error = run.result.as_ref()?.as_ref().err()?;
     Some(format!(
@@ -178,9 +179,11 @@ pub(in super::super) fn failure(ledger: &Ledger, run: &HookRun) -> Option<String
 impl Ledger {
     /// Describes the hooks whose latest run has failed, each with its error.
     ///
-    /// Leaves out a `leaving` that `joined` has followed, and a hook that was skipped when the operation was resumed.
+    /// Omits a `leaving` hook that was followed by `joined`, and a hook that was skipped when the operation
+    /// was resumed.
     pub fn failed_hooks(&self) -> Vec<String> {
-        // Only a repair and an undo continue past a hook that is still owed.
+        // Only a repair and an undo continue past a failed hook. Any other operation that is past one has
+        // skipped it.
         let waits = !self.plan.request.operation.is_gone() && self.cancel != Some(Cancel::Undo);
         let is_past = |run: &HookRun| {
             self.plan.steps.iter().take(self.cursor).any(|step| {

@@ -14,7 +14,8 @@ fn attempt(ctx: &Ctx<'_>, host: &HostName, action: InstallAction) -> Verdict {
     verdict::attempt(ctx, Act::Install { host: host.clone(), action }, &format!("'{action}' on host {host}"))
 }
 
-/// A resumed step begins with the first action again. Files that are complete are not copied twice.
+/// Performs the next action of the installation. A resumed step starts again with the first action, but does
+/// not copy complete files twice.
 pub(super) fn judge(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installation) -> Verdict {
     let next = match &ctx.state.ledger.last {
         Some((Act::Install { action, .. }, ActResult::Done(_))) => {
@@ -76,7 +77,7 @@ pub(super) fn judge_undo(ctx: &Ctx<'_>) -> Option<Verdict> {
     Some(attempt(ctx, host, InstallAction::Remove))
 }
 
-/// Says what an undo has done with each installation.
+/// Reports for each installation whether the undo removed or kept it.
 pub(super) fn summary(ledger: &Ledger) -> impl Iterator<Item = String> {
     ledger.installed.iter().map(|(host, removal)| {
         removal.clone().unwrap_or_else(|| {

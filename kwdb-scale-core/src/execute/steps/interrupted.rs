@@ -1,9 +1,11 @@
-//! Acts that were begun and whose end is not known: the operator was ended in the middle, or the connection was lost. What
-//! was begun may still go on, so nothing is judged, repeated or undone before it is over.
+//! Waits for interrupted actions, whose outcome is unknown because our process was killed or a connection was
+//! lost. Such an action may still be running, so no step continues, repeats it or undoes it until it has
+//! ended.
 //!
-//! Over: the port that did it sees nothing of it any more in two looks, because a command that is just about to begin shows
-//! only in the second; or a node that was started has joined. Where that cannot be told,
-//! it is waited for as long as the act may take. After that only a look that is newer counts.
+//! An action has ended when its port finds no trace of it in two polls. One poll is not enough, because a
+//! command that is about to start shows only in the second. A start has also ended when its node has joined.
+//! If the port cannot check, the action is assumed to have ended after its deadline. The step then uses only
+//! facts from a later poll.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -20,8 +22,8 @@ use crate::plan::Step;
 use crate::ports::{BegunMark, BegunWork, ClearData};
 use crate::topology::NodeId;
 
-/// The acts that may still go on. For an undo also every start of a node that did not join: its command coming back
-/// says nothing.
+/// Returns the actions that may still be running. In an undo this includes every start whose node has not
+/// joined, because the node can still join after its start command has returned.
 fn open(state: &State) -> Vec<Act> {
     let mut acts = state.ledger.begun.clone();
     if state.stage == Stage::Undo {
@@ -39,8 +41,8 @@ fn open(state: &State) -> Vec<Act> {
     acts
 }
 
-/// What to ask of which port; `None` for acts that end with whoever waits for them, or that wait for one another on their
-/// host.
+/// Returns the request that asks a port whether `act` is still running. Returns `None` for actions that end
+/// with their caller, or that run one at a time on their host.
 fn question(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
     let mark = |nodes: &[NodeId]| {
         let leaving = nodes.iter().filter_map(|n| state.ledger.plan.leaving(*n));
@@ -52,7 +54,7 @@ fn question(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
     };
     match act {
         Act::Mark { nodes } | Act::Confirm { nodes } | Act::Recommission { nodes } => Some(mark(nodes)),
-        // Nothing runs on the hosts of machines that are gone, and nothing can be asked of them.
+        // The hosts of dead nodes are gone, so do not check them.
         Act::MarkGone { nodes } => match mark(nodes) {
             Begun::Mark(begun) => Some(Begun::Mark(BegunMark { hosts: Vec::new(), ..begun })),
             other => Some(other),
@@ -78,7 +80,7 @@ fn question(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
     }
 }
 
-/// How long it may take until it is known of every such act, or until it had the time to end.
+/// Returns the longest time that waiting for the interrupted actions may take.
 pub(in super::super) fn extra_time(state: &State) -> SignedDuration {
     let acts = open(state);
     let acts = acts.iter().chain(&state.ledger.begun);
@@ -89,7 +91,8 @@ pub(in super::super) fn look(state: &State, at: Timestamp) -> Vec<(Act, Begun)> 
     open(state).into_iter().filter_map(|act| question(state, at, &act).map(|begun| (act, begun))).collect()
 }
 
-/// What to wait for before anything else. `None` when nothing that was begun may still go on.
+/// Returns a verdict if the step must first wait for an interrupted action, or poll again after one.
+/// Otherwise returns `None`.
 pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let open: Vec<Act> = look(ctx.state, ctx.at).into_iter().map(|(act, _)| act).collect();
     let mut verdict = None;
@@ -97,7 +100,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         match still(ctx, &act) {
             Ok(why_unseen) => {
                 ctx.state.run.over.push((act, why_unseen));
-                // What was looked at may be older than its end.
+                // This poll's facts may predate the end of the action.
                 verdict = Some(Verdict::Again);
             }
             Err(waiting) => return Some(waiting),
@@ -106,7 +109,8 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     verdict
 }
 
-/// What to do about an act that may go on. `Ok` when it is over, with the reason when that could not be looked up.
+/// Returns `Ok` if the action has ended, and otherwise a wait or a stop. `Ok` contains the error if the end
+/// could not be checked and is only assumed.
 fn still(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
     if let Act::Start { host, address, .. } = act {
         let row = seen(ctx.looked)
@@ -140,7 +144,7 @@ fn still(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
             }
             Err(Verdict::Wait(format!("{} to finish, in case it is still in progress", words(ctx, act))))
         }
-        // A node that starts has the time that its step gives it.
+        // The join step applies its own deadline to a starting node.
         Fact::Known(Some(what)) if is_late && !is_forward_start(ctx, act) => Err(Verdict::stop_with(
             StopReason::Deadline,
             format!("{what} is still running after {limit:#}; nothing is repeated or undone until it ends"),

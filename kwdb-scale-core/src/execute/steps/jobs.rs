@@ -7,7 +7,7 @@ use crate::fact::Fact;
 use crate::journal::StopReason;
 use crate::rows::JobRow;
 
-/// Returns what to do while an import or an export is running, or `None` if none is known to be.
+/// Returns a wait or a stop while an import or an export is known to be running.
 ///
 /// The wait ends at once if a member is down, because a repair needs the lock that this operation holds.
 pub(super) fn await_transfers(ctx: &mut Ctx<'_>) -> Option<Verdict> {

@@ -1,8 +1,9 @@
-//! Starting a node and proving that it joined.
+//! Starts a node and proves that it has joined.
 //!
-//! Joined: live through two old gateways, with an id never seen before, the planned address and start mode, the
-//! cluster's build and id, the bit not set, and nothing under-replicated at the new member count. Exit codes and
-//! ready messages prove nothing: `start --background` reports success within two seconds, joined or not.
+//! A node has joined when two old members see it live and unmarked, with a new id, the planned address and
+//! start mode, and the cluster's build and id, and when no range is under-replicated for the new number of
+//! members. Exit codes and ready messages prove nothing: `start --background` reports success within two
+//! seconds, whether or not the node has joined.
 
 use std::collections::BTreeSet;
 
@@ -59,9 +60,10 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
     look
 }
 
-/// Counts what is still to be copied, takes in what servers said, and what is still to be asked for.
+/// Records the number of under-replicated ranges as progress, and asks servers to process them.
 fn hasten(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
-    // Something else is the trouble, or the health is unknown: that is no count of zero, below which none would ever fall.
+    // An empty list means that something else is wrong, or that the health is unknown. Do not record a count
+    // of zero, because no later count would look like progress.
     if short.is_empty() {
         moves.short = short;
         return;
@@ -103,7 +105,7 @@ pub(super) fn candidate<'a>(
     let taken = |id: NodeId| {
         ledger.plan.known_ids.contains(&id) || ledger.joined.iter().any(|(h, n)| h != host && *n == id)
     };
-    // Two failed tries on one address may leave two new ids; the live one, else the newest, is ours.
+    // Two attempts at one address may have created two new ids. Prefer the live one, then the newest.
     rows.iter()
         .filter(|r| r.address.as_ref() == Some(address) && !taken(r.node_id))
         .max_by_key(|r| (r.is_live == Some(true), r.node_id))
@@ -126,7 +128,7 @@ pub(super) fn judge(
     }
 }
 
-/// No new node at the address yet: start it, unless that was done already.
+/// Starts the node unless it was already started. Called while no new node is at the address.
 fn start(
     ctx: &mut Ctx<'_>,
     work: &mut Joining,
@@ -195,8 +197,8 @@ fn start(
     if tried && !listening.is_empty() {
         return appear();
     }
-    // A start whose end is not known may be under way: its process leaves files before it listens, and a second one
-    // would fight with it.
+    // A start with an unknown outcome may still be running. Its process creates files before it listens, and
+    // a second process would conflict with it.
     let since = ctx.state.pacing.acted_at.unwrap_or_else(|| ctx.entered());
     let is_over = ctx.state.run.over.iter().any(|(a, why_unseen)| *a == act && why_unseen.is_none());
     if tried && !is_over && !has_exited && ctx.at.duration_since(since) < ctx.state.policy().start_deadline {
@@ -220,7 +222,7 @@ fn start(
                 format!("host {host} has had a node or its files since the plan was made"),
             )
         };
-        // Files that this operation has not made may be a member's.
+        // Files that this operation did not create may belong to a member.
         let next = vec![match tried && users.is_empty() {
             true => format!("read the start output on host {host}; {CLEAR_NEW}, then resume"),
             false => {
@@ -269,7 +271,7 @@ fn conflicting_flags(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
     })
 }
 
-/// A new node is at the address: is it a member in every respect?
+/// Verifies that the new node at the address is a full member.
 fn prove(
     ctx: &mut Ctx<'_>,
     work: &mut Joining,
@@ -347,7 +349,7 @@ fn prove(
         Some(Fact::Known(Some(Readiness::Ready))) => ", and it reports that it is ready",
         Some(Fact::Known(Some(other))) => return not_yet(format!("to report that it is ready: {other}")),
         Some(Fact::Unknown(why)) => {
-            // The members and its own SQL say enough.
+            // Continue without it: the members' views and the node's own SQL answer are proof enough.
             ctx.note(format!("{name} could not be asked if it is ready: {why}"));
             ""
         }
@@ -395,11 +397,12 @@ fn prove(
     Verdict::Done(format!("{host} joined as {id}{startable}"))
 }
 
-/// Sees to it that KWDB can start the node again. Returns what is to be said of that.
+/// Ensures that KWDB can restart the node. Returns a remark to append to the step's result.
 ///
-/// A new node writes `kwbase.start_mode` when it first hears of another node, and never if the first address that it hears is its own
-/// (`updateNodeAddress`, gossip.go). That can be the address of a removed node, of which the members speak for two hours. A node without
-/// the file ends at its next start: "cluster start mode file does not exist".
+/// A new node writes `kwbase.start_mode` when it first hears of another node, but never if the first address
+/// that it hears is its own (`updateNodeAddress`, gossip.go). That happens when it reuses the address of a
+/// removed node, which the members gossip for two hours. Without the file, the next start fails with "cluster
+/// start mode file does not exist".
 fn startable(
     ctx: &mut Ctx<'_>,
     work: &mut Joining,

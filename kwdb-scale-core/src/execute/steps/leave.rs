@@ -1,4 +1,4 @@
-//! Marking nodes, and waiting until they are empty.
+//! Marks nodes as decommissioning, and waits until they are empty.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +50,7 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
         return Verdict::Wait(format!("{needed} members to agree on which nodes are marked"));
     }
     if matches!(ctx.state.ledger.last, Some((Act::Mark { .. }, ActResult::Done(_) | ActResult::Counted(_)))) {
-        // That takes a moment, in which nothing else need be read.
+        // The mark takes a moment to show. The polls need not read the cluster's health meanwhile.
         gate.reads_health = false;
         return Verdict::Wait(format!("{needed} members to see the mark of {names}"));
     }
@@ -61,7 +61,8 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
         gate.reads_health = true;
         return Verdict::Again;
     }
-    // A partly done mark is finished, not refused: the nodes that are marked already are ours.
+    // If our mark was only partly applied, complete it. The nodes that it already marked must not fail the
+    // health check.
     let leaving: BTreeSet<NodeId> = if ours { nodes.iter().copied().collect() } else { BTreeSet::new() };
     let counted = ctx.obs.counted_members();
     let why = unfit(ctx, &leaving, counted);
@@ -71,8 +72,8 @@ pub(super) fn judge_mark(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -
     verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &format!("marking {names}"))
 }
 
-/// A leaving node that is not the one of the plan any more. `None` when all are, or when it cannot be told yet
-/// (the gate then waits).
+/// Describes a leaving node whose address or stores differ from the plan's. Returns `None` if all match, or
+/// if that is not known yet, in which case the health check waits.
 pub(super) fn changed_identity(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
     for id in nodes {
         let pinned = ctx.state.ledger.plan.leaving(*id)?;
@@ -99,7 +100,8 @@ pub(super) fn look_empty(state: &State, work: &Emptying, at: Timestamp, nodes: &
         first.push(Query::RangesOn { stores: stores.clone(), limit: LISTED });
     }
     let mut look = emptiness::look(state, &work.removal, at, nodes, first);
-    // While ranges drop replicas, only those are requested. With a member down, a list could hang on a range that has no quorum.
+    // While ranges drop replicas, only those are requested. While a member is down, listing ranges could hang
+    // on one that has no quorum.
     if let Some(via) = state.gateways(at).first().filter(|_| !work.guard.is_urgent() && !work.is_hindered) {
         work.removal.moves.nudges.ask(at, via, stores, &[], &mut look);
     }
@@ -117,7 +119,8 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
     work.is_hindered = remaining(ctx).any(|node| node.is_healthy() == Fact::Known(false));
     let moves = &mut work.removal.moves;
     let drain = Moving {
-        // KWDB prefers moves off a leaving node to the repair of a dead one, so they must not be hurried then.
+        // KWDB moves replicas off a leaving node before it repairs those of a dead one, so do not speed up
+        // the moves while a member is down.
         pace: if work.is_hindered { Pace::Server } else { plan.request.options.pace },
         left: counts.left().unwrap_or(moves.watch.left()),
         watch: &moves.watch,
@@ -148,7 +151,7 @@ pub(super) fn judge_empty(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeI
     Verdict::Done(format!("{list} {hold} no data ({members} members confirmed it {samples} times)"))
 }
 
-/// Replicas are left: fine while they move; a stall is explained and stops the operation.
+/// Waits while the remaining replicas are moving. If they stall, stops the operation with an explanation.
 fn moving(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes: &[NodeId]) -> Verdict {
     let moves = &mut work.removal.moves;
     let listed = seen(ctx.looked).iter().find_map(|v| v.leftovers().map(<[RangeRow]>::to_vec));
@@ -171,7 +174,7 @@ fn moving(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes: &[NodeId]) -
     stall::stalled(ctx, moves, left, nodes, &ranges, "moved")
 }
 
-/// Tells of what happens to nodes meanwhile; none of it ends the wait.
+/// Reports nodes that went down or restarted. Neither ends the wait.
 fn note_events(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let plan = ctx.plan();
     let mut notes = Vec::new();

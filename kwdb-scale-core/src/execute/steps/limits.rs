@@ -1,4 +1,4 @@
-//! How long steps and acts may take.
+//! Deadlines of steps and actions.
 
 use jiff::SignedDuration;
 
@@ -8,13 +8,14 @@ use super::certify;
 use crate::journal::Act;
 use crate::plan::Step;
 
-/// How long the step at hand may take.
+/// Returns the time limit of the current step.
 pub(in super::super) fn deadline(state: &State) -> SignedDuration {
     let policy = state.policy();
     match state.step_at_hand() {
         Some(Step::Join { .. }) => {
             let limit = policy.start_deadline.saturating_add(policy.join_deadline);
-            // Where a factor grows, every range gets a copy more: that is waited for as long as it goes on.
+            // If the join raises a replication factor, every range gets another replica. Extend the deadline
+            // while those copies make progress.
             let Work::Join(work) = &state.work else { return limit };
             let copying = state.pacing.entered.zip(work.moves.watch.moved_at());
             let longer = copying.map(|(entered, moved)| moved.duration_since(entered) + policy.stall_after);
@@ -28,7 +29,7 @@ pub(in super::super) fn deadline(state: &State) -> SignedDuration {
                 Work::Repair(work) => &work.moves.watch,
                 _ => return policy.empty_deadline,
             };
-            // The deadline starts again with every progress.
+            // Any progress restarts the deadline.
             let moving = state.pacing.entered.zip(watch.moved_at().max(state.pacing.acted_at));
             policy.empty_deadline.saturating_add(
                 moving.map_or(SignedDuration::ZERO, |(entered, moved)| moved.duration_since(entered)),
@@ -43,7 +44,7 @@ pub(in super::super) fn deadline(state: &State) -> SignedDuration {
         Some(Step::Certify { .. } | Step::Mark { .. } | Step::Hook { .. } | Step::Verify { .. }) => {
             policy.join_deadline
         }
-        // Each of its actions has a deadline, and it waits only between the tries of one.
+        // Each installation action has its own deadline, and the step waits only between retries.
         Some(Step::Install { .. }) => policy.empty_deadline,
         Some(Step::Enable { .. }) => policy.act_deadline.saturating_mul(8),
         Some(Step::SetSetting { .. } | Step::RestoreSetting { .. }) | None => {
@@ -52,7 +53,7 @@ pub(in super::super) fn deadline(state: &State) -> SignedDuration {
     }
 }
 
-/// How long an act may take.
+/// Returns the time limit of an action.
 pub(in super::super) fn act_deadline(state: &State, act: &Act) -> SignedDuration {
     let policy = state.policy();
     match act {

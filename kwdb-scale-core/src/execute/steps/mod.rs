@@ -1,4 +1,4 @@
-//! The reconcilers: for each step what to look at and how to judge it.
+//! The logic of the steps. For each step, `look` builds the poll and `judge` decides from its results.
 
 mod balance;
 mod brpc;
@@ -114,7 +114,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::Verify { members, joined, left, finish }), _) => {
             verify::judge(ctx, members, joined, left, *finish)
         }
-        // The caller has changed the public ledger between two events.
+        // The step and its state do not match, because the caller has changed the public ledger between two
+        // events.
         (step, work) => {
             *work = Work::of(step);
             Verdict::Again

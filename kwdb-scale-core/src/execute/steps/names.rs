@@ -1,4 +1,4 @@
-//! Nodes by the names that people use.
+//! Display names of nodes.
 
 use crate::journal::Ledger;
 use crate::topology::{Address, HostName, NodeId};
@@ -14,22 +14,23 @@ pub(in super::super) fn address(ledger: &Ledger, node: NodeId) -> Option<&Addres
     ledger.plan.leaving(node).map(|leaving| &leaving.address).or_else(configured)
 }
 
-/// `n5 (node 6)`, or `node 6` where no host is described for it.
+/// Returns a name such as `n5 (node 6)`, or `node 6` if the node's host is unknown.
 pub(in super::super) fn name(ledger: &Ledger, node: NodeId) -> String {
     host(ledger, node).map_or_else(|| node.to_string(), |host| format!("{host} ({node})"))
 }
 
-/// `n5`, or `node 6` where no host is described for it: for the second time in a sentence.
+/// Returns a short name such as `n5`, or `node 6` if the node's host is unknown. Used for a second mention in
+/// a sentence.
 pub(super) fn short(ledger: &Ledger, node: NodeId) -> String {
     host(ledger, node).map_or_else(|| node.to_string(), ToString::to_string)
 }
 
-/// `n5 (node 5), n6 (node 6)`.
+/// Returns a list such as `n5 (node 5), n6 (node 6)`.
 pub(super) fn names<'a>(ledger: &Ledger, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     nodes.into_iter().map(|node| name(ledger, *node)).collect::<Vec<_>>().join(", ")
 }
 
-/// Chooses the verb by the number of nodes.
+/// Chooses the singular or the plural of a verb by the number of nodes.
 pub(super) fn verb<'a>(nodes: &[NodeId], one: &'a str, many: &'a str) -> &'a str {
     if nodes.len() == 1 { one } else { many }
 }

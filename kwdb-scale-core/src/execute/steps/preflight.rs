@@ -1,4 +1,4 @@
-//! Before the first act: does the plan still fit the cluster, and do the checks still pass?
+//! Verifies before the first action that the plan still matches the cluster and that the checks still pass.
 
 use std::collections::BTreeSet;
 
@@ -19,14 +19,14 @@ use crate::plan::{Drift, Fingerprint, OldDirectory, Plan, Step};
 use crate::request::Request;
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 
-/// Looks that must find the plan unfit before it is refused: at the default pause of 2 s they span the 10 s by which
-/// nodes' own gauges lag.
+/// Number of polls that must find a mismatch before the plan is refused. At the default interval of 2 s, they
+/// span the 10 s by which the nodes' own gauges lag.
 const LOOKS: u32 = 8;
-/// The same when half of the time for the comparison is gone.
+/// Replaces [`LOOKS`] once half of the preflight's time has passed.
 const LEAST_LOOKS: u32 = 2;
 
-/// The hosts that were looked at when the plan was made, so that its checks find what they found then: those that join,
-/// those of the nodes, and the control host.
+/// Returns the hosts that planning inspected, so that the checks get the same inputs: the joining hosts, the
+/// hosts of the nodes, and the control host.
 pub(super) fn hosts(plan: &Plan) -> Vec<HostName> {
     let inventory = &plan.request.inventory;
     let mut hosts: BTreeSet<HostName> = plan.change.add.iter().chain(&inventory.control).cloned().collect();
@@ -39,7 +39,7 @@ pub(super) fn hosts(plan: &Plan) -> Vec<HostName> {
 
 pub(super) fn checks(ledger: &Ledger) -> Checks {
     let request = Request { operation: ledger.goal.clone(), ..ledger.plan.request.clone() };
-    // The planner has read in the journals how these nodes ended, and that cannot change.
+    // The planner has already confirmed from the journals that these nodes were stopped gracefully.
     let cleared = ledger.plan.steps.iter().flat_map(|step| match step {
         Step::ClearData { nodes, .. } => nodes.as_slice(),
         _ => &[],
@@ -81,8 +81,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
         super::streams::remember(ctx);
         return Verdict::Done("the cluster is as it was when the plan was made".into());
     }
-    // Gossip may lose sight of a node for a moment, and gauges lag ten seconds; what is really so is so in the next
-    // looks as well. Where looks take long, fewer of them say so before the deadline.
+    // Poll again before refusing: gossip may lose a node for a moment, and gauges lag by ten seconds. If
+    // polls are slow, accept fewer of them, so that the refusal comes before the deadline.
     let spent = ctx.at.duration_since(ctx.entered());
     let in_time = spent.checked_mul(2).is_some_and(|twice| twice < plan.policy.join_deadline);
     let looks = if in_time { LOOKS } else { LEAST_LOOKS };
@@ -100,7 +100,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     }
     let why = why.map_or_else(String::new, |why| format!(": {why}"));
     let message = format!("the plan no longer matches the cluster{why}; nothing was done");
-    // A new plan is refused too while another removal is under way.
+    // While another removal is in progress a new plan would be refused too, so do not advise one.
     let next = match is_marked_since(&plan, ctx.obs) && ctx.obs.of_class(NodeClass::Leaving).next().is_some()
     {
         true => "resume the operation that marked a node, or recommission that node",
@@ -109,14 +109,15 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     Verdict::stop_with(StopReason::Refused, message, evidence, vec![next.to_owned()])
 }
 
-/// Whether a member of the plan was marked as decommissioning since. Its liveness record says so, which is no passing view.
+/// Returns `true` if a member has been marked as decommissioning since the plan was made. This comes from its
+/// liveness record, so it is not transient.
 fn is_marked_since(plan: &Plan, obs: &Observation) -> bool {
     let was_member =
         |id: &NodeId| plan.fingerprint.nodes.get(id).is_some_and(|n| n.class == NodeClass::Member);
     obs.nodes.values().any(|node| node.decommissioning == Fact::Known(true) && was_member(&node.id))
 }
 
-/// Leaving nodes that are another incarnation than the plan's.
+/// Returns the leaving nodes that have restarted since the plan was made.
 fn restarted(plan: &Plan, obs: &Observation) -> Vec<Drift> {
     plan.leaving
         .iter()
@@ -131,7 +132,8 @@ fn restarted(plan: &Plan, obs: &Observation) -> Vec<Drift> {
         .collect()
 }
 
-/// Old data that is not what the consent was given for. The step looks again, but others would be done before it.
+/// Describes old data that differs from what the user consented to clear. The clearing step checks this too,
+/// but only after earlier steps have changed things.
 fn old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
     let mut lines = Vec::new();
     for step in &plan.steps {

@@ -10,7 +10,8 @@ use super::verdict::{Ctx, Verdict};
 use crate::assess::When;
 use crate::journal::StopReason;
 
-/// The checks must refuse in this many polls, which span the time by which the nodes' gauges lag.
+/// Number of polls in which the checks must fail before the operation stops. They span the time by which the
+/// nodes' gauges lag.
 pub(super) const POLLS: u32 = 8;
 
 pub(super) fn checks(state: &State) -> Checks {

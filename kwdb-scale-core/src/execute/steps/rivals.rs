@@ -1,12 +1,14 @@
-//! Two operations that mark nodes in the same moment, with journals and locks of their own.
+//! Resolves a race between two operations that mark nodes at the same time, with separate journals and locks.
 //!
-//! Each looks for marks just before its own, so that two get through only when they act within the same seconds. Afterwards
-//! both see all marks, and both go by the same rule: the operation that marked the lowest node id goes on, the other one is
-//! undone. The rule rests on nothing but marks and ids, so it does not matter who looks first, or whether one of the two is ended
-//! and resumed in between: the one that goes on never takes its mark back for the other's sake.
+//! Each operation checks for marks just before it sets its own, so both succeed only if they act within
+//! seconds of each other. Both then see all marks and apply the same rule: the operation that marked the
+//! lowest node id continues, and the other undoes itself. The rule depends only on marks and ids, so it does
+//! not matter which one polls first, or whether one is killed and resumed meanwhile. The winner never clears
+//! its mark for the other.
 //!
-//! Where both marked the lowest node, neither yields at first. After a while each takes it for shared, and compares its next
-//! one. Who has none left stops and names the node: it was marked by a person, or by an operation that does not know the rule.
+//! If both marked the lowest node, neither yields at first. After a while each assumes that the node is
+//! shared, and compares its next one. An operation with no nodes left to compare stops and names the other
+//! node, which a person or an operation without this rule must have marked.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +21,10 @@ use super::view::{Bit, bit, seen};
 use crate::journal::{Act, StopReason};
 use crate::topology::NodeId;
 
-/// A mark that appears so long after ours is not of an operation that looked for marks before.
+/// A mark that appears more than this long after ours is not part of a race, because an operation would have
+/// seen ours first.
 const SAME_MOMENT: SignedDuration = SignedDuration::from_mins(2);
-/// How long the other operation has to take its mark back.
+/// Time that the other operation has to recommission its nodes.
 const ROUND: SignedDuration = SignedDuration::from_mins(2);
 
 /// Returns the nodes that others have marked, and that are still being emptied.
@@ -37,14 +40,15 @@ pub(super) fn marked_by_others(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
         .collect()
 }
 
-/// What to do about marks that others set since ours. `None` when there are none.
+/// Decides what to do about nodes that others have marked since our mark. Returns `None` if the step can
+/// continue.
 pub(super) fn judge(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdict> {
     let theirs = marked_by_others(ctx);
     let at = ctx.at;
     let Some(lowest) = theirs.first().copied() else {
         let rivals = &mut guard.rivals;
         (rivals.since, rivals.are_late) = (None, false);
-        // The other operation took back the mark of a node that both removed.
+        // The other operation may have recommissioned a node that both had marked. If so, mark it again.
         let needed = ctx.state.views_needed();
         let cleared = nodes.iter().any(|n| bit(ctx.looked, *n, needed) == Bit::Clear);
         let lately = guard.rivals.last.is_some_and(|last| at.duration_since(last) < ROUND);
@@ -72,7 +76,7 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> O
         }
         Some(_) if !is_late => Some(Verdict::Yield(theirs)),
         _ => {
-            // Ranges that give up replicas are watched to their end first.
+            // Do not stop while ranges are dropping replicas, because they need the guard.
             if guard.is_urgent() {
                 return None;
             }

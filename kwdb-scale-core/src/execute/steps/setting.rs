@@ -1,4 +1,4 @@
-//! Setting a cluster setting and putting it back.
+//! Changes and restores cluster settings.
 
 use jiff::Timestamp;
 
@@ -19,7 +19,7 @@ pub(super) fn queries(names: Vec<String>) -> [Query; 2] {
     [Query::Settings(names.clone()), Query::StoredSettings(names)]
 }
 
-/// The value in force; the outer `None` means that nobody answered.
+/// Returns the current value of a setting. The outer `None` means that no member answered.
 pub(super) fn current(ctx: &Ctx<'_>, name: &str) -> Option<Option<String>> {
     seen(ctx.looked).iter().find_map(|s| s.setting(name)).map(|row| row.map(str::to_owned))
 }
@@ -67,13 +67,14 @@ pub(super) fn judge_restore(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
     {
         return Verdict::Wait(format!("{name} to be {old}"));
     }
-    // KWDB shows a rate rounded. The other settings are shown exactly, and are stored in forms that `SET` may not accept.
+    // Restore a rate from its stored value, because KWDB shows it rounded. Other settings are shown exactly,
+    // and `SET` may not accept their stored form.
     let exact = ctx.state.ledger.stored.get(name).filter(|_| [REBALANCE_RATE, RECOVERY_RATE].contains(&name));
     let act = Act::RestoreSetting { name: name.to_owned(), value: exact.cloned().flatten().unwrap_or(old) };
     verdict::attempt(ctx, act, &format!("restoring {name}"))
 }
 
-/// Returns `None` if nothing is left to do.
+/// Returns `None` for [`Verdict::Done`], and any other verdict unchanged.
 pub(super) fn unless_done(verdict: Verdict) -> Option<Verdict> {
     Some(verdict).filter(|verdict| !matches!(verdict, Verdict::Done(_)))
 }

@@ -1,10 +1,12 @@
 //! Requests that move ranges to new nodes during the wait for balance.
 //!
-//! Each scan of the ranges begins a round: a sample of the relational ranges that a new node lacks.
-//! The allocator decides what a request does, and may only move a lease or do nothing. Several such rounds in a row end the requests.
+//! Each scan of the ranges begins a round of requests, for a sample of the relational ranges that a new node
+//! lacks. The allocator decides what a request does, and may only move a lease or do nothing. The requests
+//! end after several consecutive rounds that move no replica.
 //!
-//! KWDB balances the number of ranges, whatever their kind or size, and stops when that is even. Ranges that arrive early therefore keep
-//! others out for good. Three rules keep the data of a new node a fair sample:
+//! KWDB balances the number of ranges, regardless of their kind or size, and stops when that is even. Ranges
+//! that arrive early therefore keep others out permanently. Three rules keep the data of a new node a fair
+//! sample:
 //!
 //! * The order of the ranges is pseudo-random, and small ranges do not overtake more than a few large ones.
 //! * The share of time-series ranges is left free, because those are never requested.
@@ -30,7 +32,8 @@ use crate::topology::{NodeClass, NodeId, RangeId, StartMode, StoreId};
 
 /// Maximum number of ranges in the first round, and in a round after one that moved no replica.
 const TRIAL: usize = 16;
-/// Number of such rounds after which requests end. At the default interval they outlast the 5 s for which KWDB refuses a store.
+/// Number of consecutive rounds without a move after which requests end. At the default interval they outlast
+/// the 5 s for which KWDB avoids a store after a failed copy.
 const FUTILE: u32 = 5;
 /// Number of large ranges for each new store that small ones may overtake, including those that are being copied.
 const LARGE_AHEAD: usize = 2;
@@ -49,7 +52,7 @@ pub(super) fn look(state: &State, work: &Balancing, at: Timestamp, look: &mut Lo
     work.moves.ask_for_short(at, &gateways, Vec::new(), look);
 }
 
-/// Takes in the result of a poll, and sends the requests that are due.
+/// Processes the result of a poll, and sends the requests that are due.
 pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) {
     let Balancing { moves, rounds, .. } = work;
     for (range, _) in &ctx.looked.nudged {
@@ -101,7 +104,8 @@ fn may_ask(ctx: &Ctx<'_>) -> bool {
         && Threshold::read(obs).is_some_and(|threshold| !threshold.is_off())
 }
 
-/// Judges the last round. Returns the number of relational replicas that the new nodes lack, and the ranges to request next.
+/// Evaluates the last round. Returns the number of relational replicas that the new nodes lack, and the
+/// ranges to request next.
 ///
 /// Returns `None` if the poll has not listed the ranges, or a new node has not reported its stores.
 fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64, Vec<RangeId>)> {
@@ -129,7 +133,7 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     let left: u64 = relational.values().sum();
     let is_futile = rounds.futile >= Some(FUTILE);
     rounds.is_over = left == 0 || is_futile;
-    // KWDB often stops a little short of its own limits.
+    // KWDB often stops a little short of its own limits, so report only a large shortfall.
     if is_futile && left > TRIAL as u64 {
         ctx.note("requests no longer move replicas to the new nodes: KWDB continues at its own pace");
     }
@@ -151,7 +155,7 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     let failures = |range: RangeId| rounds.tries.get(&range).map_or(0, |tries| tries / 2);
     wanted.sort_by_cached_key(|range| (failures(range.range_id), shuffled(range.range_id)));
     let most = if rounds.futile == Some(0) { usize::MAX } else { TRIAL };
-    // KWDB moves ranges by itself meanwhile, so all that are lacking would be too many.
+    // Request only half of the missing ranges, because KWDB moves others by itself meanwhile.
     wanted.truncate(most.min(usize::try_from(left.div_ceil(2)).unwrap_or(usize::MAX)));
     rounds.before.retain(|range, _| ctx.state.run.requests.is_open(*range));
     for range in &wanted {
@@ -164,7 +168,7 @@ fn holders(range: &RangeRow) -> impl Iterator<Item = StoreId> {
     range.replicas.iter().chain(&range.learners).copied()
 }
 
-/// Returns for each member the number of ranges of one kind that it lacks to the least that KWDB considers even.
+/// Returns for each member how many more ranges of one kind it needs before KWDB considers it balanced.
 fn lacking(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<NodeId, u64> {
     let ranges = ranges.iter().filter(|range| range.kind == kind);
     let mut counts: BTreeMap<StoreId, u64> = BTreeMap::new();
@@ -181,7 +185,8 @@ fn lacking(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<
     lacking
 }
 
-/// Returns a key that sorts the ranges of each table evenly among all others (Fibonacci hashing).
+/// Returns a pseudo-random sort key, which spreads the ranges of each table evenly among all others
+/// (Fibonacci hashing).
 fn shuffled(range: RangeId) -> u64 {
     range.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

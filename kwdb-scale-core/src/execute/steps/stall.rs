@@ -12,16 +12,16 @@ use crate::policy::TS_DEAD_REBALANCE;
 use crate::rows::{RangeKind, RangeRow};
 use crate::topology::{NodeClass, NodeId};
 
-/// When the number of replicas has not fallen for so long, the ranges that are left are listed at each count.
+/// Time without a drop in the replica count after which each count also lists the remaining ranges.
 const LISTED_AFTER: SignedDuration = SignedDuration::from_secs(20);
 
-/// `true` if the next count of replicas should also list their ranges.
+/// Returns `true` if the next count of replicas should also list their ranges.
 pub(super) fn wants_list(ctx: &Ctx<'_>, moves: &Moves) -> bool {
     let patience = ctx.state.policy().stall_after / 5;
     moves.watch.unchanged(ctx.at) >= patience.min(LISTED_AFTER)
 }
 
-/// Returns the wait for `left` replicas on `nodes`, which explains why they are slow, if they are.
+/// Returns the wait for `left` replicas on `nodes`. If they move slowly, its text says why.
 pub(super) fn waiting(ctx: &Ctx<'_>, moves: &Moves, nodes: &[NodeId], left: u64) -> Verdict {
     let (copies, reason) = (moves.watch.copies(), WaitReason::Replicas { nodes: nodes.to_vec(), left });
     let is_slow = moves.watch.unchanged(ctx.at) >= ctx.state.policy().stall_after / 5;
@@ -38,7 +38,8 @@ pub(super) fn waiting(ctx: &Ctx<'_>, moves: &Moves, nodes: &[NodeId], left: u64)
     })
 }
 
-/// Nothing has moved for the policy's stall time: the ranges that are left, why, and what to do.
+/// Builds the stop for replicas that have not moved for the policy's stall time, with the remaining ranges,
+/// the likely cause and advice.
 pub(super) fn stalled(
     ctx: &Ctx<'_>,
     moves: &Moves,
@@ -50,7 +51,7 @@ pub(super) fn stalled(
     let ledger = &ctx.state.ledger;
     let (limit, most) = (ctx.state.policy().stall_after, ctx.state.policy().list_ranges);
     let most = usize::try_from(most).unwrap_or(usize::MAX);
-    // The reasons first: a screen may have no room for all ranges.
+    // List the reasons first, because a screen may have no room for all ranges.
     let down: Vec<NodeId> = ctx.obs.of_class(NodeClass::Dead).map(|n| n.id).collect();
     let mut evidence: Vec<String> = moves.nudges.reasons().take(most).collect();
     let failing: Vec<_> = moves.watch.copies().failing().collect();
@@ -60,7 +61,7 @@ pub(super) fn stalled(
     }
     let only_series = !ranges.is_empty() && ranges.iter().all(|range| range.kind == RangeKind::TimeSeries);
     let why = match failing.as_slice() {
-        // A copy that fails between two looks leaves no trace in its range.
+        // A copy that starts and fails between two polls is never seen.
         [] if down.is_empty() && only_series => {
             next.insert(
                 0,

@@ -1,4 +1,4 @@
-//! Watches a node that was started and has not appeared in the cluster: its process, and its log.
+//! Watches the process and the log of a node that was started and has not appeared in the cluster.
 
 use super::super::event::{Begun, Look};
 use super::super::work::Started;
@@ -9,9 +9,9 @@ use crate::plan::Step;
 use crate::ports::BegunWork;
 use crate::topology::HostName;
 
-/// The host is inspected every so many polls. Most nodes join before the first inspection.
+/// Number of polls between inspections of the host. Most nodes join before the first inspection.
 const EVERY: u32 = 5;
-/// The log is shown after so many polls.
+/// Number of polls after which the node's log is shown.
 const PATIENCE: u32 = 3 * EVERY;
 
 pub(super) fn look(work: &Started, step: Option<&Step>, look: &mut Look) {

@@ -1,7 +1,8 @@
-//! Draining and stopping an emptied node: the gate, the last confirmation, the act, and the proof from the members that stay.
+//! Drains and stops an empty node: checks the preconditions, counts its replicas once more, sends the
+//! command, and has the remaining members confirm the result.
 //!
-//! While these wait for the liveness of one node to expire, the next empty node of the same batch is stopped, under the same
-//! conditions as in its own step. That step then finds it stopped.
+//! While one node's liveness is expiring, the next empty node of the batch is stopped, under the same
+//! conditions as in its own step. That step then finds it already stopped.
 
 use jiff::{SignedDuration, Timestamp, Unit};
 
@@ -20,10 +21,10 @@ use crate::rows::Query;
 use crate::time::later;
 use crate::topology::{HostName, NodeId, StoreId};
 
-/// A confirmation older than this is made again before the stop.
+/// Maximum age of the final replica count. An older one is repeated before the stop.
 const CONFIRMATION_LASTS: SignedDuration = SignedDuration::from_secs(60);
 
-/// The node of the step at hand, and those whose stops come right behind it.
+/// Returns the node of the current step, and the nodes of the stop steps that directly follow it.
 fn together(state: &State) -> Vec<NodeId> {
     let steps = state.ledger.plan.steps.iter().skip(state.ledger.cursor);
     let stops = steps.map_while(|step| match step {
@@ -71,14 +72,15 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict
     {
         return ahead;
     }
-    // What hinders the next one is for its own step to wait for, and to tell.
+    // The next node cannot be stopped yet. Discard its notes and timers, because its own step will wait and
+    // report the reason.
     ctx.notify.truncate(told);
     ctx.state.pacing = pacing;
     gate.reads_health = false;
     verdict
 }
 
-/// Returns what to do unless two members confirm that an emptied node is still marked and empty.
+/// Returns a wait or a stop unless two members confirm that an emptied node is still marked and empty.
 pub(super) fn unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict> {
     let (needed, name) = (ctx.state.views_needed(), name(&ctx.state.ledger, node));
     match bit(ctx.looked, node, needed) {
@@ -133,7 +135,8 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
         return brought_back(ctx, node);
     }
     if expired >= needed && process == ProcessState::Running && successor.is_none() {
-        // Frozen, or cut off, or somebody else's process: a stop could hit the wrong one or none.
+        // The node is frozen or cut off, or the process is not ours. A stop command could fail or hit the
+        // wrong process.
         let address = ctx.plan().leaving(node).map_or_else(String::new, |l| l.address.to_string());
         let waiting = format!(
             "{name} to stop or to recover: its liveness has expired, but its process is running or {address} is in use"
@@ -143,7 +146,7 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     if expired >= needed && process == ProcessState::Unknown && successor.is_none() && !ended_there {
         return unproven(ctx, node);
     }
-    // By whom it is started again is known only when its owner was told.
+    // A unit or a container may restart a node that is down, unless our stop command has disabled it.
     let owner_is_told = ended_there || successor.is_some() || owner_host(ctx, node).is_none();
     if expired >= needed && owner_is_told {
         let until = down::stays_until(ctx, node);
@@ -169,7 +172,7 @@ fn judge_one(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     act(ctx, gate, node, &name)
 }
 
-/// The next act for a node that is up: the server's own count, then the stop.
+/// Returns the next action for a node that is up: first a replica count by the server, then the stop.
 fn act(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict {
     let last = ctx.state.ledger.last.clone().filter(|(act, _)| match act {
         Act::Stop { node: of } => *of == node,
@@ -195,7 +198,7 @@ fn act(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict 
         last => {
             if let Some((act @ Act::Stop { .. }, ActResult::Failed { .. })) = &last {
                 match verdict::attempt(ctx, act.clone(), &format!("stopping {name}")) {
-                    // Not without a count that is newer.
+                    // Retry the stop only after a new count.
                     Verdict::Act(_) => {}
                     other => return other,
                 }
@@ -205,13 +208,14 @@ fn act(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict 
     }
 }
 
-/// The host of a node whose process a unit or a container owns, which may start it again.
+/// Returns the node's host if a unit or a container owns its process and may restart it.
 pub(super) fn owner_host<'a>(ctx: &'a Ctx<'_>, node: NodeId) -> Option<&'a HostName> {
     let host = ctx.state.ledger.plan.leaving(node)?.host.as_ref()?;
     ctx.looked.owned.contains(host).then_some(host)
 }
 
-/// Its liveness has expired, and nothing tells of its process: it may be cut off and come back.
+/// Handles a node whose liveness has expired but whose process cannot be checked. It may only be cut off, and
+/// come back.
 fn unproven(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     let name = name(&ctx.state.ledger, node);
     let (address, host) = ctx.plan().leaving(node).map_or_else(Default::default, |leaving| {
@@ -266,7 +270,7 @@ fn confirmation_is_recent(ctx: &Ctx<'_>) -> bool {
     ctx.state.pacing.acted_at.is_some_and(|t| ctx.at.duration_since(t) < CONFIRMATION_LASTS)
 }
 
-/// The gate once more, on facts that are newer than the confirmation.
+/// Checks the preconditions again, on facts newer than the final replica count, and then stops the node.
 fn fit_to_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     if let Some(verdict) = closed_gate(ctx, gate, node) {
         return verdict;
@@ -275,7 +279,7 @@ fn fit_to_stop(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     Verdict::Act(Act::Stop { node })
 }
 
-/// The gate, then the server's own count.
+/// Checks the preconditions, and then asks the server for the final replica count.
 fn confirm(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verdict {
     if let Some(verdict) = closed_gate(ctx, gate, node) {
         return verdict;
@@ -285,7 +289,8 @@ fn confirm(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &str) -> Verd
     verdict::attempt(ctx, act, &format!("counting the replicas on {name}"))
 }
 
-/// What to do instead of the act: look at everything first, or wait. `None` when the gate is open.
+/// Checks the preconditions of a drain or a stop. Returns `None` if they hold, and otherwise a fuller poll, a
+/// wait or a stop.
 fn closed_gate(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdict> {
     if !gate.reads_health {
         gate.reads_health = true;

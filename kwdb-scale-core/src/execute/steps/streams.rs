@@ -8,7 +8,8 @@ use crate::fact::Fact;
 use crate::journal::{Record, StopReason, StreamGap};
 use crate::rows::StreamRow;
 
-/// A stream also loses the rows of its last checkpoint interval, which is 10 s by default.
+/// Margin before the start of a gap. A stream also loses the rows of its last checkpoint interval, which is
+/// 10 s by default.
 const MARGIN: SignedDuration = SignedDuration::from_mins(1);
 
 /// Returns what to do instead of starting or stopping a node, or `None` to go ahead.
@@ -51,14 +52,15 @@ pub(super) fn remember(ctx: &mut Ctx<'_>) {
     }
 }
 
-/// Returns the earliest time at which a new stream may have missed rows, or `None` for its creation.
+/// Returns the earliest time at which a newly seen stream may have missed rows. `None` means since its
+/// creation.
 fn gap_start(ctx: &Ctx<'_>, stream: &StreamRow) -> Option<Timestamp> {
     let ledger = &ctx.state.ledger;
     if ledger.admitted {
         return None;
     }
     let stopped = if stream.is_enabled { *ctx.obs.server_time.known()? } else { stream.end_time? };
-    // The death of a node has ended the capture before KWDB noticed it.
+    // A stream stops capturing rows when a node dies, which is before KWDB notices the death.
     let gone = ledger.plan.gone();
     let deaths = gone.iter().filter_map(|id| ctx.obs.nodes.get(id)?.expiration.known().copied());
     deaths.fold(stopped, Timestamp::min).checked_sub(MARGIN).ok()

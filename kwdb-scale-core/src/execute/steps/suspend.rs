@@ -41,7 +41,7 @@ pub(in super::super) fn is_possible(state: &State, verdict: &Verdict, at: Timest
     }
     let ledger = &state.ledger;
     match state.step_at_hand() {
-        // The guard has to see what the mark does.
+        // Once a node is marked, the guard in the next step must see the effect first.
         Some(Step::Mark { nodes }) => !nodes.iter().any(|node| ledger.marked.contains(node)),
         Some(Step::SetSetting { .. }) => ledger.adopted.is_empty(),
         Some(Step::Drain { node } | Step::Stop { node } | Step::Hook { node: NodeRef::Id(node), .. }) => {
@@ -53,7 +53,8 @@ pub(in super::super) fn is_possible(state: &State, verdict: &Verdict, at: Timest
     }
 }
 
-/// Returns `true` for a short time while nodes show no replicas. Recommissioning them would make ranges grow back for nothing.
+/// Returns `true` for a short time while nodes are being confirmed empty. Recommissioning them now would make
+/// ranges regain replicas needlessly.
 fn is_proving_empty(state: &State, at: Timestamp) -> bool {
     let policy = state.policy();
     let proof = policy.sample_spacing.saturating_mul(i32::try_from(policy.samples).unwrap_or(i32::MAX));
@@ -69,7 +70,7 @@ pub(super) fn look(state: &State, at: Timestamp) -> Look {
 
 pub(super) fn judge(ctx: &mut Ctx<'_>) -> Verdict {
     for (name, value) in BALANCING_OFF {
-        // Older releases lack a setting.
+        // Skip a setting that this release of KWDB does not have.
         if current(ctx, name) != Some(None)
             && let Some(verdict) = unless_done(judge_set(ctx, name, value))
         {
@@ -92,7 +93,7 @@ fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         return None;
     };
     let (views, needed, ledger) = (seen(ctx.looked), ctx.state.views_needed(), &ctx.state.ledger);
-    // Without its mark, nothing would repair the ranges of a node that is down.
+    // A node that is down stays marked, because otherwise nothing would repair its ranges.
     let is_down = |node: &NodeId| {
         views
             .iter()
@@ -150,7 +151,7 @@ pub(super) fn judge_to_continue(ctx: &mut Ctx<'_>, polls: &mut u32, is_checked: 
             return Verdict::Again;
         };
         *polls += 1;
-        // Ranges may still be growing back from the suspension.
+        // Ranges may still be regaining the replicas that they dropped before the suspension.
         let has_time = ctx.at.duration_since(ctx.entered()) < ctx.state.policy().join_deadline / 2;
         if *polls < POLLS || has_time && assessment.refusals().all(Finding::may_pass) {
             return Verdict::Wait(format!("the checks to pass: {}", first.message));

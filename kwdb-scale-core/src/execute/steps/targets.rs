@@ -6,7 +6,8 @@ use crate::policy::REBALANCE_THRESHOLD;
 use crate::rows::RangeRow;
 use crate::topology::{NodeClass, NodeId};
 
-/// The least difference in ranges that the allocator evens out (`minRangeRebalanceThreshold`, allocator_scorer.go).
+/// The difference in ranges that the allocator always tolerates (`minRangeRebalanceThreshold`,
+/// allocator_scorer.go).
 pub(super) const RANGES_LEFT: f64 = 2.0;
 
 /// The value of `kv.allocator.range_rebalance_threshold`.
@@ -26,7 +27,8 @@ impl Threshold {
         value.map_or(Some(Self::default()), |text| text.parse().ok().map(Self))
     }
 
-    /// Returns `true` for a value that limits balancing instead of defining what is even, such as that of a pause.
+    /// Returns `true` if the threshold is so high that it effectively switches balancing off, as during a
+    /// pause.
     pub(super) fn is_off(self) -> bool {
         self.0 > 0.25
     }
@@ -53,7 +55,8 @@ pub(super) fn factors<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>) -> Fac
     factors
 }
 
-/// Takes the node and the range count of each store, and returns the count that it should have. Without factors, that is the mean.
+/// Returns the number of ranges that each store should have, given each store's node and current count.
+/// Without `factors`, that is the mean.
 pub(super) fn targets(
     obs: &Observation,
     factors: &Factors,

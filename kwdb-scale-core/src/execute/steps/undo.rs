@@ -1,4 +1,4 @@
-//! Taking back what can be taken back: the mark, and settings.
+//! Undoes an operation: recommissions nodes, restores settings and certificates, and removes installations.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +56,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
             Err(waiting) => return waiting,
         },
     };
-    // A mark whose end was not told may have left more behind than the bit, which taking it back removes.
+    // A mark with an unknown outcome may have changed more than the bit. Recommission even if the bit is
+    // clear, to remove that too.
     let in_doubt = ctx.state.ledger.begun.iter().any(Act::marks);
     let set: Vec<NodeId> =
         back.iter().copied().filter(|n| in_doubt || bit(ctx.looked, *n, needed) != Bit::Clear).collect();
@@ -76,7 +77,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     if let Some(verdict) = restore_settings(ctx, work) {
         return verdict;
     }
-    // The mark that was taken back is of a later state of the record than the drain, so a drain of ours is seen.
+    // The liveness record that shows the recommission is newer than any drain of ours, so it also shows that
+    // drain.
     let is_draining = |n: &NodeId| {
         seen(ctx.looked).iter().any(|s| s.row(*n).is_some_and(|(r, _)| r.draining == Some(true)))
     };
@@ -142,7 +144,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     })
 }
 
-/// Restores the rates before the timeout that they need.
+/// Restores the settings in reverse order of name, so that the rates are restored before the timeout that
+/// they depend on.
 fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
     work.settings.clear();
     for name in ctx.state.ledger.wanted_back().keys().rev() {
@@ -154,9 +157,11 @@ fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
     None
 }
 
-/// Returns the nodes that got empty and went down after our mark. Without its mark such a node would count as a dead member.
+/// Returns the marked nodes that became empty and went down. They stay marked, because otherwise they would
+/// count as dead members.
 ///
-/// Returns `None` to have replicas counted, which is tried once: a count that fails does not hold up the undo.
+/// Returns `None` to request a poll that counts replicas. That is tried only once, so a failed count does not
+/// block the undo.
 fn removed(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<NodeId>> {
     if let Some(removed) = &work.removed {
         return Some(removed.clone());
@@ -180,7 +185,8 @@ fn removed(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<NodeId>> {
     Some(work.removed.insert(nodes).clone())
 }
 
-/// Records a new node that joined and runs no more. It is a member all the same, and needs its store and its certificates.
+/// Records a new node that joined but is no longer running. It is still a member, and needs its store and its
+/// certificates.
 fn joined_and_died(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let Some(Step::Join { host, address, .. }) = ctx.state.step_at_hand() else { return None };
     if !ctx.state.ledger.started.contains(host) || ctx.state.ledger.joined.contains_key(host) {
@@ -203,8 +209,9 @@ fn joined_and_died(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     Some(Verdict::Again)
 }
 
-/// The stop of a node that goes, once more where something owns its process and the command is not known to have come to
-/// its end: it would be started again. The command itself asks a member that stays once more.
+/// Repeats the stop command for each removed node that a unit or a container owns, unless the command is
+/// known to have completed. Otherwise the owner would restart the node. The command itself checks with a
+/// remaining member again.
 fn tell_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]) -> Option<Verdict> {
     for node in gone.iter().copied() {
         let is_told = ctx.state.ledger.ended_there.contains(&node) || work.stop_failed.contains_key(&node);
@@ -226,7 +233,7 @@ fn tell_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]) -> Option
     None
 }
 
-/// What is to be said of nodes whose owner may start them again.
+/// Returns a warning for each node whose unit or container could not be stopped and may restart it.
 fn failed_stops(ctx: &Ctx<'_>, work: &Undoing) -> String {
     let line = |(node, why): (&NodeId, &String)| {
         let host = stop::owner_host(ctx, *node).map_or_else(String::new, ToString::to_string);
@@ -235,8 +242,8 @@ fn failed_stops(ctx: &Ctx<'_>, work: &Undoing) -> String {
     work.stop_failed.iter().map(line).collect()
 }
 
-/// Nodes that were told to stop, and did not: the command was lost, or never sent. Whether one that is up is about to go
-/// cannot be told at once, so that is waited for.
+/// Returns the nodes that are still up although their stop was attempted, because the command was lost or
+/// never sent. First waits a while, since a node that is up may be about to exit.
 fn stayed(ctx: &mut Ctx<'_>) -> Result<Vec<NodeId>, Verdict> {
     let needed = ctx.state.views_needed();
     let views = seen(ctx.looked);
@@ -284,7 +291,7 @@ fn marks_kept(state: &State) -> impl Iterator<Item = String> {
     })
 }
 
-/// What the undo came to, one a line.
+/// Returns the report of the undo, one fact a line.
 pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
     let mut lines = vec![note];
     if let Work::Undo(Undoing { removed: Some(nodes), .. }) = &state.work {

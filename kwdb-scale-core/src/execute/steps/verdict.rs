@@ -1,4 +1,4 @@
-//! The verdict on fresh facts, and the verdicts that all steps share: try an act again, wait, stop.
+//! The decision of a step after a poll, and helpers that all steps share for retrying, waiting and stopping.
 
 use std::sync::Arc;
 
@@ -16,32 +16,33 @@ use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::topology::{NodeClass, NodeId};
 
-/// An act that fails for a passing reason is tried so often without a pause.
+/// Number of attempts without a pause for an action that fails with a transient error.
 pub(super) const TRIES: u32 = 3;
-/// The pause before the next try. It doubles so often.
+/// The first pause between later attempts. It doubles up to `DOUBLINGS` times.
 const FIRST_PAUSE: SignedDuration = SignedDuration::from_secs(2);
 const DOUBLINGS: u32 = 4;
 
-/// What to do next.
+/// A step's decision on what to do next.
 #[derive(Clone, Debug, PartialEq)]
 pub(in super::super) enum Verdict {
-    /// Look again at once (for more).
+    /// Poll again immediately, usually with more queries.
     Again,
-    /// Look again after a pause.
+    /// Poll again after a pause. Contains what the step waits for.
     Wait(String),
-    /// The same, while replicas move as expected.
+    /// Like `Wait`, while replicas move as expected.
     Moving(WaitReason),
-    /// Nothing was done yet, and these facts speak against beginning: compare with the plan once more.
+    /// Return to the preflight, because nothing has been changed yet and these problems prevent the first
+    /// action.
     Unfit(Vec<String>),
-    /// Change something.
+    /// Perform an action.
     Act(Act),
-    /// Start a hook, and look again.
+    /// Start a hook, and poll again.
     StartHook(Hook, NodeId),
     /// Wait until the running hook has ended.
     AwaitHook,
-    /// Another operation marked these nodes and goes on: undo this one.
+    /// Undo this operation, because another one marked these nodes and takes precedence.
     Yield(Vec<NodeId>),
-    /// The end condition is proven by this.
+    /// The step is complete. Contains the evidence.
     Done(String),
     /// Stop the operation.
     Stop(Stopped),
@@ -62,12 +63,12 @@ impl Verdict {
     }
 }
 
-/// Everything that a step is judged by, and where it says what it found.
+/// The inputs of a step's decision, and the buffers for its events and journal records.
 pub(in super::super) struct Ctx<'a> {
     pub at: Timestamp,
     pub state: &'a mut State,
     pub looked: &'a Looked,
-    /// Facts by the first gateway that answered; the second is in `other_views`.
+    /// Facts from the first gateway that answered. The second one's are in `other_views`.
     pub obs: &'a Observation,
     /// The findings of this poll's checks, if the driver has run them.
     pub assessment: Option<Assessment>,
@@ -95,12 +96,12 @@ impl Ctx<'_> {
         })
     }
 
-    /// When the step at hand was entered, in this run.
+    /// Returns the time at which this run entered the current step.
     pub(in super::super) fn entered(&self) -> Timestamp {
         self.state.pacing.entered.unwrap_or(self.at)
     }
 
-    /// Tells the caller something once.
+    /// Sends a note to the caller, unless this step has already sent the same text.
     pub(in super::super) fn note(&mut self, text: impl Into<String>) {
         let text = text.into();
         if self.state.pacing.said.insert(text.clone()) {
@@ -133,20 +134,20 @@ impl Ctx<'_> {
         wake.into_iter().for_each(|at| self.wake(at));
     }
 
-    /// Has a wait end at `at` already, when something is due.
+    /// Schedules the next poll for `at` or sooner.
     pub(in super::super) fn wake(&mut self, at: Timestamp) {
         let wake = &mut self.state.pacing.wake;
         *wake = Some(wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// How long a condition for the next act has not been met.
+    /// Returns how long a precondition of the next action has been unmet. The first call starts the timer.
     pub(in super::super) fn gate_open_for(&mut self) -> SignedDuration {
         let since = *self.state.pacing.gate_since.get_or_insert(self.at);
         self.at.duration_since(since)
     }
 }
 
-/// This operation gave way to another one, and was undone.
+/// Builds the result of an operation that undid itself in favor of a concurrent one.
 pub(in super::super) fn yielded(state: &State, evidence: Vec<String>) -> Stopped {
     let other: Vec<NodeId> = state.ledger.yielded_to.iter().copied().collect();
     let other = names(&state.ledger, &other);
@@ -160,9 +161,11 @@ pub(in super::super) fn yielded(state: &State, evidence: Vec<String>) -> Stopped
     }
 }
 
-/// An act. One that failed for a passing reason is tried again: at once, through other members where there are some, at most
-/// [`TRIES`] times; then after pauses that grow, for as long as four acts may take. An sshd that is started again, or a network
-/// that is away for a moment, ends no operation. Else it stops.
+/// Returns the verdict to perform `act`, or to wait or stop if it has just failed.
+///
+/// A transient failure is retried at once, through other members if possible, up to [`TRIES`] attempts.
+/// Further retries follow with growing pauses, for four times the policy's action deadline. So a restart of
+/// sshd or a short network outage does not stop the operation. Any other failure does.
 pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
     let pacing = &ctx.state.pacing;
     let Some((_, ActResult::Failed { kind, message })) =
@@ -173,7 +176,7 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
     if !kind.is_transient() {
         return Verdict::stop(StopReason::ActFailed, format!("{what} failed: {message}"));
     }
-    // What is taken up again after a replay begins anew.
+    // After a resume the retries start from scratch.
     let (Some(since), Some(last)) = (pacing.failing_since, pacing.acted_at) else {
         return Verdict::Act(act);
     };
@@ -182,7 +185,8 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
     }
     let patience = ctx.state.policy().act_deadline.saturating_mul(4);
     if ctx.at.duration_since(since) >= patience {
-        // What passes by itself is gone on with when it has passed; anything else wants a person.
+        // The error is transient, so use a stop reason that allows a plain resume. `ActFailed` would call for
+        // a person.
         return Verdict::stop(
             StopReason::GateClosed,
             format!("{what} failed, {} times in {patience:#}: {message}", pacing.tries),
@@ -196,7 +200,7 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
     Verdict::Wait(format!("the next try: {what} failed: {message}"))
 }
 
-/// Something that must be known is not: wait for it, and stop after the policy's stall time.
+/// Waits for a missing fact, and stops the operation after the policy's stall time.
 pub(super) fn patience(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
     let limit = ctx.state.policy().stall_after;
     if ctx.gate_open_for() < limit {
@@ -208,8 +212,9 @@ pub(super) fn patience(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
     )
 }
 
-/// The gate before an act stays closed: wait for it to open, and stop after the policy's stall time. Before the first
-/// act the plan is compared again instead, so that drift which shows only now refuses.
+/// Waits for unmet preconditions of an action, and stops the operation after the policy's stall time. If
+/// nothing has been changed yet, returns to the preflight instead, so that a late change in the cluster leads
+/// to a refusal.
 pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
     if ctx.state.has_changed_nothing() {
         return Verdict::Unfit(why);
@@ -221,7 +226,7 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
         let message = format!("cannot continue after waiting {limit:#}: {first}");
         return Verdict::stop_with(StopReason::GateClosed, message, why, Vec::new());
     }
-    // What is over by the next look is not worth a line.
+    // Report the problem only if it lasts for more than one poll.
     if !open_for.is_zero() {
         let held_up = format!("held up: {first}{}", afterwards(ctx));
         ctx.note(held_up);
@@ -229,7 +234,7 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
     Verdict::Wait(first)
 }
 
-/// Describes what happens when the gate opens, as a sentence of its own.
+/// Returns a sentence that describes what will happen once the preconditions hold.
 fn afterwards(ctx: &Ctx<'_>) -> String {
     let ledger = &ctx.state.ledger;
     let is_missed =

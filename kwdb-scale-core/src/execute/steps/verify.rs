@@ -1,4 +1,4 @@
-//! The proof of the end state, from nodes that stay.
+//! Verifies the end state through the remaining nodes.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,8 @@ pub(super) fn judge(
         }
     }
     let needed = ctx.state.views_needed();
-    // Another operation may have removed members since. One that is still being emptied keeps the gate closed below.
+    // Another operation may have removed members since. One that is still being emptied fails the health
+    // check below.
     expected.retain(|id| bit(ctx.looked, *id, needed) != Bit::Set);
     let views = seen(ctx.looked);
     if views.iter().filter(|v| v.liveness().is_some()).count() < needed {
@@ -99,7 +100,7 @@ pub(super) fn judge(
     ))
 }
 
-/// Why a node has not left yet.
+/// Returns the reason why a node does not count as having left yet, if any.
 fn not_left(ctx: &Ctx<'_>, id: NodeId, finish: Finish, needed: usize) -> Option<String> {
     let name = name(&ctx.state.ledger, id);
     if bit(ctx.looked, id, needed) != Bit::Set {
@@ -114,8 +115,8 @@ fn not_left(ctx: &Ctx<'_>, id: NodeId, finish: Finish, needed: usize) -> Option<
             Some(format!("{name} is still {}", node.class))
         }
         (Fact::Known(_), Finish::Stop) if ctx.looked.processes.get(&id) == Some(&ProcessState::Running) => {
-            // A machine may be re-used at once: an id that is Removed with a listener at its address is another
-            // node only when the cluster knows it.
+            // The machine may already run a new node. Accept a process at the removed node's address only if
+            // the cluster knows another node there.
             let address = node.address.known()?;
             successor(ctx, id)
                 .is_none()

@@ -1,4 +1,4 @@
-//! Reading the same thing through two gateways.
+//! Reads and compares the answers of the gateways, and checks the health of the cluster from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +16,13 @@ use crate::policy::TIME_UNTIL_DEAD;
 use crate::rows::{ClusterRow, LivenessRow, NodeRow, Query, RangeRow, Rows};
 use crate::topology::{Address, NodeClass, NodeId, RangeId, StartMode, StoreId};
 
-/// What one gateway answered in this look.
+/// The answers of one gateway in a poll.
 pub(super) struct Seen<'a> {
     pub gateway: &'a Address,
     replies: Vec<&'a Reply>,
 }
 
-/// One entry for each gateway that was asked, in the order of asking.
+/// Groups the replies of a poll by gateway, in the order of the queries.
 pub(super) fn seen(looked: &Looked) -> Vec<Seen<'_>> {
     let mut list: Vec<Seen<'_>> = Vec::new();
     for reply in &looked.replies {
@@ -76,7 +76,7 @@ impl<'a> Seen<'a> {
         Some(rows.iter().find(|row| row.name == name).map(|row| row.value.as_str()))
     }
 
-    /// Answer to [`Query::RangesOn`], when it was asked.
+    /// Returns the answer to [`Query::RangesOn`], if the poll has one.
     pub(super) fn leftovers(&self) -> Option<&'a [RangeRow]> {
         self.replies
             .iter()
@@ -88,9 +88,10 @@ impl<'a> Seen<'a> {
             })
     }
 
-    /// Replicas on `stores` together. `None` when it was not asked or not every store was answered.
+    /// Returns the total number of replicas on `stores`, and the server's time. Returns `None` unless the
+    /// poll has a count for every store.
     pub(super) fn count(&self, stores: &BTreeSet<StoreId>) -> Option<(u64, Timestamp)> {
-        // The sum over no store is zero and says nothing.
+        // An empty set of stores would sum to zero, which must not count as proof.
         if stores.is_empty() {
             return None;
         }
@@ -104,21 +105,21 @@ impl<'a> Seen<'a> {
         })
     }
 
-    /// The row of a node with the gateway's clock.
+    /// Returns a node's liveness row, and the gateway's time.
     pub(super) fn row(&self, node: NodeId) -> Option<(&'a LivenessRow, Timestamp)> {
         let (rows, at) = self.liveness()?;
         rows.iter().find(|r| r.node_id == node).map(|r| (r, at))
     }
 }
 
-/// The decommissioning bit of a node by all views that answered.
+/// The decommissioning bit of a node, combined over all gateways that answered.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Bit {
-    /// Set in every view needed.
+    /// Enough gateways answered, and all report it as set.
     Set,
-    /// Clear in every view needed.
+    /// Enough gateways answered, and all report it as clear.
     Clear,
-    /// Views differ, or too few answered.
+    /// The gateways disagree, or too few answered.
     Unclear,
 }
 
@@ -136,7 +137,7 @@ pub(super) fn bit(looked: &Looked, node: NodeId, views_needed: usize) -> Bit {
     }
 }
 
-/// Questions for the gateways at hand: `first` for the first, `further` for the others.
+/// Builds a poll that runs `first` on the first gateway and `further` on the other.
 pub(super) fn ask(state: &State, at: Timestamp, first: &[Query], further: &[Query]) -> Look {
     let mut look = Look::default();
     for (i, gateway) in state.gateways(at).into_iter().enumerate() {
@@ -146,13 +147,13 @@ pub(super) fn ask(state: &State, at: Timestamp, first: &[Query], further: &[Quer
     look
 }
 
-/// The questions that range health needs.
+/// Returns the queries that the health of ranges is computed from.
 pub(super) fn health_queries() -> [Query; 5] {
     [Query::Liveness, Query::Nodes, Query::Stores, Query::Ranges, Query::Zones]
 }
 
-/// Why the cluster is not fit for an act: members that stay must be live and healthy, and no range unavailable or
-/// under-replicated for `members` counted members. Empty when it is fit.
+/// Returns the reasons why the cluster is too unhealthy for an action, if any. All remaining members must be
+/// live and healthy, and no range may be unavailable, or under-replicated for a cluster of `members` nodes.
 pub(super) fn unfit(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>, members: usize) -> Vec<String> {
     let mut why = unfit_members(ctx, leaving);
     if ctx.obs.membership.why_unknown().is_none() {
@@ -161,7 +162,7 @@ pub(super) fn unfit(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>, members: usize) -
     why
 }
 
-/// The same without a word on ranges.
+/// Like [`unfit`], but ignores ranges.
 pub(super) fn unfit_members(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>) -> Vec<String> {
     let obs: &Observation = ctx.obs;
     let mut why = Vec::new();
@@ -172,10 +173,10 @@ pub(super) fn unfit_members(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>) -> Vec<St
         let name = name(&ctx.state.ledger, node.id);
         match node.class {
             NodeClass::Removed => {}
-            // The checks let it pass when the plan was made; only a scale-out does.
+            // It was already dead when the plan was made. The checks accept that only for a scale-out.
             NodeClass::Dead if known_as(ctx, node.id, NodeClass::Dead) => {}
             NodeClass::Dead => why.push(format!("{name} is down")),
-            // Emptied earlier and left running: nothing of it moves any more.
+            // It was emptied earlier and left running, so no data is moving off it.
             NodeClass::Leaving if node.is_drained() => {}
             NodeClass::Leaving => why.push(format!("{name} is being decommissioned by someone else")),
             NodeClass::Unknown => why.push(format!("the state of {name} is unknown")),
@@ -192,14 +193,14 @@ pub(super) fn unfit_members(ctx: &Ctx<'_>, leaving: &BTreeSet<NodeId>) -> Vec<St
     why
 }
 
-/// Ranges that are unavailable or under-replicated for `members` counted members, as lines; empty when there are
-/// none. In single-replica mode only availability counts.
+/// Describes the ranges that are unavailable, or under-replicated for a cluster of `members` nodes. In
+/// single-replica mode only availability is checked.
 pub(super) fn range_trouble(ctx: &Ctx<'_>, members: usize) -> Vec<String> {
     trouble_and_short(ctx, members).0
 }
 
-/// The same with the ids of the ranges among them that are under-replicated, by one judgement of all; none when the health of
-/// ranges is unknown.
+/// Like [`range_trouble`], but also returns the ids of the under-replicated ranges. There are no ids if the
+/// health of the ranges is unknown.
 pub(super) fn trouble_and_short(ctx: &Ctx<'_>, members: usize) -> (Vec<String>, Vec<RangeId>) {
     let limit = usize::try_from(ctx.state.policy().list_ranges).unwrap_or(usize::MAX);
     let missing = missing(ctx);
@@ -240,15 +241,16 @@ pub(super) fn trouble_and_short(ctx: &Ctx<'_>, members: usize) -> (Vec<String>, 
     }
 }
 
-/// Under-replicated ranges that something can be done about now.
+/// Returns the under-replicated ranges that KWDB can repair now.
 fn short<'a>(ctx: &Ctx<'_>, health: &'a RangeHealth) -> Vec<&'a UnderReplicated> {
     let waiting = waiting_for_the_dead(ctx, health);
     health.under_replicated.iter().filter(|u| !waiting.contains(&u.range)).collect()
 }
 
-/// Ranges that lack nothing but replicas on members that were down when the plan was made and are so still. The
-/// server copies them when it counts such a node as dead (`server.time_until_store_dead`, 30 minutes by default),
-/// which no step hastens; only a scale-out is planned with a member down, and it may be the cure.
+/// Returns the ranges that lack only replicas on members that have been down since before the plan was made.
+/// KWDB replaces those replicas only once it considers the node dead (`server.time_until_store_dead`, 30
+/// minutes by default), which no step can speed up. Only a scale-out is planned with a member down, and the
+/// scale-out may be what fixes it.
 fn waiting_for_the_dead(ctx: &Ctx<'_>, health: &RangeHealth) -> BTreeSet<RangeId> {
     // An earlier repair may have marked a lost node already.
     let lost = ctx.state.ledger.plan.gone().into_iter().filter_map(|id| ctx.obs.nodes.get(&id));
@@ -269,11 +271,12 @@ fn waiting_for_the_dead(ctx: &Ctx<'_>, health: &RangeHealth) -> BTreeSet<RangeId
     health.under_replicated.iter().filter(lacks_no_more).map(|u| u.range).collect()
 }
 
-/// How the ranges stand, for a proof: whether all have their replicas, or which member that was down before is missing.
+/// Describes the replication of the ranges for a step's evidence: either all have their replicas, or some
+/// lack one on a member that was already down.
 pub(super) fn replicated(ctx: &Ctx<'_>) -> String {
     let all = ctx.obs.ranges.known().map_or(0, Vec::len);
     let down: Vec<NodeId> = known_dead(ctx).map(|n| n.id).collect();
-    // The allocator counts members that are down, so that is what status and checks say too.
+    // Include the members that are down, as the allocator, the status and the checks do.
     let short = match range_health(ctx.obs, ctx.obs.counted_members(), &BTreeSet::new()) {
         Fact::Known(health) => health.under_replicated.len(),
         Fact::Unknown(why) => return format!("range health is unknown: {why}"),
@@ -294,7 +297,7 @@ pub(super) fn replicated(ctx: &Ctx<'_>) -> String {
     )
 }
 
-/// Leaving nodes that were marked up to here. Those of later batches are members still.
+/// Returns the nodes that the finished steps have marked. Leaving nodes of later batches are still members.
 pub(super) fn marked_so_far(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
     let done = ctx.state.ledger.plan.steps.iter().take(ctx.state.ledger.cursor);
     let marked = done.filter_map(|step| match step {
@@ -304,13 +307,13 @@ pub(super) fn marked_so_far(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
     marked.flatten().copied().collect()
 }
 
-/// Members that were down when the plan was made and are so still.
+/// Returns the members that were down when the plan was made, and still are.
 fn known_dead<'a>(ctx: &'a Ctx<'_>) -> impl Iterator<Item = &'a Node> {
     ctx.obs.of_class(NodeClass::Dead).filter(|n| known_as(ctx, n.id, NodeClass::Dead))
 }
 
-/// Nodes of the plan that the gateway's table of nodes lacks (its gossip is not complete): with them the count of
-/// members, and what ranges need, would be too low.
+/// Describes the nodes of the plan that the gateway does not know, because its gossip is incomplete. Without
+/// them the number of members, and so the number of replicas that ranges need, would be too low.
 pub(super) fn missing(ctx: &Ctx<'_>) -> Vec<String> {
     let ledger = &ctx.state.ledger;
     let known = ledger.plan.fingerprint.nodes.keys().chain(ledger.joined.values());
@@ -320,8 +323,8 @@ pub(super) fn missing(ctx: &Ctx<'_>) -> Vec<String> {
         .collect()
 }
 
-/// Members that can hold replicas: what the allocator counts, without those that were down when the plan was made
-/// and are so still. Nothing can be replicated to them, so waiting for it would never end.
+/// Returns the number of members that can hold replicas: the allocator's count, minus those that have been
+/// down since before the plan was made. A wait for replicas on those would never end.
 pub(super) fn counted(ctx: &Ctx<'_>) -> usize {
     ctx.obs.counted_members().saturating_sub(known_dead(ctx).count())
 }
@@ -330,7 +333,8 @@ fn known_as(ctx: &Ctx<'_>, node: NodeId, class: NodeClass) -> bool {
     ctx.state.ledger.plan.fingerprint.nodes.get(&node).is_some_and(|n| n.class == class)
 }
 
-/// Another live node that advertises the address of a leaving one: the machine was given to it already.
+/// Returns another live node that advertises a leaving node's address, which means that the machine has been
+/// reused.
 pub(super) fn successor(ctx: &Ctx<'_>, node: NodeId) -> Option<NodeId> {
     let plan = &ctx.state.ledger.plan;
     let address = &plan.leaving(node)?.address;
@@ -345,8 +349,8 @@ fn has_expired(obs: &Observation, node: &Node) -> bool {
     matches!((&node.expiration, &obs.server_time), (Fact::Known(e), Fact::Known(now)) if e <= now)
 }
 
-/// Why what answers at the pinned address of a leaving node may be another node. An address is no identity: a
-/// machine can be given to a new node as soon as the old one is down. `None` when it is the leaving one.
+/// Returns the reason to doubt that a leaving node is still at its planned address, or `None` if it is there.
+/// An address does not identify a node: a machine can be reused as soon as the old node is down.
 pub(super) fn not_there(ctx: &Ctx<'_>, node: NodeId) -> Option<String> {
     let Some(pinned) = ctx.state.ledger.plan.leaving(node) else {
         return Some(format!("the plan does not say where {node} is"));
@@ -369,7 +373,7 @@ fn ranges(n: usize) -> String {
     if n == 1 { "1 range".to_owned() } else { format!("{n} ranges") }
 }
 
-/// Nodes that hold replicas and are not marked.
+/// Returns the nodes that are not marked, except those that were already dead when the plan was made.
 pub(super) fn remaining<'a>(ctx: &'a Ctx<'_>) -> impl Iterator<Item = &'a Node> {
     let ledger = &ctx.state.ledger;
     let was_down =
