@@ -1,8 +1,9 @@
-//! Tells a large copy that goes on from one that fails again and again.
+//! Distinguishes a long copy that is making progress from one that keeps failing.
 //!
-//! A copy shows as a learner of its range. When it fails, KWDB takes the learner away and begins anew, with another store or the same one
-//! (`replicateQueue.process`, replicate_queue.go), and does so for ever. So a learner alone is no progress: it counts until its range
-//! has lost [`TRIES`] of them without any number falling. Once all ranges together have lost so many, it counts only while it is there.
+//! A copy shows as a learner of its range. When it fails, KWDB removes the learner and retries indefinitely,
+//! with the same store or another (`replicateQueue.process`, replicate_queue.go). So a learner counts as
+//! progress only until its range has lost [`TRIES`] learners without the replica count falling. Once all
+//! ranges together have lost that many, a learner counts only while it exists.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,13 @@ use jiff::Timestamp;
 use crate::rows::{RangeKind, RangeRow};
 use crate::topology::{RangeId, StoreId};
 
-/// So many copies of a range may fail before the next one is no progress any more. A node that is started again costs one.
+/// Number of failed copies of a range after which further ones no longer count as progress. A node restart
+/// causes one failure.
 const TRIES: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Copy {
-    /// The store that takes it; `None` between two tries.
+    /// The receiving store, or `None` between two attempts.
     to: Option<StoreId>,
     last_to: StoreId,
     seen: Timestamp,
@@ -27,12 +29,12 @@ struct Copy {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct Copies {
     by_range: BTreeMap<RangeId, Copy>,
-    /// All that is left is time-series ranges to which nothing is being copied.
+    /// Only time-series ranges are left, and none of them is being copied.
     is_idle_series: bool,
 }
 
 impl Copies {
-    /// Takes in all ranges that are left to move.
+    /// Updates the copies from the complete list of ranges that are left to move.
     pub(in super::super) fn seen<'a>(&mut self, at: Timestamp, left: impl IntoIterator<Item = &'a RangeRow>) {
         let before = std::mem::take(&mut self.by_range);
         let mut ranges = left.into_iter().peekable();
@@ -46,7 +48,7 @@ impl Copies {
                 (Some(copy), _) => {
                     let is_over = copy.to.is_some() && copy.to != learner;
                     let given_up = match is_over {
-                        // It has become a replica, and the range wants another one.
+                        // The learner has become a voter, so that copy succeeded.
                         true if range.replicas.contains(&copy.last_to) => 0,
                         true => copy.given_up + 1,
                         false => copy.given_up,
@@ -59,7 +61,7 @@ impl Copies {
         }
     }
 
-    /// Takes in a list that has all ranges with a learner, and only some of the others.
+    /// Like [`seen`](Self::seen), for a partial list that includes all ranges with a learner.
     pub(in super::super) fn seen_some(&mut self, at: Timestamp, some: &[RangeRow]) {
         let before = self.by_range.clone();
         self.seen(at, some);
@@ -70,36 +72,38 @@ impl Copies {
         }
     }
 
-    /// How many copies have failed, of all ranges together.
+    /// Returns the total number of failed copies.
     fn failures(&self) -> u32 {
         self.by_range.values().map(|copy| copy.given_up).sum()
     }
 
-    /// `true` if so many copies have failed that more are likely to.
+    /// Returns `true` if so many copies have failed that further ones will probably fail too.
     pub(in super::super) fn keep_failing(&self) -> bool {
         self.failures() >= TRIES
     }
 
-    /// When a copy was last seen that may come to its end.
+    /// Returns the last time at which a copy was seen that may still succeed.
     pub(in super::super) fn last_good(&self) -> Option<Timestamp> {
         let keep_failing = self.keep_failing();
         let is_good = |copy: &&Copy| copy.given_up < TRIES && (copy.to.is_some() || !keep_failing);
         self.by_range.values().filter(is_good).map(|copy| copy.seen).max()
     }
 
-    /// A range that is being copied now, with the store that takes it.
+    /// Returns a range that is being copied now, and the receiving store.
     pub(in super::super) fn under_way(&self) -> Option<(RangeId, StoreId)> {
         let good = self.by_range.iter().filter(|(_, copy)| copy.given_up < TRIES);
         good.filter_map(|(range, copy)| Some((*range, copy.to?))).next()
     }
 
-    /// `true` if only time-series ranges are left and none is being copied. They wait for KWDB's scanner: a copy that a request has
-    /// begun and that is cut off with it can leave rows behind, so these ranges are not sent to their queues.
+    /// Returns `true` if only time-series ranges are left and none is being copied. They wait for KWDB's
+    /// scanner. We never request them, because a cancelled request aborts its copy, which can leave rows
+    /// behind.
     pub(in super::super) fn wait_for_scanner(&self) -> bool {
         self.is_idle_series
     }
 
-    /// Ranges whose copies failed, if they [keep failing](Self::keep_failing): how often, and the store that was to take the last one.
+    /// Returns each range with failed copies, the number of failures and the last receiving store. Empty
+    /// unless copies [keep failing](Self::keep_failing).
     pub(in super::super) fn failing(&self) -> impl Iterator<Item = (RangeId, u32, StoreId)> + '_ {
         let keep_failing = self.keep_failing();
         let failing = self.by_range.iter().filter(move |(_, copy)| keep_failing && copy.given_up > 0);
@@ -141,7 +145,7 @@ mod tests {
 
     #[test]
     fn learners_in_turn_are_none() {
-        // The same store after a pause, and another one at once.
+        // Retries on the same store after a pause, and immediate retries on alternating stores.
         for stores in
             [[Some(3), None, Some(3), None, Some(3), None], [Some(3), Some(4), Some(3), Some(4), None, None]]
         {
@@ -153,13 +157,13 @@ mod tests {
             assert!(
                 copies.failing().next().is_some_and(|(range, times, _)| range == RangeId(7) && times >= 3)
             );
-            // The next try changes nothing.
+            // A further attempt does not count as progress either.
             copies.seen(t(10), [&range(&[1, 2, 5], Some(3))]);
             assert_eq!((copies.last_good(), copies.under_way()), (None, None));
         }
     }
 
-    /// A copy that fails at once is seldom seen, and seldom twice of one range.
+    /// A copy that fails immediately is rarely seen, and rarely twice for the same range.
     #[test]
     fn failures_of_several_ranges_add_up() {
         let mut copies = Copies::default();

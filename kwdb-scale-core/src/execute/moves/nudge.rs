@@ -21,30 +21,34 @@ use crate::topology::{NodeId, RangeId, StoreId};
 
 /// Maximum number of ranges in a list. Each costs the server a request or two.
 pub(in super::super) const LISTED: u32 = 256;
-/// Maximum number of small ranges that servers work on.
+/// Maximum number of concurrent requests for small ranges.
 const MOST_AT_ONCE: usize = 8;
-/// An older request is waiting for its receiver, and costs nothing.
+/// Time for which a request counts towards the concurrency limit. An older one is only waiting for its
+/// receiver, and causes no load.
 const WORKS_FOR: SignedDuration = SignedDuration::from_secs(2);
 /// Maximum number of unanswered requests.
 const MOST_OPEN: usize = 32;
-/// An answer so many times slower than the quickest, and slower than [`SLOW_AT_LEAST`], is slow.
+/// A query counts as slow if it takes this many times as long as the fastest one, and longer than
+/// [`SLOW_AT_LEAST`].
 const SLOWER: i32 = 8;
 const SLOW_AT_LEAST: SignedDuration = SignedDuration::from_millis(100);
 /// The pause after a sign that the cluster is busy.
 const PAUSE: SignedDuration = SignedDuration::from_secs(5);
-/// So many replicas may wait for the stores' replicate queues above twice of what is usual.
+/// The cluster counts as busy if its replicate queues hold this many replicas more than twice the lowest
+/// number seen.
 const BUSY: u64 = 16;
-/// An older list is not used, because the servers may have begun to move its ranges.
+/// Maximum age of a list of ranges. After that the servers may have begun to move them.
 const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
-/// A store queues a range by itself when it gets its lease, which a list can cause. Its copy shows within this time.
+/// Time to wait after a range's lease has moved. A store queues a range by itself when it gets the lease,
+/// which our listing can cause. The resulting copy shows within this time.
 const NEW_LEASE: SignedDuration = SignedDuration::from_millis(700);
 /// Maximum length of a server's error that is kept.
 const LONGEST_WORDS: usize = 300;
 
-/// The requests of one wait.
+/// Schedules the requests of one step.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct Nudges {
-    /// Small ranges are requested too.
+    /// `true` once small ranges are requested too, not only large ones.
     on: bool,
     at_once: usize,
     /// The small ranges of the last list, with their lease holders.
@@ -63,13 +67,13 @@ pub(in super::super) struct Nudges {
     paused_until: Option<Timestamp>,
     quickest: Option<SignedDuration>,
     slow: u32,
-    /// Ranges short of replicas on the members that stay, when it began.
+    /// Number of unavailable or under-replicated ranges on the remaining members when the wait began.
     short: Option<u64>,
-    /// The fewest replicas that waited for the replicate queues of the members that stay.
+    /// The lowest total length of the remaining members' replicate queues so far.
     pending: Option<u64>,
     asked: u64,
     errors: BTreeMap<&'static str, u64>,
-    /// Why ranges could not move, in the servers' words.
+    /// The server's error for each range that could not move.
     why: BTreeMap<RangeId, String>,
 }
 
@@ -99,7 +103,8 @@ pub(in super::super) fn listed(looked: &Looked) -> Option<&[MoveRow]> {
 }
 
 impl Nudges {
-    /// Adds the queries for a new list to a poll, if one is due. It has the ranges of `stores`, and `ranges`.
+    /// Adds the queries for a new list to a poll, if one is due. The list covers `ranges` and the ranges on
+    /// `stores`.
     pub(in super::super) fn ask(
         &self,
         at: Timestamp,
@@ -128,12 +133,13 @@ impl Nudges {
         self.small.retain(|(range, _)| ranges.contains(range));
     }
 
-    /// Beside large ranges a list soon gets old, because small copies wait for their receivers.
+    /// Returns `true` if a new list is useful. While large ranges move, a list soon becomes stale, because
+    /// small copies wait behind them.
     fn wants_list(&self) -> bool {
         self.small.is_empty() || self.has_large
     }
 
-    /// Takes in the result of a poll, and sends the requests that are due.
+    /// Processes the result of a poll, and sends the requests that are due.
     pub(in super::super) fn judge(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
         let at = sender.at;
         self.answers(sender);
@@ -179,7 +185,8 @@ impl Nudges {
         }
     }
 
-    /// Starts to request small ranges when their time has come, and holds back while the cluster is busy.
+    /// Enables requests for small ranges when the pace calls for them, and pauses requests while the cluster
+    /// is busy.
     fn pace(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
         let Moving { pace, left, watch, leaving, .. } = *moving;
         let (at, obs) = (sender.at, sender.obs);
@@ -203,7 +210,8 @@ impl Nudges {
         }
     }
 
-    /// Requests large ranges at once, because an older list might miss a copy that the request would interrupt.
+    /// Processes a new list. Large ranges are requested immediately, because a stale list might miss a copy
+    /// that the request would interrupt.
     fn take_list(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>, rows: &[MoveRow]) {
         let (obs, speed) = (sender.obs, Speed::of(sender.obs, moving.filling));
         // A cancelled copy of a time-series range leaves rows behind on its target.
@@ -251,7 +259,7 @@ impl Nudges {
         }
     }
 
-    /// What servers said of ranges that did not move.
+    /// Returns the servers' errors for the ranges that did not move.
     pub(in super::super) fn reasons(&self) -> impl Iterator<Item = String> + '_ {
         self.why.iter().map(|(range, words)| format!("{range}: the server reports: {words}"))
     }
@@ -295,7 +303,8 @@ impl Nudges {
         }
     }
 
-    /// The time that SQL takes stands for what clients feel.
+    /// Pauses requests after two slow polls in a row. Our SQL latency serves as a measure of the clients'
+    /// latency.
     fn latency(&mut self, at: Timestamp, took: Option<SignedDuration>) {
         let Some(took) = took else { return };
         let quickest = self.quickest.map_or(took, |q| q.min(took));
@@ -308,13 +317,14 @@ impl Nudges {
         }
     }
 
-    /// Where the servers' own queues fill, the scanner is not what is waited for.
+    /// Pauses requests when the servers' replicate queues grow, because the scanner is then not the
+    /// bottleneck.
     fn queues(&mut self, at: Timestamp, obs: &Observation, leaving: &[NodeId]) {
         let gauges = staying(obs, leaving).filter_map(|s| s.status.replicate_pending);
         let Some(pending) = gauges.reduce(u64::saturating_add) else { return };
         let least = self.pending.map_or(pending, |least| least.min(pending));
         self.pending = Some(least);
-        // The gauge is older than a pause.
+        // Do not extend a pause, because the gauge may predate it.
         if pending > least.saturating_mul(2).saturating_add(BUSY)
             && self.paused_until.is_none_or(|until| until <= at)
         {
@@ -332,8 +342,9 @@ fn staying<'a>(obs: &'a Observation, leaving: &'a [NodeId]) -> impl Iterator<Ite
     obs.nodes.values().filter(|n| !leaving.contains(&n.id)).flat_map(|n| n.stores.values())
 }
 
-/// Ranges that are unavailable or under-replicated by the gauges of the nodes that stay; `None` when none was read.
-/// Where nodes join, only the unavailable ones: the others are what is waited for.
+/// Returns the number of unavailable or under-replicated ranges in the gauges of the remaining nodes, or
+/// `None` if no gauge was read. If no live node is leaving, counts only unavailable ranges, because
+/// under-replicated ones are expected then.
 fn short_of_replicas(obs: &Observation, leaving: &[NodeId]) -> Option<u64> {
     let gauges = staying(obs, leaving).filter_map(|s| {
         let short = if leaving.is_empty() { 0 } else { s.status.ranges_underreplicated? };

@@ -3,8 +3,9 @@
 //! Two properties of KWDB shape the choice:
 //!
 //! * A store receives one snapshot at a time, and the others wait for it (`reserveSnapshot`, store_snapshot.go).
-//! * When a store's own replicate queue reaches a range that a request is copying, it takes the learner for an abandoned one, removes it,
-//!   and starts again (`AllocatorRemoveLearner`, replicate_queue.go). A request is therefore sent only if that is unlikely to happen.
+//! * When a store's own replicate queue reaches a range that a request is copying, it assumes that the
+//!   learner is abandoned, removes it, and starts again (`AllocatorRemoveLearner`, replicate_queue.go). A
+//!   request is therefore sent only if that is unlikely to happen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,7 @@ const RISK: f64 = 1.0 / 3.0;
 /// A store's scanner visits one replica a second, and all of them within this many seconds.
 const SCAN_ROUND: f64 = 600.0;
 
-/// The speed of copies.
+/// The speed of copies, in bytes a second.
 #[derive(Clone, Copy)]
 pub(in super::super) struct Speed(u64);
 
@@ -57,12 +58,14 @@ pub(in super::super) struct Choice {
     holder: StoreId,
     /// The expected duration of the copy.
     pub copy: SignedDuration,
-    /// Set after a collision with the holder's queue. The cancelled request has removed that queue's learner, so no list shows that its
-    /// copy keeps the queue and the receiver busy until this time.
+    /// Set after a collision with the lease holder's own queue, to the expected end of that queue's copy. The
+    /// queue and the receiver are busy until then, but no list shows it, because our cancelled request has
+    /// removed the learner.
     pub collided_until: Option<Timestamp>,
 }
 
-/// Chooses among `wanted`. `rows` lists all copies under way, and `ours` has the earlier choices that have not ended.
+/// Chooses which of the `wanted` ranges to request now. `rows` lists all running copies, and `ours` has the
+/// earlier choices that have not ended.
 ///
 /// If `filling` names stores, only they are expected to receive, and there is at most one choice for each of them at a time.
 pub(in super::super) fn choose(
@@ -80,7 +83,8 @@ pub(in super::super) fn choose(
     receivers.extend(large.filter_map(|row| Some((row.range.range_id, *row.range.learners.first()?))));
     let mut copies: BTreeMap<StoreId, u32> = BTreeMap::new();
     receivers.into_values().for_each(|store| *copies.entry(store).or_default() += 1);
-    // Behind a copy of a store's own queue wait the ranges that its scanner has found meanwhile.
+    // While a store's own queue is copying, the ranges that its scanner finds wait in that queue, and would
+    // collide with a request.
     let is_theirs =
         |row: &&MoveRow| !row.range.learners.is_empty() && !ours.contains_key(&row.range.range_id);
     let collided = ours.values().filter(|choice| choice.collided_until.is_some()).map(|choice| choice.holder);
@@ -102,9 +106,11 @@ pub(in super::super) fn choose(
             node.stores.get(&holder)?.status.range_count.map_or(SCAN_ROUND, |n| SCAN_ROUND.min(n as f64));
         let held = wanted.iter().filter(|other| other.lease_store == Some(holder)).count();
         let risk = (seconds / round).max(if busy.contains(&holder) { 1.0 / held as f64 } else { 0.0 });
-        // A leaving node only hands its lease over. The new holder then queues the range by itself.
+        // A leaving node only transfers the lease, so there is no collision. The new holder then queues the
+        // range by itself.
         let hands_over = node.decommissioning == Fact::Known(true);
-        // The allocator may choose a busy store, where too many copies would time out while they wait.
+        // Check the busiest candidate too: the allocator may choose it, and copies that wait there too long
+        // time out.
         if least > 0 || most > 1 || risk > RISK && !hands_over {
             return None;
         }

@@ -1,11 +1,13 @@
 //! Requests to process a range, from the decision to send one until its answer.
 //!
-//! A request lasts as long as the copy that it starts, and KWDB abandons the copy if the request is cancelled. So requests have long
-//! deadlines and run beside the polls. [`Requests`] is the machine's record of them, and [`Running`] holds the driver's futures.
+//! A request lasts as long as the copy that it starts, and KWDB abandons the copy if the request is
+//! cancelled. So requests have long deadlines and run concurrently with the polls. [`Requests`] is the state
+//! machine's record of them, and [`Running`] holds the driver's futures.
 //!
-//! A request is cancelled only when its copy is already lost. That happens if the store's own queue reaches the range, takes the learner
-//! for an abandoned one, and starts its own copy. Each of the two would then remove the other's learner, and try again five times
-//! (`replicateQueue.process`, `tryRollBackLearnerReplica`).
+//! A request is cancelled only when its copy is already lost. That happens if the store's own queue reaches
+//! the range, assumes that the learner is abandoned, and starts its own copy. Each of the two would then
+//! remove the other's learner, and try again five times (`replicateQueue.process`,
+//! `tryRollBackLearnerReplica`).
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -28,12 +30,13 @@ pub(in super::super) const DEADLINE: SignedDuration = SignedDuration::from_mins(
 /// The pauses before another request for the same range, by the result of the last one.
 const AFTER_ANSWER: SignedDuration = SignedDuration::from_millis(500);
 const AFTER_ERROR: SignedDuration = SignedDuration::from_secs(2);
-/// KWDB refuses a store for this long after a failed copy.
+/// KWDB avoids a store for this long after a failed copy.
 const AFTER_REFUSAL: SignedDuration = SignedDuration::from_secs(5);
-/// Another request might lose its copy too, so the range is left to KWDB for two rounds of its scanner.
+/// After a timeout another request might lose its copy too, so the range is left to KWDB for two rounds of
+/// its scanner.
 const AFTER_TIMEOUT: SignedDuration = SignedDuration::from_mins(20);
 
-/// An older request is checked for a collision with the store's own queue.
+/// Age from which a request is checked for a collision with the store's own queue.
 const CHECKED_AFTER: SignedDuration = SignedDuration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -47,14 +50,14 @@ struct Open {
 /// The requests of one run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct Requests {
-    /// Sent with the next poll.
+    /// Requests to send with the next poll.
     due: Vec<Nudge>,
-    /// Cancelled with the next poll.
+    /// Requests to cancel with the next poll.
     lost: Vec<RangeId>,
     open: BTreeMap<RangeId, Open>,
-    /// Ranges that get no request before this time.
+    /// For each range, the time before which it is not requested again.
     resting: BTreeMap<RangeId, Timestamp>,
-    /// Servers do not accept requests.
+    /// A request has failed with a permanent error, so no more are sent.
     is_off: bool,
 }
 
@@ -98,7 +101,7 @@ impl Requests {
         note
     }
 
-    /// Adds the requests and cancellations that are due to a poll, and the query for collisions.
+    /// Adds the due requests and cancellations to a poll, and the query that detects collisions.
     pub(in super::super) fn add_to(&mut self, look: &mut Look, at: Timestamp, via: Option<&Address>) {
         if let Some(via) =
             via.filter(|_| self.open().any(|(_, since)| at.duration_since(since) >= CHECKED_AFTER))

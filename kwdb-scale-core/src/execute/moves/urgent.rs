@@ -1,4 +1,5 @@
-//! Requests ranges that drop replicas or want them back, at any [`Pace`](crate::request::Pace): they must not wait for KWDB's scanner.
+//! Requests the ranges that must drop or regain replicas. These cannot wait for KWDB's scanner, so they are
+//! requested at any [`Pace`](crate::request::Pace).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,7 +18,7 @@ use crate::topology::{NodeId, RangeId, StoreId};
 const AT_ONCE: usize = 8;
 /// The pause before another lookup of a range that is being copied.
 const AGAIN: SignedDuration = SignedDuration::from_millis(500);
-/// An older lookup is not used, because the servers may have begun to copy its ranges.
+/// Maximum age of a lookup. After that the servers may have begun to copy its ranges.
 const LIST_LASTS: SignedDuration = SignedDuration::from_secs(10);
 
 /// A range to request.
@@ -35,7 +36,8 @@ pub(in super::super) struct Urgent {
     /// The result of the last lookup, and its time.
     to_ask: VecDeque<(RangeId, NodeId)>,
     listed: Option<Timestamp>,
-    /// A lookup scans the meta ranges, so lookups take at most half of the time.
+    /// Earliest time of the next lookup. A lookup scans the meta ranges, so lookups may take at most half of
+    /// the time.
     list_next: Option<Timestamp>,
     /// Ranges that were requested in this round. The caller's list of wanted ranges may be older than their requests.
     seen: BTreeSet<RangeId>,
@@ -50,7 +52,8 @@ impl Urgent {
         }
     }
 
-    /// Takes in the result of a poll, and sends the requests that are due. Time-series ranges are left to the servers.
+    /// Processes the result of a poll, and sends the requests that are due. Time-series ranges are left to
+    /// the servers.
     pub(in super::super) fn judge(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
         let (at, obs) = (sender.at, sender.obs);
         if !sender.requests.are_possible(sender.looked) {
@@ -63,7 +66,7 @@ impl Urgent {
             (self.listed, self.list_next) = (Some(at), Some(later(at, sender.looked.leases_took)));
         }
         for range in self.to_list.drain(..) {
-            // Any replica takes the lease of a holder that is gone.
+            // If the lease holder is down, ask any live voter, which then acquires the lease.
             let stores = leases
                 .get(&range)
                 .zip(wanted.get(&range))
@@ -77,7 +80,8 @@ impl Urgent {
         }
         let is_fresh = self.listed.is_some_and(|listed| at.duration_since(listed) <= LIST_LASTS);
         self.to_ask.retain(|(range, _)| is_fresh && wanted.contains_key(range));
-        // A request goes on to copy a range that has dropped its replicas, and must not hold up the others then.
+        // Count only requests for ranges that are still wanted. After dropping replicas a request may
+        // continue with a long copy, which must not block the others.
         let open = sender.requests.open().filter(|(range, _)| wanted.contains_key(range)).count();
         for (range, node) in self.to_ask.drain(..AT_ONCE.saturating_sub(open).min(self.to_ask.len())) {
             self.seen.insert(range);
@@ -98,7 +102,7 @@ impl Urgent {
             free().filter(|range| !self.seen.contains(range)).take(LISTED as usize).copied().collect();
     }
 
-    /// Sends nothing further.
+    /// Discards the lookups and requests that have not been sent.
     pub(in super::super) fn pause(&mut self) {
         self.to_list.clear();
         self.to_ask.clear();

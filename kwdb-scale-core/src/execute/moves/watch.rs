@@ -1,4 +1,4 @@
-//! Samples that must agree, and the progress of a drain.
+//! Counts consecutive samples that agree, and tracks the progress of emptying nodes.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::copies::Copies;
 use crate::rows::RangeRow;
 
-/// Agreeing samples, spaced by the server's clock.
+/// Counts consecutive samples that agree, spaced by the server's clock.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct Samples {
     count: u32,
@@ -15,7 +15,7 @@ pub(in super::super) struct Samples {
 }
 
 impl Samples {
-    /// Takes a sample in, unless it is too close to the one before; returns how many agree so far.
+    /// Adds a sample, unless it is too close to the previous one. Returns the number of samples so far.
     pub(in super::super) fn add(&mut self, server_time: Timestamp, spacing: SignedDuration) -> u32 {
         let far_enough = self.last.is_none_or(|last| server_time.duration_since(last) >= spacing);
         if far_enough {
@@ -25,7 +25,7 @@ impl Samples {
         self.count
     }
 
-    /// How long after `server_time` the next sample counts; zero before the first.
+    /// Returns the time from `server_time` until the next sample counts, or zero before the first sample.
     pub(in super::super) fn next_in(
         &self,
         server_time: Timestamp,
@@ -34,38 +34,39 @@ impl Samples {
         self.last.map_or(SignedDuration::ZERO, |last| spacing - server_time.duration_since(last))
     }
 
-    /// Forgets: a sample did not agree.
+    /// Starts again, after a sample that did not agree.
     pub(in super::super) fn reset(&mut self) {
         *self = Self::default();
     }
 }
 
-/// How far back the rate of a drain is taken.
+/// Period over which the rate of replica moves is averaged.
 const RATE_WINDOW: SignedDuration = SignedDuration::from_mins(1);
 
-/// How far back the rate of bytes is taken. Large ranges arrive seldom.
+/// Period over which the rate of bytes is averaged. It is longer because large ranges finish rarely.
 const BYTES_WINDOW: SignedDuration = SignedDuration::from_mins(5);
 
 /// Bytes a second that any disk and network can copy.
 const SURE_RATE: u64 = 16 << 20;
 
-/// Over so long it is told whether moving has become slow.
+/// Period over which a slowdown is detected.
 const FADING_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 
-/// So few replicas are the last of a drain, which the servers' scanner comes to late.
+/// Number of remaining replicas from which a decommission counts as nearly done. The servers' scanners are
+/// slow to reach these last ones.
 pub(in super::super) const LAST: u64 = 32;
 
-/// Replicas left over time, and when they are counted next.
+/// Tracks the number of replicas left over time, and schedules the next count.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct DrainWatch {
     /// The highest count so far.
     most: u64,
-    /// The fewest replicas left so far, and since when.
+    /// The lowest count so far, and the time when it was reached.
     lowest: Option<(u64, Timestamp)>,
-    /// What is being copied since then.
+    /// The copies seen since the count last fell.
     copies: Copies,
     history: VecDeque<(Timestamp, u64)>,
-    /// The most replicas a minute over any [`FADING_WINDOW`] so far.
+    /// The highest rate over any [`FADING_WINDOW`] so far, in replicas a minute.
     best: f64,
     next_scan: Option<Timestamp>,
     /// The bytes that were left, over time.
@@ -76,22 +77,23 @@ pub(in super::super) struct DrainWatch {
 }
 
 impl DrainWatch {
-    /// Whether the meta ranges may be scanned again.
+    /// Returns `true` if the meta ranges may be scanned again.
     pub(in super::super) fn scan_due(&self, at: Timestamp) -> bool {
         self.next_scan.is_none_or(|next| next <= at)
     }
 
-    /// The next scan is due after `pause`.
+    /// Records a scan, and schedules the next one after `pause`.
     pub(in super::super) fn scanned(&mut self, at: Timestamp, pause: SignedDuration) {
         self.next_scan = at.checked_add(pause).ok();
     }
 
-    /// When that is.
+    /// Returns the earliest time of the next scan.
     pub(in super::super) fn next_scan(&self) -> Option<Timestamp> {
         self.next_scan
     }
 
-    /// Takes a count in. A count that rose (a move was undone) does not reset the stall clock.
+    /// Records a count. Only a new minimum resets the stall timer, because the count can rise and fall again
+    /// when a move is undone.
     pub(in super::super) fn counted(&mut self, at: Timestamp, left: u64) {
         self.most = self.most.max(left);
         if self.lowest.is_none_or(|(lowest, _)| left < lowest) {
@@ -105,7 +107,8 @@ impl DrainWatch {
         self.best = self.best.max(self.lately(at).unwrap_or(0.0));
     }
 
-    /// Replicas a minute over the last [`FADING_WINDOW`]; `None` before so much was seen.
+    /// Returns the replicas moved per minute over the last [`FADING_WINDOW`], or `None` if the history is
+    /// shorter.
     fn lately(&self, at: Timestamp) -> Option<f64> {
         let (t0, n0) = self.history.iter().rev().find(|(t, _)| at.duration_since(*t) >= FADING_WINDOW)?;
         let (t1, n1) = self.history.back()?;
@@ -115,17 +118,17 @@ impl DrainWatch {
         (minutes > 0.0).then(|| moved / minutes)
     }
 
-    /// Whether moving has fallen to less than half of what it was, or nothing moves.
+    /// Returns `true` if the rate has fallen below half of its peak, or if nothing has moved at all.
     pub(in super::super) fn is_fading(&self, at: Timestamp) -> bool {
         self.lately(at).is_some_and(|lately| match self.best > 0.0 {
             true => lately < self.best / 2.0,
-            // The mark has to reach the stores first.
+            // Nothing has moved yet. Allow time for the mark to reach the stores.
             false => self.unchanged(at) >= FADING_WINDOW * 2,
         })
     }
 
-    /// Whether it is worth looking more often: few are left, or at the pace of the last two counts all are gone within
-    /// two more of `pause`.
+    /// Returns `true` if the end is near enough to poll more often: few replicas are left, or the rate
+    /// between the last two counts would move them all within twice `pause`.
     pub(in super::super) fn ends_soon(&self, pause: SignedDuration) -> bool {
         let mut counts = self.history.iter().rev();
         let Some((t1, left)) = counts.next() else { return false };
@@ -139,7 +142,7 @@ impl DrainWatch {
         *left <= LAST || soon
     }
 
-    /// Replicas left at the last count; as good as infinite before the first.
+    /// Returns the last count, or `u64::MAX` before the first.
     pub(in super::super) fn left(&self) -> u64 {
         self.history.back().map_or(u64::MAX, |(_, left)| *left)
     }
@@ -149,7 +152,8 @@ impl DrainWatch {
         self.most
     }
 
-    /// Takes in the ranges that are left to move. A large one takes longer to copy than a stall may last.
+    /// Records which of the remaining ranges are being copied. A copy counts as progress, because a large one
+    /// can outlast the stall time.
     pub(in super::super) fn copying<'a>(
         &mut self,
         at: Timestamp,
@@ -163,7 +167,8 @@ impl DrainWatch {
         self.copies.seen_some(at, some);
     }
 
-    /// Takes in the bytes that are left, and KWDB's rate limit. Returns the most that were ever left, if the number has changed.
+    /// Records the bytes that are left, and KWDB's rate limit. If the number has changed, returns the highest
+    /// one so far.
     pub(in super::super) fn sized(&mut self, at: Timestamp, left: u64, limit: u64) -> Option<u64> {
         let has_changed = self.bytes.back().is_none_or(|(_, before)| *before != left);
         self.bytes.push_back((at, left));
@@ -178,32 +183,33 @@ impl DrainWatch {
     fn time_for_bytes(&self) -> Option<SignedDuration> {
         let ((t0, b0), (t1, b1)) = (self.bytes.front()?, self.bytes.back()?);
         let measured = b0.saturating_sub(*b1) as f64 / t1.duration_since(*t0).as_secs_f64().max(1.0);
-        // Before the first large copy has ended, hardly any byte has moved.
+        // Assume a minimum rate, because almost no progress is measured until the first large copy ends.
         SignedDuration::try_from_secs_f64(*b1 as f64 / measured.max(self.limit.clamp(1, SURE_RATE) as f64))
             .ok()
     }
 
-    /// What is being copied, and what KWDB gave up.
+    /// Returns the running and the failed copies.
     pub(in super::super) fn copies(&self) -> &Copies {
         &self.copies
     }
 
-    /// When the count last fell, or a copy was last seen that may come to its end; `None` before the first count.
+    /// Returns the time of the last progress: a new lowest count, or a copy that may still succeed. `None`
+    /// before the first count.
     pub(in super::super) fn moved_at(&self) -> Option<Timestamp> {
         self.lowest.map(|(_, since)| self.copies.last_good().map_or(since, |copied| copied.max(since)))
     }
 
-    /// How long nothing has moved.
+    /// Returns the time since the last progress.
     pub(in super::super) fn idle(&self, at: Timestamp) -> SignedDuration {
         self.moved_at().map_or(SignedDuration::ZERO, |since| at.duration_since(since))
     }
 
-    /// How long the count has not fallen, whatever is being copied.
+    /// Returns the time since the count last reached a new minimum, ignoring copies.
     pub(in super::super) fn unchanged(&self, at: Timestamp) -> SignedDuration {
         self.lowest.map_or(SignedDuration::ZERO, |(_, since)| at.duration_since(since))
     }
 
-    /// Replicas moved per minute lately, and an estimate of the time left.
+    /// Returns the recent rate in replicas a minute, and an estimate of the time left.
     pub(in super::super) fn pace(&self) -> (f64, Option<SignedDuration>) {
         let (Some((t0, n0)), Some((t1, n1))) = (self.history.front(), self.history.back()) else {
             return (0.0, None);
