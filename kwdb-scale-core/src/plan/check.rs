@@ -1,8 +1,9 @@
-//! The plan checker: judges any plan, whoever made it, and trusts no planner.
+//! The plan checker, which validates any plan independently of the planner.
 //!
-//! It shares no line with the planner or the checks of [`assess`](crate::assess): each rule is derived anew from the
-//! KWDB page and the sources named beside it, the few constants are written here a second time, and what a rule needs
-//! is computed from the plan and the observation. So a slip in the planner is not repeated here.
+//! It shares no code with the planner or with the checks of [`assess`](crate::assess), so a mistake there is
+//! not repeated here. Each rule is derived separately from KWDB's scaling page or the source that it cites.
+//! The few constants are deliberately duplicated, and each rule computes what it needs from the plan and the
+//! observation.
 
 mod certify;
 mod document;
@@ -22,7 +23,7 @@ use crate::observation::Observation;
 use crate::request::{Goal, Inventory};
 use crate::topology::{Address, HostName, NodeClass, NodeId, StartMode};
 
-/// Fewest members that may remain when one leaves (KWDB page, "Scale-In Operations").
+/// Minimum number of members that must remain when one leaves (KWDB page, "Scale-In Operations").
 const FEWEST_MEMBERS: usize = 3;
 
 /// The KWDB page, "Scale-In Operations".
@@ -31,15 +32,15 @@ const PAGE_IN: &str = "KWDB page, \"Scale-In Operations\"";
 const PAGE_OUT: &str = "KWDB page, \"Scale-Out Operations\"";
 /// The KWDB page, "Data Redistribution".
 const PAGE_REDISTRIBUTION: &str = "KWDB page, \"Data Redistribution\"";
-/// The doc comments of [`Plan`] and its parts.
+/// Cited by rules that follow from the doc comments of [`Plan`] and its parts.
 const FORMAT: &str = "plan format v1";
-/// The doc comments of [`crate::request`].
+/// Cited by rules that follow from the doc comments of [`crate::request`].
 const REQUEST: &str = "the request's options";
-/// What a leaving node does to its cluster: it must be told apart from every other, by more than its address.
+/// Cited by rules that identify a node by more than its address.
 const IDENTITY: &str = "KWDB V3.2.1: ids are never reused, addresses are";
-/// Why a count of replicas is wanted before a stop.
+/// Cited by rules that require a node to be empty before it is stopped.
 const EMPTY_FIRST: &str = "KWDB page, \"Scale-In Operations\": stop after the replicas are 0";
-/// `GetNeededReplicas` of the allocator.
+/// Cited by rules that follow the allocator's `GetNeededReplicas`.
 const ALLOCATOR: &str = "KWDB V3.2.1, allocator.go, GetNeededReplicas";
 
 /// A rule that a plan breaks.
@@ -48,11 +49,11 @@ const ALLOCATOR: &str = "KWDB V3.2.1, allocator.go, GetNeededReplicas";
 pub struct Violation {
     /// Stable name of the rule; see [`rules`].
     pub rule: &'static str,
-    /// Index of the step at fault, from 0, where one step is at fault.
+    /// Index of the offending step, from 0, if the violation concerns a single step.
     pub step: Option<usize>,
-    /// What is wrong, in one sentence that names the values.
+    /// A one-sentence description that includes the offending values.
     pub message: String,
-    /// Where the rule comes from.
+    /// The origin of the rule.
     pub source: &'static str,
 }
 
@@ -72,23 +73,23 @@ impl fmt::Display for Violation {
 pub struct Rule {
     /// Stable name, such as `stop-after-empty`.
     pub name: &'static str,
-    /// What must hold.
+    /// The condition that must hold.
     pub says: &'static str,
-    /// Where it comes from: the KWDB page, a release, an invariant of this library.
+    /// The origin of the rule: KWDB's scaling page, a KWDB release, or an invariant of this library.
     pub source: &'static str,
     judge: Judge,
 }
 
-/// How a rule judges.
+/// The function that checks a rule.
 #[derive(Clone, Copy, Debug)]
 enum Judge {
-    /// By the plan alone.
+    /// Needs only the plan.
     Plan(fn(&Case<'_>, &mut Report)),
-    /// By comparing the plan with an observation.
+    /// Compares the plan with an observation.
     Facts(fn(&Case<'_>, &Observation, &mut Report)),
 }
 
-/// A rule that judges by the plan alone.
+/// Creates a rule that needs only the plan.
 const fn rule(
     name: &'static str,
     source: &'static str,
@@ -99,13 +100,13 @@ const fn rule(
 }
 
 impl Rule {
-    /// Whether it compares the plan with an observation.
+    /// Returns `true` if the rule compares the plan with an observation.
     pub fn needs_observation(&self) -> bool {
         matches!(self.judge, Judge::Facts(_))
     }
 }
 
-/// All rules, in the order in which they are judged.
+/// Returns all rules, in the order in which they are checked.
 pub fn rules() -> impl Iterator<Item = &'static Rule> {
     document::RULES
         .iter()
@@ -117,7 +118,8 @@ pub fn rules() -> impl Iterator<Item = &'static Rule> {
         .chain(facts::RULES)
 }
 
-/// Judges a plan by every rule; without an observation only by those that need none. Empty when all hold.
+/// Checks a plan against every rule, and returns the violations. Without an observation, skips the rules that
+/// need one.
 ///
 /// Pure: the same input gives the same violations in the same order.
 ///
@@ -151,25 +153,25 @@ pub fn check(plan: &Plan, observation: Option<&Observation>) -> Vec<Violation> {
     violations
 }
 
-/// What a rule has to say.
+/// The violations of one rule.
 #[derive(Default)]
 struct Report {
     found: Vec<(Option<usize>, String)>,
 }
 
 impl Report {
-    /// The plan as a whole is at fault.
+    /// Reports a violation of the plan as a whole.
     fn whole(&mut self, message: impl Into<String>) {
         self.found.push((None, message.into()));
     }
 
-    /// One step is at fault.
+    /// Reports a violation in one step.
     fn at(&mut self, step: usize, message: impl Into<String>) {
         self.found.push((Some(step), message.into()));
     }
 }
 
-/// What is judged, with the look-ups that rules share.
+/// The plan to check, with accessors that the rules share.
 struct Case<'a> {
     plan: &'a Plan,
 }
@@ -195,7 +197,7 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// Index and nodes of every mark step, of live and dead nodes.
+    /// Returns the index and the nodes of every mark step, for live and for dead nodes.
     fn marks(&self) -> impl Iterator<Item = (usize, &'a [NodeId])> {
         self.steps().filter_map(|(i, step)| match step {
             Step::Mark { nodes } | Step::MarkGone { nodes } => Some((i, nodes.as_slice())),
@@ -203,7 +205,7 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// Index, host and directories of every clearing of old data.
+    /// Returns the index, the host and the directories of every step that clears old data.
     fn clears(&self) -> impl Iterator<Item = (usize, &'a HostName, &'a [OldDirectory])> {
         self.steps().filter_map(|(i, step)| match step {
             Step::ClearData { host, directories, .. } => Some((i, host, directories.as_slice())),
@@ -211,7 +213,7 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// Index and nodes of every wait for emptiness, of live and dead nodes.
+    /// Returns the index and the nodes of every step that waits for live or dead nodes to become empty.
     fn waits(&self) -> impl Iterator<Item = (usize, &'a [NodeId])> {
         self.steps().filter_map(|(i, step)| match step {
             Step::AwaitEmpty { nodes } | Step::AwaitRepair { nodes } => Some((i, nodes.as_slice())),
@@ -241,12 +243,12 @@ impl<'a> Case<'a> {
         &self.plan.fingerprint
     }
 
-    /// The request states that the machines of the leaving nodes will not come back.
+    /// Returns `true` if the request states that the machines of the leaving nodes will not come back.
     fn is_gone(&self) -> bool {
         matches!(self.plan.request.operation.base(), Goal::ScaleInGone { .. } | Goal::ReplaceGone { .. })
     }
 
-    /// The request asks for nodes to leave as soon as others have joined.
+    /// Returns `true` if the request replaces nodes one by one, alternating joins and removals.
     fn is_one_by_one(&self) -> bool {
         matches!(
             self.plan.request.operation.base(),
@@ -254,7 +256,7 @@ impl<'a> Case<'a> {
         )
     }
 
-    /// The number of nodes whose mark is taken over. They count as members before the plan.
+    /// Returns the number of nodes whose mark is taken over. They count as members before the plan.
     fn adopted(&self) -> usize {
         if self.plan.request.operation.extra_options().take_over { self.plan.leaving.len() } else { 0 }
     }
@@ -263,7 +265,7 @@ impl<'a> Case<'a> {
         self.plan.leaving.iter().map(|l| l.node).collect()
     }
 
-    /// Whether anything in the plan makes a node leave; broken plans may say so in one place only.
+    /// Returns `true` if any part of the plan makes a node leave. In a broken plan, the parts may disagree.
     fn something_leaves(&self) -> bool {
         !self.plan.leaving.is_empty()
             || self.marks().next().is_some()
@@ -271,7 +273,7 @@ impl<'a> Case<'a> {
             || self.drains().chain(self.stops()).next().is_some()
     }
 
-    /// Live members by the fingerprint that do not leave.
+    /// Returns the live members in the fingerprint that do not leave.
     fn survivors(&self) -> BTreeSet<NodeId> {
         let leaving = self.leaving_ids();
         let nodes = self.fingerprint().nodes.iter();
@@ -281,7 +283,7 @@ impl<'a> Case<'a> {
             .collect()
     }
 
-    /// Live members by the fingerprint that advertise `address`.
+    /// Returns the live members in the fingerprint that advertise `address`.
     fn members_at(&self, address: &Address) -> impl Iterator<Item = NodeId> {
         self.fingerprint()
             .nodes
@@ -291,9 +293,9 @@ impl<'a> Case<'a> {
     }
 }
 
-/// Replicas that the allocator wants of a range whose zone asks for `factor`, with `members` nodes whose
-/// decommissioning bit is not set: the factor while there are as many; else the largest odd number that there are,
-/// but at least 3 and at most the factor.
+/// Returns the number of replicas that KWDB's allocator wants for replication factor `factor` and `members`
+/// unmarked nodes. With enough members that is the factor. Otherwise it is the largest odd number up to
+/// `members`, but at least 3 and at most the factor.
 fn needed_replicas(factor: u32, members: usize) -> usize {
     let factor = usize::try_from(factor).unwrap_or(usize::MAX);
     if members >= factor {
@@ -303,7 +305,7 @@ fn needed_replicas(factor: u32, members: usize) -> usize {
     odd.max(3).min(factor)
 }
 
-/// The values that occur more than once.
+/// Returns the values that occur more than once.
 fn repeated<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
     let mut seen = BTreeSet::new();
     let mut twice = BTreeSet::new();
@@ -317,7 +319,7 @@ fn repeated<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
     twice
 }
 
-/// Values joined by commas, or `none`.
+/// Joins values with commas, or returns `none` if there are none.
 fn list<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<String> = items.into_iter().map(|i| i.to_string()).collect();
     if texts.is_empty() { "none".to_owned() } else { texts.join(", ") }
@@ -329,7 +331,7 @@ mod tests {
 
     #[test]
     fn needed_replicas_of_the_allocator() {
-        // (factor, members, wanted), from the table of the rule: 5 on 4 needs 3, 7 on 6 needs 5, 3 on 2 still 3.
+        // Factor 5 on 4 members needs 3 replicas, 7 on 6 needs 5, and 3 on 2 still needs 3.
         for (factor, members, wanted) in [
             (3, 3, 3),
             (3, 7, 3),

@@ -1,9 +1,9 @@
-//! What differs between two plans, for people who compare.
+//! A textual diff of two plans.
 
 use super::Plan;
 
-/// Lines that differ between the texts of two plans: `-` of the first, `+` of the second, in order; empty when the
-/// plans say the same. Ids are left out.
+/// Returns the lines that differ between the texts of two plans, in order. Lines of the first have the prefix
+/// `-`, and lines of the second `+`. The plans' ids are ignored. Empty if the texts are otherwise equal.
 pub fn diff(first: &Plan, second: &Plan) -> String {
     let lines =
         |plan: &Plan| -> Vec<String> { plan.to_string().lines().skip(1).map(str::to_owned).collect() };
@@ -24,7 +24,7 @@ pub fn diff(first: &Plan, second: &Plan) -> String {
     out
 }
 
-/// Index pairs of a longest common subsequence. Plans are short, so the quadratic table is fine.
+/// Returns the index pairs of a longest common subsequence. Plans are short, so a quadratic table is fine.
 fn longest_common(a: &[String], b: &[String]) -> Vec<(usize, usize)> {
     let width = b.len() + 1;
     let mut table = vec![0_usize; (a.len() + 1) * width];

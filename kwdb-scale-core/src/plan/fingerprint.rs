@@ -1,6 +1,6 @@
-//! The facts that a plan rests on, and what drifted since it was made.
+//! The facts that a plan depends on, and how they have changed since it was made.
 //!
-//! Never counters, times or range ids: those change without anybody's doing.
+//! A fingerprint has no counters, times or range ids, because those change by themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,7 +17,7 @@ use crate::zone::{ConstraintGroup, ZoneSet};
 /// The settings that a plan relies on.
 const RELIED_ON: [&str; 2] = [TS_REBALANCE, TS_DEAD_REBALANCE];
 
-/// The facts that a plan rests on.
+/// The facts that a plan depends on.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Fingerprint {
     /// Identity of the cluster.
@@ -28,14 +28,14 @@ pub struct Fingerprint {
     pub zones: BTreeMap<String, ZonePrint>,
     /// Values of the settings relied on.
     pub settings: BTreeMap<String, Fact<String>>,
-    /// Checks that refused; a plan has none, so one that appears later is drift.
+    /// Names of the checks that refused. A plan has none, so any later refusal counts as drift.
     pub refused: BTreeSet<String>,
 }
 
-/// What identifies a node.
+/// The facts that identify a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NodePrint {
-    /// Member, Leaving, Dead.
+    /// The node's class, such as member, leaving or dead.
     pub class: NodeClass,
     /// Store ids.
     pub stores: BTreeSet<StoreId>,
@@ -48,13 +48,13 @@ pub struct NodePrint {
 }
 
 impl NodePrint {
-    /// Whether it advertises this address, however that is spelled.
+    /// Returns `true` if the node advertises this address, in any spelling.
     pub(crate) fn is_at(&self, address: &Address) -> bool {
         self.address.known().is_some_and(|text| Address::new(text.as_str()) == *address)
     }
 }
 
-/// What matters of a zone configuration.
+/// The parts of a zone configuration that a plan depends on.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ZonePrint {
     /// Replication factor.
@@ -67,11 +67,11 @@ pub struct ZonePrint {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Drift {
-    /// What differs, such as `node 2: class`.
+    /// Name of the fact that differs, such as `node 2: class`.
     pub what: String,
-    /// What it was.
+    /// The old value.
     pub was: String,
-    /// What it is.
+    /// The current value.
     pub now: String,
 }
 
@@ -82,7 +82,7 @@ impl fmt::Display for Drift {
 }
 
 impl Fingerprint {
-    /// Takes the fingerprint of an observation and what the checks said of it.
+    /// Computes the fingerprint of an observation and of the findings of its checks.
     pub fn of(observation: &Observation, findings: &[Finding]) -> Self {
         let nodes = observation
             .nodes
@@ -136,7 +136,8 @@ impl Fingerprint {
         }
     }
 
-    /// What differs now, oldest value first; empty when the plan still fits.
+    /// Returns the differences between this fingerprint and a newer one. Empty if the plan still matches the
+    /// cluster.
     pub fn drift(&self, now: &Self) -> Vec<Drift> {
         let mut found = Vec::new();
         let mut note = |what: String, was: String, is: String| {
@@ -156,7 +157,7 @@ impl Fingerprint {
                     note(what("start mode"), was.start_mode.to_string(), is.start_mode.to_string());
                     note(what("build"), was.build.to_string(), is.build.to_string());
                 }
-                // It was on its way out, and no plan counts on it.
+                // The node was already leaving, so no plan depends on it.
                 (Some(was), None) if was.class == NodeClass::Leaving => {}
                 (Some(was), None) => note(what("class"), was.class.to_string(), "gone".into()),
                 (None, Some(is)) => note(what("class"), "not there".into(), is.class.to_string()),

@@ -1,4 +1,4 @@
-//! Through which members a plan is carried out. Where nodes are replaced one by one these change on the way.
+//! Selects the gateways for each step. They change during a one-by-one replacement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,11 +7,11 @@ use crate::hook::Hook;
 use crate::topology::{Gateway, HostName, NodeId};
 
 impl Plan {
-    /// Returns the members through which the step at `index` (from 0) is judged and done. `joined` are the nodes that this plan has
-    /// added so far.
+    /// Returns the members through which the step at `index` (from 0) reads and changes the cluster. `joined`
+    /// are the nodes that this plan has added so far.
     ///
-    /// These are the plan's [`gateways`](Self::gateways). One by one, members that have left or leave next are not among them, and
-    /// nodes that have joined are.
+    /// These are the plan's [`gateways`](Self::gateways). A one-by-one replacement omits the members that
+    /// have left or leave next, and adds the nodes that have joined.
     ///
     /// ```
     /// # use std::collections::BTreeMap;
@@ -27,7 +27,8 @@ impl Plan {
         let left = self.marked_until(self.end_of_round(index));
         let mut found: Vec<Gateway> =
             self.gateways.iter().filter(|gateway| !left.contains(&gateway.node)).cloned().collect();
-        // Where commands run on the control host, no gateway names a host.
+        // If commands run on the control host, the plan's gateways have no host, and new ones must not get
+        // one.
         let names_hosts = self.gateways.iter().any(|gateway| gateway.host.is_some());
         let new = self.steps.iter().take(index).filter_map(|step| {
             let Step::Join { host, address, .. } = step else { return None };
@@ -43,7 +44,9 @@ impl Plan {
         found
     }
 
-    /// Returns the index of the step up to which marks concern the one at `index`: who leaves next is no gateway any more.
+    /// Returns the index of the last step whose marks rule out gateways for the step at `index`. That is the
+    /// next mark, because the nodes that leave next must not be gateways, or `index` itself while nodes are
+    /// leaving.
     fn end_of_round(&self, index: usize) -> usize {
         let is_mark = |step: &Step| matches!(step, Step::Mark { .. });
         let leaves = matches!(

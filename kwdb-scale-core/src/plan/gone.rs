@@ -13,8 +13,8 @@ impl Plan {
         nodes.flatten().copied().collect()
     }
 
-    /// Returns what a person must do once this plan is carried out, one a line: keep [`gone`](Self::gone) nodes from starting, and
-    /// correct `--join` lists.
+    /// Returns the manual tasks that remain after this plan, one a line: preventing [`gone`](Self::gone)
+    /// nodes from starting, and correcting `--join` lists.
     pub fn never_again(&self) -> Vec<String> {
         let gone = self.gone();
         let mut lines: Vec<String> =

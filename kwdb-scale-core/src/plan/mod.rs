@@ -1,8 +1,8 @@
-//! Plans: every choice made, nothing yet done.
+//! Plans, which fix every choice of a membership change before anything is done.
 //!
-//! A [`Plan`] is immutable and serialisable. It says *what* is to be done, never with which command line, so that
-//! any implementation of the ports can carry it out. [`plan_with`] makes one from an observation; [`check`] judges any
-//! plan, hand-edited ones too, without sharing a line with the planner.
+//! A [`Plan`] is immutable and serializable. It describes what to do but contains no command lines, so any
+//! implementation of the ports can carry it out. [`plan_with`] makes one from an observation. [`check`]
+//! validates any plan, including a hand-edited one, and shares no code with the planner.
 
 mod check;
 mod diff;
@@ -46,31 +46,31 @@ pub struct Plan {
     pub id: String,
     /// The cluster it was made for.
     pub cluster_id: ClusterId,
-    /// What was asked for.
+    /// The request.
     pub request: Request,
-    /// What that means on this cluster.
+    /// The hosts that join and the nodes that leave to fulfill the request.
     pub change: Change,
     /// Thresholds and waits.
     pub policy: Policy,
-    /// What the checks said: warnings and things to know. A plan never holds a refusal.
+    /// The warnings and notes of the checks. A plan never holds a refusal.
     pub findings: Vec<Finding>,
-    /// The facts that it rests on; compared once more before the first step.
+    /// The facts that the plan depends on. They are compared with the cluster again before the first step.
     pub fingerprint: Fingerprint,
-    /// How the members of the cluster run.
+    /// The start mode of the cluster's members.
     pub start_mode: StartMode,
-    /// Every node id that the cluster had given when the plan was made, Removed ones included: a node that joins
-    /// has an id that is not one of these.
+    /// Every node id that the cluster had assigned when the plan was made, including those of removed nodes.
+    /// A joining node must get a different one.
     pub known_ids: BTreeSet<NodeId>,
     /// Members that the allocator counts before the first step, and nodes whose mark is taken over.
     pub members_before: usize,
-    /// Members that remain or come in; known exactly only where no node joins (ids are the server's choice).
+    /// Number of members afterwards: those that remain, and those that join.
     pub members_after: usize,
-    /// Members that stay, in order of preference: through these everything is asked, done and verified. Where nodes are replaced one by
-    /// one, [`gateways_at`](Self::gateways_at) tells which of them are left at a step.
+    /// The remaining members, in order of preference. All queries, actions and verification go through them.
+    /// In a one-by-one replacement, [`gateways_at`](Self::gateways_at) returns those that a step can use.
     pub gateways: Vec<Gateway>,
-    /// Nodes that leave, with the identity that was proven.
+    /// The leaving nodes, with the facts that identify them.
     pub leaving: Vec<Leaving>,
-    /// What to do, one after another.
+    /// The steps, in order.
     pub steps: Vec<Step>,
 }
 
@@ -79,13 +79,13 @@ pub struct Plan {
 pub struct Leaving {
     /// Its id.
     pub node: NodeId,
-    /// Its stores, pinned: these are counted, whatever the status rows say later.
+    /// Its stores at planning time. Replicas are counted on these, even if later status rows differ.
     pub stores: BTreeSet<StoreId>,
     /// Its RPC address.
     pub address: Address,
     /// The host it runs on, when the inventory knows it.
     pub host: Option<HostName>,
-    /// Its incarnation.
+    /// Start time of its process, by which a restart is detected.
     pub started_at: Timestamp,
 }
 
@@ -101,35 +101,35 @@ pub enum Step {
         /// Value to set.
         value: String,
     },
-    /// Prove once more that `nodes` are removed, then clear what they left on `host`. Needs [`Plan::consent`].
+    /// Verify again that `nodes` are removed, then clear their data on `host`. Needs [`Plan::consent`].
     ClearData {
-        /// The host that shall join.
+        /// The joining host.
         host: HostName,
         /// The removed nodes that had its address.
         nodes: Vec<NodeId>,
-        /// Their stores, pinned.
+        /// Their stores at planning time.
         stores: BTreeSet<StoreId>,
-        /// The directories, and what becomes of each.
+        /// The directories, each with the action to take.
         directories: Vec<OldDirectory>,
     },
-    /// Make certificates for `host`, install them there, and keep older ones aside.
+    /// Create certificates for `host`, install them there, and keep a backup of the old ones.
     Certify {
-        /// Where its node will run.
+        /// The joining host.
         host: HostName,
-        /// How they are made; never [`Present`](Certificates::Present).
+        /// Method of creating the certificates. Never [`Present`](Certificates::Present).
         method: Certificates,
-        /// SHA-256 of the certificate of the cluster's authority, as 64 lower-case hex digits.
+        /// SHA-256 of the cluster's CA certificate, as 64 lower-case hex digits.
         authority: String,
     },
     /// Start a node on `host` and wait until it is proven to have joined.
     Join {
-        /// Where.
+        /// The joining host.
         host: HostName,
         /// The address that it will advertise.
         address: Address,
         /// The sub-command.
         mode: StartMode,
-        /// Members that stay, at least one.
+        /// Addresses of the members to join. Never empty.
         join: Vec<Address>,
     },
     /// Wait until ranges and leases are spread evenly, or nothing moves any more.
@@ -139,7 +139,7 @@ pub enum Step {
         /// The nodes.
         nodes: Vec<NodeId>,
     },
-    /// Wait until no range names a store of these nodes.
+    /// Wait until no range has a replica on a store of these nodes.
     AwaitEmpty {
         /// The nodes.
         nodes: Vec<NodeId>,
@@ -149,17 +149,19 @@ pub enum Step {
         /// The node.
         node: NodeId,
     },
-    /// Confirm once more that the node is empty, stop it, and wait until the survivors hold it for removed.
+    /// Confirm again that the node is empty, stop it, and wait until the remaining nodes report it as
+    /// removed.
     Stop {
         /// The node.
         node: NodeId,
     },
-    /// Put back the value recorded by the [`SetSetting`](Self::SetSetting) of the same name, if it is still ours.
+    /// Restore the value that the [`SetSetting`](Self::SetSetting) of the same name recorded, unless someone
+    /// else has changed the setting since.
     RestoreSetting {
         /// Name.
         name: String,
     },
-    /// Prove the end state from nodes that stay.
+    /// Verify the end state through the remaining nodes.
     Verify {
         /// Nodes that must be members.
         members: Vec<NodeId>,
@@ -167,11 +169,11 @@ pub enum Step {
         joined: Vec<HostName>,
         /// Nodes that must have left.
         left: Vec<NodeId>,
-        /// Whether they are stopped or left running empty.
+        /// The expected state of the nodes that left: stopped, or empty and still running.
         finish: Finish,
     },
-    /// Prove once more that these nodes are dead, then set their decommissioning bit in one call. For nodes whose machines will not
-    /// come back.
+    /// Verify again that these nodes are dead, then set their decommissioning bit in one call. For nodes
+    /// whose machines will not come back.
     MarkGone {
         /// The nodes.
         nodes: Vec<NodeId>,
@@ -205,27 +207,28 @@ pub enum Step {
 /// A directory with a removed node's data.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct OldDirectory {
-    /// Absolute path: a store, or a time-series directory, of the host's description.
+    /// Absolute path of a store or a time-series directory in the host's configuration.
     pub path: String,
-    /// Where it is moved, in the same parent directory; its content is deleted when `None`.
+    /// The path to move it to, in the same parent directory. If `None`, its contents are deleted.
     pub aside: Option<String>,
-    /// Everything that lies in it, by name: only this is cleared.
+    /// All its entries. Only these are cleared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub entries: Vec<OldEntry>,
 }
 
-/// What lies in a directory with a removed node's data.
+/// An entry of a directory with a removed node's data.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct OldEntry {
     /// Its name.
     pub name: String,
-    /// Whether no store of KWDB has entries of that name. Such a thing is never deleted.
+    /// `true` if KWDB's stores have no entry of this name. Such an entry is never deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub foreign: bool,
 }
 
 impl OldDirectory {
-    /// SHA-256 of the names in order, one a line, as hex digits: that of `sort | sha256sum` in the C locale.
+    /// Returns the SHA-256 of the sorted entry names, one a line, as hex digits. It matches `sort |
+    /// sha256sum` in the C locale.
     pub fn digest(&self) -> String {
         let mut names: Vec<&str> = self.entries.iter().map(|e| e.name.as_str()).collect();
         names.sort_unstable();
@@ -235,7 +238,7 @@ impl OldDirectory {
 }
 
 impl Step {
-    /// A short stable name, such as `join`.
+    /// Returns a short, stable name, such as `join`.
     pub fn name(&self) -> &'static str {
         match self {
             Self::SetSetting { .. } => "set-setting",
@@ -258,14 +261,14 @@ impl Step {
     }
 }
 
-/// Why a plan's JSON cannot be used.
+/// An error in reading a plan from JSON.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {
     /// Not a plan, or written by another major version.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The id does not fit the content.
+    /// The id does not match the content.
     #[error(
         "the plan was changed after it was made: its id is {id}, its content gives {actual}; make the plan again"
     )]
@@ -277,7 +280,7 @@ pub enum PlanError {
     },
 }
 
-/// The readable text, because `main` prints it.
+/// Uses the `Display` text, because an error that `main` returns is printed with `Debug`.
 impl fmt::Debug for PlanError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -285,17 +288,17 @@ impl fmt::Debug for PlanError {
 }
 
 impl Plan {
-    /// Whether there is nothing to do.
+    /// Returns `true` if there is nothing to do.
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// Out, in or replace.
+    /// Returns the kind of the change, such as scale-out, scale-in or replacement.
     pub fn kind(&self) -> OperationKind {
         self.change.kind
     }
 
-    /// The canonical JSON text, ending in a newline.
+    /// Returns the canonical JSON text, ending in a newline.
     ///
     /// # Errors
     /// A value that cannot be written as JSON.
@@ -305,7 +308,7 @@ impl Plan {
         Ok(text)
     }
 
-    /// Reads a plan; refuses another schema and content that does not fit its id.
+    /// Parses a plan. Fails if it has another schema, or if its content does not match its id.
     ///
     /// ```
     /// # use kwdb_scale_core::plan::{Plan, PlanError};
@@ -314,7 +317,7 @@ impl Plan {
     pub fn from_json(text: &str) -> Result<Self, PlanError> {
         let shape = |reason| ReadError::Shape { schema: SCHEMA, reason };
         let plan: Self = schema::read(text, SCHEMA)?;
-        // The text itself is judged, so that a field that a later minor version added does no harm.
+        // Hash the text, not the parsed plan, so that fields from a later minor version are included.
         let mut bare: serde_json::Value = serde_json::from_str(text).map_err(shape)?;
         if let Some(id) = bare.get_mut("id") {
             *id = serde_json::Value::String(String::new());
@@ -326,7 +329,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// The id that fits the content.
+    /// Computes the id from the content.
     ///
     /// # Errors
     /// A value that cannot be written as JSON.
@@ -335,9 +338,10 @@ impl Plan {
         id_of(&bare)
     }
 
-    /// The token with which a caller consents to what this plan clears: needed by
-    /// [`Operation::begin_with_consent`](crate::execute::Operation::begin_with_consent). It holds the plan's id, so it
-    /// cannot be given before there is a plan, nor for another one. `None` when nothing is cleared.
+    /// Returns the token that
+    /// [`Operation::begin_with_consent`](crate::execute::Operation::begin_with_consent) needs as consent to
+    /// clear data, or `None` if the plan clears nothing. The token contains the plan's id, so it cannot be
+    /// given in advance or reused for another plan.
     pub fn consent(&self) -> Option<String> {
         let clears = self.steps.iter().any(|s| matches!(s, Step::ClearData { .. }));
         clears.then(|| format!("clear-{}", self.id))
@@ -364,7 +368,7 @@ impl Plan {
         self.request.operation.takes_over() && self.leaving(node).is_some()
     }
 
-    /// The leaving node with this id.
+    /// Returns the leaving node with this id.
     pub fn leaving(&self, node: NodeId) -> Option<&Leaving> {
         self.leaving.iter().find(|l| l.node == node)
     }

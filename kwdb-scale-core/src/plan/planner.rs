@@ -1,4 +1,5 @@
-//! The planner: observation, request and policy in, a plan or a refusal out. Synchronous and deterministic.
+//! The planner, which turns an observation, a request and a policy into a plan or a refusal. It is
+//! synchronous and deterministic.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,16 +20,16 @@ use crate::policy::{Policy, RATE_SETTINGS, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::{Finish, NodeRef, OldData, Redistribution, Request};
 use crate::topology::{Address, Gateway, HostName, NodeClass, NodeId, StartMode};
 
-/// Most addresses in a `--join` list; KWDB's manual advises three to five.
+/// Maximum number of addresses in a `--join` list. KWDB's manual advises three to five.
 const JOIN_LIST: usize = 5;
-/// Fewer than that are filled up with members that leave later.
+/// A shorter `--join` list is filled up to this length with members that leave later.
 const FEW_TO_JOIN: usize = 3;
 
-/// Why there is no plan: everything the checks found, at least one refusal among it.
+/// The reason why no plan was made: all findings of the checks, of which at least one refuses.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Refusal {
-    /// What the checks said.
+    /// The findings of the checks.
     pub findings: Vec<Finding>,
 }
 
@@ -39,7 +40,7 @@ impl From<Vec<Finding>> for Refusal {
 }
 
 impl Refusal {
-    /// The findings that refuse.
+    /// Returns the findings that refuse.
     pub fn reasons(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|f| f.severity == Severity::Refuse)
     }
@@ -68,9 +69,10 @@ pub fn plan(observation: &Observation, request: &Request, policy: &Policy) -> Re
     plan_assessed(observation, run_checks(When::Plan, observation, None, request, policy), request, policy)
 }
 
-/// Makes a plan, or says why there can be none.
+/// Runs the checks and makes a plan.
 ///
-/// The same input gives the same plan, byte for byte. A request that is true already gives an empty plan.
+/// The same input gives the same plan, byte for byte. A request that is already fulfilled gives an empty
+/// plan.
 ///
 /// # Errors
 /// [`Refusal`] with every finding, when one of them refuses.
@@ -152,7 +154,7 @@ fn build(
         leaving.push(leaving_node(node, &hosts, request, &change)?);
     }
     leaving.sort_by_key(|l| l.node);
-    // A node that was left drained does not count any more.
+    // A node that was left drained is already not counted, so do not subtract it.
     let counted =
         |id: &&NodeId| observation.nodes.get(*id).is_some_and(|n| n.decommissioning == Fact::Known(false));
     let members_after = (observation.counted_members() + change.add.len())
@@ -182,7 +184,7 @@ fn build(
     })
 }
 
-/// The step that clears what a removed node left on `host`, where the request says so and there is something.
+/// Returns the step that clears a removed node's data on `host`, if the request allows that and there is any.
 fn clear_data(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
     let Some(found) = OldDataOf::on(&HostMap::new(obs, &request.inventory), request, host) else {
         return Ok(None);
@@ -223,11 +225,12 @@ fn install(obs: &Observation, request: &Request, host: &HostName) -> Result<Opti
     Ok(Some(Step::Install { host: host.clone(), installation }))
 }
 
-/// Live members that stay and are not draining: first those on whose host a command can be run and authenticated, then by id. Where
-/// nodes are replaced one by one also those that leave later than the first.
+/// Returns [a plan's gateways](Plan::gateways), for callers that need them before there is a plan. `removed`
+/// are the leaving nodes.
 ///
-/// `removed` are the nodes that leave. These are [a plan's gateways](Plan::gateways), for who wants to ask them before
-/// there is a plan.
+/// Gateways are the live members that stay and are not draining. Those whose host can run authenticated
+/// commands come first, then the order is by id. A one-by-one replacement also includes the nodes that leave
+/// after the first round.
 pub fn gateways(observation: &Observation, request: &Request, removed: &BTreeSet<NodeId>) -> Vec<Gateway> {
     let removed = leaving_first(request, removed);
     let can_mark = |host: &HostName| {
@@ -241,8 +244,8 @@ pub fn gateways(observation: &Observation, request: &Request, removed: &BTreeSet
         .map(|gateway| (gateway.host.as_ref().is_some_and(can_mark), gateway))
         .collect();
     found.sort_by_key(|(usable, gateway)| (!*usable, gateway.node));
-    // Where only the control host can, no gateway names a host that cannot: its commands run on the control host then. One by one all
-    // others may leave.
+    // If only the control host can run commands, omit the gateways' hosts, so that commands run there. Also
+    // prefer the control host in a one-by-one replacement, where all other hosts may leave.
     let others_fail = found.iter().all(|(usable, _)| !usable) || request.operation.is_one_by_one();
     let only_control = others_fail && request.inventory.control.as_ref().is_some_and(can_mark);
     let named = |gateway: Gateway| if only_control { Gateway { host: None, ..gateway } } else { gateway };
@@ -256,7 +259,7 @@ fn leaving_node(
     change: &Change,
 ) -> Result<Leaving, String> {
     let address = need(&node.address, "address")?;
-    // A new machine may take the place of one that is gone.
+    // If a new node joins on the dead node's host, the host now belongs to the new node.
     let host = hosts.host_of(node).filter(|host| !change.add.contains(host));
     if node.stores.is_empty() {
         return Err(format!("stores of node {}", node.id.0));
@@ -267,18 +270,18 @@ fn leaving_node(
         host: host.cloned(),
         address,
         started_at: match request.operation.is_gone() {
-            // The gossip forgets a dead node.
+            // Gossip forgets a dead node, so `node.started_at` may be unknown.
             true => need(&started_at(node), "start time")?,
             false => need(&node.started_at, "start time")?,
         },
     })
 }
 
-/// The members whose addresses new nodes get, as far as they are known before there is a new one.
+/// The candidates for the `--join` lists of new nodes, at one point of the plan.
 struct Members<'a> {
-    /// To the end of the plan.
+    /// Addresses of the members that stay until the end of the plan.
     stay: Vec<Address>,
-    /// Only for a time, those that leave last at the end.
+    /// Members that leave later in the plan, in the order of leaving.
     pass: Vec<&'a Gateway>,
 }
 
@@ -294,7 +297,7 @@ impl<'a> Members<'a> {
         self.pass.retain(|gateway| !nodes.contains(&gateway.node));
     }
 
-    /// Those that leave later are named only where few others are there.
+    /// Returns a `--join` list. It includes members that leave later only if there are too few others.
     fn join_list(&self) -> Vec<Address> {
         let missing = FEW_TO_JOIN.saturating_sub(self.stay.len());
         let pass = self.pass.iter().rev().take(missing).map(|gateway| &gateway.address);
@@ -308,7 +311,7 @@ fn hooks<N: Clone + Into<NodeRef>>(request: &Request, hook: Hook, nodes: &[N]) -
     nodes.iter().filter(|_| is_set).map(|node| Step::Hook { hook, node: node.clone().into() }).collect()
 }
 
-/// Everything from the mark of nodes to their end.
+/// Returns the steps that remove live nodes, from the mark to the stop.
 fn leave_steps(nodes: &[NodeId], request: &Request) -> Vec<Step> {
     let mut steps = vec![Step::Mark { nodes: nodes.to_vec() }, Step::AwaitEmpty { nodes: nodes.to_vec() }];
     steps.extend(hooks(request, Hook::Leaving, nodes));
@@ -357,7 +360,8 @@ fn steps(
     let mut members = Members::new(gateways, change);
     for Round { join, leave } in rounds(request, change) {
         members.leave(&leave);
-        // The hooks of a dead node would disable a new node that has its address, so that one's hook runs after them.
+        // The hooks of a dead node would disable a new node at the same address, so the new node's hook runs
+        // after them.
         let mut successors = Vec::new();
         for host in join {
             let entry = request.inventory.hosts.get(&host).ok_or_else(|| format!("host {host}"))?;

@@ -1,4 +1,4 @@
-//! A plan as text for people.
+//! Formats a plan as text.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,8 +9,8 @@ use crate::certificate::brief;
 use crate::request::{Certificates, Finish, NodeRef, Pace};
 use crate::topology::{Address, HostName, NodeClass, NodeId, ids};
 
-/// What it is for, its steps and what the checks found. What is said before every change of its kind is only counted; `{:#}` has it in
-/// full.
+/// Prints the plan's purpose, steps and findings. Notes that apply to every change of its kind are only
+/// counted, unless the format is `{:#}`.
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "plan {} ({}) for cluster {}", self.id, self.kind(), self.cluster_id)?;
@@ -46,7 +46,7 @@ impl fmt::Display for Plan {
 }
 
 impl Plan {
-    /// One line that says what step `index` (from 0) does; empty when there is no such step.
+    /// Describes step `index` (from 0) in one line. Empty if there is no such step.
     pub fn describe(&self, index: usize) -> String {
         self.steps.get(index).map(|step| Line { plan: self, step }.to_string()).unwrap_or_default()
     }
@@ -69,7 +69,8 @@ impl Plan {
         }
     }
 
-    /// Names a node as people do: `n5 (node 6)`. One without a described host is `node 6 (10.0.0.6:26257)`, or `node 6`.
+    /// Returns a node's display name, such as `n5 (node 6)`. Without a configured host, that is `node 6
+    /// (10.0.0.6:26257)` or `node 6`.
     pub fn name_of(&self, node: NodeId) -> String {
         match (self.host_of(node), self.address_of(node)) {
             (Some(host), _) => format!("{host} ({node})"),
@@ -78,7 +79,8 @@ impl Plan {
         }
     }
 
-    /// Says in one clause what it changes: `take n5 (node 5) out of the cluster (5 → 4 members)`. `cluster` is what to call the cluster.
+    /// Describes the change in one clause, such as `take n5 (node 5) out of the cluster (5 → 4 members)`.
+    /// `cluster` is the name to use for the cluster.
     pub fn purpose(&self, cluster: &str) -> String {
         let leaving = all(self.change.remove.iter().map(|id| self.name_of(*id)));
         let joining = all(self.change.add.iter().map(ToString::to_string));
@@ -107,7 +109,7 @@ impl Plan {
         format!("{what}{runs_on} ({members}){cleared}")
     }
 
-    /// Returns the described host of a node that the plan knows.
+    /// Returns the configured host of a node that the plan knows.
     pub fn host_of(&self, node: NodeId) -> Option<&HostName> {
         let leaving = self.leaving(node).and_then(|leaving| leaving.host.as_ref());
         let address =
@@ -126,13 +128,13 @@ impl Plan {
         self.leaving(node).map(|leaving| leaving.address.clone()).or_else(known)
     }
 
-    /// Names a node by its host alone where that is described.
+    /// Returns the name of the node's host, or `node 6` if none is configured.
     fn short(&self, node: NodeId) -> String {
         self.host_of(node).map_or_else(|| node.to_string(), ToString::to_string)
     }
 }
 
-/// What happens to old data before a node joins.
+/// Describes what a step does with old data, if it clears any.
 fn cleared(step: &Step) -> Option<String> {
     let Step::ClearData { host, directories, .. } = step else { return None };
     let each = directories.iter().map(|directory| match &directory.aside {
@@ -142,7 +144,7 @@ fn cleared(step: &Step) -> Option<String> {
     Some(format!("{} on {host}", all(each)))
 }
 
-/// `a`, `a and b`, `a, b and c`.
+/// Joins items as in `a`, `a and b` or `a, b and c`.
 fn all(items: impl IntoIterator<Item = String>) -> String {
     let mut items: Vec<String> = items.into_iter().collect();
     match (items.pop(), items.is_empty()) {
@@ -157,7 +159,8 @@ struct Line<'a> {
     step: &'a Step,
 }
 
-/// Everything that lies in a directory. Numbered files of one kind, of which there may be thousands, are counted.
+/// Lists the entries of a directory. Numbered files with the same extension are summarized, because there may
+/// be thousands.
 fn listing(directory: &OldDirectory) -> Vec<String> {
     let numbered = |name: &str| {
         let (number, kind) = name.rsplit_once('.')?;

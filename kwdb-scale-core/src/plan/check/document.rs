@@ -1,4 +1,4 @@
-//! Rules on everything of a plan but its steps: identity, policy, what was asked, members, zones.
+//! Rules on everything in a plan except its steps: identity, policy, request, members and zones.
 
 use std::collections::BTreeSet;
 
@@ -166,7 +166,7 @@ fn change_kind(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Members by the fingerprint, down or not, whose address is that of `host` in the inventory.
+/// Returns the nodes in the fingerprint, live or not, that have the address of `host`.
 fn members_of_host(case: &Case<'_>, host: &HostName) -> BTreeSet<NodeId> {
     let Some(entry) = case.inventory().hosts.get(host) else { return BTreeSet::new() };
     let nodes = case.fingerprint().nodes.iter().filter(|(_, n)| {
@@ -175,7 +175,7 @@ fn members_of_host(case: &Case<'_>, host: &HostName) -> BTreeSet<NodeId> {
     nodes.map(|(id, _)| *id).collect()
 }
 
-/// Hosts that may get a node and nodes that may leave, by the request.
+/// Returns the hosts that may join and the nodes that may leave according to the request.
 fn allowed(case: &Case<'_>, goal: &Goal) -> (Vec<HostName>, BTreeSet<NodeId>) {
     let named = |refs: &[NodeRef]| -> BTreeSet<NodeId> {
         refs.iter()
@@ -192,12 +192,12 @@ fn allowed(case: &Case<'_>, goal: &Goal) -> (Vec<HostName>, BTreeSet<NodeId>) {
         Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
             (hosts.clone(), named(nodes))
         }
-        // Another machine may have the address of a dead node by now.
+        // A live member may have taken over a dead node's address, and must not be removed with it.
         Goal::ScaleInGone { nodes } => (Vec::new(), without_members(case, named(nodes))),
         Goal::ReplaceGone { nodes, hosts } => (hosts.clone(), without_members(case, named(nodes))),
         Goal::Reach { members } | Goal::ReachOneByOne { members } => {
             let keep: BTreeSet<NodeId> = members.iter().flat_map(|h| members_of_host(case, h)).collect();
-            // Who leaves already, or was left drained, is no member.
+            // A node that is already leaving, or was left drained, is not a member.
             let nodes = case.fingerprint().nodes.iter().filter(|(_, n)| n.class != NodeClass::Leaving);
             (members.clone(), nodes.map(|(id, _)| *id).filter(|id| !keep.contains(id)).collect())
         }
@@ -236,7 +236,7 @@ fn request_covered(case: &Case<'_>, report: &mut Report) {
             report.whole(format!("node {} was to leave and stays", node.0));
         }
     }
-    // Removed nodes are in no fingerprint; that there was one on a host is told by `observed-request`.
+    // The fingerprint omits removed nodes, so only ids can be checked here. `observed-request` checks hosts.
     for reference in case.plan.request.operation.leaving() {
         if matches!(reference, NodeRef::Id(id) if !case.plan.known_ids.contains(id)) {
             report.whole(format!("{reference} was to leave and was never there"));
@@ -291,7 +291,7 @@ fn start_mode_uniform(case: &Case<'_>, report: &mut Report) {
     for (id, node) in &case.fingerprint().nodes {
         match node.start_mode.known() {
             Some(known) if known == mode.as_str() => {}
-            // A dead node's descriptor leaves the gossip after two hours.
+            // Gossip drops a dead node's descriptor after two hours, so its start mode may be unknown.
             None if node.class == NodeClass::Dead => {}
             _ => report.whole(format!("node {} runs with {}, the plan says {mode}", id.0, node.start_mode)),
         }
@@ -344,7 +344,7 @@ fn leaving_identity(case: &Case<'_>, report: &mut Report) {
                 leaving.address, print.address
             ));
         }
-        // An empty set is told of by `leaving-stores`.
+        // `leaving-stores` reports an empty set.
         if print.stores != leaving.stores && !leaving.stores.is_empty() {
             report.whole(format!(
                 "stores {} are pinned for leaving node {id}, by the fingerprint it has {}",
@@ -381,11 +381,11 @@ fn gateways_distinct(case: &Case<'_>, report: &mut Report) {
 }
 
 fn gateways_stay(case: &Case<'_>, report: &mut Report) {
-    // One by one those that leave later may be asked until then.
+    // In a one-by-one replacement, nodes that leave in later rounds may serve as gateways until then.
     let first = case.is_one_by_one().then(|| case.leaves_next(0));
     let leaves = |node: &NodeId| first.as_ref().is_none_or(|first| first.contains(node));
     for gateway in &case.plan.gateways {
-        // A new machine may have the address of one that is gone.
+        // A new machine may have taken over a dead node's address.
         let same = |a: &Address| !case.is_gone() && (*a == gateway.address || *a == gateway.sql_address);
         let mut leaving = case.plan.leaving.iter().filter(|l| leaves(&l.node));
         if leaving.any(|l| l.node == gateway.node || same(&l.address)) {
@@ -398,7 +398,7 @@ fn gateways_enough(case: &Case<'_>, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
     }
-    // Where none leaves, live members may be few: see `observed-several`.
+    // If no node leaves, there may be only one live member. `observed-several` requires two if there are two.
     let enough = if case.something_leaves() { 2 } else { 1 };
     let there = case.fewest_gateways();
     if there < enough {
@@ -421,7 +421,7 @@ fn gateways_members(case: &Case<'_>, report: &mut Report) {
 fn members_before(case: &Case<'_>, report: &mut Report) {
     let nodes = &case.fingerprint().nodes;
     let count = |class: NodeClass| nodes.values().filter(|n| n.class == class).count();
-    // Whether the bit is set on a node of unknown class is not to be told from its class.
+    // A node of unknown class may or may not be marked.
     let least = count(NodeClass::Member) + count(NodeClass::Dead) + case.adopted();
     let most = least + count(NodeClass::Unknown);
     if !(least..=most).contains(&case.plan.members_before) {
@@ -434,7 +434,7 @@ fn members_before(case: &Case<'_>, report: &mut Report) {
 
 fn members_after(case: &Case<'_>, report: &mut Report) {
     let (before, after) = (case.plan.members_before, case.plan.members_after);
-    // A node that was left drained is not counted before either.
+    // A node that was left drained is not in `members_before`, so do not subtract it.
     let drained =
         |node: &NodeId| case.fingerprint().nodes.get(node).is_some_and(|n| n.class == NodeClass::Leaving);
     let leaving = case.plan.leaving.iter().filter(|l| !drained(&l.node)).count() + case.adopted();
@@ -483,7 +483,8 @@ fn all_alive(case: &Case<'_>, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
-    // A node that was left drained on purpose may run on; `observed-alive` tells whether it holds replicas.
+    // A node that was deliberately left drained may still be running. `observed-alive` checks that it is
+    // empty.
     let at_fault = |class: NodeClass| !matches!(class, NodeClass::Member | NodeClass::Leaving);
     let leaving = case.leaving_ids();
     let gone = |id: &NodeId| case.is_gone() && leaving.contains(id);

@@ -1,4 +1,4 @@
-//! Rules that hold a plan against an observation. What is not known never counts as fine.
+//! Rules that compare a plan with an observation. An unknown fact never counts as satisfying a rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,7 +96,7 @@ pub(super) const RULES: &[Rule] = &[
     ),
 ];
 
-/// Live by everything that is known: a Member, heard, not draining, not upgrading, the bit surely not set.
+/// Returns `true` if the node is known to be a healthy member that is not marked, draining or upgrading.
 fn is_live_member(node: &Node) -> bool {
     node.class == NodeClass::Member
         && node.is_healthy() == Fact::Known(true)
@@ -105,7 +105,7 @@ fn is_live_member(node: &Node) -> bool {
         && node.upgrading == Fact::Known(false)
 }
 
-/// Its liveness record is over, by the observation's own clock.
+/// Returns `true` if the node's liveness had expired at the observation's server time.
 fn has_expired(node: &Node, observation: &Observation) -> bool {
     match (&node.expiration, &observation.server_time) {
         (Fact::Known(end), Fact::Known(now)) => end <= now,
@@ -113,17 +113,17 @@ fn has_expired(node: &Node, observation: &Observation) -> bool {
     }
 }
 
-/// Marked and proven empty, but not gone.
+/// Returns `true` if the node is marked and empty, but not removed.
 fn was_left_drained(node: &Node) -> bool {
     node.class == NodeClass::Leaving && node.replicas == Fact::Known(0)
 }
 
-/// Nodes that are not Removed.
+/// Returns the nodes that are not removed.
 fn present(observation: &Observation) -> impl Iterator<Item = &Node> {
     observation.nodes.values().filter(|n| n.class != NodeClass::Removed)
 }
 
-/// Live members that do not leave.
+/// Returns the live members that do not leave.
 fn staying<'a>(case: &Case<'_>, observation: &'a Observation) -> Vec<&'a Node> {
     let leaving = case.leaving_ids();
     present(observation).filter(|n| is_live_member(n) && !leaving.contains(&n.id)).collect()
@@ -145,7 +145,7 @@ fn request(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for reference in case.plan.request.operation.leaving() {
         let NodeRef::Host(host) = reference else { continue };
         let address = case.inventory().hosts.get(host).map(|h| &h.address);
-        // Removed ones too: what was asked for is so already.
+        // Include removed nodes: the request is then already fulfilled.
         let known = observation.nodes.values().any(|n| address.is_some() && n.address.known() == address);
         if !known {
             report
@@ -164,7 +164,7 @@ fn start_mode(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
     }
-    // A dead node has no say: its descriptor leaves the gossip.
+    // Skip dead nodes, because gossip drops their descriptors.
     for node in present(observation).filter(|n| n.class != NodeClass::Dead) {
         if node.start_mode.known() != Some(&case.plan.start_mode) {
             report.whole(format!(
@@ -216,7 +216,7 @@ fn leaving(case: &Case<'_>, observation: &Observation, report: &mut Report) {
                 list(node.stores.keys())
             ));
         }
-        // The gossip forgets a dead node.
+        // Gossip forgets a dead node, so its start time may be unknown.
         let forgotten = case.is_gone() && node.started_at.known().is_none();
         if node.started_at.known() != Some(&leaving.started_at) && !forgotten {
             report.whole(format!(
@@ -254,7 +254,7 @@ fn several(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     }
     let reachable = |n: &&Node| n.address.known().is_some();
     let several = staying(case, observation).into_iter().filter(reachable).count().min(2);
-    // That there is one at all is told of by `gateways-enough` and `join-list`.
+    // `gateways-enough` and `join-list` report an empty list.
     if (1..several).contains(&case.plan.gateways.len()) {
         report.whole(format!("there is one gateway where {several} members could be"));
     }
@@ -267,10 +267,10 @@ fn alive(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if !case.something_leaves() {
         return;
     }
-    // Leaving nodes and gateways are told of by rules of their own.
+    // Leaving nodes and gateways have their own rules.
     let mut told = case.leaving_ids();
     told.extend(case.plan.gateways.iter().map(|g| g.node));
-    // A node that was left drained on purpose may run on.
+    // A node that was deliberately left drained may still be running.
     let at_fault = |n: &&Node| !told.contains(&n.id) && !is_live_member(n) && !was_left_drained(n);
     for node in present(observation).filter(at_fault) {
         report.whole(format!(
@@ -290,7 +290,7 @@ fn minimum(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     }
 }
 
-/// The factor in the text of a zone's whole configuration; `None` when it is not told.
+/// Parses the replication factor from a zone's full configuration. Returns `None` if it is missing.
 fn factor(zone: &ZoneRow) -> Option<u32> {
     let (_, rest) = zone.full_config_sql.as_deref()?.split_once("num_replicas = ")?;
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
@@ -328,8 +328,8 @@ fn zone_need(case: &Case<'_>, observation: &Observation, report: &mut Report) {
 /// `+key=value` or `-key=value`.
 type Term = (bool, String, String);
 
-/// The groups of a zone's own constraints with the number of replicas that each is for; `None` inside where that is
-/// all of them. Terms on store attributes are left out: they say nothing about localities.
+/// Parses a zone's own constraints into groups, each with its number of replicas, or `None` if it applies to
+/// all replicas. Ignores terms on store attributes, which do not concern localities.
 fn constraint_groups(zone: &ZoneRow) -> Vec<(Vec<Term>, Option<usize>)> {
     let sql = zone.raw_config_sql.as_deref().unwrap_or_default();
     let Some((_, rest)) = sql.split_once("constraints = ") else { return Vec::new() };
@@ -366,7 +366,7 @@ fn satisfies(locality: &Locality, terms: &[Term]) -> bool {
     terms.iter().all(|(positive, key, value)| locality.has(key, value) == *positive)
 }
 
-/// Whether a range of the table that `zone` belongs to has a replica on a leaving node.
+/// Returns `true` if a range of the zone's table has a replica on a leaving node.
 fn has_replicas_to_move(case: &Case<'_>, observation: &Observation, zone: &ZoneRow) -> bool {
     let table = format!("/Table/{}", zone.zone_id);
     let of_table =
@@ -376,7 +376,8 @@ fn has_replicas_to_move(case: &Case<'_>, observation: &Observation, zone: &ZoneR
     ranges.any(|r| of_table(&r.start_key) && r.replicas.iter().any(leaves))
 }
 
-/// Constraints of time-series partitions are given up where no store meets them (from V3.0.0 on, allocator.go).
+/// Returns `true` if KWDB ignores the zone's constraints when no store meets them. It does that for
+/// time-series partitions from V3.0.0 on (allocator.go).
 fn gives_way(observation: &Observation, zone: &ZoneRow) -> bool {
     let is_partition = zone.partition.as_deref().is_some_and(|name| !name.is_empty());
     let mut ranges = observation.ranges.known().into_iter().flatten();
@@ -396,9 +397,9 @@ fn constraints(case: &Case<'_>, observation: &Observation, report: &mut Report) 
             let able = |node: &Node| node.locality.known().is_some_and(|l| satisfies(l, &terms));
             let leaver = case.plan.leaving.iter().find(|l| observation.nodes.get(&l.node).is_some_and(able));
             let Some(leaver) = leaver else { continue };
-            // A factor that is not known is told of by `observed-zone-need`.
+            // `observed-zone-need` reports an unknown factor.
             let need = count.or_else(|| Some(needed_replicas(factor(zone)?, case.plan.members_after)));
-            // Replicas that have no place by the constraints now are elsewhere already and stay there.
+            // Replicas for which there is already no matching node are placed elsewhere, and stay there.
             let before = present(observation).filter(|n| able(n)).count();
             let need = need.map(|need| need.min(before));
             let left = staying.iter().filter(|n| able(n)).count() + joins;
@@ -424,13 +425,13 @@ fn ranges(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     };
     let owner: BTreeMap<StoreId, &Node> =
         observation.nodes.values().flat_map(|n| n.stores.keys().map(move |s| (*s, n))).collect();
-    // Whatever zone a range belongs to, it wants at least the least that any zone wants.
+    // Every range needs at least as many replicas as the least demanding zone.
     let least = observation
         .zones
         .known()
         .into_iter()
         .flatten()
-        // That of a dropped table is not told any more.
+        // KWDB no longer reports the factor of a dropped table.
         .filter_map(|zone| if zone.is_dropped() { Some(1) } else { factor(zone) })
         .map(|factor| needed_replicas(factor, case.plan.members_before.saturating_sub(case.adopted())))
         .min()
@@ -444,7 +445,7 @@ fn ranges(case: &Case<'_>, observation: &Observation, report: &mut Report) {
             .map(|n| n.id)
             .collect();
         let (live, voters) = (holders.len(), range.replicas.len());
-        // What lacks the replicas of dead nodes is repaired by their removal.
+        // Removing dead nodes repairs the replicas that were on them, so these do not count as missing.
         let on_dead = match case.is_gone() {
             true => range
                 .replicas

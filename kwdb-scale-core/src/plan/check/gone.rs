@@ -7,9 +7,9 @@ use crate::topology::NodeClass;
 /// The setting without which time-series replicas stay on dead stores.
 pub(super) const REPAIR: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
 
-/// Why a dead node is neither drained nor stopped, nor treated as one that lives.
+/// Cited by rules that keep a dead node from being drained, stopped or treated as live.
 const DEAD: &str = "KWDB V3.2.1: a dead node can be marked, and its replicas are replaced from the others";
-/// Why the setting is touched.
+/// Cited by the rule on the setting [`REPAIR`].
 const TIME_SERIES: &str = "KWDB V3.2.1, replicate_queue.go, shouldQueue: time-series replicas on dead stores";
 
 pub(super) const RULES: &[Rule] = &[
@@ -89,7 +89,7 @@ fn time_series(case: &Case<'_>, report: &mut Report) {
     if set > 1 || set != restored {
         report.whole(format!("{REPAIR} is set {set} times and restored {restored} times"));
     }
-    // A server that does not know it repairs them in any case.
+    // A server without this setting always repairs time-series ranges.
     let value = case.fingerprint().settings.get(REPAIR).and_then(|v| v.known());
     if set == 0 && value.is_some_and(|v| v.eq_ignore_ascii_case("false")) {
         report.whole(format!("{REPAIR} is false: time-series replicas would stay on the dead nodes"));

@@ -7,7 +7,7 @@ use crate::plan::Step;
 use crate::request::Finish;
 use crate::topology::{Address, NodeClass, NodeId};
 
-/// Why the cluster keeps its size.
+/// Cited by the rules that keep the cluster from shrinking during the replacement.
 const SIZE: &str =
     "design: one spare machine replaces all nodes, and the cluster never gets smaller on the way";
 
@@ -32,7 +32,7 @@ fn size(case: &Case<'_>, report: &mut Report) {
     }
     let (before, after) = (case.plan.members_before, case.plan.members_after);
     let spare = case.plan.request.at_a_time(case.plan.leaving.len());
-    // One that was left drained is not counted before either.
+    // A node that was left drained is not in `members_before`, so do not subtract it.
     let counts =
         |id: &&NodeId| case.fingerprint().nodes.get(id).is_none_or(|node| node.class != NodeClass::Leaving);
     let (mut joined, mut left) = (0, 0);
@@ -71,18 +71,19 @@ fn order(case: &Case<'_>, report: &mut Report) {
 }
 
 impl Case<'_> {
-    /// Nodes that are marked by the step at `index`, or before it.
+    /// Returns the nodes that are marked by the step at `index`, or before it.
     pub(super) fn leaves_by(&self, index: usize) -> BTreeSet<NodeId> {
         self.marks().filter(|(i, _)| *i <= index).flat_map(|(_, nodes)| nodes.iter().copied()).collect()
     }
 
-    /// Nodes that have left when the step at `index` begins, or leave next.
+    /// Returns the nodes that have left when the step at `index` begins, or leave next.
     pub(super) fn leaves_next(&self, index: usize) -> BTreeSet<NodeId> {
         let next = self.marks().map(|(i, _)| i).find(|i| *i >= index);
         self.leaves_by(next.unwrap_or(index))
     }
 
-    /// The fewest members through which a step is proven: one by one those that leave next are not asked, and new nodes are.
+    /// Returns the lowest number of gateways that any step has. A one-by-one replacement omits the nodes that
+    /// leave next, and adds the new nodes.
     pub(super) fn fewest_gateways(&self) -> usize {
         let all = &self.plan.gateways;
         let at = |index: usize| {
@@ -95,7 +96,8 @@ impl Case<'_> {
         fewest.unwrap_or(all.len()).min(all.len())
     }
 
-    /// One by one a node that joins may be told of others that joined before it, and of members that leave later.
+    /// Returns `true` if `address` may be in the join list at step `index` of a one-by-one replacement: it
+    /// belongs to a node that joined earlier, or to a member that does not leave next.
     pub(super) fn is_there_for(&self, index: usize, address: &Address) -> bool {
         let left = self.leaves_next(index);
         self.joins().any(|join| join.index < index && join.address == address)

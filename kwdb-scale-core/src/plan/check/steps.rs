@@ -15,9 +15,9 @@ use crate::topology::{HostName, NodeId, StartMode};
 /// The setting that the KWDB page names under "Data Redistribution".
 const REDISTRIBUTION: &str = "kv.allocator.ts_consider_rebalance.enabled";
 
-/// What a `--join` list is for.
+/// Cited by the rule on `--join` lists.
 const JOIN: &str = "KWDB page, \"Scale-Out Operations\", --join; design: live members that stay";
-/// One command marks all; two overlapping ones wedge.
+/// Cited by the rules against overlapping decommissions, which can get stuck.
 const ONE_MARK: &str = "cockroachdb issues 35156 and 41561: overlapping decommissions wedge";
 
 pub(super) const RULES: &[Rule] = &[
@@ -339,7 +339,7 @@ fn join_list(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Indices of the steps that wait for balance.
+/// Returns the indices of the steps that wait for balance.
 fn balances<'a>(case: &'a Case<'a>) -> impl Iterator<Item = usize> + 'a {
     case.steps().filter(|(_, s)| matches!(s, Step::AwaitBalance)).map(|(i, _)| i)
 }
@@ -427,7 +427,7 @@ fn mark_after_empty(case: &Case<'_>, report: &mut Report) {
 
 fn mark_after_joins(case: &Case<'_>, report: &mut Report) {
     let Some(mark) = case.marks().map(|(i, _)| i).min() else { return };
-    // That has its own rules: see `one-by-one-order`.
+    // A one-by-one replacement has its own rule, `one-by-one-order`.
     for join in case.joins().filter(|j| j.index > mark && !case.is_one_by_one()) {
         report.at(join.index, format!("host {} joins after nodes were marked", join.host));
     }
@@ -437,7 +437,7 @@ fn empty_after_mark(case: &Case<'_>, report: &mut Report) {
     for (index, nodes) in case.waits() {
         let marked = |node: &&NodeId| case.marks().any(|(i, marked)| i < index && marked.contains(node));
         let early: Vec<&NodeId> = nodes.iter().filter(|node| !marked(node)).collect();
-        // Those that are never marked are told of by `mark-once`.
+        // `mark-once` reports nodes that are never marked.
         let later = case.marks().any(|(i, marked)| i > index && early.iter().any(|n| marked.contains(n)));
         if later {
             report.at(index, format!("{} are awaited empty before they are marked", list(early)));
@@ -473,7 +473,8 @@ fn stop_leaving_only(case: &Case<'_>, report: &mut Report) {
 
 fn stop_after_empty(case: &Case<'_>, report: &mut Report) {
     let leaving = case.leaving_ids();
-    // Others are told of by `stop-leaving-only`. That the wait comes after the mark is `empty-after-mark`.
+    // `stop-leaving-only` reports nodes that do not leave, and `empty-after-mark` checks that the wait
+    // follows the mark.
     for (index, node) in case.stops().chain(case.drains()).filter(|(_, n)| leaving.contains(n)) {
         if !case.waits().any(|(wait, nodes)| wait < index && nodes.contains(&node)) {
             report.at(index, format!("node {} is drained or stopped before it is proven empty", node.0));
@@ -601,7 +602,8 @@ fn setting_as_asked(case: &Case<'_>, report: &mut Report) {
         }
         set = true;
     }
-    // The fingerprint holds the value, so that it is drift when it changes.
+    // The step may be omitted if the setting is already off. The fingerprint holds the value, so a later
+    // change is detected as drift.
     let value = case.fingerprint().settings.get(REDISTRIBUTION).and_then(|v| v.known());
     if asked && !set && value.map(String::as_str) != Some("false") {
         report.whole("redistribution was to be switched off and is not");
