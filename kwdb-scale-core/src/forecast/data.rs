@@ -1,4 +1,4 @@
-//! How much moves, and where to.
+//! Estimates how much data moves, and to which nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,58 +13,61 @@ use crate::rows::{RangeKind, RangeRow, SizeRow};
 use crate::topology::{NodeClass, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
-/// Replicas that get another place in one step.
+/// The replicas that move in one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Move {
-    /// How many.
+    /// Number of replicas.
     pub replicas: f64,
-    /// How many of them are of time-series ranges.
+    /// Number of time-series replicas among them.
     pub series: f64,
-    /// Their number divided by that on the store that takes the most.
+    /// Effective number of receiving stores: `replicas` divided by the most that one store receives.
     pub takers: f64,
-    /// Replicas that each of these has afterwards: so long is the way of its scanner.
+    /// Average number of replicas on a node afterwards, which determines the length of a scanner round.
     pub on_each: f64,
 }
 
-/// What a plan moves.
+/// The replicas that a plan moves.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Moves {
-    /// For each step that waits for nodes to be emptied.
+    /// The moves of each step that waits for nodes to become empty.
     pub emptied: Vec<Move>,
-    /// For each new node what is copied before it counts as joined, because ranges need more replicas with it.
+    /// For each new node, the copies that must finish before it counts as joined, because ranges need more
+    /// replicas in the larger cluster.
     pub grown: Vec<Move>,
-    /// To new nodes, until the spread is even.
+    /// The moves that balance ranges onto the new nodes.
     pub spread: Move,
-    /// The part of the scanners' time for that which remains after the relational ranges were requested.
+    /// Fraction of the scanners' time for `spread` that is still needed after the relational ranges were
+    /// requested.
     pub unrequested: f64,
-    /// Replicas of the nodes that leave, also those that are given up.
+    /// Number of replicas on the leaving nodes, including those that are dropped instead of moved.
     pub leaving: f64,
-    /// The part of all ranges that are time-series ranges, not counting KWDB's own.
+    /// Fraction of the user's ranges that are time-series ranges.
     pub series: f64,
-    /// The part of the leaving nodes' data that gets another place. The rest is given up, because ranges need fewer replicas.
+    /// Fraction of the leaving nodes' data that moves. The rest is dropped, because ranges need fewer
+    /// replicas.
     pub kept: f64,
-    /// The same data is moved so many times: more than once if nodes leave in batches.
+    /// Average number of times that the same data moves. Above 1 if nodes leave in batches.
     times: f64,
-    /// The part of all members' data that goes to new nodes.
+    /// Fraction of all members' data that balancing moves to new nodes.
     evened: f64,
-    /// The part of all members' data that is copied once more, because ranges need more replicas.
+    /// Fraction of all members' data that gets an extra copy, because ranges need more replicas.
     pub added: f64,
-    /// The parts of each remaining and each new node.
+    /// The shares of each remaining and each new node.
     pub parts: BTreeMap<Member, Parts>,
 }
 
-/// The parts of the data that one node gets.
+/// The shares that one node gets, as fractions.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Parts {
-    /// Of the data that leaves.
+    /// Share of the leaving nodes' data.
     pub of_leaving: f64,
-    /// Of all data, when nothing moves any more.
+    /// Share of all data, once the cluster is balanced.
     pub of_data: f64,
-    /// Of all replicas at that time, including those of KWDB's own ranges.
+    /// Share of all replicas at that time, including those of system ranges.
     of_replicas: f64,
 }
 
-/// A count for people and JSON.
+/// Rounds an estimate to a non-negative integer.
 pub(super) fn whole(count: f64) -> u64 {
     count.round().max(0.0) as u64
 }
@@ -72,11 +75,11 @@ pub(super) fn whole(count: f64) -> u64 {
 /// Replicas of the nodes that leave.
 #[derive(Default)]
 struct Leaving {
-    /// Those that get another place, and all.
+    /// Number of replicas that move instead of being dropped.
     placed: f64,
     all: f64,
     series: f64,
-    /// The same without KWDB's own ranges, which are small.
+    /// Like `placed` and `all`, but without system ranges, which are small.
     own_placed: f64,
     own_all: f64,
 }
@@ -148,7 +151,8 @@ impl Moves {
         let parts = parts(obs, plan, ranges, &zones);
         let mut moves = Self { kept, series, leaving: leaving.all, parts, ..Self::default() };
         moves.walk(obs, plan, &leaving, &wanted);
-        // The scanners fill the share of the time-series ranges with any range that a new node still lacks.
+        // The scanners fill the share that is left for time-series ranges with any range that a new node
+        // still lacks.
         let (all, series) = (ranges.len() as f64, count(Data::Series));
         let lacking = (all - series) * (1.0 - part(moves.spread.on_each, all)).max(0.0);
         moves.unrequested = part(series, series + lacking);
@@ -158,7 +162,7 @@ impl Moves {
         Fact::Known(moves)
     }
 
-    /// Returns the parts of a node. One that leaves in a later batch has the average until then.
+    /// Returns the shares of a node. One that leaves in a later batch gets an average share until then.
     pub(super) fn parts_of(&self, member: &Member) -> Parts {
         let average = Parts { of_leaving: part(1.0, self.parts.len() as f64), ..Parts::default() };
         self.parts.get(member).copied().unwrap_or(average)
@@ -174,7 +178,7 @@ impl Moves {
         (settled - sized.added - sized.placed * taken).max(0.0)
     }
 
-    /// Goes through the steps with the replicas of each node.
+    /// Simulates the steps while tracking each node's replica count, and records the moves of each step.
     fn walk(&mut self, obs: &Observation, plan: &Plan, leaving: &Leaving, wanted: &[f64]) {
         let count = |node: &Node| node.replicas.known().map_or(0.0, |n| *n as f64);
         let mut nodes: Vec<(Member, f64)> = obs
@@ -272,7 +276,7 @@ fn mean(nodes: &[(Member, f64)]) -> f64 {
     nodes.iter().map(|(_, n)| n).sum::<f64>() / nodes.len().max(1) as f64
 }
 
-/// Bytes that are copied.
+/// Estimated bytes to copy.
 pub(super) struct Amount {
     pub bytes: Fact<u64>,
     pub relational: Fact<u64>,
@@ -318,7 +322,7 @@ impl Amount {
 /// Returns the uncompressed bytes in the stores of a node, without a separate time-series disk.
 pub(super) fn uncompressed(obs: &Observation, plan: &Plan, node: &Node, sizes: &[SizeRow]) -> Option<u64> {
     let of = |store: &StoreId| sizes.iter().find(|row| row.store_id == *store)?.logical_bytes;
-    // KWDB reports zero until it has first counted.
+    // KWDB reports zero until its first measurement.
     let logical = node.stores.keys().map(of).sum::<Option<u64>>().filter(|bytes| *bytes > 0)?;
     Some(match apart(obs, plan, node) {
         // The files of a store include logs and preallocated space, which are not copied.
@@ -339,12 +343,12 @@ pub(super) fn total(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> {
     Fact::Known(sum)
 }
 
-/// How a person knows the node.
+/// Returns a node's display name.
 pub(super) fn name(plan: &Plan, node: &Node) -> String {
     plan.host_of(node.id).map_or_else(|| node.id.to_string(), ToString::to_string)
 }
 
-/// Bytes in the stores of a node. KWDB tells 0 in the first minute of a process.
+/// Returns the bytes in the stores of a node. Unknown in the first minute after a start, when KWDB reports 0.
 pub(super) fn stores(plan: &Plan, node: &Node) -> Fact<u64> {
     let name = || name(plan, node);
     if node.stores.is_empty() {
@@ -361,7 +365,7 @@ pub(super) fn stores(plan: &Plan, node: &Node) -> Fact<u64> {
     }))
 }
 
-/// Bytes of time-series data of a node.
+/// Returns the bytes of time-series data on a node.
 fn series(obs: &Observation, plan: &Plan, node: &Node) -> Fact<u64> {
     let has_some = match &obs.ranges {
         Fact::Known(ranges) => ranges.iter().any(|range| {
@@ -381,7 +385,8 @@ fn series(obs: &Observation, plan: &Plan, node: &Node) -> Fact<u64> {
     }
 }
 
-/// Bytes of time-series data that are not among those of the stores; 0 where they are, or where that is unknown.
+/// Returns the bytes of time-series data that a node keeps outside its stores' disks, or 0 if that is
+/// unknown.
 pub(super) fn apart(obs: &Observation, plan: &Plan, node: &Node) -> u64 {
     series(obs, plan, node).known().copied().unwrap_or_default()
 }

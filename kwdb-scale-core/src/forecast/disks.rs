@@ -1,4 +1,4 @@
-//! How full the disks are before and after a plan. Unlike KWDB's own measure, this counts all files on a disk.
+//! Estimates disk usage before and after a plan. Unlike KWDB's own figure, this counts all files on a disk.
 
 use std::fmt;
 
@@ -19,11 +19,11 @@ use crate::topology::{HostName, NodeId};
 pub struct Fullest {
     /// The member.
     pub node: NodeId,
-    /// Its host, where that is described.
+    /// Its host, if that is configured.
     pub host: Option<HostName>,
-    /// The directory of time-series data, where that is the fullest and has a disk of its own.
+    /// The directory of time-series data, if the fullest disk is a separate one for that.
     pub directory: Option<String>,
-    /// How full it will be, in percent.
+    /// Expected usage, in percent.
     pub percent: u32,
 }
 
@@ -40,7 +40,7 @@ impl fmt::Display for Fullest {
     }
 }
 
-/// The part that a node has in a plan.
+/// The role of a node in a plan.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -60,13 +60,13 @@ pub struct DiskUse {
     pub node: Option<NodeId>,
     /// Its host, if that is configured.
     pub host: Option<HostName>,
-    /// Its part in the plan.
+    /// Its role in the plan.
     pub role: Role,
     /// The directory of time-series data, if the disk is a separate one for that.
     pub directory: Option<String>,
-    /// How full it is now, in percent.
+    /// Current usage, in percent.
     pub now: u32,
-    /// How full it is afterwards, in percent.
+    /// Expected usage after the plan, in percent.
     pub after: u32,
 }
 
@@ -103,7 +103,7 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, sizes: &[SizeRow]) -> Res
         return Err(format!("a time-series disk was not read: {why}"));
     }
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
-    // What a store has beyond the uncompressed size of its data, such as write-ahead logs, does not move.
+    // Bytes beyond the uncompressed size of a store's data, such as write-ahead logs, do not move.
     let data = |node: &Node| {
         stores(plan, node).map(|used| used.min(uncompressed(obs, plan, node, sizes).unwrap_or(used)))
     };
@@ -113,7 +113,7 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, sizes: &[SizeRow]) -> Res
     };
     let series = |nodes: &[&Node]| nodes.iter().map(|node| apart(obs, plan, node) as f64).sum::<f64>();
     let new = plan.change.add.len();
-    // The bytes in the stores and on separate time-series disks.
+    // Each pair holds the bytes in the stores, and the bytes on separate time-series disks.
     let coming = [sum(&leaving)? * moves.kept, series(&leaving) * moves.kept];
     let held = if new > 0 { [sum(staying)?, series(staying)] } else { [0.0; 2] };
     // With new nodes, KWDB balances all the data.
@@ -190,7 +190,7 @@ fn store_disks(obs: &Observation, host: &HostName) -> Vec<Option<Disk>> {
     stores.map(|store| Some(as_df(obs, host, store.space.known()?))).collect()
 }
 
-/// `df` leaves reserved blocks out of its percentage.
+/// Returns a disk's size without reserved blocks, so that its percentage matches that of `df`.
 fn as_df(obs: &Observation, host: &HostName, space: &Space) -> Disk {
     let reserved = obs.hosts.get(host).and_then(|facts| facts.known()?.setup.reserved.get(&space.mount));
     Disk { used: 0, room: space.free, size: space.size.saturating_sub(reserved.copied().unwrap_or(0)) }

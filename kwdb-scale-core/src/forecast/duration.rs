@@ -1,26 +1,29 @@
-//! How long a plan takes.
+//! Estimates the duration of a plan.
 //!
-//! # What it rests on
+//! # Model
 //!
-//! Three things bound how fast replicas move. The slowest counts.
+//! Three limits determine how fast replicas move. The slowest one applies.
 //!
-//! | bound by | formula |
+//! | limit | formula |
 //! |---|---|
-//! | the servers' scanners, where servers are not asked to hurry | nearly two rounds: a store looks at a replica a second, and at all in 10 minutes |
-//! | the work on each change, which small ranges wait for | 8 replicas a second |
+//! | the servers' scanners, for ranges that we do not request | nearly two rounds: a store visits one replica a second, and all of them within 10 minutes |
+//! | the overhead of each replica change, which dominates for small ranges | 8 replicas a second |
 //! | the uncompressed bytes | those of the store that receives the most, at `kv.snapshot_recovery.max_rate`, or `kv.snapshot_rebalance.max_rate` for balance |
 //!
-//! On top comes what does not depend on data: the samples that must agree, and the time until the other members hold a node for gone, as the
-//! policy and the release say.
+//! Fixed waits are added: the samples that must agree, and the time until the other members consider a
+//! stopped node gone. They depend on the policy and the release.
 //!
-//! A former removal of as many replicas on the same cluster corrects the formula: if it took twice as long, so will the next one.
+//! An earlier removal of similar size on the same cluster scales the estimate: if it took twice as long as
+//! the formula predicts, so will the next one.
 //!
 //! # Limits
 //!
-//! * Time-series data has no rate: it moves as fast as disks and network let it. Before a first operation it counts as relational data.
-//! * Waits for people and machines are left out, such as a pause while a member is down.
-//! * Questions and commands count as 1.5 s in all. An overloaded machine takes some seconds more, which shows on a fast lab.
-//! * How long it takes to start a node rests on small clusters.
+//! * Time-series data has no rate limit, and moves as fast as disks and network allow. Until an operation has
+//!   been measured, it is assumed to move like relational data.
+//! * Waits for people and machines are not included, such as a pause while a member is down.
+//! * All queries and commands together count as 1.5 s. An overloaded machine takes a few seconds more, which
+//!   is noticeable on a fast lab cluster.
+//! * The time to start a node was measured on small clusters.
 
 use jiff::SignedDuration;
 
@@ -38,30 +41,35 @@ use crate::words::in_words;
 
 /// Seconds for which a store's scanner waits before each replica (`KWBASE_SCAN_MAX_IDLE_TIME`).
 const SCAN_IDLE: f64 = 1.0;
-/// Seconds in which it sees all of them at least once (`KWBASE_SCAN_INTERVAL`).
+/// Seconds within which the scanner visits every replica at least once (`KWBASE_SCAN_INTERVAL`).
 const SCAN_ROUND: f64 = 600.0;
-/// Rounds until the last range was seen: it may have come first in the round of the mark, and come last in the next one.
+/// Scanner rounds until every range has been visited. A range may be visited just before the mark, and then
+/// last in the next round.
 const SCAN_ROUNDS: f64 = 1.8;
-/// Replicas a second that leave a node when servers are asked to hurry: 6 to 13 on a real V3.2.1 whose nodes shared two processors.
+/// Replicas a second that leave a node when we request the moves. Measured at 6 to 13 on a real V3.2.1 whose
+/// nodes shared two processors.
 const CHANGES: f64 = 8.0;
-/// Seconds of the caller's clock until it sees that the scanners alone are slow.
+/// Seconds on the caller's clock until [`Pace::Tail`] detects that the scanners have slowed down.
 const HURRY_AFTER: f64 = 30.0;
-/// The part of the scanners' time that [`Pace::Tail`] takes to fill a new node. Any range will do for that, so progress slows down late.
+/// Fraction of the scanners' time that [`Pace::Tail`] takes to fill a new node. Any range will do for that,
+/// so progress slows down late.
 const STEADY: f64 = 0.4;
-/// So few replicas are the last, for which servers are asked to hurry at once.
+/// Number of remaining replicas from which [`Pace::Tail`] requests the moves immediately.
 const LAST: f64 = 32.0;
-/// How much longer copies take than the rate allows, because receivers are idle at times: without and with requests.
+/// Factor by which copies take longer than the rate implies, because receivers are sometimes idle: without
+/// and with our requests.
 const IDLE: (f64, f64) = (1.75, 1.3);
 /// Seconds for a node to start and to join.
 const JOIN: f64 = 10.0;
 /// Seconds for a node to end its process.
 const QUIT: f64 = 2.0;
-/// Seconds for all the questions and commands of an operation.
+/// Seconds for all the queries and commands of an operation.
 const TALK: f64 = 1.5;
-/// Nodes tell their counts every 10 seconds: samples of an even spread are no closer.
+/// Seconds between a node's reports of its counts, and so the minimum spacing of the samples in a wait for
+/// balance.
 const STATUS: f64 = 10.0;
 
-/// How fast replicas move, by the servers' clocks.
+/// The parameters that determine how fast replicas move, by the servers' clocks.
 struct Speed {
     pace: Pace,
     /// Bytes a second to one store.
@@ -75,13 +83,13 @@ impl Speed {
     fn seconds(&self, step: &Move) -> f64 {
         let round = (step.on_each * SCAN_IDLE).min(SCAN_ROUND);
         let scanned = |replicas: f64| {
-            // Of a few ranges even the last is seen sooner.
+            // With only a few ranges, the scanner reaches the last one sooner.
             SCAN_ROUNDS * round * replicas / (replicas + 2.0)
         };
         let moved = match self.pace {
             Pace::Server => scanned(step.replicas),
             Pace::Tail => {
-                // The last ones are asked for in any case.
+                // The last ranges are requested even if the scanners have not slowed down.
                 let before_the_last = round * (step.replicas - LAST).max(0.0) / step.replicas.max(1.0);
                 scanned(step.replicas).min(self.hurry_after.min(before_the_last) + step.replicas / CHANGES)
             }
@@ -89,12 +97,13 @@ impl Speed {
         };
         let idle = if self.pace == Pace::Server { IDLE.0 } else { IDLE.1 };
         let copied = step.replicas * self.bytes_per_replica / (self.rate * step.takers.max(1.0)) * idle;
-        // Nobody is asked to hurry with time-series ranges.
+        // Time-series ranges are never requested, so they always wait for the scanners.
         moved.max(scanned(step.series)).max(copied)
     }
 }
 
-/// [`HURRY_AFTER`] by the servers' clocks. Where ranges first drop replicas, which is quick, the scanners look slow sooner.
+/// Converts [`HURRY_AFTER`] to the servers' clocks. Halves it if ranges first drop replicas, which is quick
+/// and makes the scanners look slow sooner.
 fn hurry_after(drops: bool, measured: &Measured) -> f64 {
     measured.clock * if drops { HURRY_AFTER / 2.0 } else { HURRY_AFTER }
 }
@@ -128,7 +137,7 @@ pub(super) fn of(
         1.0 / ((1.0 - series) / limit + series / obs.rate(RECOVERY_RATE) as f64)
     };
     let speed = Speed {
-        // Without the admin RPC nobody can be asked to hurry.
+        // Moves cannot be requested without the admin RPC.
         pace: match obs.means {
             Some(Means::CommandLine { .. }) => Pace::Server,
             _ => plan.request.options.pace,
@@ -143,7 +152,7 @@ pub(super) fn of(
     });
     let policy = &plan.policy;
     let (samples, expiry) = (samples(policy).as_secs_f64(), f64::from(release.liveness_expiry_secs));
-    // By the servers' clocks, and by the caller's.
+    // `theirs` is in seconds on the servers' clocks, and `ours` on the caller's.
     let (mut theirs, mut ours) = match repair_begins(obs, plan) {
         Fact::Known(wait) => (wait, TALK),
         Fact::Unknown(why) => return (Fact::Unknown(why), String::new()),
@@ -164,7 +173,8 @@ pub(super) fn of(
             }
             Step::Stop { .. } => {
                 theirs += QUIT;
-                // Nodes that are stopped one after another expire together. The last heartbeat was a quarter of the expiry ago.
+                // The liveness of consecutively stopped nodes expires concurrently, so count it once. On
+                // average the last heartbeat was a quarter of the expiry ago.
                 if !stops {
                     theirs += expiry * 0.75;
                     ours += (policy.stays_down.as_secs_f64() - expiry * 0.25 / measured.clock).max(0.0);
@@ -189,7 +199,7 @@ fn spread(speed: &Speed, moves: &Moves, balances_series: bool) -> f64 {
     }
 }
 
-/// Seconds until every member that stays repairs what dead nodes have left.
+/// Returns the seconds until every remaining member starts to replace the replicas of the dead nodes.
 fn repair_begins(obs: &Observation, plan: &Plan) -> Fact<f64> {
     match (known_to_all(obs, &plan.gone()), &obs.server_time) {
         (Fact::Known(None), _) => Fact::Known(0.0),
@@ -201,8 +211,11 @@ fn repair_begins(obs: &Observation, plan: &Plan) -> Fact<f64> {
     }
 }
 
-/// How much longer a former removal took than the formula says. One of far fewer replicas tells nothing: it was mostly waiting.
-/// Neither does one that dropped replicas, where these are copied.
+/// Returns the factor by which an earlier removal took longer than the formula predicts, and a description of
+/// that removal.
+///
+/// Ignores removals of far fewer replicas, which mostly measure fixed waits. Also ignores removals that
+/// dropped replicas, unless this one does too.
 fn correction(speed: &Speed, moves: &Moves, drops: bool, measured: &Measured) -> Option<(f64, String)> {
     let is_like = |former: &&Former| {
         let is_as_large = former.replicas as f64 * 2.0 >= moves.leaving;
@@ -211,7 +224,7 @@ fn correction(speed: &Speed, moves: &Moves, drops: bool, measured: &Measured) ->
     let copied: f64 = moves.emptied.iter().map(|step| step.replicas).sum();
     let former = measured.former.iter().find(is_like).filter(|_| copied > 0.0)?;
     let size = former.replicas as f64 / moves.leaving;
-    // One that dropped no replica has copied them all, whatever this one does.
+    // If the earlier removal dropped no replicas, it copied all of them, even if this one drops some.
     let times = if former.drops { size } else { former.replicas as f64 / copied };
     let speed = Speed { hurry_after: hurry_after(former.drops, measured), ..*speed };
     let expected: f64 = moves

@@ -1,4 +1,4 @@
-//! What former operations have shown of a cluster.
+//! Measurements from earlier operations on a cluster.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,14 @@ use crate::request::Pace;
 use crate::rows::SizeRow;
 use crate::topology::ClusterId;
 
-/// What was measured on a cluster.
+/// Measurements of a cluster that improve a forecast.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Measured {
     /// Removals of nodes, the newest first.
     pub former: Vec<Former>,
-    /// Seconds of the servers' clocks in a second of the caller's: 1, but for a simulated cluster whose time goes faster.
+    /// Speed of the servers' clocks relative to the caller's. It is 1, except for a simulated cluster whose
+    /// time runs faster.
     pub clock: f64,
     /// The uncompressed sizes of the stores. Without them the forecast uses the bytes on disk, which may be far fewer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -32,41 +33,42 @@ impl Default for Measured {
 }
 
 impl Measured {
-    /// What former operations have shown, the newest first.
+    /// Creates measurements from earlier removals, newest first.
     pub fn by(former: Vec<Former>) -> Self {
         Self { former, ..Self::default() }
     }
 
-    /// The same on a cluster whose clocks go so many times as fast as the caller's.
+    /// Sets the speed of the servers' clocks relative to the caller's.
     #[must_use]
     pub fn with_clock(self, clock: f64) -> Self {
         Self { clock: if clock.is_finite() && clock > 0.0 { clock } else { 1.0 }, ..self }
     }
 }
 
-/// How long replicas took to leave nodes.
+/// The measurements of an earlier removal of nodes.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Former {
-    /// Of which cluster.
+    /// The cluster.
     pub cluster_id: ClusterId,
-    /// When the nodes were empty.
+    /// Time at which the nodes were empty.
     pub at: Timestamp,
-    /// How many replicas they had.
+    /// Number of replicas that they had.
     pub replicas: u64,
-    /// From the mark until the nodes were proven empty.
+    /// Time from the mark until the nodes were proven empty.
     pub took: SignedDuration,
-    /// How often servers were asked to hurry.
+    /// The pace of the removal.
     pub pace: Pace,
     /// `true` if ranges dropped replicas that a smaller cluster does not need, which copies nothing.
     pub drops: bool,
-    /// Samples had to agree for so long that the nodes are empty, by the servers' clocks.
+    /// The part of `took` that was spent on samples to confirm that the nodes were empty, by the servers'
+    /// clocks.
     pub samples: SignedDuration,
 }
 
 impl Former {
-    /// Reads the journal of an operation. `None` if it removed no live node, did not get that far, was interrupted meanwhile, or
-    /// changed the rate.
+    /// Extracts the measurements from an operation's journal. Returns `None` if the operation removed no live
+    /// node, did not finish emptying its nodes, was interrupted while doing so, or changed the rate.
     pub fn of(records: &[JournalRecord]) -> Option<Self> {
         let Record::Begun { plan } = &records.first()?.record else { return None };
         let batches = plan.steps.iter().filter(|step| matches!(step, Step::AwaitEmpty { .. })).count();
@@ -75,7 +77,7 @@ impl Former {
         for JournalRecord { at, record, .. } in records {
             match record {
                 Record::Intent { act, .. } => marks = matches!(act, Act::Mark { .. }),
-                // The server counts what it marks.
+                // The outcome of a mark has the server's count of replicas on each node.
                 Record::Outcome { result: ActResult::Counted(counts), .. } if marks => counted.extend(counts),
                 Record::StepDone { step, .. } => {
                     if let Some(Step::AwaitEmpty { .. }) = plan.steps.get(*step) {
@@ -85,7 +87,7 @@ impl Former {
                     }
                     since = Some(*at);
                 }
-                // While it was interrupted the servers went on, and nobody looked.
+                // The servers kept moving replicas during the interruption, so the duration is unknown.
                 record if record.resumes() => since = None,
                 _ => {}
             }
@@ -106,12 +108,12 @@ impl Former {
     }
 }
 
-/// `true` if ranges drop replicas that the smaller cluster does not need.
+/// Returns `true` if ranges drop replicas that the smaller cluster does not need.
 pub(super) fn drops(plan: &Plan) -> bool {
     plan.findings.iter().any(|finding| finding.check == "factor-shrinks")
 }
 
-/// For how long samples must agree, by the servers' clocks.
+/// Returns the time for which samples must agree, by the servers' clocks.
 pub(super) fn samples(policy: &Policy) -> SignedDuration {
     policy.sample_spacing * i32::try_from(policy.samples.saturating_sub(1)).unwrap_or(i32::MAX)
 }

@@ -1,7 +1,9 @@
-//! What a plan costs: how much data moves, how long that takes, and how full the disks are afterwards.
+//! Estimates the cost of a plan: how much data moves, how long that takes, and how full the disks are
+//! afterwards.
 //!
-//! Simple sums over one observation. The duration of a scale-in is meant to be right within a factor of two; `duration.rs` tells what it
-//! rests on, and its limits. A plan does not hold its forecast, because the same plan takes longer on a busier day.
+//! The estimate is computed from one observation. The duration of a scale-in should be right within a factor
+//! of two; `duration.rs` describes the model and its limits. A plan does not include its forecast, because
+//! the same plan takes longer on a busier day.
 
 mod data;
 mod disks;
@@ -23,14 +25,14 @@ use crate::policy::RECOVERY_RATE;
 use crate::request::Rate;
 use crate::words::{about, size};
 
-/// A longer plan is compared with one at a higher rate.
+/// Duration above which the forecast also estimates the plan at a higher rate.
 const LONG: SignedDuration = SignedDuration::from_mins(10);
 
 /// The data that a plan moves, and its duration. Prints as two lines, or three for a long plan.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Forecast {
-    /// How many replicas get another place.
+    /// Number of replicas that are copied.
     pub replicas: Fact<u64>,
     /// Bytes that are copied, uncompressed if [`Measured::sizes`] is known. They include time-series data.
     pub bytes: Fact<u64>,
@@ -40,9 +42,9 @@ pub struct Forecast {
     pub time_series_bytes: Fact<u64>,
     /// The fullest disk of the members that stay, when everything has moved.
     pub fullest: Fact<Fullest>,
-    /// How long the operation takes.
+    /// The duration of the operation.
     pub duration: Fact<SignedDuration>,
-    /// What the duration is judged by, such as a former removal. Empty if the duration is unknown.
+    /// The basis of the duration, such as an earlier removal. Empty if the duration is unknown.
     pub basis: String,
     /// The fullest disk of each node and each joining host. Empty if that is unknown.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -62,10 +64,10 @@ pub struct Faster {
     pub duration: SignedDuration,
 }
 
-/// Tells what carrying out `plan` costs on the cluster of `observation`.
+/// Estimates the cost of carrying out `plan` on the cluster of `observation`.
 ///
-/// `measured` is what former operations have shown of this very cluster. Without it the duration rests on the servers' settings and on
-/// speeds that were measured elsewhere.
+/// `measured` holds measurements from earlier operations on the same cluster. Without it, the duration is
+/// based on the servers' settings and on speeds that were measured elsewhere.
 ///
 /// ```
 /// # use kwdb_scale_core::{forecast::forecast, observation::Observation, plan::Plan};
