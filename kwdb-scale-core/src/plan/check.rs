@@ -330,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn needed_replicas_of_the_allocator() {
+    fn needed_replicas_match_kwdbs_allocator() {
         // Factor 5 on 4 members needs 3 replicas, 7 on 6 needs 5, and 3 on 2 still needs 3.
         for (factor, members, wanted) in [
             (3, 3, 3),
@@ -350,14 +350,14 @@ mod tests {
     }
 
     #[test]
-    fn names_are_unique_and_kebab_case() {
+    fn rule_names_are_unique_and_kebab_case() {
         let names: Vec<&str> = rules().map(|r| r.name).collect();
         assert_eq!(repeated(names.iter()), BTreeSet::new());
         assert!(names.iter().all(|n| n.chars().all(|c| c.is_ascii_lowercase() || c == '-')), "{names:?}");
     }
 
     #[test]
-    fn a_violation_is_one_line() {
+    fn a_violation_displays_as_one_line() {
         let v = Violation { rule: "stop-once", step: Some(4), message: "m".into(), source: "s" };
         assert_eq!(v.to_string(), "stop-once, step 5: m (s)");
         let v = Violation { step: None, ..v };

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn one_learner_is_a_copy_that_goes_on() {
+    fn a_lasting_learner_counts_as_progress() {
         let mut copies = Copies::default();
         for at in 0..100 {
             copies.seen(t(at), [&range(&[1, 2, 5], Some(3))]);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn learners_in_turn_are_none() {
+    fn repeatedly_replaced_learners_count_as_failed_copies() {
         // Retries on the same store after a pause, and immediate retries on alternating stores.
         for stores in
             [[Some(3), None, Some(3), None, Some(3), None], [Some(3), Some(4), Some(3), Some(4), None, None]]
@@ -165,7 +165,7 @@ mod tests {
 
     /// A copy that fails immediately is rarely seen, and rarely twice for the same range.
     #[test]
-    fn failures_of_several_ranges_add_up() {
+    fn failed_copies_of_different_ranges_add_up() {
         let mut copies = Copies::default();
         let all = |copied: u64| -> Vec<RangeRow> {
             let of =

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn the_total_is_never_below_what_is_left() {
+    fn total_is_the_highest_replica_count_so_far() {
         let mut watch = DrainWatch::default();
         for (second, left, of) in [(0, 308, 308), (2, 372, 372), (4, 100, 372)] {
             watch.counted(t(second), left);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_sample_is_known() {
+    fn next_in_returns_the_time_until_the_next_sample() {
         let mut s = Samples::default();
         let spacing = SignedDuration::from_secs(5);
         assert_eq!(s.next_in(t(0), spacing), SignedDuration::ZERO);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rising_count_is_no_progress() {
+    fn only_a_new_lowest_count_is_progress() {
         let mut d = DrainWatch::default();
         d.counted(t(0), 10);
         d.counted(t(20), 12);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_fades_when_it_has_lost_half_its_pace() {
+    fn detects_when_the_rate_of_moves_halves_or_nothing_moves() {
         let mut d = DrainWatch::default();
         let mut left = 100;
         for second in 0..30 {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_foreseen() {
+    fn ends_soon_when_few_replicas_are_left_or_they_move_fast() {
         let pause = SignedDuration::from_secs(2);
         let mut d = DrainWatch::default();
         assert!(!d.ends_soon(pause), "nothing was counted");
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn scans_are_spaced() {
+    fn next_scan_is_due_only_after_the_pause() {
         let mut d = DrainWatch::default();
         assert!(d.scan_due(t(0)));
         d.scanned(t(0), SignedDuration::from_secs(9));

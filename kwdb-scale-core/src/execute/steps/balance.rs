@@ -283,7 +283,7 @@ fn unevenness(values: impl Iterator<Item = u64> + Clone) -> f64 {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn tolerance_is_two_or_the_threshold() {
+    fn tolerance_is_the_larger_of_two_ranges_and_the_threshold() {
         let even = |values: [u64; 3]| super::within(values.into_iter(), 0.05, 2.0, f64::floor);
         assert!(even([10, 12, 11]) && even([1000, 1040, 1020]));
         assert!(!even([10, 16, 11]));
@@ -292,7 +292,7 @@ mod tests {
     /// KWDB rounds its limits to whole numbers and moves nothing at these counts, so the step must not wait
     /// for more.
     #[test]
-    fn what_the_allocator_leaves_is_even() {
+    fn counts_within_the_allocators_limits_are_balanced() {
         let ranges = |values: [u64; 4]| super::within(values.into_iter(), 0.05, 2.0, f64::floor);
         // With a mean of 9.25, the allocator accepts 7 to 12 ranges.
         assert!(ranges([10, 10, 10, 7]) && !ranges([11, 10, 10, 6]));
@@ -303,13 +303,13 @@ mod tests {
 
     /// A real V3.2.1 cluster stayed at 71, 71, 71 and 63 ranges for five minutes.
     #[test]
-    fn a_spread_at_which_kwdb_stops_is_near() {
+    fn counts_at_which_kwdb_stops_are_nearly_balanced() {
         let is_near = |values: [u64; 4]| super::is_near(values.into_iter(), 0.05);
         assert!(is_near([71, 71, 71, 63]) && !is_near([75, 75, 75, 51]));
     }
 
     #[test]
-    fn growth_alone_makes_nothing_more_even() {
+    fn equal_growth_of_all_stores_does_not_reduce_unevenness() {
         let uneven = |values: [u64; 3]| super::unevenness(values.into_iter());
         assert!(uneven([100, 100, 40]) > uneven([98, 98, 44]), "moved");
         assert!(uneven([130, 130, 70]) >= uneven([100, 100, 40]), "grown");

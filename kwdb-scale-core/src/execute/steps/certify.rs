@@ -18,7 +18,7 @@ use crate::topology::HostName;
 
 /// Time allowed for `deploy.sh join` to clean up after its node has joined, if the host cannot show whether
 /// the script is still running.
-const TIDIES: SignedDuration = SignedDuration::from_secs(20);
+const JOIN_CLEANUP: SignedDuration = SignedDuration::from_secs(20);
 
 /// Returns the deadline for creating and installing certificates.
 pub(in super::super) fn deadline(ledger: &Ledger) -> SignedDuration {
@@ -203,7 +203,7 @@ pub(super) fn judge_end(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         if remains.is_empty() {
             continue;
         }
-        if let Some(waiting) = tidies(ctx, host, joining.as_ref()) {
+        if let Some(waiting) = await_join_cleanup(ctx, host, joining.as_ref()) {
             return Some(waiting);
         }
         let act = Act::RestoreCertificates { job: certification.clone() };
@@ -222,10 +222,10 @@ pub(super) fn judge_end(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 
 /// Returns a wait while `deploy.sh join` is still running, because it cleans up after itself. If that cannot
 /// be checked, waits for a fixed time.
-fn tidies(ctx: &Ctx<'_>, host: &HostName, joining: Option<&Fact<String>>) -> Option<Verdict> {
+fn await_join_cleanup(ctx: &Ctx<'_>, host: &HostName, joining: Option<&Fact<String>>) -> Option<Verdict> {
     match joining? {
         Fact::Known(what) => Some(Verdict::Wait(format!("{what} to end"))),
-        Fact::Unknown(why) => (ctx.at.duration_since(ctx.entered()) < TIDIES)
+        Fact::Unknown(why) => (ctx.at.duration_since(ctx.entered()) < JOIN_CLEANUP)
             .then(|| Verdict::Wait(format!("the join on host {host} to tidy up ({why})"))),
     }
 }
@@ -260,7 +260,9 @@ pub(super) fn judge_undo(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         let has_joined = ctx.state.ledger.joined.contains_key(host);
         match ctx.looked.certificates.get(host) {
             Some(Fact::Known(facts)) => {
-                if let Some(waiting) = tidies(ctx, host, facts.joining.as_ref()).filter(|_| started) {
+                if let Some(waiting) =
+                    await_join_cleanup(ctx, host, facts.joining.as_ref()).filter(|_| started)
+                {
                     return Some(waiting);
                 }
                 // If a node may be running, keep its certificates. Remove only the archive and the leftovers

@@ -74,7 +74,7 @@ pub(super) fn judge(
         }
     }
     if held.is_empty() {
-        return Verdict::Done(fate(ctx, host, nodes, directories));
+        return Verdict::Done(describe_cleared(ctx, host, nodes, directories));
     }
     match &facts.listening {
         Fact::Known(list) if list.is_empty() => {}
@@ -166,7 +166,12 @@ fn not_removed(
     })
 }
 
-fn fate(ctx: &Ctx<'_>, host: &HostName, nodes: &[NodeId], directories: &[OldDirectory]) -> String {
+fn describe_cleared(
+    ctx: &Ctx<'_>,
+    host: &HostName,
+    nodes: &[NodeId],
+    directories: &[OldDirectory],
+) -> String {
     let each = directories.iter().map(|d| match &d.aside {
         Some(aside) => format!("{} was moved to {aside}", d.path),
         None => format!("everything in {} was deleted", d.path),

@@ -329,7 +329,7 @@ fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdic
         return verdict::attempt(ctx, act, &format!("marking {}", names(&ctx.state.ledger, nodes)));
     };
     let limit = ctx.state.policy().stall_after;
-    if ctx.gate_open_for() < limit {
+    if ctx.gate_closed_for() < limit {
         return match work.guard.urgent.has_work() {
             true => Verdict::Again,
             false => Verdict::Wait(format!(

@@ -43,7 +43,7 @@ fn open(state: &State) -> Vec<Act> {
 
 /// Returns the request that asks a port whether `act` is still running. Returns `None` for actions that end
 /// with their caller, or that run one at a time on their host.
-fn question(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
+fn check_request(state: &State, at: Timestamp, act: &Act) -> Option<Begun> {
     let mark = |nodes: &[NodeId]| {
         let leaving = nodes.iter().filter_map(|n| state.ledger.plan.leaving(*n));
         Begun::Mark(BegunMark {
@@ -88,7 +88,10 @@ pub(in super::super) fn extra_time(state: &State) -> SignedDuration {
 }
 
 pub(in super::super) fn look(state: &State, at: Timestamp) -> Vec<(Act, Begun)> {
-    open(state).into_iter().filter_map(|act| question(state, at, &act).map(|begun| (act, begun))).collect()
+    open(state)
+        .into_iter()
+        .filter_map(|act| check_request(state, at, &act).map(|begun| (act, begun)))
+        .collect()
 }
 
 /// Returns a verdict if the step must first wait for an interrupted action, or poll again after one.
@@ -97,7 +100,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let open: Vec<Act> = look(ctx.state, ctx.at).into_iter().map(|(act, _)| act).collect();
     let mut verdict = None;
     for act in open {
-        match still(ctx, &act) {
+        match await_end(ctx, &act) {
             Ok(why_unseen) => {
                 ctx.state.run.over.push((act, why_unseen));
                 // This poll's facts may predate the end of the action.
@@ -111,7 +114,7 @@ pub(in super::super) fn judge(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 
 /// Returns `Ok` if the action has ended, and otherwise a wait or a stop. `Ok` contains the error if the end
 /// could not be checked and is only assumed.
-fn still(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
+fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
     if let Act::Start { host, address, .. } = act {
         let row = seen(ctx.looked)
             .iter()

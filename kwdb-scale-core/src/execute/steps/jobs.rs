@@ -25,7 +25,7 @@ pub(super) fn await_transfers(ctx: &mut Ctx<'_>) -> Option<Verdict> {
             format!("stopped waiting for {list}, because {name} is down"),
             format!("restart {name} and resume the operation; if its machine is lost, remove it with --gone"),
         ),
-        None if ctx.gate_open_for() >= limit => (
+        None if ctx.gate_closed_for() >= limit => (
             format!("timed out after {limit:#} while waiting for {list} to end"),
             "resume the operation when no import or export is running".to_owned(),
         ),

@@ -141,7 +141,7 @@ impl Ctx<'_> {
     }
 
     /// Returns how long a precondition of the next action has been unmet. The first call starts the timer.
-    pub(in super::super) fn gate_open_for(&mut self) -> SignedDuration {
+    pub(in super::super) fn gate_closed_for(&mut self) -> SignedDuration {
         let since = *self.state.pacing.gate_since.get_or_insert(self.at);
         self.at.duration_since(since)
     }
@@ -203,7 +203,7 @@ pub(super) fn attempt(ctx: &Ctx<'_>, act: Act, what: &str) -> Verdict {
 /// Waits for a missing fact, and stops the operation after the policy's stall time.
 pub(super) fn patience(ctx: &mut Ctx<'_>, waiting_for: String) -> Verdict {
     let limit = ctx.state.policy().stall_after;
-    if ctx.gate_open_for() < limit {
+    if ctx.gate_closed_for() < limit {
         return Verdict::Wait(waiting_for);
     }
     Verdict::stop(
@@ -219,15 +219,15 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
     if ctx.state.has_changed_nothing() {
         return Verdict::Unfit(why);
     }
-    let open_for = ctx.gate_open_for();
+    let closed_for = ctx.gate_closed_for();
     let limit = ctx.state.policy().stall_after;
     let first = why.first().cloned().unwrap_or_default();
-    if open_for >= limit {
+    if closed_for >= limit {
         let message = format!("cannot continue after waiting {limit:#}: {first}");
         return Verdict::stop_with(StopReason::GateClosed, message, why, Vec::new());
     }
     // Report the problem only if it lasts for more than one poll.
-    if !open_for.is_zero() {
+    if !closed_for.is_zero() {
         let held_up = format!("held up: {first}{}", afterwards(ctx));
         ctx.note(held_up);
     }
