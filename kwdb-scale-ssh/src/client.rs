@@ -1,4 +1,4 @@
-//! Our side of the protocol: what is offered to a server, and what becomes of what it says.
+//! The russh client: the algorithms that it offers, and its handlers for server messages.
 
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex};
@@ -14,31 +14,32 @@ use crate::config::SshLimits;
 use crate::error::{HandshakeError, plain};
 use crate::host_check::HostCheck;
 
-/// Signs of life that may go unanswered.
+/// Number of unanswered keepalives after which the connection counts as lost.
 pub(crate) const UNANSWERED: usize = 3;
-/// For the server's words on a refusal to be taken, which is a matter of two tasks of this process.
+/// Timeout for passing a [`Words`] between two tasks of this process. No network is involved.
 pub(crate) const WORDS_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What the server says of a refusal. The library does not tell to which of the channels being opened it belongs, and
-/// goes on to the next message once it was taken: so it belongs to the one that was refused just now.
+/// The server's reason for refusing to open a channel. russh gives no way to match it to a pending request.
+/// But the handler blocks the next message until this value is dropped, so it always belongs to the latest
+/// refusal.
 #[derive(Debug)]
 pub(crate) struct Words {
     pub(crate) text: String,
     _taken: oneshot::Sender<()>,
 }
 
-/// Why a connection went away, once it did.
+/// The reason why a connection ended; `None` while it is open.
 pub(crate) type Lost = Arc<Mutex<Option<Loss>>>;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Loss {
-    /// The server said that it ends it, and in these words why.
+    /// The server sent a disconnect message with this reason.
     Told(String),
-    /// Anything else.
+    /// The connection failed with this error.
     Broke(String),
 }
 
-/// What is offered to a server.
+/// Builds the client configuration: the algorithms to offer and the keepalive settings.
 pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Config {
     let keys = check.algorithms();
     let certificates = if check.certificates() { keys.clone() } else { Vec::new() };
@@ -48,7 +49,7 @@ pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Co
             host_key_certificates: Cow::Owned(certificates),
             cipher: ciphers(aes_in_hardware()),
             compression: Cow::Borrowed(&[russh::compression::NONE]),
-            // The library's lists of the rest hold nothing with CBC, SHA-1 or small groups.
+            // The other default lists of russh contain no CBC, SHA-1 or small groups.
             ..Preferred::DEFAULT
         },
         nodelay: true,
@@ -58,11 +59,12 @@ pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Co
     }
 }
 
-/// The library's list, which holds authenticated modes first, with the one ahead that costs both ends less.
+/// Returns the default ciphers of russh, which start with the authenticated modes. With hardware AES, moves
+/// the cheaper AES-GCM to the front.
 fn ciphers(aes_in_hardware: bool) -> Cow<'static, [russh::cipher::Name]> {
     let mut ciphers = Preferred::DEFAULT.cipher.into_owned();
     if aes_in_hardware {
-        // Stable: the rest stays as it is.
+        // The sort is stable, so the others keep their order.
         ciphers.sort_by_key(|name| *name != russh::cipher::AES_256_GCM);
     }
     Cow::Owned(ciphers)
@@ -83,7 +85,7 @@ fn aes_in_hardware() -> bool {
     false
 }
 
-/// Our side of the protocol.
+/// Handles the server's messages on one connection.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) check: HostCheck,
@@ -109,14 +111,14 @@ impl client::Handler for Client {
         let text = plain(description, 200);
         let (_taken, taken) = oneshot::channel();
         if self.words.send(Words { text, _taken }).is_ok() {
-            // Ends with an error, which says that the words were taken and dropped.
+            // Resolves (with an error) once the receiver has dropped the `Words`.
             let _ = timeout(WORDS_PATIENCE, taken).await;
         }
         Ok(())
     }
 
-    // A server that opens a channel to us is refused, because nothing was asked for that would need one. The library
-    // confirms all these unless told otherwise, refuses where the reply is dropped, and by itself what it does not know.
+    // Refuse every channel that the server opens, since we request no forwarding that needs one. By default
+    // russh accepts the types below; dropping the reply handle refuses them. It refuses unknown types itself.
 
     async fn server_channel_open_session(
         &mut self,

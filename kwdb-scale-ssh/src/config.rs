@@ -1,4 +1,4 @@
-//! How a host is reached: address, login, host key, way, privilege.
+//! Connection settings of a host: address, login, host key, jump host and privilege.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ pub struct SshHost {
 }
 
 impl SshHost {
-    /// A host at a DNS name or an IP address (without brackets), port 22.
+    /// Creates the settings for a host at a DNS name or an IP address (without brackets), on port 22.
     pub fn new(address: impl Into<String>, user: impl Into<String>, host_keys: HostKeyPolicy) -> Self {
         Self {
             address: address.into(),
@@ -58,65 +58,67 @@ impl SshHost {
         }
     }
 
-    /// Another port.
+    /// Sets the SSH port.
     pub fn port(mut self, port: u16) -> Self {
         self.port = port;
         self
     }
 
-    /// Which addresses of a DNS name are tried. Behind a jump host that chooses.
+    /// Selects which addresses of a DNS name are tried. Has no effect behind a jump host, which resolves the
+    /// name itself.
     pub fn address_family(mut self, family: AddressFamily) -> Self {
         self.family = family;
         self
     }
 
-    /// One more way to log in. They are tried in the order given; servers end the connection after a few that fail
-    /// (`MaxAuthTries`, 6 by default, where every key of an agent counts).
+    /// Adds a login method. Methods are tried in the order added. Servers disconnect after a few failures
+    /// (`MaxAuthTries`, 6 by default), and each key of an agent counts as one attempt.
     pub fn login(mut self, login: impl Into<Login>) -> Self {
         self.logins.push(login.into());
         self
     }
 
-    /// How long this host may take to answer and let us in, instead of [`SshLimits::connect`] (`ConnectTimeout`).
+    /// Sets this host's timeout for connecting and logging in, overriding [`SshLimits::connect`]
+    /// (`ConnectTimeout`).
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = Some(timeout);
         self
     }
 
-    /// A file of host keys and authorities that are never accepted, whatever else is known of them: public keys, one
-    /// a line (`RevokedHostKeys`). Read anew for every connection, which fails when the file cannot be read or holds
-    /// anything else: a binary revocation list of `ssh-keygen -k` is not understood.
+    /// Adds a file of host keys and CA keys that are always rejected, with one public key per line
+    /// (`RevokedHostKeys`). It is read for every connection, which fails if the file is unreadable or
+    /// contains anything else. The binary revocation lists of `ssh-keygen -k` are not supported.
     pub fn revoked_keys(mut self, file: impl Into<PathBuf>) -> Self {
         self.revoked.push(file.into());
         self
     }
 
-    /// The name under which the host is looked up in known_hosts files, instead of its address and port
+    /// Sets the name to look up in known_hosts files, instead of the host's address and port
     /// (`HostKeyAlias`).
     pub fn known_as(mut self, name: impl Into<String>) -> Self {
         self.known_as = Some(name.into());
         self
     }
 
-    /// Reaches the host through a connection to another (`ProxyJump`). Hosts behind the same jump host share one
-    /// connection to it.
+    /// Connects through a jump host (`ProxyJump`). Hosts behind the same jump host share one connection to
+    /// it.
     pub fn via(mut self, jump: SshHost) -> Self {
         self.via = Some(Box::new(jump));
         self
     }
 
-    /// As whom commands run and files are written.
+    /// Sets the user that runs commands and writes files.
     pub fn privilege(mut self, privilege: Privilege) -> Self {
         self.privilege = privilege;
         self
     }
 
-    /// How long it may take to answer and let us in.
+    /// Returns the timeout for connecting and logging in.
     pub(crate) fn patience(&self, limits: &SshLimits) -> Duration {
         self.connect_timeout.unwrap_or(limits.connect)
     }
 
-    /// `address:port`, for messages.
+    /// Formats `address:port` for messages.
     pub(crate) fn shown(&self) -> String {
         match self.address.contains(':') {
             true => format!("[{}]:{}", self.address, self.port),
@@ -124,13 +126,14 @@ impl SshHost {
         }
     }
 
-    /// The same as far as the connection is concerned: hosts of which this is equal share one.
+    /// Returns a copy without the settings that do not affect the connection. Hosts with equal copies share a
+    /// connection.
     pub(crate) fn connection(&self) -> Self {
         self.clone().privilege(Privilege::AsIs)
     }
 
     pub(crate) fn check(&self) -> Result<(), PortError> {
-        // These become fields of known_hosts lines and words of command lines.
+        // These values end up in known_hosts lines and on command lines.
         let plain = |text: &str| {
             !text.is_empty()
                 && !text.starts_with('-')
@@ -177,7 +180,7 @@ impl SshHost {
                 self.shown()
             )));
         }
-        // sudo reads one line. The rest would be the standard input of what it runs.
+        // sudo reads only one line. The rest would become the command's standard input.
         if let Some(password) = self.privilege.password()
             && let Some(sign) = password.expose().chars().find(|c| matches!(c, '\n' | '\r' | '\0'))
         {
@@ -193,15 +196,16 @@ impl SshHost {
     }
 }
 
-/// Which addresses of a host are tried (`AddressFamily`). One that does not answer soon does not keep the next waiting.
+/// Selects which addresses of a host are tried (`AddressFamily`). If one is slow to respond, the next is
+/// tried in parallel.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum AddressFamily {
-    /// All, in the order in which the system gives them.
+    /// All addresses, in the order that the resolver returns them.
     #[default]
     Any,
-    /// Those of IPv4 (`inet`).
+    /// Only IPv4 addresses (`inet`).
     V4,
-    /// Those of IPv6 (`inet6`).
+    /// Only IPv6 addresses (`inet6`).
     V6,
 }
 
@@ -215,17 +219,17 @@ impl AddressFamily {
     }
 }
 
-/// A way to log in.
+/// A login method.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Login {
-    /// With a private key in a file.
+    /// A private key in a file.
     Key(KeyFile),
-    /// With the keys of an SSH agent.
+    /// The keys of an SSH agent.
     Agent(Agent),
-    /// With the `password` method.
+    /// The `password` method.
     Password(Secret),
-    /// With the `keyboard-interactive` method: the first answer whose prompt is part of what the server asks.
+    /// The `keyboard-interactive` method. Each server prompt gets the first answer whose prompt it contains.
     KeyboardInteractive(Vec<Answer>),
 }
 
@@ -241,8 +245,8 @@ impl From<Agent> for Login {
     }
 }
 
-/// A private key in a file: OpenSSH, PKCS#1, PKCS#8, SEC1 or PuTTY format. Whether others may read the file is not judged,
-/// though `ssh` refuses such a file.
+/// A private key file in OpenSSH, PKCS#1, PKCS#8, SEC1 or PuTTY format. Unlike `ssh`, this crate accepts a
+/// file that other users can read.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use]
 pub struct KeyFile {
@@ -252,27 +256,29 @@ pub struct KeyFile {
 }
 
 impl KeyFile {
-    /// The key in the file at `path`, read anew for every connection. An encrypted one is opened once, and again when
-    /// the file has changed.
+    /// Uses the key file at `path`, which is read for every connection. An encrypted key is decrypted once,
+    /// and again only if the file changes.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into(), passphrase: None, certificate: None }
     }
 
-    /// What the key is encrypted with.
+    /// Sets the passphrase that decrypts the key.
     pub fn passphrase(mut self, passphrase: Secret) -> Self {
         self.passphrase = Some(passphrase);
         self
     }
 
-    /// The OpenSSH certificate of the key (`…-cert.pub`). Where it cannot be used, the key is tried without it.
+    /// Sets the key's OpenSSH certificate (`…-cert.pub`). If it cannot be used, the key is tried without it.
     pub fn certificate(mut self, path: impl Into<PathBuf>) -> Self {
         self.certificate = Some(path.into());
         self
     }
 }
 
-/// An SSH agent and which of its keys to offer. One that does not answer is given up after a third of the time to connect, and one
-/// that does not sign, which a person may have to confirm, after half of it; the next way to log in is tried then.
+/// An SSH agent, and the selection of its keys to offer.
+///
+/// The agent has a third of the connect timeout to list its keys, and half of it to sign, which may need a
+/// person's confirmation. After that, the next login method is tried.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[must_use]
 pub struct Agent {
@@ -283,39 +289,42 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// The agent that `SSH_AUTH_SOCK` names.
+    /// Uses the agent that `SSH_AUTH_SOCK` names.
     pub fn from_env() -> Self {
         Self::default()
     }
 
-    /// The agent that listens at `socket`.
+    /// Uses the agent that listens on `socket`.
     pub fn at(socket: impl Into<PathBuf>) -> Self {
         Self { socket: Some(socket.into()), ..Self::default() }
     }
 
-    /// Offers only keys (and their certificates) whose public key stands in one of the files named with this method:
-    /// `.pub` files, or private keys, which need not be opened for that.
+    /// Offers only the key in this file, and its certificates. Call it again to allow more keys. The file is
+    /// a `.pub` file or a private key, which is not decrypted.
     pub fn only(mut self, public_key: impl Into<PathBuf>) -> Self {
         self.only.push(public_key.into());
         self
     }
 
-    /// Offers the keys (and their certificates) whose public key stands in one of the files named with this method before
-    /// the others, so that the right one comes before the server has had enough. A file that names no key is passed over.
+    /// Offers the key in this file, and its certificates, before the agent's other keys, so that it is tried
+    /// before the server's attempt limit is reached. May be called repeatedly. A file without a key is
+    /// ignored.
     pub fn first(mut self, public_key: impl Into<PathBuf>) -> Self {
         self.first.push(public_key.into());
         self
     }
 
-    /// The OpenSSH certificate (`…-cert.pub`) of a key of which the agent has no more than the key. That is offered before the
-    /// others, first with the certificate. A file that holds none, or that of another key, is passed over.
+    /// Adds an OpenSSH certificate (`…-cert.pub`) for a key that the agent holds without one. That key is
+    /// offered before the others, first with the certificate. A file without a certificate for one of the
+    /// agent's keys is ignored.
     pub fn certificate(mut self, path: impl Into<PathBuf>) -> Self {
         self.certificates.push(path.into());
         self
     }
 }
 
-/// What to send when somebody asks: in a login dialogue, or on a terminal, where it may hold no control characters.
+/// The reply to a prompt from a login or from a command on a terminal. On a terminal it must not contain
+/// control characters.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Answer {
     pub(crate) prompt: String,
@@ -323,19 +332,19 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Sends `secret` when `prompt` is part of what is asked.
+    /// Replies with `secret` to a prompt that contains `prompt`.
     pub fn new(prompt: impl Into<String>, secret: Secret) -> Self {
         Self { prompt: prompt.into(), secret }
     }
 
-    /// Fails when it cannot be typed on a terminal.
+    /// Fails if the answer cannot be typed on a terminal.
     pub(crate) fn check_typed(&self) -> Result<(), PortError> {
         typed(&self.secret, &format!("the answer to the prompt '{}'", self.prompt.escape_default()))
     }
 }
 
-/// Fails when `secret`, which `what` names, cannot be typed on a terminal, where a control character does something: a line break
-/// answers the next prompt too, others end the command or delete what was typed.
+/// Fails if `secret` contains a control character, which a terminal would act on: a line break also answers
+/// the next prompt, and others end the command or erase input. `what` names the secret in the error.
 fn typed(secret: &Secret, what: &str) -> Result<(), PortError> {
     match secret.expose().chars().find(|c| c.is_control()) {
         Some(sign) => Err(config(format!(
@@ -347,7 +356,7 @@ fn typed(secret: &Secret, what: &str) -> Result<(), PortError> {
     }
 }
 
-/// A control character, for a message about a secret that holds it.
+/// Names a control character, so that an error can describe it without showing the secret.
 fn named(sign: char) -> String {
     match sign {
         '\n' => "a line break".to_owned(),
@@ -358,11 +367,11 @@ fn named(sign: char) -> String {
     }
 }
 
-/// As whom commands run, files are written and read, and processes are started.
+/// Selects the user that runs commands, reads and writes files, and starts processes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Privilege {
-    /// As the user who logs in.
+    /// The login user.
     #[default]
     AsIs,
     /// Through `sudo -n`, which never asks for a password.
@@ -370,7 +379,7 @@ pub enum Privilege {
         /// `sudo -u`; root when absent.
         user: Option<String>,
     },
-    /// Through `sudo -S`. The password is written to sudo's standard input when sudo asks, and only then.
+    /// Through `sudo -S`. The password is written to sudo's standard input only when sudo prompts for it.
     SudoPassword {
         /// `sudo -u`; root when absent.
         user: Option<String>,
@@ -387,7 +396,8 @@ impl Privilege {
         }
     }
 
-    /// What stands before the command. `prompt` is what sudo asks with.
+    /// Returns the arguments to put before the command. `prompt` is the password prompt that sudo should
+    /// print.
     pub(crate) fn prefix(&self, prompt: &str) -> Vec<String> {
         let mut argv = match self {
             Self::AsIs => return Vec::new(),
@@ -405,7 +415,7 @@ impl Privilege {
         !matches!(self, Self::AsIs)
     }
 
-    /// Fails when the password cannot be typed on a terminal.
+    /// Fails if the sudo password cannot be typed on a terminal.
     pub(crate) fn check_typed(&self) -> Result<(), PortError> {
         self.password().map_or(Ok(()), |password| typed(password, "the password for sudo"))
     }
@@ -418,28 +428,28 @@ impl Privilege {
     }
 }
 
-/// How much is done at once, and how long a connection may take.
+/// Concurrency limits and connection timeouts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct SshLimits {
-    /// Handshakes at once, over all hosts of the transport. sshd begins to refuse at 10 that are not logged in
-    /// (`MaxStartups`), which matters where hosts share one, as behind a jump host. A host that does not answer
-    /// within half a second is waited for without being counted.
+    /// Maximum number of concurrent handshakes, across all hosts of the transport. sshd starts to refuse
+    /// connections when 10 are unauthenticated (`MaxStartups`), which matters if hosts share an sshd, such as
+    /// a jump host's. A host that has not responded within half a second does not count while it is awaited.
     pub handshakes: usize,
-    /// Commands and file transfers at once on one connection. sshd allows 10 (`MaxSessions`), of which two are kept
-    /// for ending commands.
+    /// Maximum number of concurrent commands and file transfers on one connection. sshd allows 10
+    /// (`MaxSessions`), and two are reserved for terminating commands.
     pub sessions: usize,
-    /// For connecting, the key exchange and the login together, of each host on the way. A server that closes before
-    /// the key exchange is done, as sshd does when too many are logging in, is tried up to six times within it, with
-    /// pauses of 3.1 s in all.
+    /// Timeout for connecting, key exchange and login together, for each hop. If the server disconnects
+    /// before the key exchange completes, as sshd does under too many logins, up to six attempts are made
+    /// within this time, with pauses that total 3.1 s.
     pub connect: Duration,
-    /// Between two signs of life asked of a silent server; after three without an answer the connection is lost, and so it is
-    /// when the server takes nothing of what is sent for as long.
+    /// Interval between keepalives to a silent server. The connection counts as lost after three unanswered
+    /// keepalives, or if the server accepts no data for the same length of time.
     pub keepalive: Duration,
 }
 
 impl Default for SshLimits {
-    /// 8 handshakes, 8 sessions, 20 s to connect, a sign of life every 15 s.
+    /// Returns 8 handshakes, 8 sessions, 20 s to connect and a keepalive every 15 s.
     fn default() -> Self {
         Self {
             handshakes: 8,

@@ -20,11 +20,11 @@ use crate::keys::Keys;
 use crate::login::log_in;
 use crate::stream::{Heard, HeardStream, QuickStream};
 
-/// Sessions kept for ending commands when every other is taken by one.
+/// Number of sessions reserved for terminating commands, in case commands occupy all the others.
 const SPARE: usize = 2;
-/// Between two tries to open a session when the server allows no more.
+/// Delay before retrying when the server's session limit is reached.
 const CROWDED_PAUSE: Duration = Duration::from_millis(100);
-/// A connection that is logged in. Dropping the last handle closes it.
+/// An authenticated connection. Dropping the last handle closes it.
 pub(crate) struct Connection {
     handle: Handle<Client>,
     shown: String,
@@ -34,7 +34,7 @@ pub(crate) struct Connection {
     refusals: Mutex<mpsc::UnboundedReceiver<Words>>,
     retired: AtomicBool,
     lost: Lost,
-    /// The connection through which this one goes.
+    /// Keeps the connection to the jump host open.
     _via: Option<Arc<Connection>>,
 }
 
@@ -44,33 +44,34 @@ impl fmt::Debug for Connection {
     }
 }
 
-/// A refusal to open a channel, and the server's words.
+/// The error of opening a channel, and the reason that the server gave.
 type Refusal = (russh::Error, String);
 
-/// Why no channel was opened.
+/// The reason why a channel could not be opened.
 #[derive(Debug)]
 pub(crate) enum OpenError {
-    /// The connection is no longer there. Nothing was asked of the host.
+    /// The connection is closed. No command was sent to the host.
     Gone,
     /// The server refused.
     Refused(PortError),
 }
 
-/// An open session and the right to have it.
+/// An open session, and the permit that counts it against the session limit.
 pub(crate) struct Session {
     pub(crate) channel: Channel<Msg>,
     pub(crate) permit: OwnedSemaphorePermit,
 }
 
-/// What became of an attempt to connect from the host to somewhere else.
+/// The result of asking the host to open a TCP connection to another address.
 pub(crate) enum Forwarding {
     Open(Channel<Msg>),
-    /// In the server's words.
+    /// The server's reason for the failure.
     Failed(String),
 }
 
 impl Connection {
-    /// Speaks over the stream, which may go through `via`, and logs in. Dropping the future gives it up.
+    /// Performs the handshake on `stream`, which may be tunnelled through `via`, and logs in. Dropping the
+    /// future cancels it.
     pub(crate) async fn open(
         host: &SshHost,
         stream: Stream,
@@ -86,7 +87,7 @@ impl Connection {
         let client = Client { check, words, lost: Arc::clone(&lost) };
         let shown = host.shown();
         let heard = Heard::default();
-        // As long as a server may leave signs of life unanswered.
+        // Give a blocked write as much time as unanswered keepalives get.
         let patience = limits.keepalive.saturating_mul(UNANSWERED as u32 + 1);
         let handshake = match stream {
             Stream::Tcp(stream) => {
@@ -113,17 +114,17 @@ impl Connection {
         }))
     }
 
-    /// Whether new work may go over it.
+    /// Returns `true` if the connection is open and not retired.
     pub(crate) fn is_usable(&self) -> bool {
         !self.handle.is_closed() && !self.retired.load(Ordering::Relaxed)
     }
 
-    /// Takes no new work from now on; what goes over it is not touched.
+    /// Stops new work from using this connection. Running work continues.
     pub(crate) fn retire(&self) {
         self.retired.store(true, Ordering::Relaxed);
     }
 
-    /// The error of a loss in the middle of `what`.
+    /// Builds the error for a connection that was lost during `what`.
     pub(crate) fn lost(&self, what: &str) -> PortError {
         let why = self.lost.lock().ok().and_then(|lost| lost.clone());
         let why = match why {
@@ -137,12 +138,12 @@ impl Connection {
         )
     }
 
-    /// Opens a session, after waiting for one to be free.
+    /// Waits for a free slot and opens a session.
     pub(crate) async fn session(self: &Arc<Self>) -> Result<Session, OpenError> {
         self.session_of(&self.sessions).await
     }
 
-    /// The same from the small number kept for ending commands.
+    /// Opens one of the sessions that are reserved for terminating commands.
     pub(crate) async fn spare_session(self: &Arc<Self>) -> Result<Session, OpenError> {
         self.session_of(&self.spare).await
     }
@@ -173,8 +174,8 @@ impl Connection {
         }
     }
 
-    /// Asks the host to connect to `address`. Any number may be asked at once: one address that does not answer keeps
-    /// no other waiting.
+    /// Asks the host to connect to `address`. Requests run concurrently and without limit, so an unresponsive
+    /// address delays no other.
     pub(crate) async fn forward(self: &Arc<Self>, address: &str, port: u16) -> Result<Forwarding, OpenError> {
         let to = address.to_owned();
         let opening = Opening::start(self, move |c| async move {
@@ -198,7 +199,7 @@ impl Connection {
         }
     }
 
-    /// A stream through this connection to the next host.
+    /// Opens a stream to `host`, using this connection as the jump host.
     pub(crate) async fn tunnel(self: &Arc<Self>, host: &SshHost) -> Result<Stream, PortError> {
         match self.forward(&host.address, host.port).await {
             Ok(Forwarding::Open(channel)) => Ok(Stream::Through(channel)),
@@ -216,7 +217,7 @@ impl Connection {
     }
 }
 
-/// A channel that is being opened, in a task of its own. When the caller goes away, one stays that closes it.
+/// A task that opens a channel. If this is dropped first, a background task closes the channel once it opens.
 struct Opening(Option<tokio::task::JoinHandle<Result<Channel<Msg>, Refusal>>>);
 
 impl Opening {
@@ -261,13 +262,13 @@ impl Drop for Opening {
     }
 }
 
-/// What a connection is spoken over.
+/// The byte stream under a connection: direct TCP, or a channel of a jump host.
 pub(crate) enum Stream {
     Tcp(BufReader<QuickStream>),
     Through(Channel<Msg>),
 }
 
-/// Connects to a host that is reached directly.
+/// Opens a TCP connection to a host that has no jump host.
 pub(crate) async fn dial(host: &SshHost) -> Result<Stream, PortError> {
     QuickStream::connect(&host.address, host.port, host.family)
         .await

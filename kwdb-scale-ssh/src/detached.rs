@@ -1,7 +1,8 @@
 //! Starting a command that outlives its caller and the connection.
 //!
-//! The command is what sshd started, in a session of its own, with all three descriptors redirected: sshd tells its
-//! exact end for as long as the connection stays, and nothing reaches it when the connection goes.
+//! The command replaces the process that sshd started, in its own session, with stdin, stdout and stderr
+//! redirected. sshd therefore reports its exact exit status while the connection lasts, and losing the
+//! connection does not affect it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::pool::Pool;
 use crate::run::no_program;
 use crate::script::{self, Said};
 
-/// For the command to be started, apart from the wait for its end.
+/// Timeout for starting the command, not counting the wait for its exit.
 const START: Duration = Duration::from_secs(60);
 
 pub(crate) async fn spawn(
@@ -40,9 +41,9 @@ pub(crate) async fn spawn(
     let until = Instant::now() + START;
     let (connection, session) = pool.session(host, until).await?;
     let lost = |c: &Connection| c.lost(&format!("starting '{program}'"));
-    // sshd counts a session until its process ends, whatever becomes of the channel. So that processes that stay do
-    // not use the sessions of the connection up, another connection takes the next work. Armed before the start, for
-    // a caller that goes away.
+    // sshd counts a session until its process exits, even if the channel is closed. Retire the connection, so
+    // that long-lived processes do not use up its sessions. Create the guard before the start, in case the
+    // caller drops this future.
     let mut staying = Staying { connection: &connection, stays: true };
     let mut exchange = Exchange::start(session, order).await.map_err(|_| lost(&connection))?;
 
@@ -79,7 +80,7 @@ pub(crate) async fn spawn(
             });
         }
         None if exchange.end.is_some() || exchange.was_refused() => {
-            // The end that was told is that of the command, too.
+            // The shell has exited or was refused, so no process remains.
             staying.stays = false;
             return Err(exchange.not_begun(&shown, program, &host.privilege));
         }
@@ -104,7 +105,7 @@ pub(crate) async fn spawn(
     }
 }
 
-/// Retires the connection unless the process is gone.
+/// Retires the connection on drop, unless the process is known to be gone.
 struct Staying<'a> {
     connection: &'a Connection,
     stays: bool,

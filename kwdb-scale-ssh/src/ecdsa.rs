@@ -1,5 +1,6 @@
-//! ECDSA keys whose private number is short. OpenSSH leaves leading zero bytes of it out (RFC 4251, `mpint`), which one
-//! key of P-256 in 256 has, and the key library (`ssh-key` 0.7) takes no number under 32 bytes. Here the zeros are put back.
+//! Workaround for ECDSA keys with a short private scalar. OpenSSH omits leading zero bytes (RFC 4251,
+//! `mpint`), which affects one P-256 key in 256, and `ssh-key` 0.7 rejects a scalar under 32 bytes. This
+//! module restores the zeros.
 
 use base64ct::{Base64, Encoding};
 use russh::keys::PrivateKey;
@@ -10,11 +11,12 @@ use russh::keys::ssh_key::{Cipher, Kdf};
 const HEAD: &str = "-----BEGIN OPENSSH PRIVATE KEY-----";
 const TAIL: &str = "-----END OPENSSH PRIVATE KEY-----";
 const MAGIC: &[u8] = b"openssh-key-v1\0";
-/// The one curve whose numbers can be shorter than the library takes them.
+/// The only curve whose scalars can be too short for `ssh-key`.
 const CURVE: &str = "ecdsa-sha2-nistp256";
 const WIDTH: usize = 32;
 
-/// The key of a file with a short number; `None` for every other file, and where the passphrase is wrong or missing.
+/// Parses a key file that has a short scalar. Returns `None` for any other file, or if the passphrase is
+/// wrong or missing.
 pub(crate) fn with_short_number(text: &str, passphrase: Option<&str>) -> Option<PrivateKey> {
     let (_, body) = text.split_once(HEAD)?;
     let (body, _) = body.split_once(TAIL)?;
@@ -29,13 +31,14 @@ pub(crate) fn with_short_number(text: &str, passphrase: Option<&str>) -> Option<
     let mut private = Vec::<u8>::decode(&mut rest).ok()?;
     if cipher.is_some() {
         let (key, iv) = kdf.derive_key_and_iv(cipher, passphrase?).ok()?;
-        // What follows is the tag of the ciphers that have one.
+        // The remaining bytes are the authentication tag, if the cipher has one.
         cipher.decrypt(&key, &iv, &mut private, rest.try_into().ok()).ok()?;
     }
     widened(&private)
 }
 
-/// The key of a private section: two equal check numbers, name, curve, point, number, comment, padding.
+/// Parses the private section of a key file and pads its scalar. The layout is: two equal check numbers,
+/// name, curve, point, scalar, comment, padding.
 fn widened(mut section: &[u8]) -> Option<PrivateKey> {
     let section = &mut section;
     if u32::decode(section).ok()? != u32::decode(section).ok()? || String::decode(section).ok()? != CURVE {

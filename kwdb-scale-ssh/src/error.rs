@@ -1,4 +1,4 @@
-//! Errors of this crate, and those of russh made into the ports' one error.
+//! Error helpers, and the conversion of russh's errors into `PortError`.
 
 use std::error::Error;
 use std::{fmt, io};
@@ -9,12 +9,12 @@ pub(crate) fn config(message: impl Into<String>) -> PortError {
     PortError::new(PortErrorKind::Config, message)
 }
 
-/// An error with which nothing was done on the host.
+/// Builds an `Unreachable` error, which tells the caller that nothing was done on the host.
 pub(crate) fn unreachable(message: impl Into<String>) -> PortError {
     PortError::new(PortErrorKind::Unreachable, message)
 }
 
-/// What somebody else said, for a message: a part of it, on one line, that does nothing to a terminal.
+/// Makes untrusted text safe for a message: removes control characters and truncates it to `most` characters.
 pub(crate) fn plain(text: &str, most: usize) -> String {
     let plain: String = text.trim().chars().filter(|c| !c.is_control()).collect();
     match plain.char_indices().nth(most) {
@@ -35,12 +35,12 @@ where
     })
 }
 
-/// Makes the error of a local file that the configuration names.
+/// Builds the error for a configured local file that cannot be used.
 pub(crate) fn local_file(what: impl Into<String>, error: io::Error) -> PortError {
     PortError::new(local_file_kind(&error), what).with_source(error)
 }
 
-/// Its kind.
+/// Returns the error kind for an I/O error on a local file.
 pub(crate) fn local_file_kind(error: &io::Error) -> PortErrorKind {
     match error.kind() {
         io::ErrorKind::NotFound => PortErrorKind::NotFound,
@@ -49,18 +49,18 @@ pub(crate) fn local_file_kind(error: &io::Error) -> PortErrorKind {
     }
 }
 
-/// What is wrong, where a caller may have to know more than the kind tells.
+/// The cause of an error, for cases in which its kind is not specific enough.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum SshFault {
-    /// No host of the ssh_config can be resolved: `ssh` cannot be run, does not end, or does not take the file.
+    /// No host of the ssh_config can be resolved: `ssh` cannot be run, hangs, or rejects the file.
     SshConfig,
-    /// A key file is encrypted and no passphrase was given, or the one that was given does not open it.
+    /// A key file is encrypted, and the passphrase is missing or wrong.
     Passphrase,
 }
 
 impl SshFault {
-    /// That of an error of this crate, or of what caused it.
+    /// Returns the fault of an error from this crate, searching its chain of causes.
     pub fn of(error: &PortError) -> Option<Self> {
         let mut next: Option<&(dyn Error + 'static)> = error.source();
         while let Some(cause) = next {
@@ -72,13 +72,13 @@ impl SshFault {
         None
     }
 
-    /// A cause that reads as before, and by which the fault is known.
+    /// Tags `cause` with this fault, so that [`Self::of`] finds it. The message is unchanged.
     pub(crate) fn caused_by(self, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Marked {
         Marked { fault: self, cause: cause.into() }
     }
 }
 
-/// A cause with its fault.
+/// An error cause that is tagged with an [`SshFault`].
 #[derive(Debug)]
 pub(crate) struct Marked {
     fault: SshFault,
@@ -97,10 +97,10 @@ impl Error for Marked {
     }
 }
 
-/// Why there is no connection. Nothing was done on the host.
+/// The reason why connecting failed. Nothing was done on the host.
 #[derive(Debug)]
 pub(crate) enum NotConnected {
-    /// The server closed before the keys were exchanged; it may let the next one in.
+    /// The server disconnected before the key exchange. A retry may succeed.
     TurnedAway(PortError),
     Failed(PortError),
 }
@@ -119,10 +119,10 @@ impl From<PortError> for NotConnected {
     }
 }
 
-/// What sshd says in the place of its version to whom it does not take for now.
+/// Lines that sshd sends instead of its version when it temporarily rejects a client.
 const NOT_NOW: [&str; 2] = ["Exceeded MaxStartups", "Not allowed at this time"];
 
-/// The error that russh hands through from our side of a handshake: russh's own, or a refusal of the host's key.
+/// The error of a handshake: either russh's own, or our rejection of the host key.
 #[derive(Debug)]
 pub(crate) enum HandshakeError {
     Ssh(russh::Error),
@@ -136,8 +136,8 @@ impl From<russh::Error> for HandshakeError {
 }
 
 impl HandshakeError {
-    /// Whether the server closed the connection without a word of the protocol against it, as sshd does when too many
-    /// are logging in.
+    /// Returns `true` if the server just closed the connection, without a protocol error, as sshd does under
+    /// too many concurrent logins.
     fn turned_away(&self) -> bool {
         match self {
             Self::Ssh(russh::Error::Disconnect) => true,
@@ -149,12 +149,13 @@ impl HandshakeError {
         }
     }
 
-    /// Nothing was done on the host, whatever happened. `heard` is what it said first.
+    /// Converts this into a connection error. Nothing was done on the host. `heard` is the first bytes that
+    /// the server sent.
     pub(crate) fn into_not_connected(self, host: &str, heard: &[u8]) -> NotConnected {
         let text = String::from_utf8_lossy(heard);
         let first = plain(text.lines().next().unwrap_or_default(), 80);
         let not_now = NOT_NOW.contains(&first.as_str());
-        // A server may say something before its version.
+        // A server may send other lines before its version.
         let ssh = b"SSH-".starts_with(heard) || text.lines().any(|line| line.starts_with("SSH-"));
         if matches!(self, Self::Ssh(_)) && !ssh && !not_now {
             return NotConnected::Failed(unreachable(format!(

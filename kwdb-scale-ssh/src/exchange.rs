@@ -1,4 +1,7 @@
-//! One line run on one session: what is sent, what comes back, how it ends.
+//! Runs one command line in one SSH session: sends its input, and collects its output and exit status.
+//!
+//! A wrapper script (see `script.rs`) prints a line with a random *mark* just before it starts the command.
+//! Output before that line is *noise* from login scripts or sudo.
 
 use kwdb_scale_core::ports::{CommandEnd, PortError, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
@@ -12,33 +15,34 @@ use crate::config::{Answer, Privilege};
 use crate::connection::Session;
 use crate::script::{Process, Said, ends_in_start, find, find_bare, prompt};
 
-/// Looked through for the mark; login scripts that say more lose the start of it.
+/// Bytes of login output that are kept while waiting for the mark. Older output is discarded.
 const NOISE: usize = 64 << 10;
-/// Longer than any line with the mark.
+/// Upper bound on the length of a marker line.
 const LINE: usize = 256;
-/// How long a command may take before its watcher on the host begins to count.
+/// Time that a command may run before its watcher on the host starts counting towards the deadline.
 const HOLD: Duration = Duration::from_secs(1);
-/// So many characters are shown of what sudo or a login shell says.
+/// Maximum number of characters that an error quotes from sudo or the login shell.
 const WORDS: usize = 200;
-/// What OpenSSH says where it runs passwd on the terminal, and never the command, because the password has expired.
+/// OpenSSH prints this when the password has expired. It then runs `passwd` on the terminal instead of the
+/// command.
 const EXPIRED: &[u8] = b"You must change your password now and login again!";
-/// Of a terminal's output, looked through for a prompt.
+/// Bytes of recent terminal output that are searched for a prompt.
 const PROMPT_TAIL: usize = 4 << 10;
 
-/// A running exchange. Whoever has one reads it to its end or closes it.
+/// A command line running in a session. The owner must read it to the end or close it.
 pub(crate) struct Exchange {
     read: ChannelReadHalf,
     /// `None` once closed.
     write: Option<ChannelWriteHalf<Msg>>,
     feed: mpsc::UnboundedSender<Feed>,
-    /// Writes what is fed, so that reading never waits for writing.
+    /// The task that writes the input, so that reading never waits for a write.
     writer: tokio::task::JoinHandle<()>,
     pub(crate) out: Capture,
     pub(crate) err: Capture,
     mark: String,
     stdin: Option<Vec<u8>>,
     held: bool,
-    /// Whether sudo may ask for a password.
+    /// Set if sudo may prompt for a password.
     asks: bool,
     sudo: Option<Secret>,
     answers: std::vec::IntoIter<Answer>,
@@ -48,42 +52,43 @@ pub(crate) struct Exchange {
     pub(crate) end: Option<CommandEnd>,
     pub(crate) sudo_refused: bool,
     refused: bool,
-    /// Whether the host wants the login's password changed instead.
+    /// Set if the host demands a password change instead of running the command.
     expired: bool,
     _permit: OwnedSemaphorePermit,
 }
 
 enum Feed {
     Bytes(Vec<u8>),
-    /// The end of input, but not before [`HOLD`] is over or the next is fed.
+    /// Closes the input after [`HOLD`], or sooner if another item is sent.
     HeldEof,
     Eof,
 }
 
-/// What to run and what to say to it.
+/// A command line to run, and the input to send to it.
 pub(crate) struct Order {
     pub(crate) line: String,
     pub(crate) mark: String,
     pub(crate) stdin: Option<Vec<u8>>,
-    /// Whether a watcher waits for the end of input, and nobody else.
+    /// Set if only the watcher reads the session's input. It waits for EOF before it starts counting.
     pub(crate) held: bool,
     pub(crate) sudo: Option<Secret>,
-    /// `Some`: on a terminal.
+    /// If set, the command runs on a terminal and gets these answers to its prompts.
     pub(crate) terminal: Option<Vec<Answer>>,
     pub(crate) cap: usize,
 }
 
-/// Something happened.
+/// The state of the channel after one message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Step {
-    /// There is more to come.
+    /// More messages may follow.
     More,
     /// The channel is closed.
     Closed,
 }
 
 impl Exchange {
-    /// Sends the line. An error means that the connection is gone; the line may have arrived.
+    /// Sends the command line. An error means that the connection is lost; the host may still have received
+    /// the line.
     pub(crate) async fn start(session: Session, order: Order) -> Result<Self, russh::Error> {
         let Session { channel, permit } = session;
         let (read, write) = channel.split();
@@ -91,7 +96,8 @@ impl Exchange {
         let writer = tokio::spawn(write_all(write.make_writer(), fed));
         let terminal = order.terminal.is_some();
         let mut answers = order.terminal.unwrap_or_default().into_iter();
-        // Complete before the first message, so that a caller who goes away leaves no open channel.
+        // Construct this before sending anything, so that `Drop` closes the channel if the caller is
+        // cancelled.
         let this = Self {
             read,
             write: Some(write),
@@ -100,7 +106,7 @@ impl Exchange {
             out: Capture::new(order.cap),
             err: Capture::new(order.cap),
             mark: order.mark,
-            // A terminal has no end of input: it stays open.
+            // A terminal has no EOF, so its input stays open.
             stdin: if terminal { None } else { Some(order.stdin.unwrap_or_default()) },
             held: order.held,
             asks: order.sudo.is_some(),
@@ -117,7 +123,7 @@ impl Exchange {
         };
         if let Some(write) = &this.write {
             if terminal {
-                // No echo of what is typed, no carriage returns in what comes back.
+                // Disable echo of the input, and carriage returns in the output.
                 let modes = [(Pty::ECHO, 0), (Pty::OPOST, 0), (Pty::ICRNL, 1)];
                 write.request_pty(true, "dumb", 80, 24, 0, 0, &modes).await?;
             }
@@ -126,7 +132,7 @@ impl Exchange {
         Ok(this)
     }
 
-    /// The process, once it is known.
+    /// Returns the command's process, once the wrapper script has reported it.
     pub(crate) fn process(&self) -> Option<Process> {
         match self.said {
             Some(Said::Start(process)) => Some(process),
@@ -134,13 +140,14 @@ impl Exchange {
         }
     }
 
-    /// Sends no input, password or answer to a command that has not begun yet.
+    /// Discards the pending input, password and answers, so that a command that starts later gets none of
+    /// them.
     pub(crate) fn withhold_input(&mut self) {
         (self.stdin, self.sudo, self.next) = (None, None, None);
         self.send(Feed::Eof);
     }
 
-    /// Takes the next message in. May be dropped and called again.
+    /// Processes the next channel message. Cancel safe.
     pub(crate) async fn step(&mut self) -> Step {
         match self.read.wait().await {
             Some(ChannelMsg::Data { data }) => {
@@ -159,7 +166,7 @@ impl Exchange {
             }
             Some(ChannelMsg::Failure) => self.refused = true,
             Some(ChannelMsg::Close) | None => {
-                // No data comes after a channel's end.
+                // No data arrives after a channel is closed.
                 return Step::Closed;
             }
             Some(ChannelMsg::Eof) => {
@@ -171,7 +178,8 @@ impl Exchange {
         if self.refused { Step::Closed } else { Step::More }
     }
 
-    /// The last line that the host said before the command began, where nothing shows that it did.
+    /// Returns the last line of login output, which may be a prompt, if there is no sign that the command
+    /// started.
     pub(crate) fn waits_for(&self, privilege: &Privilege) -> Option<String> {
         if self.said.is_some() || self.began() {
             return None;
@@ -184,13 +192,13 @@ impl Exchange {
 
     fn ended(&mut self, end: CommandEnd) {
         self.end = Some(end);
-        // OpenSSH ends the input by itself now; another server may not.
+        // OpenSSH closes the input itself when the command exits, but other servers may not.
         if self.held {
             self.send(Feed::Eof);
         }
     }
 
-    /// Looks at what came, so many bytes, for the mark and for prompts.
+    /// Scans the `came` newly received bytes for the mark and for prompts.
     fn look(&mut self, fresh: Vec<u8>, came: usize) {
         if self.said.is_none() {
             let (seen, tail) = self.out.tail(came);
@@ -222,7 +230,7 @@ impl Exchange {
         }
     }
 
-    /// Answers sudo, which asks on standard error, or on the terminal if there is one.
+    /// Answers sudo's password prompt, which appears on standard error, or on the terminal if there is one.
     fn ask_sudo(&mut self) {
         let prompt = prompt(&self.mark);
         let asked = [&self.err.noise, &self.out.noise]
@@ -232,13 +240,13 @@ impl Exchange {
         match (asked, self.sudo.take()) {
             (0, secret) => self.sudo = secret,
             (1, Some(secret)) => self.send(Feed::Bytes(format!("{}\n", secret.expose()).into_bytes())),
-            // It was answered already, and asks again.
+            // The only prompt so far is already answered. A second prompt means that the password was wrong.
             (1, None) => {}
             _ => self.sudo_refused = true,
         }
     }
 
-    /// Answers the next prompt when it stands in the output.
+    /// Sends the next answers whose prompts have appeared in the output.
     fn expect(&mut self, fresh: &[u8]) {
         if self.next.is_none() {
             return;
@@ -260,28 +268,30 @@ impl Exchange {
         self.tail.drain(..self.tail.len().saturating_sub(keep));
     }
 
-    /// A prompt that never came.
+    /// Returns the first expected prompt that has not appeared.
     pub(crate) fn unanswered(&self) -> Option<&str> {
         self.next.as_ref().map(|answer| answer.prompt.as_str())
     }
 
     fn send(&self, feed: Feed) {
-        // Fails only when the connection is gone, which reading tells.
+        // Fails only if the connection is lost, which the reading side reports.
         let _ = self.feed.send(feed);
     }
 
-    /// Whether the host refused the request.
+    /// Returns `true` if the server or sudo refused to run the command, or the password has expired.
     pub(crate) fn was_refused(&self) -> bool {
         self.refused || self.sudo_refused || self.expired
     }
 
-    /// Whether an output shows that our line began, though not what it said.
+    /// Returns `true` if the output shows that the wrapper script started, even without a complete marker
+    /// line.
     fn began(&self) -> bool {
         !self.err.waits
             || [&self.out.noise, &self.err.noise].iter().any(|noise| ends_in_start(noise, &self.mark))
     }
 
-    /// The error of an end within what our line says when it begins: the command may have run, its output was cut.
+    /// Returns an error if the output ended before the marker line was complete. The command may still have
+    /// run.
     fn cut_short(&self, host: &str, program: &str) -> Option<PortError> {
         if self.said.is_some() || self.was_refused() || !self.began() {
             return None;
@@ -296,13 +306,13 @@ impl Exchange {
         ))
     }
 
-    /// What to say when it ended without having told that it began.
+    /// Builds the error for a session that ended without reporting the command's start.
     pub(crate) fn not_begun(&self, host: &str, program: &str, privilege: &Privilege) -> PortError {
         if let Some(error) = self.cut_short(host, program) {
             return error;
         }
         let end = self.end.map(|end| format!(" ({end})")).unwrap_or_default();
-        // With a terminal there is one output.
+        // On a terminal, standard error is merged into standard output, so check both.
         let said = [&self.err.noise, &self.out.noise]
             .into_iter()
             .find_map(|noise| words(noise, &prompt(&self.mark), privilege.password()));
@@ -339,7 +349,7 @@ impl Exchange {
         PortError::new(kind, format!("no command can be run on '{host}': {why}"))
     }
 
-    /// Closes the channel; what still runs on the host is left alone.
+    /// Closes the channel without terminating anything on the host.
     pub(crate) async fn close(mut self) {
         if let Some(write) = self.write.take() {
             let _ = write.close().await;
@@ -348,7 +358,7 @@ impl Exchange {
 }
 
 impl Drop for Exchange {
-    /// A channel that is neither read nor closed would, in the end, hold the whole connection up.
+    /// A channel that is neither read nor closed would eventually block the whole connection.
     fn drop(&mut self) {
         self.writer.abort();
         if let (Some(write), Ok(runtime)) = (self.write.take(), tokio::runtime::Handle::try_current()) {
@@ -370,17 +380,17 @@ async fn write_all(writer: impl tokio::io::AsyncWrite + Send, mut fed: mpsc::Unb
             }
         };
         if let Err(e) = result {
-            // A command that does not read its input to the end is no failure: its exit says what is.
+            // A command need not read all its input. Its exit status decides whether it failed.
             tracing::debug!(error = %e, "standard input was not read to its end");
             return;
         }
     }
 }
 
-/// What is kept of one output.
+/// The captured part of one output stream.
 #[derive(Debug)]
 pub(crate) struct Capture {
-    /// What came before the mark.
+    /// Output received before the mark, from login scripts or sudo.
     noise: Vec<u8>,
     waits: bool,
     kept: Vec<u8>,
@@ -394,8 +404,8 @@ impl Capture {
         Self { noise: Vec::new(), waits: true, kept: Vec::new(), cap, cut: false, ended: false }
     }
 
-    /// Keeps the first bytes and drops the rest, so that the command is never blocked. Gives what it was given, if
-    /// that is the command's.
+    /// Stores output up to the cap and discards the rest, so that the command never blocks. Returns `bytes`
+    /// if they are the command's output, or nothing if they precede the mark.
     fn take(&mut self, bytes: &[u8]) -> Vec<u8> {
         if self.waits {
             self.noise.extend_from_slice(bytes);
@@ -408,20 +418,21 @@ impl Capture {
         bytes.to_vec()
     }
 
-    /// The noise in which a line of ours can end that did not end before the last `came` bytes, and where it begins.
+    /// Returns the offset and the part of the login output that may hold a marker line completed by the last
+    /// `came` bytes.
     fn tail(&self, came: usize) -> (usize, &[u8]) {
         let seen = self.noise.len().saturating_sub(came + LINE);
         (seen, self.noise.get(seen..).unwrap_or_default())
     }
 
-    /// The command's output begins at `at` of the noise. Gives it.
+    /// Treats the buffered bytes from offset `at` as the command's output, and returns them.
     fn begin(&mut self, at: usize) -> Vec<u8> {
         self.waits = false;
         let noise = std::mem::take(&mut self.noise);
         self.take(noise.get(at..).unwrap_or_default())
     }
 
-    /// Whether something may be missing.
+    /// Returns `true` if the output was truncated or has not reached EOF.
     pub(crate) fn incomplete(&self) -> bool {
         self.cut || !self.ended
     }
@@ -431,16 +442,17 @@ impl Capture {
     }
 }
 
-/// Why nothing was run, as sudo or the login shell says it: one line without control characters, and without anything
-/// that was given to them. After `prompt`, sudo's, where there is one; a line of sudo's before one of a login script.
+/// Extracts the line in which sudo or the login shell explains why nothing ran, leaving out control
+/// characters, the password and the command. Only text after sudo's last `prompt` counts, and a line from
+/// sudo is preferred to one from a login script.
 fn words(noise: &[u8], prompt: &str, password: Option<&Secret>) -> Option<String> {
     let text = String::from_utf8_lossy(noise);
     let text = text.rsplit(prompt).next().unwrap_or_default();
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    // A warning that goes with every sudo on a host whose own name is unknown.
+    // Skip the warning that sudo always prints on a host that cannot resolve its own name.
     let of_sudo = |line: &&&str| line.contains("sudo") && !line.contains("unable to resolve host");
     let line = lines.iter().find(of_sudo).or(lines.first())?;
-    // sudo repeats the command that it does not allow, with the path of the shell.
+    // sudo quotes a command that it forbids. Cut it off, along with the shell's path.
     let line = match line.split_once("sh -c ") {
         Some((before, _)) => before.rsplit_once(' ').map_or("", |(before, _)| before),
         None => line,
@@ -450,7 +462,7 @@ fn words(noise: &[u8], prompt: &str, password: Option<&Secret>) -> Option<String
     (!given && !said.trim().is_empty()).then(|| said.trim().to_owned())
 }
 
-/// The number that Linux gives a signal; 0 for one unknown.
+/// Returns the Linux number of a signal, or 0 if it is unknown.
 fn number(signal: &Sig) -> i32 {
     match signal {
         Sig::HUP => 1,

@@ -1,4 +1,4 @@
-//! Whole files: written atomically, read up to a limit, size and SHA-256 compared at both ends.
+//! File transfers. Writes are atomic, reads have a size limit, and both verify the size and SHA-256.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,26 +13,28 @@ use crate::pool::Pool;
 use crate::run::{Finished, copy};
 use crate::script::mark;
 
-/// For one file; ours are small.
+/// Timeout for one transfer. The files that we transfer are small.
 const DEADLINE: Duration = Duration::from_secs(300);
-/// A file that is rewritten while it is read is read again.
+/// Number of attempts to read a file that changes while it is read.
 const TRIES: usize = 3;
-/// What `get` says before the content.
+/// Room for the header line that `get.sh` prints before the content.
 const HEADER: usize = 256;
 
-/// `sum`: puts the SHA-256 of standard input into `h`, or `-` where the host has no program for it.
+/// Shell function `sum`: sets `h` to the SHA-256 of standard input, or to `-` if the host has no tool for it.
 const SHA: &str = include_str!("files/sum.sh");
 
-/// `absent`: whether it is proven that there is no such file. One that cannot be looked for, because a directory above it
-/// may not be entered, may be there: `[ ! -e … ]` is true of both, the words of `ls` are not.
+/// Shell function `absent`: succeeds only if the file certainly does not exist. `[ ! -e … ]` is also true if
+/// a parent directory is inaccessible, so this checks the error message of `ls`.
 const ABSENT: &str = include_str!("files/absent.sh");
 
-/// `$1` path, `$2` mode, `$3` owner or nothing, `$4` size, `$5` SHA-256, `$6` a name that nobody else has. The size
-/// is compared where the sum cannot be. Every program that is started here costs as much as the rest: one reads,
-/// writes and syncs the content, one sums it up, one sets the mode, one renames, one syncs the name.
+/// Script that writes a file. Arguments: `$1` path, `$2` mode, `$3` owner or empty, `$4` size, `$5` SHA-256,
+/// `$6` a unique name for the temporary file. It compares the size if the host cannot compute the hash.
+///
+/// Starting programs dominates the cost, so it starts only one each to write and sync, hash, set the mode,
+/// rename, and sync the directory.
 const PUT: &str = include_str!("files/put.sh");
 
-/// `$1` path, `$2` limit.
+/// Script that reads a file. Arguments: `$1` path, `$2` size limit.
 const GET: &str = include_str!("files/get.sh");
 
 /// Writes a file; `owner` is `user`, `user:group` or `:group`.
@@ -67,7 +69,7 @@ pub(crate) async fn put(
         "not-owned" => {
             failed(PortErrorKind::Denied, &format!("its owner cannot be changed: {}", reason(&finished)))
         }
-        // The old file is as it was, unless a rename failed for a reason that does not show that.
+        // The old file is unchanged, except after a rename that failed for an unknown reason.
         said @ ("not-written" | "not-replaced") => {
             let reason = reason(&finished);
             let kind =
@@ -100,7 +102,7 @@ pub(crate) async fn get(
     check(path)?;
     let text = format!("{ABSENT}{SHA}{GET}");
     let failed = |kind, why: &str| PortError::new(kind, format!("'{path}' on '{}' {why}", host.shown()));
-    // Shells count in 64 bits with a sign.
+    // Shell arithmetic uses signed 64-bit integers.
     let limit = max.min(i64::MAX as usize).to_string();
     for _ in 0..TRIES {
         let (what, cap) = (format!("the transfer of '{path}'"), max.saturating_add(HEADER));
@@ -136,7 +138,7 @@ pub(crate) async fn get(
 }
 
 fn check(path: &str) -> Result<(), PortError> {
-    // A leading dash would be an option.
+    // A leading dash would be parsed as an option.
     match path.is_empty() || path.starts_with('-') || path.ends_with('/') {
         true => Err(config(format!("'{}' is not the path of a file", path.escape_default()))),
         false => Ok(()),
@@ -151,7 +153,7 @@ fn said(finished: &Finished) -> String {
     String::from_utf8_lossy(&finished.outputs.out).into_owned()
 }
 
-/// The first line that a tool of the host wrote on standard error.
+/// Returns the first line that the script wrote to standard error.
 fn reason(finished: &Finished) -> String {
     let text = String::from_utf8_lossy(&finished.outputs.err);
     let line = text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("no reason given");

@@ -1,4 +1,4 @@
-//! Tells whether a host is the one that was meant.
+//! Host key verification.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -16,22 +16,22 @@ use crate::host_keys::HostKeyPolicy;
 use crate::known_hosts::{self, Known, Verdict, lookup_name};
 use crate::local;
 
-/// The policy for one handshake, with what the files say at its start.
+/// The host key policy for one handshake, with the known_hosts entries read at its start.
 #[derive(Debug)]
 pub(crate) struct HostCheck {
     policy: HostKeyPolicy,
-    /// For messages.
+    /// The host's `address:port`, for messages.
     shown: String,
-    /// As known_hosts files name it.
+    /// The host's name in known_hosts files.
     name: String,
-    /// As certificates name it.
+    /// The host's name in certificates.
     principal: String,
     known: Known,
-    /// What the files say of the host without its port, where that is not 22.
+    /// The entries for the host's name without a port. Used only if the port is not 22.
     portless: Known,
 }
 
-/// What is asked for, the best first. No SHA-1, no DSA.
+/// Host key algorithms to offer, in order of preference. Excludes SHA-1 and DSA.
 const ALGORITHMS: [Algorithm; 6] = [
     Algorithm::Ed25519,
     Algorithm::Ecdsa { curve: EcdsaCurve::NistP256 },
@@ -42,7 +42,7 @@ const ALGORITHMS: [Algorithm; 6] = [
 ];
 
 impl HostCheck {
-    /// Reads the files. Blocks.
+    /// Reads the known_hosts and revocation files. Blocks the thread.
     pub(crate) fn load(host: &SshHost) -> Result<Self, PortError> {
         let principal = host.known_as.as_ref().unwrap_or(&host.address).to_ascii_lowercase();
         let name = match &host.known_as {
@@ -80,8 +80,8 @@ impl HostCheck {
         Ok(Self { policy: host.host_keys.clone(), shown: host.shown(), name, principal, known, portless })
     }
 
-    /// What to ask the server for: the types of known keys first, so that a host known by one of its keys is not
-    /// asked for another.
+    /// Returns the host key algorithms to offer. The types of the host's known keys come first, so that the
+    /// server presents a key that we know.
     pub(crate) fn algorithms(&self) -> Vec<Algorithm> {
         let known: Vec<Algorithm> = self.known.algorithms().chain(self.portless.algorithms()).collect();
         let is_known = |algorithm: &Algorithm| match algorithm {
@@ -92,7 +92,7 @@ impl HostCheck {
         first.into_iter().chain(then).collect()
     }
 
-    /// Whether certificates are of any use.
+    /// Returns `true` if a CA is known for the host, so that asking for a certificate is useful.
     pub(crate) fn certificates(&self) -> bool {
         self.known.authorities().next().is_some()
     }
@@ -103,7 +103,7 @@ impl HostCheck {
         {
             return Ok(());
         }
-        // A certificate of an unknown authority still holds a key that may be known.
+        // The CA is unknown, but the key in the certificate may itself be known.
         self.check_key(presented.public_key().key_data())
     }
 
@@ -122,7 +122,7 @@ impl HostCheck {
                 }
             }
             (Verdict::Trusted, _) => Ok(()),
-            // As OpenSSH: a key that is known without the port is the host's.
+            // As in OpenSSH, trust a key that is listed for the host without a port.
             (Verdict::Unknown, _) if self.portless.judge(key) == Verdict::Trusted => Ok(()),
             (Verdict::Changed(place), _) => Err(self.refusal(
                 key,
@@ -148,7 +148,8 @@ impl HostCheck {
         }
     }
 
-    /// Whether a known authority says so. A certificate of one that is not valid is an error.
+    /// Returns `true` if a known CA signed the certificate. Fails if such a certificate is invalid, or if its
+    /// key or CA is revoked.
     fn vouched_for(&self, certificate: &Certificate) -> Result<bool, PortError> {
         let authority = certificate.signature_key();
         if let Some(place) = self.known.revoked(authority) {
@@ -165,7 +166,8 @@ impl HostCheck {
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map(|d| d.as_secs()).unwrap_or_default();
         let principals = certificate.valid_principals();
-        // Exactly, in lower case, as OpenSSH before 10.3 does; a later one takes patterns.
+        // Compare with the lower-case name exactly, as OpenSSH before 10.3 does. Later versions allow
+        // patterns.
         let named = principals.contains(&self.principal);
         let fault = if certificate.cert_type() != CertType::Host {
             "is not a host certificate".to_owned()
@@ -178,7 +180,7 @@ impl HostCheck {
         } else if certificate.critical_options().iter().next().is_some() {
             "has a critical option, and none is known for hosts".to_owned()
         } else if !named {
-            // OpenSSH before 10.3 takes one without principals for any host.
+            // This also rejects an empty list of principals, which OpenSSH before 10.3 accepts for any host.
             format!("is not for '{}' but for {principals:?}", self.principal)
         } else {
             return Ok(true);
@@ -212,10 +214,10 @@ impl HostCheck {
     }
 }
 
-/// What to do about a host whose key somebody revoked.
+/// Advice in the error for a revoked host key.
 const REVOKED: &str = "the host needs a new key before it can be used, unless that line is wrong";
 
-/// Adds a line durably, after the line break that the last one may lack.
+/// Appends a line and syncs the file. First adds a line break if the file does not end with one.
 fn append(file: &Path, line: &str) -> io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt;
     let mut file = OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(file)?;

@@ -1,4 +1,4 @@
-//! Which host keys are accepted.
+//! Host key policies.
 
 use std::path::PathBuf;
 
@@ -6,40 +6,42 @@ use kwdb_scale_core::ports::PortError;
 
 use crate::error::config;
 
-/// Which host keys are accepted. There is no way to accept any.
+/// Decides which host keys are accepted. Verification cannot be turned off.
 ///
-/// A refusal is of the kind [`Authentication`](kwdb_scale_core::ports::PortErrorKind::Authentication) and names the fingerprint presented
-/// and, where there is one, the file and line that speaks against it.
+/// A rejected key gives an [`Authentication`](kwdb_scale_core::ports::PortErrorKind::Authentication) error.
+/// It names the fingerprint presented, and the conflicting file and line if there is one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum HostKeyPolicy {
-    /// The host's key, or the authority that signed its certificate, stands in one of these known_hosts files. A
-    /// file that does not exist is empty. A host at a port other than 22 is looked up as `[host]:port` only.
+    /// The host's key, or the CA that signed its certificate, must be in one of these known_hosts files. A
+    /// missing file counts as empty. A host on a port other than 22 is looked up as `[host]:port`; if that
+    /// name has no key, a key listed without the port is accepted too.
     Strict {
-        /// Read anew for every connection.
+        /// The files, which are read for every connection.
         files: Vec<PathBuf>,
     },
-    /// The host's key has one of these fingerprints, as `ssh-keygen -l` prints them: `SHA256:…`. Of several host
-    /// keys the first of Ed25519, ECDSA and RSA is presented, so that is the one to name.
+    /// The host's key must have one of these fingerprints, as `ssh-keygen -l` prints them: `SHA256:…`. A host
+    /// with several keys presents the first of Ed25519, ECDSA and RSA, so pin that one.
     Pinned {
-        /// At least one.
+        /// The accepted fingerprints. Must not be empty.
         fingerprints: Vec<String>,
     },
-    /// The key of a host of which the files have none is added to the first; from then on, and for every host that the
-    /// files know, it is as strict as [`Strict`](Self::Strict).
+    /// If the files have no key for a host, its key is accepted and added to `file`. Known hosts are verified
+    /// as with [`Strict`](Self::Strict).
     AcceptNew {
-        /// Made with mode 0600 when absent; its directory must exist.
+        /// The file that new keys are added to. It is created with mode 0600 if needed; its directory must
+        /// exist.
         file: PathBuf,
-        /// Further files that are read, and never written.
+        /// Further files, which are only read.
         also: Vec<PathBuf>,
-        /// Whether the host's name is written as a hash, so that the file does not tell which hosts are known
-        /// (`HashKnownHosts`). Both forms are read in any case.
+        /// Writes host names as hashes, so that the file does not reveal them (`HashKnownHosts`). Both forms
+        /// are always read.
         hashed: bool,
     },
 }
 
 impl HostKeyPolicy {
-    /// The files that `ssh` uses by default: `~/.ssh/known_hosts` (where `HOME` is set) and
+    /// Returns a strict policy with the default files of `ssh`: `~/.ssh/known_hosts` (if `HOME` is set) and
     /// `/etc/ssh/ssh_known_hosts`.
     pub fn default_files() -> Self {
         let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".ssh/known_hosts"));

@@ -1,4 +1,4 @@
-//! The policies, on files written here and certificates signed here.
+//! Tests of the host key policies, with generated files and certificates.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -24,7 +24,7 @@ fn check(policy: &HostKeyPolicy) -> HostCheck {
     HostCheck::load(&SshHost::new("Node.Example.com", "root", policy.clone()).port(2222)).unwrap()
 }
 
-/// A file with `content` and the policy that reads it.
+/// Writes `content` to a known_hosts file, and returns it with a strict policy that reads it.
 fn strict(content: &str) -> (tempfile::NamedTempFile, HostKeyPolicy) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), content).unwrap();
@@ -43,7 +43,7 @@ fn strict_trusts_what_is_known_and_names_what_speaks_against() {
     let fingerprint = other.fingerprint(HashAlg::Sha256).to_string();
     assert!(error.to_string().contains(&place) && error.to_string().contains(&fingerprint), "{error}");
 
-    // As OpenSSH: an entry without the port is the host's, and says nothing of another key.
+    // As in OpenSSH, an entry without the port is trusted, but does not make another key count as changed.
     let (file, policy) = strict(&format!("node.example.com {}\n", text(&key)));
     check(&policy).check(&plain(&key)).unwrap();
     let error = check(&policy).check(&plain(&other)).unwrap_err();
@@ -114,14 +114,14 @@ fn a_new_key_is_recorded_once_and_then_strict() {
     let error = check(&policy).check(&plain(&other)).unwrap_err();
     assert!(error.to_string().contains(&format!("{}:1", file.display())), "{error}");
 
-    // After a last line without its break, and never a revoked one.
+    // Appending works if the last line has no line break, and a revoked key is never added.
     std::fs::write(&file, format!("@revoked * {}", text(&other))).unwrap();
     check(&policy).check(&plain(&key)).unwrap();
     assert_eq!(std::fs::read_to_string(&file).unwrap().lines().count(), 2);
     let error = check(&policy).check(&plain(&other)).unwrap_err();
     assert!(error.to_string().contains("revokes"), "{error}");
 
-    // What the other files know counts as well.
+    // Keys in the read-only files count too.
     std::fs::remove_file(&file).unwrap();
     std::fs::write(dir.path().join("also"), format!("[node.example.com]:2222 {}", text(&other))).unwrap();
     assert!(check(&policy).check(&plain(&key)).is_err());
@@ -134,7 +134,7 @@ fn a_new_key_is_recorded_once_and_then_strict() {
     assert_eq!(error.kind(), PortErrorKind::NotFound, "not recorded, not accepted: {error}");
 }
 
-/// `ssh-keygen` finds it, and so do we.
+/// Both this crate and `ssh-keygen -F` must find the hashed entry.
 #[test]
 fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
     let (key, other) = (private(), private());
@@ -244,7 +244,7 @@ fn certificates_of_known_authorities() {
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(expected), "{error}");
     }
-    // The authority's own key is not a host's.
+    // The CA's own key is not accepted as a host key.
     assert!(check.check(&plain(&authority)).is_err());
 }
 
@@ -254,10 +254,10 @@ fn certificates_of_others() {
     let certificate = Cert::default().sign(&other, &key);
     let known = format!("@cert-authority * {}\n", text(&authority));
     assert!(check(&strict(&known).1).check(&certificate).is_err());
-    // The key inside is known by itself.
+    // The certificate is accepted if its key is itself known.
     let (_file, policy) = strict(&format!("{known}[node.example.com]:2222 {}\n", text(&key)));
     check(&policy).check(&certificate).unwrap();
-    // Neither a revoked authority nor a revoked key passes.
+    // A revoked CA or a revoked key is rejected.
     for revoked in [&authority, &key] {
         let (_file, policy) = strict(&format!("{known}@revoked * {}\n", text(revoked)));
         let error = check(&policy).check(&Cert::default().sign(&authority, &key)).unwrap_err();
@@ -274,13 +274,13 @@ fn a_revoked_certificate_revokes_its_key() {
     let known =
         format!("@cert-authority * {}\n{host} {}\n@revoked {host} {revoked}\n", text(&authority), text(&key));
     let (file, policy) = strict(&known);
-    // The certificate, the key alone, and another certificate of it.
+    // Rejected: the certificate, the bare key, and another certificate for the same key.
     for presented in [&presented, &plain(&key), &Cert::default().sign(&authority, &key)] {
         let error = check(&policy).check(presented).unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(&format!("{}:3 revokes", file.path().display())), "{error}");
     }
-    // A certificate that it signed, as an authority.
+    // Also rejected: a certificate that the key signed as a CA.
     let (_file, policy) = strict(&format!("@cert-authority * {}\n@revoked {host} {revoked}\n", text(&key)));
     let error = check(&policy).check(&Cert::default().sign(&key, &private())).unwrap_err();
     assert!(error.to_string().contains("revokes"), "{error}");
@@ -295,6 +295,6 @@ fn a_revoked_key_that_cannot_be_read_closes_the_host() {
         HostCheck::load(&SshHost::new("node.example.com", "root", policy.clone()).port(2222)).unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
     assert!(error.to_string().starts_with(&format!("{}:2 revokes", file.path().display())), "{error}");
-    // It is not about others.
+    // Other hosts are not affected.
     HostCheck::load(&SshHost::new("other.example.com", "root", policy)).unwrap();
 }

@@ -1,4 +1,4 @@
-//! Private keys in files: read for every connection, opened once.
+//! Private key files. They are read for every connection, but decrypted only once.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::ecdsa::with_short_number;
 use crate::error::{SshFault, blocking, config, local_file};
 use crate::local;
 
-/// The keys of a transport's connections. Opening an encrypted one takes a good part of a second by design, and the hosts
-/// of a fleet mostly share one.
+/// Cache of a transport's decrypted keys. Decrypting is slow by design (a large fraction of a second), and
+/// most hosts share one key.
 #[derive(Debug, Default)]
 pub(crate) struct Keys(
-    /// Held while one is opened, so that the others wait for it.
+    /// Locked while a key is decrypted, so that other connections wait for the result.
     Mutex<Vec<Opened>>,
 );
 
@@ -34,13 +34,13 @@ pub(crate) type CertificateOf = Result<Option<Certificate>, PortError>;
 #[derive(Clone, Debug)]
 struct Opened {
     file: KeyFile,
-    /// What the file held.
+    /// The content of the file, to detect changes.
     text: Secret,
     key: Arc<PrivateKey>,
 }
 
 impl Keys {
-    /// The key, and its certificate if the file has one, or why that cannot be used.
+    /// Returns the key, and the result of loading its certificate if one is configured.
     pub(crate) async fn open(&self, file: &KeyFile) -> Result<(Arc<PrivateKey>, CertificateOf), PortError> {
         let mut opened = self.0.lock().await;
         let before = opened.iter().find(|o| o.file == *file).cloned();
@@ -58,7 +58,7 @@ impl Keys {
     }
 }
 
-/// Reads the file, and opens the key unless that was done with the same text.
+/// Reads the file and decodes the key. Reuses `before` if the content is unchanged.
 fn read_key(file: KeyFile, before: Option<Opened>) -> Result<Opened, PortError> {
     let shown = file.path.display();
     let text = local::read_text(&file.path)
@@ -102,7 +102,7 @@ fn read_certificate(opened: &Opened) -> CertificateOf {
     Ok(Some(certificate))
 }
 
-/// The certificate in a file.
+/// Reads an OpenSSH certificate.
 pub(crate) fn certificate(path: &Path) -> Result<Certificate, PortError> {
     let shown = path.display();
     let text = local::read_text(path)
@@ -111,7 +111,7 @@ pub(crate) fn certificate(path: &Path) -> Result<Certificate, PortError> {
         .map_err(|e| config(format!("'{shown}' is not an OpenSSH certificate")).with_source(e))
 }
 
-/// The public key that a file names: it holds one, or its certificate, or a private key, which is not opened for that.
+/// Reads the public key from a public key, certificate or private key file, without a passphrase.
 pub(crate) fn public_key(path: &Path) -> Result<KeyData, PortError> {
     let shown = path.display();
     let text = local::read_text(path)
@@ -125,7 +125,7 @@ pub(crate) fn public_key(path: &Path) -> Result<KeyData, PortError> {
     })
 }
 
-/// Whether the file holds a public key or a certificate instead of a private key.
+/// Returns `true` if the file holds a public key or a certificate instead of a private key.
 pub(crate) fn is_public(path: &Path) -> bool {
     local::read_text(path).is_ok_and(|text| public(&text).is_some())
 }
@@ -136,15 +136,15 @@ fn public(text: &str) -> Option<KeyData> {
     PublicKey::from_openssh(line).ok().map(KeyData::from).or_else(certified)
 }
 
-/// That of a private key, which OpenSSH's own format tells without a passphrase.
+/// Extracts the public key from a private key. OpenSSH's format stores it unencrypted.
 fn public_of(text: &str) -> Option<KeyData> {
     let key = PrivateKey::from_openssh(text).ok();
     let key = key.or_else(|| russh::keys::decode_secret_key(text, None).ok());
     key.or_else(|| with_short_number(text, None)).map(|key| key.public_key().key_data().clone())
 }
 
-/// Signs with a private key by the hash that is asked for; of an RSA key with a certificate, the library itself would
-/// sign by SHA-1.
+/// Signs with a private key, using the requested hash. russh itself would use SHA-1 for an RSA key with a
+/// certificate.
 #[derive(Debug)]
 pub(crate) struct KeySigner(pub(crate) Arc<PrivateKey>);
 
@@ -160,7 +160,7 @@ impl KeySigner {
 impl russh::Signer for KeySigner {
     type Error = AgentAuthError;
 
-    /// Gives what was to be signed with the signature after it.
+    /// Returns `data` with the signature appended.
     async fn auth_sign(
         &mut self,
         _: &AgentIdentity,
@@ -198,13 +198,13 @@ mod tests {
         let (one, _) = keys.open(&file).await.unwrap();
         let (two, _) = keys.open(&file).await.unwrap();
         assert!(Arc::ptr_eq(&one, &two) && one.public_key().key_data() == first.public_key().key_data());
-        // The passphrase is part of what was asked for.
+        // The passphrase is part of the cache key, so a wrong one still fails.
         let wrong = keys.open(&KeyFile::new(&path).passphrase(Secret::new("other"))).await.unwrap_err();
         assert!(wrong.to_string().contains("passphrase is wrong"), "{wrong}");
         assert_eq!(SshFault::of(&wrong), Some(SshFault::Passphrase));
         let none = keys.open(&KeyFile::new(&path)).await.unwrap_err();
         assert_eq!(SshFault::of(&none), Some(SshFault::Passphrase), "{none}");
-        // What is no key is not encrypted, whatever it is called.
+        // A file that is no key gives no passphrase fault, even if it is named "passphrase".
         let words = dir.path().join("passphrase");
         std::fs::write(&words, "passphrase\n").unwrap();
         let none = keys.open(&KeyFile::new(&words)).await.unwrap_err();

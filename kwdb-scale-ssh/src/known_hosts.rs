@@ -1,7 +1,6 @@
-//! What known_hosts files say of a host, by the rules of OpenSSH (sshd(8), "SSH_KNOWN_HOSTS FILE FORMAT").
+//! Parses known_hosts files by the rules of OpenSSH (sshd(8), "SSH_KNOWN_HOSTS FILE FORMAT").
 //!
-//! Pure: the texts of the files come in, entries and verdicts go out. The matching is tested against
-//! `ssh-keygen -F` in `known_hosts_tests.rs`.
+//! Only [`read`] does I/O. `known_hosts_tests.rs` compares the matching with `ssh-keygen -F`.
 
 use std::fmt;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -16,16 +15,16 @@ use sha1::Sha1;
 
 use crate::local;
 
-/// OpenSSH gives up on a pattern that does not fit its buffer, and with it on the whole list.
+/// If a pattern is longer than OpenSSH's buffer, the whole pattern list fails to match.
 const LONGEST_PATTERN: usize = 1022;
-/// Bytes of an HMAC-SHA1, and by OpenSSH's rule of its salt.
+/// Length of an HMAC-SHA1. OpenSSH requires the same length for the salt.
 const HASH_BYTES: usize = 20;
 
-/// Where an entry stands.
+/// The file and line of an entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Place {
     pub(crate) file: Arc<Path>,
-    /// From 1.
+    /// Line number, starting at 1.
     pub(crate) line: usize,
 }
 
@@ -45,7 +44,7 @@ pub(crate) enum Marker {
     Revoked,
 }
 
-/// A line that is about the host asked for.
+/// A line that matches the host being looked up.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) place: Place,
@@ -53,18 +52,18 @@ pub(crate) struct Entry {
     pub(crate) key: HostKey,
 }
 
-/// What an entry holds.
+/// The key of an entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct HostKey {
-    /// The key, or that inside the certificate.
+    /// The key, or the key inside the certificate.
     pub(crate) data: KeyData,
-    /// Whether it is a certificate. OpenSSH takes the key inside one where it revokes or names an authority. On a plain line it
-    /// is a key of the host that is none presented.
+    /// Set for a certificate. On a `@revoked` or `@cert-authority` line, OpenSSH uses the key inside it. On a
+    /// plain line, it counts as a host key that never matches.
     pub(crate) certificate: bool,
 }
 
 impl HostKey {
-    /// A line of OpenSSH: type, base64, perhaps a comment.
+    /// Parses OpenSSH's format: type, base64 and an optional comment.
     fn parse(line: &str) -> Option<Self> {
         match PublicKey::from_openssh(line) {
             Ok(key) => Some(Self { data: key.into(), certificate: false }),
@@ -80,11 +79,12 @@ impl HostKey {
     }
 }
 
-/// What the files say of one host.
+/// The known_hosts entries for one host.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known {
     pub(crate) entries: Vec<Entry>,
-    /// The first line that revokes what cannot be read: nobody can say which keys are still good.
+    /// The first `@revoked` line whose key cannot be parsed. If there is one, no key of the host can be
+    /// trusted.
     pub(crate) unreadable: Option<Place>,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Known {
 pub(crate) enum Verdict {
     /// It is one of the host's keys.
     Trusted,
-    /// The files have other keys of the host, the first of them here.
+    /// The files have only other keys for the host. This is the location of the first.
     Changed(Place),
     /// It is revoked.
     Revoked(Place),
@@ -102,10 +102,10 @@ pub(crate) enum Verdict {
 }
 
 impl Known {
-    /// Takes from `text`, the content of `file`, the lines about `name` (see [`lookup_name`]).
+    /// Adds the lines of `text`, the content of `file`, that match `name` (see [`lookup_name`]).
     ///
-    /// Lines that OpenSSH would skip (comments, unknown markers, unreadable or unknown keys) are skipped, except that an
-    /// unreadable key of a `@revoked` line is kept in mind.
+    /// Skips the lines that OpenSSH skips: comments, unknown markers, and invalid or unknown keys. A
+    /// `@revoked` line with an invalid key is recorded in `unreadable` instead.
     pub(crate) fn add(&mut self, file: &Path, text: &str, name: &str) {
         let file: Arc<Path> = file.into();
         for (index, line) in text.split('\n').enumerate() {
@@ -126,8 +126,9 @@ impl Known {
         }
     }
 
-    /// Takes the keys of `text`, the content of `file` with one public key or certificate a line, as revoked. Gives the number of the
-    /// first line that is none: what cannot be read cannot be kept to.
+    /// Marks the keys in `text`, the content of `file`, as revoked. Each line holds a public key or
+    /// certificate. Fails with the number of the first invalid line, because that revocation could not be
+    /// enforced.
     pub(crate) fn revoke(&mut self, file: &Path, text: &str) -> Result<(), usize> {
         let file: Arc<Path> = file.into();
         for (index, line) in text.lines().enumerate() {
@@ -142,7 +143,7 @@ impl Known {
         Ok(())
     }
 
-    /// The verdict on a plain key.
+    /// Checks a plain key against the entries.
     pub(crate) fn judge(&self, key: &KeyData) -> Verdict {
         if let Some(place) = self.revoked(key) {
             return Verdict::Revoked(place.clone());
@@ -155,12 +156,12 @@ impl Known {
         }
     }
 
-    /// Where `key` is revoked, by itself or by a certificate of it.
+    /// Returns the line that revokes `key` or a certificate for it.
     pub(crate) fn revoked(&self, key: &KeyData) -> Option<&Place> {
         self.entries.iter().find(|e| e.marker == Marker::Revoked && &e.key.data == key).map(|e| &e.place)
     }
 
-    /// Whether `key` may sign certificates of the host.
+    /// Returns `true` if `key` is a CA for this host.
     pub(crate) fn is_authority(&self, key: &KeyData) -> bool {
         self.authorities().any(|known| known == key)
     }
@@ -169,37 +170,37 @@ impl Known {
         self.entries.iter().filter(|e| e.marker == Marker::CertAuthority).map(|e| &e.key.data)
     }
 
-    /// The types of the host's plain keys, so that the server can be asked for those first.
+    /// Returns the types of the host's plain keys, so that the server can be asked for those first.
     pub(crate) fn algorithms(&self) -> impl Iterator<Item = Algorithm> {
         let plain = self.entries.iter().filter(|e| e.marker == Marker::None && !e.key.certificate);
         plain.map(|e| e.key.data.algorithm())
     }
 }
 
-/// The name under which a host is looked up: in lower case, in brackets with its port unless that is 22.
+/// Returns the name to look up: the host in lower case, or `[host]:port` if the port is not 22.
 pub(crate) fn lookup_name(host: &str, port: u16) -> String {
     let host = host.to_ascii_lowercase();
     if port == 22 { host } else { format!("[{host}]:{port}") }
 }
 
-/// A line for `name`, as OpenSSH writes one; `hashed`, as it does with `HashKnownHosts yes`.
+/// Formats a known_hosts line as OpenSSH does. `hashed` corresponds to `HashKnownHosts yes`.
 pub(crate) fn line(name: &str, hashed: bool, key: &KeyData) -> Option<String> {
     let key = PublicKey::new(key.clone(), "").to_openssh().ok()?;
     let name = if hashed { hash(name)? } else { name.to_owned() };
     Some(format!("{name} {}\n", key.trim_end()))
 }
 
-/// `|1|salt|hash`
+/// Hashes a host name into the form `|1|salt|hash`.
 fn hash(name: &str) -> Option<String> {
-    // Hashers of the standard library, each keyed by the operating system's randomness: a salt only has to be
-    // another one for each line.
+    // The salt only has to differ between lines, so the randomly seeded hashers of the standard library are
+    // enough.
     let words = (0..3).flat_map(|_| RandomState::new().build_hasher().finish().to_be_bytes());
     let salt: Vec<u8> = words.take(HASH_BYTES).collect();
     let mac = Hmac::<Sha1>::new_from_slice(&salt).ok()?.chain_update(name).finalize();
     Some(HostPatterns::HashedName { salt, hash: mac.into_bytes().into() }.to_string())
 }
 
-/// Reads the files; one that does not exist is empty, as for OpenSSH.
+/// Reads the entries for `name`. As in OpenSSH, a missing file counts as empty.
 pub(crate) fn read(files: &[PathBuf], name: &str) -> Result<Known, (PathBuf, std::io::Error)> {
     let mut known = Known::default();
     for file in files {
@@ -278,9 +279,10 @@ fn matches(hosts: &str, name: &str) -> bool {
     found
 }
 
-/// `*` stands for any number of bytes, `?` for one.
+/// Matches `text` against a pattern in which `*` is any number of bytes and `?` is one byte.
 fn glob(pattern: &[u8], text: &[u8]) -> bool {
-    // On a mismatch the last star takes one byte more: quadratic at worst, whatever the pattern.
+    // On a mismatch, backtrack only to the last `*` and let it match one more byte. This is quadratic at
+    // worst.
     let (mut pattern, mut text) = (pattern, text);
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {

@@ -1,4 +1,4 @@
-//! The rules of known_hosts one by one, and the matching against `ssh-keygen -F` on generated files.
+//! Tests each known_hosts rule, and compares the matching with `ssh-keygen -F` on generated files.
 
 use std::process::Command;
 
@@ -7,10 +7,10 @@ use proptest::test_runner::{Config, TestRunner};
 
 use super::*;
 
-/// Keys made for these tests; nothing uses them.
+/// Dummy keys that exist only for these tests.
 const ED: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
 const ED2: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
-/// A certificate of the first.
+/// A certificate for `ED`.
 const ED_CERT: &str = "ssh-ed25519-cert-v01@openssh.com AAAAIHNzaC1lZDI1NTE5LWNlcnQtdjAxQG9wZW5zc2guY29tAAAAILaHZZ6HnQQzNYY1KXeu6HAdXzO82qPEtZLqvyWd0hIzAAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fAAAAAAAAAAAAAAACAAAAAXQAAAAFAAAAAWgAAAAAAAAAAP//////////AAAAAAAAAAAAAAAAAAAAMwAAAAtzc2gtZWQyNTUxOQAAACB1mRLBbclZ77aNBslAj634+kj0S7xLUeC3pI6uOhrW7gAAAFMAAAALc3NoLWVkMjU1MTkAAABAlBYsngNCIdnKsCLY60NK60GiW1uHZkXw0Vov0D7+bbOGesJ5CmKJgAD+tU/zzpVWQIgJQ9stWndez2qPBUl0CA==";
 
 fn key(text: &str) -> KeyData {
@@ -51,7 +51,7 @@ fn any_of_several_keys_of_a_type_will_do() {
 #[test]
 fn a_revoked_key_is_refused_even_if_it_also_stands_in_a_plain_line() {
     assert_eq!(judged(&format!("h {ED}\n@revoked * {ED}\n"), "h", ED), Verdict::Revoked(at(2)));
-    // Of another host only.
+    // A revocation for another host does not apply.
     assert_eq!(judged(&format!("h {ED}\n@revoked x {ED}\n"), "h", ED), Verdict::Trusted);
 }
 
@@ -64,7 +64,8 @@ fn a_certificate_revokes_its_key() {
     assert_eq!(listed.judge(&key(ED)), Verdict::Revoked(at(1)));
 }
 
-/// As for OpenSSH: its key is an authority's, and on a plain line it is another key than the one that is presented.
+/// As in OpenSSH, a certificate on a `@cert-authority` line makes its key a CA. On a plain line it matches no
+/// key.
 #[test]
 fn certificates_on_other_lines() {
     let text = format!("@cert-authority h {ED_CERT}\n");
@@ -151,7 +152,7 @@ fn a_hostile_pattern_takes_no_time() {
     assert!(!glob(pattern.as_bytes(), "a".repeat(400).as_bytes()));
 }
 
-/// The lines, with their markers, that `ssh-keygen -F` finds.
+/// Returns the numbers and markers of the lines that `ssh-keygen -F` finds.
 fn oracle(file: &Path, name: &str) -> Vec<(usize, Marker)> {
     let output = Command::new("ssh-keygen").arg("-F").arg(name).arg("-f").arg(file).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -184,7 +185,8 @@ fn hosts_field() -> impl Strategy<Value = String> {
 }
 
 fn file_line() -> impl Strategy<Value = String> {
-    // No tab ends a marker here: OpenSSH 9 skips such a line although its manual allows any blank. We read it.
+    // No marker is followed by a tab here. OpenSSH 9 skips such a line although its manual allows it, and we
+    // accept it.
     let start = ["", " ", "\t", "@revoked ", "@cert-authority ", "@revoked  \t", "#", "@other "];
     let start = prop::sample::select(start.to_vec());
     let gap = prop::sample::select(vec![" ", "\t", "  \t "]);
@@ -209,7 +211,7 @@ const NAMES: [&str; 12] = [
     "n1.n2",
 ];
 
-/// Runs where OpenSSH is installed; in CI it must be.
+/// Returns `true` if `ssh-keygen` is installed. In CI, panics if it is not.
 fn has_ssh_keygen() -> bool {
     let there = Command::new("ssh-keygen").arg("-?").output().is_ok();
     assert!(there || std::env::var_os("CI").is_none(), "ssh-keygen is not installed");

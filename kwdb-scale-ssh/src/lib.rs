@@ -50,7 +50,7 @@
 //! # use std::sync::Arc;
 //! # use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost};
 //! # fn f(transport: kwdb_scale_ssh::SshTransport, hosts: Vec<KwbaseHost>) -> Result<(), Box<dyn std::error::Error>> {
-//! // The hosts by the names that the transport knows them by: see `KwbaseHost`.
+//! Use the same host names as the transport does: see `KwbaseHost`.
 //! let kwbase = Arc::new(Kwbase::new(Arc::new(transport), hosts)?);
 //! // It is a `DecommissionControl` and a `NodeLifecycle`: give it to `kwdb_scale_core::execute::Ports`.
 //! # let _ = kwbase;
@@ -121,7 +121,7 @@ mod transport;
 pub use config::{AddressFamily, Agent, Answer, KeyFile, Login, Privilege, SshHost, SshLimits};
 pub use error::SshFault;
 pub use host_keys::HostKeyPolicy;
-/// What passwords and passphrases are given in: it prints as `[redacted]`.
+/// Wrapper for passwords and passphrases that prints as `[redacted]`.
 pub use kwdb_scale_core::secret::Secret;
 pub use ssh_config::SshConfig;
 pub use transport::SshTransport;

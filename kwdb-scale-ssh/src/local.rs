@@ -1,4 +1,4 @@
-//! Files of this machine that the configuration names. None of them may keep a connection waiting.
+//! Reads the local files that the configuration names, without ever blocking indefinitely.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -7,15 +7,15 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, open};
 
-/// More than the known_hosts file of a hundred thousand hosts.
+/// Size limit for a file. It is enough for a known_hosts file with 100,000 hosts.
 const LARGEST_MIB: u64 = 64;
 
-/// Reads a file. What would wait for a writer, or never end, is refused: a thread that waits there can be ended by
-/// nobody, and the process ends only after it.
+/// Reads a file, rejecting pipes and endless input. A thread blocked on those could not be cancelled, and
+/// would keep the process from exiting.
 pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let file = File::from(open(path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?);
     let kind = file.metadata()?.file_type();
-    // A device may be /dev/null, which is a usual name for an empty file.
+    // Allow character devices, because /dev/null is commonly used as an empty file.
     if !kind.is_file() && !kind.is_char_device() {
         let kind = match (kind.is_fifo(), kind.is_dir()) {
             (true, _) => "a pipe, which can be read only once, but it is read for every connection",
@@ -32,9 +32,9 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-/// The same of a text.
+/// Like [`read`], but decodes the content as UTF-8.
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
-    // The error does not keep the bytes, which may be a secret.
+    // Leave the bytes out of the error, since they may be secret.
     String::from_utf8(read(path)?).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.utf8_error()))
 }
 

@@ -1,4 +1,4 @@
-//! Logging in: each way in turn, as long as the server offers its method.
+//! Authentication: tries each configured login method that the server offers, in order.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -20,20 +20,21 @@ use crate::config::{Agent, Answer, KeyFile, Login, SshHost};
 use crate::error::{blocking, config, plain, unreachable};
 use crate::keys::{CertificateOf, KeySigner, Keys, certificate, public_key};
 
-/// A server may ask several times in one dialogue (a password, a code, a new password), not for ever.
+/// Maximum number of rounds in a keyboard-interactive login. A server may need several: password, code, new
+/// password.
 const MOST_ROUNDS: usize = 10;
-/// Prompts that an error names, of those with an answer and of those without, and what it shows of each.
+/// Maximum number of answered prompts, and of unanswered ones, that an error lists.
 const MOST_PROMPTS: usize = 4;
 const LONGEST_PROMPT: usize = 60;
-/// Logins that a server may want one after the other (`AuthenticationMethods`).
+/// Maximum number of consecutive logins that a server may require (`AuthenticationMethods`).
 const MOST_STAGES: usize = 8;
-/// A password that is not answered by then may be one that the server wants changed.
+/// Time without a reply to a password after which we suspect that the server wants it changed.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 
-/// For the end of a connection to be taken in, which is a matter of two tasks of this process.
+/// Timeout for the connection's task to finish after a disconnect. No network is involved.
 const ENDING: Duration = Duration::from_secs(1);
 
-/// Logs in or says why not; nothing was done on the host then.
+/// Logs in. If this fails, nothing was done on the host.
 pub(crate) async fn log_in(
     handle: &mut Handle<Client>,
     lost: &Lost,
@@ -58,29 +59,29 @@ pub(crate) async fn log_in(
     for _ in 0..MOST_STAGES {
         match login.stage(&mut ways, keys).await? {
             Step::Done => return Ok(()),
-            // What the server did not offer, or take, before may be what it wants now.
+            // The next stage may accept a method that the server did not offer or accept before.
             Step::Further => {}
             Step::Declined | Step::Unusable => break,
         }
     }
     match login.unusable.take() {
-        // Nothing else was tried: that is what is wrong.
+        // Nothing reached the server, so the unusable key or agent is the cause.
         Some(error) if login.tried.is_empty() && login.accepted.is_empty() => Err(error),
         Some(error) => Err(login.refused("").with_source(error)),
         None => Err(login.refused("")),
     }
 }
 
-/// What becomes of a way to log in.
+/// The result of trying one login method.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     /// Logged in.
     Done,
-    /// The server accepts it, and wants another one after it.
+    /// The server accepted it, but requires another login.
     Further,
-    /// The server does not accept it, or does not offer its method now.
+    /// The server rejected it, or does not currently offer the method.
     Declined,
-    /// It cannot be used here.
+    /// The key or agent cannot be used on this machine.
     Unusable,
 }
 
@@ -88,26 +89,28 @@ struct Attempts<'a> {
     handle: &'a mut Handle<Client>,
     lost: &'a Lost,
     host: &'a SshHost,
-    /// For connecting and the login together.
+    /// Timeout for connecting and logging in together.
     patience: Duration,
-    /// What the server offers; `None` before it said so.
+    /// The methods that the server offers; `None` until it has listed them.
     offered: Option<MethodSet>,
-    /// What it accepted, and wanted more after it. For the message.
+    /// Descriptions of the logins that partially succeeded, for the error message.
     accepted: Vec<String>,
-    /// What it did not accept since. For the message.
+    /// Descriptions of the logins rejected in the current stage, for the error message.
     tried: Vec<String>,
-    /// Keys that it accepted. It takes none twice.
+    /// Keys that the server accepted. It accepts no key twice.
     used: Vec<KeyData>,
-    /// Keys that it did not accept since: each counts against its limit when it is offered again.
+    /// Keys rejected in the current stage. Offering one again would waste one of the server's limited
+    /// attempts.
     declined: Vec<KeyData>,
-    /// The same of certificates.
+    /// Certificates rejected in the current stage.
     refused: Vec<Certificate>,
-    /// The first key or agent that could not be used. Others may do.
+    /// The error of the first key or agent that could not be used. Another may still succeed.
     unusable: Option<PortError>,
 }
 
 impl Attempts<'_> {
-    /// Tries each way in turn, until the server accepts one; each is there with whether it can be used.
+    /// Tries each login method until the server accepts one. Clears the flag of a method that turns out to be
+    /// unusable.
     async fn stage(&mut self, ways: &mut [(&Login, bool)], keys: &Keys) -> Result<Step, PortError> {
         for (way, usable) in ways.iter_mut().filter(|(_, usable)| *usable) {
             let step = match way {
@@ -179,12 +182,12 @@ impl Attempts<'_> {
         self.offered.as_ref().is_none_or(|set| set.contains(&method))
     }
 
-    /// Whether the server has had the key, and accepted it or not.
+    /// Returns `true` if the key was already accepted, or was rejected in this stage.
     fn had(&self, key: &KeyData) -> bool {
         self.used.contains(key) || self.declined.contains(key)
     }
 
-    /// Takes the server's answer in.
+    /// Records the server's reply to the login attempt that `what` describes.
     async fn take(
         &mut self,
         what: impl Into<String>,
@@ -193,14 +196,14 @@ impl Attempts<'_> {
         match result {
             Ok(AuthResult::Success) => return Ok(Step::Done),
             Ok(AuthResult::Failure { remaining_methods, partial_success }) => {
-                // A server that went away is reported as a refusal of everything.
+                // russh reports a disconnect as a failure with no remaining methods.
                 if !self.handle.is_closed() {
                     self.offered = Some(remaining_methods);
                     if !partial_success {
                         self.tried.push(what.into());
                         return Ok(Step::Declined);
                     }
-                    // From here on it may take what it did not before.
+                    // A new stage begins, in which the server may accept what it rejected before.
                     self.declined.clear();
                     self.refused.clear();
                     self.tried.clear();
@@ -216,7 +219,7 @@ impl Attempts<'_> {
             Err(_) => {}
         }
         let told = self.told().await;
-        // sshd does not answer the last login that it takes, and says that this was one too many.
+        // After the last allowed attempt, sshd does not reply but disconnects with a reason.
         if self.offered.is_none() && told.is_none() {
             let message = format!("'{}' closed the connection during the login", self.host.shown());
             return Err(unreachable(message));
@@ -228,9 +231,9 @@ impl Attempts<'_> {
         )))
     }
 
-    /// What the server said when it ended the connection, if it did.
+    /// Returns the reason that the server gave for disconnecting, if any.
     async fn told(&mut self) -> Option<String> {
-        // Told before the connection's task ends.
+        // The reason is stored before the connection's task ends, so wait for the task.
         let _ = timeout(ENDING, &mut *self.handle).await;
         match self.lost.lock().ok()?.clone()? {
             Loss::Told(words) => Some(words),
@@ -238,7 +241,7 @@ impl Attempts<'_> {
         }
     }
 
-    /// The same of a key, which is not offered again.
+    /// Like [`Self::take`], and remembers the key so that it is not offered again.
     async fn take_key(
         &mut self,
         what: impl Into<String>,
@@ -254,7 +257,8 @@ impl Attempts<'_> {
         Ok(step)
     }
 
-    /// The same of a certificate. Its key alone may do where it is not accepted.
+    /// Like [`Self::take`], and remembers the certificate. If it is rejected, its bare key may still be
+    /// tried.
     async fn take_certificate(
         &mut self,
         what: impl Into<String>,
@@ -278,14 +282,15 @@ impl Attempts<'_> {
         }
     }
 
-    /// The library drops a server's request to change the password (SSH_MSG_USERAUTH_PASSWD_CHANGEREQ) without telling.
-    /// Such a server answers whatever is asked next, so one more request, which lets nobody in, ends the wait. A server that
-    /// is only slow answers the password first.
+    /// Handles a password that got no reply. russh silently drops a server's request to change the password
+    /// (SSH_MSG_USERAUTH_PASSWD_CHANGEREQ). Such a server does reply to the next request, so a `none` request
+    /// ends the wait. A server that is merely slow replies to the password first.
     async fn unanswered(&mut self) -> Result<Step, PortError> {
         let result = self.handle.authenticate_none(&self.host.user).await;
         let (shown, user) = (self.host.shown(), &self.host.user);
         match result {
-            // The answer to the other request is still to come: no further way can be tried here.
+            // The reply to the `none` request is still pending, so no other method can be tried on this
+            // connection.
             Ok(AuthResult::Failure { partial_success: true, .. }) => Err(unreachable(format!(
                 "'{shown}' took too long to check the password of '{user}': try again"
             ))),
@@ -302,7 +307,7 @@ impl Attempts<'_> {
 
     async fn dialogue(&mut self, answers: &[Answer]) -> Result<Step, PortError> {
         let mut reply = self.handle.authenticate_keyboard_interactive_start(&self.host.user, None).await;
-        // For the message, as far as somebody reads it.
+        // The first few prompts with and without an answer, for the error message.
         let (mut asked, mut unknown) = (Vec::new(), Vec::new());
         for _ in 0..MOST_ROUNDS {
             let responses = match reply {
@@ -314,7 +319,8 @@ impl Attempts<'_> {
                         if list.len() < MOST_PROMPTS {
                             list.push(format!("'{}'", plain(&prompt.prompt, LONGEST_PROMPT)));
                         }
-                        // An empty one ends the dialogue properly: the next way can be tried on this connection.
+                        // An empty response ends the dialogue cleanly, so the next method can use this
+                        // connection.
                         responses.push(answer.map(|a| a.secret.expose().to_owned()).unwrap_or_default());
                     }
                     responses
@@ -377,7 +383,7 @@ impl Attempts<'_> {
                 }
             }
             Ok(_) => {}
-            // The key alone may do.
+            // The key may still be accepted without the certificate.
             Err(error) => shown = format!("{shown} without its certificate ({})", error.chain()),
         }
         if self.had(&public) {
@@ -387,7 +393,7 @@ impl Attempts<'_> {
         self.take_key(shown, public, result).await
     }
 
-    /// The hash for signatures of this type of key; an error where the server knows only SHA-1.
+    /// Selects the signature hash for an RSA key. Fails if the server supports only SHA-1.
     async fn hash_for(&self, algorithm: &Algorithm) -> Result<Option<HashAlg>, PortError> {
         if !matches!(algorithm, Algorithm::Rsa { .. }) {
             return Ok(None);
@@ -398,7 +404,7 @@ impl Attempts<'_> {
                 format!("'{}' accepts RSA keys with SHA-1 only: use an Ed25519 key", self.host.shown()),
             )),
             Ok(Some(hash)) => Ok(hash),
-            // It did not say; every server since 2016 knows this one.
+            // The server did not list its hashes. All servers since 2016 support SHA-256.
             Ok(None) | Err(_) => Ok(Some(HashAlg::Sha256)),
         }
     }
@@ -413,7 +419,7 @@ impl Attempts<'_> {
             if !self.offers(MethodKind::PublicKey) {
                 break;
             }
-            // A certificate is not what was offered where its key was.
+            // A certificate is worth offering even if its bare key was rejected.
             let had = match identity {
                 AgentIdentity::PublicKey { key, .. } => self.had(key.key_data()),
                 AgentIdentity::Certificate { certificate, .. } => {
@@ -451,9 +457,10 @@ impl Attempts<'_> {
                         return Ok(step);
                     }
                 }
-                // Its next answer would be the one to this.
+                // Stop using the agent: its late reply would be mistaken for the reply to the next request.
                 Err(_) if signer.silent => return Ok(self.cannot_use(silent(&signer.shown, signer.patience))),
-                // The agent would not sign with this one (a key that wants to be confirmed, or a token pulled out).
+                // The agent refused to sign, for example because confirmation was denied or a token was
+                // unplugged.
                 Err(e) => {
                     tracing::debug!(error = %e, "{what} could not be used");
                     self.tried.push(format!("{what} (which the agent would not use)"));
@@ -464,15 +471,15 @@ impl Attempts<'_> {
     }
 }
 
-/// An agent that is waited for only so long.
+/// An agent client with a timeout for signing.
 struct AgentSigner {
     client: AgentClient<tokio::net::UnixStream>,
-    /// Where it listens.
+    /// The socket path, for messages.
     shown: String,
     patience: Duration,
-    /// It was waited for in vain.
+    /// Set once a request has timed out.
     silent: bool,
-    /// Those that lie in files: of them it has the keys alone.
+    /// Certificates read from files. The agent holds only their keys.
     certificates: Vec<Certificate>,
 }
 
@@ -505,7 +512,8 @@ fn silent(shown: &str, patience: Duration) -> PortError {
     PortError::new(PortErrorKind::Authentication, message)
 }
 
-/// The agent and those of its keys that are to be offered, at least one; each after its certificates.
+/// Connects to the agent and returns the identities to offer, each key after its certificates. Fails if there
+/// is none.
 async fn identities(
     agent: &Agent,
     patience: Duration,
@@ -522,7 +530,7 @@ async fn identities(
     Ok((AgentSigner { client, shown, patience, silent: false, certificates }, identities))
 }
 
-/// The same, with the certificates that lie in files besides.
+/// Does the work of [`identities`] without the timeout. Also returns the certificates read from files.
 async fn listed(
     agent: &Agent,
     socket: &Path,
@@ -556,7 +564,7 @@ async fn listed(
     identities.retain(|i| only.is_empty() || only.contains(i.public_key().key_data()));
     certificates.retain(|c| !identities.iter().any(|i| certificate_of(i) == Some(c)));
     first.extend(certificates.iter().map(|c| c.public_key().clone()));
-    // Stable: the rest stays in the agent's order.
+    // The sort is stable, so the other keys keep the agent's order.
     identities.sort_by_key(|i| !first.contains(i.public_key().key_data()));
     for certificate in &certificates {
         let is_its = |i: &AgentIdentity| {

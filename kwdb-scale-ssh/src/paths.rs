@@ -1,4 +1,4 @@
-//! Paths of an ssh_config, as `ssh -G` leaves them.
+//! Splits and expands the paths that `ssh -G` prints.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,9 +7,9 @@ use kwdb_scale_core::ports::PortError;
 
 use crate::error::config;
 
-/// The paths of a line of `ssh -G`, which parts them by spaces and does not show that one holds spaces itself. Where several readings
-/// are possible, a file that is there is meant; else a path that begins at the root or at home goes on until the next such path, and
-/// any other is one word.
+/// Splits a line of `ssh -G` into paths. It separates paths with spaces and does not quote spaces within
+/// them, so a line can be ambiguous. An existing file is preferred. Otherwise a path that starts with `/` or
+/// `~` extends to the next such path, and any other path is one word.
 pub(crate) fn separate<'a>(line: &'a str, is_file: &dyn Fn(&str) -> bool) -> Vec<&'a str> {
     let (mut paths, mut rest) = (Vec::new(), line.trim_start());
     while !rest.is_empty() {
@@ -29,7 +29,7 @@ pub(crate) fn separate<'a>(line: &'a str, is_file: &dyn Fn(&str) -> bool) -> Vec
     paths
 }
 
-/// A path's `~`, replaced, and what comes after it.
+/// Splits a path into its expanded leading `~` (empty if it has none) and the rest.
 pub(crate) fn split_home<'a>(path: &'a str, home: Option<&Path>) -> Result<(String, &'a str), PortError> {
     match path.strip_prefix('~') {
         None => Ok((String::new(), path)),
@@ -45,14 +45,14 @@ fn unusable(path: &str, why: &str) -> PortError {
     config(format!("the path '{path}' of the ssh_config cannot be used: {why}"))
 }
 
-/// What `ssh -G` leaves in paths: `~`, the percent tokens and `${VARIABLE}`.
+/// Expands what `ssh -G` leaves unexpanded: `~`, percent tokens and `${VARIABLE}`.
 pub(crate) fn expand(
     path: &str,
     home: Option<&Path>,
     tokens: &BTreeMap<char, String>,
 ) -> Result<PathBuf, PortError> {
     let bad = |why: String| unusable(path, &why);
-    // The home's own name may hold a percent sign.
+    // Keep the home directory out of the token expansion, since it may contain `%`.
     let (mut text, mut rest) = split_home(path, home)?;
     while let Some(c) = rest.chars().next() {
         rest = rest.get(c.len_utf8()..).unwrap_or_default();

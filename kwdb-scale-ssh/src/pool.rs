@@ -1,4 +1,5 @@
-//! One connection a host, made when needed, shared, and made anew when it is gone, and closed when it is idle.
+//! Connection pool. Each host has one shared connection, which is opened on demand, reopened when lost and
+//! closed when idle.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak};
@@ -14,14 +15,14 @@ use crate::error::{NotConnected, config, unreachable};
 use crate::keys::Keys;
 use crate::running::Running;
 
-/// A host that has not answered by then is waited for without its right to a handshake, so that hosts that are down do
-/// not keep those that are up waiting.
+/// Time after which a pending TCP connect releases its handshake permit, so that hosts that are down do not
+/// delay the others.
 const DIAL_PATIENCE: Duration = Duration::from_millis(500);
 
-/// The first pause after a server closed the connection before the keys were exchanged, as sshd does when too many are
-/// logging in (`MaxStartups`); each further one is twice as long.
+/// Initial retry delay after a server disconnects before the key exchange, as sshd does under too many logins
+/// (`MaxStartups`). It doubles with each retry.
 const TURNED_AWAY_PAUSE: Duration = Duration::from_millis(100);
-/// Tries in all: 3.1 s of pauses.
+/// Total number of attempts. The delays between them add up to 3.1 s.
 const TURNED_AWAY_TRIES: u32 = 6;
 
 /// A connection is closed if it was not used for this long.
@@ -33,16 +34,17 @@ pub(crate) struct Pool {
     limits: SshLimits,
     handshakes: Semaphore,
     keys: Keys,
-    /// By what the connection depends on. A handful of hosts: a search is fine.
+    /// Keyed by the host's connection settings. There are few hosts, so a linear search is fine.
     slots: StdMutex<Vec<(SshHost, Arc<Slot>)>>,
     pub(crate) running: Running,
 }
 
 #[derive(Debug, Default)]
 struct Slot {
-    /// Held while connecting, so that a host gets one handshake at a time.
+    /// Locked while connecting, so that a host gets one handshake at a time.
     state: Mutex<State>,
-    /// Why the server sent the last try away while more tries follow: the reason for those who stop waiting.
+    /// The error of the last rejected attempt while retries continue. Callers that time out meanwhile report
+    /// it.
     turned_away: StdMutex<Option<PortError>>,
 }
 
@@ -55,10 +57,10 @@ impl Slot {
 #[derive(Debug, Default)]
 struct State {
     current: Option<Arc<Connection>>,
-    /// When the last attempt to connect failed, and why. Whoever asked while it went on gets the same answer: each of many
-    /// would wait as long again for a host that does not answer, one after the other.
+    /// The time and error of the last failed connection attempt. Callers that queued during it get the same
+    /// error; otherwise each would wait for its own timeout in turn.
     failed: Option<(Instant, PortError)>,
-    /// It was not used since [`close_when_idle`] last ran.
+    /// Set if the connection has not been requested since [`close_when_idle`] last checked.
     is_idle: bool,
 }
 
@@ -69,7 +71,7 @@ async fn close_when_idle(slot: Weak<Slot>) {
         if let Ok(mut state) = slot.state.try_lock()
             && std::mem::replace(&mut state.is_idle, true)
         {
-            // A running command, and a connection that jumps through this one, hold it too.
+            // Keep a connection that a running command or a tunnelled connection still holds.
             state.current.take_if(|connection| Arc::strong_count(connection) == 1);
         }
     }
@@ -103,7 +105,8 @@ impl Pool {
         slot
     }
 
-    /// The connection to a host, made if there is none. Those who ask while one is being made share what comes of it.
+    /// Returns the connection to a host, opening it if needed. Concurrent callers share the result of one
+    /// attempt.
     pub(crate) async fn connection(&self, host: &SshHost) -> Result<Arc<Connection>, PortError> {
         let slot = self.slot(host);
         let asked = Instant::now();
@@ -131,12 +134,13 @@ impl Pool {
     }
 
     async fn connect_anew(&self, host: &SshHost, slot: &Slot) -> Result<Arc<Connection>, PortError> {
-        // The jump host first: it needs the right to a handshake, too, and must not wait for ours.
+        // Connect to the jump host before taking a handshake permit. It needs one too, and must not wait for
+        // ours.
         let via = match &host.via {
             Some(jump) => Some(Box::pin(self.connection(jump)).await?),
             None => None,
         };
-        // Waiting for it says nothing about the host.
+        // The wait for a permit is not the host's fault, so it does not count towards the timeout.
         let right = self.right().await?;
         let patience = host.patience(&self.limits);
         let connecting = self.connect(host, via.as_ref(), right, slot);
@@ -150,7 +154,7 @@ impl Pool {
         })
     }
 
-    /// Connects; tries again, with growing pauses, where the server only has too much to do.
+    /// Connects, and retries with exponential backoff if the server is only overloaded.
     async fn connect<'a>(
         &'a self,
         host: &SshHost,
@@ -206,7 +210,7 @@ impl Pool {
         connection
     }
 
-    /// A session on the host, waited for until a point in time; nothing was done before.
+    /// Opens a session on the host, or fails at `until`. A failure means that nothing was done on the host.
     pub(crate) async fn session(
         &self,
         host: &SshHost,
@@ -219,7 +223,7 @@ impl Pool {
         })
     }
 
-    /// A connection that turns out to be gone is made anew, once.
+    /// Opens a session, reconnecting once if the connection turns out to be lost.
     async fn open_session(&self, host: &SshHost) -> Result<(Arc<Connection>, Session), PortError> {
         let mut tries = 0;
         loop {

@@ -1,5 +1,5 @@
-//! Does something listen there, seen from the host? The host is asked to connect and to tell how it went: its SSH
-//! server, or its bash where the server may not connect for us.
+//! Checks whether a TCP port is open as seen from a host. The host's SSH server makes the connection, or its
+//! bash if the server forbids forwarding.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(crate) async fn probe(
     }
     let mut tries = 0;
     loop {
-        // The deadline is that of the probe; a host that cannot be reached is an error of its own.
+        // The deadline covers only the probe. Failing to reach the host itself is a separate error.
         let connection = pool.connection(host).await?;
         let answer = match timeout(deadline, connection.forward(name, port)).await {
             Ok(answer) => answer,
@@ -53,7 +53,7 @@ pub(crate) async fn probe(
     }
 }
 
-/// `refusal`: why the SSH server did not do it.
+/// Probes with bash's `/dev/tcp`. If bash is missing, returns `refusal`, the SSH server's refusal to forward.
 async fn by_bash(
     pool: &Arc<Pool>,
     host: &SshHost,
@@ -74,8 +74,8 @@ async fn by_bash(
     }
 }
 
-/// What OpenSSH says is strerror(3) of its attempt, or gai_strerror(3), in English; bash says the same. Anything else is
-/// unknown.
+/// Classifies a connect error by its text. OpenSSH and bash both print the English message of strerror(3) or
+/// gai_strerror(3). Any other text gives `NoAnswer`.
 fn state(host: &SshHost, name: &str, words: &str) -> Result<PortState, PortError> {
     let words = words.to_ascii_lowercase();
     if words.contains("refused") {

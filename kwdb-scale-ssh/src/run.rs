@@ -1,4 +1,4 @@
-//! Running a command to its end: deadline, and the end of its whole process group.
+//! Runs a command to completion, and terminates its process group at the deadline or on cancellation.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -17,18 +17,19 @@ use crate::pool::Pool;
 use crate::running::Running;
 use crate::script::{self, Backstop, Input, Process, Said};
 
-/// For the outputs to reach their end once the command itself has ended.
+/// Time to wait for EOF on the outputs after the command has exited.
 const PIPE_GRACE: Duration = Duration::from_secs(2);
-/// For a second session that ends the command: the polite signal, a second, the other signal, and the way there.
+/// Timeout for the second session that terminates a command. It covers the round trips, SIGTERM, a second's
+/// wait and SIGKILL.
 const END_GRACE: Duration = Duration::from_secs(10);
-/// For a command that was sent, and then dropped, to report its process.
+/// Time to wait for a command that was sent and then cancelled to report its process id.
 const START_GRACE: Duration = Duration::from_secs(10);
-/// For the channel to close once the command was killed; only one stuck in the kernel takes longer.
+/// Time to wait for the channel to close after SIGKILL. Only a process stuck in the kernel takes longer.
 const KILL_GRACE: Duration = Duration::from_secs(5);
-/// As good as never, and still a point in time.
+/// Cap on deadlines, so that adding one to an `Instant` cannot overflow.
 const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// What a command left, as bytes.
+/// The exit status and raw output of a command.
 #[derive(Debug)]
 pub(crate) struct Finished {
     pub(crate) end: CommandEnd,
@@ -52,7 +53,7 @@ impl From<Finished> for CommandOutput {
     }
 }
 
-/// Runs a command; on a terminal if there are answers.
+/// Runs a command, on a terminal if `terminal` is set.
 pub(crate) async fn run(
     pool: &Arc<Pool>,
     host: &SshHost,
@@ -90,8 +91,8 @@ async fn run_with(
     };
     let until = Instant::now() + command.deadline.min(NEVER);
     let (connection, session) = pool.session(host, until).await?;
-    // From here on a task of its own looks after the command, so that it is ended properly even when this future is
-    // dropped: then `caller` is, too.
+    // A separate task supervises the command, so that it is terminated even if this future is dropped. The
+    // task notices that because `caller` is dropped too.
     let (caller, gone) = oneshot::channel();
     let this = Supervised {
         connection,
@@ -120,7 +121,7 @@ struct Supervised {
     connection: Arc<Connection>,
     host: SshHost,
     program: String,
-    /// The command, or what it does, for messages.
+    /// A description of the command, for messages.
     what: String,
     deadline: Duration,
     until: Instant,
@@ -130,11 +131,11 @@ struct Supervised {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Why {
     Closed,
-    /// It ended; its outputs may not.
+    /// The command exited, but its outputs may still be open.
     Ended,
     Deadline,
     Dropped,
-    /// By sudo, or because the password of the login has expired.
+    /// The server or sudo refused the command, or the login's password has expired.
     Refused,
 }
 
@@ -165,17 +166,19 @@ impl Supervised {
         };
         match why {
             Why::Closed | Why::Refused => {}
-            // A descendant may hold the outputs open for ever. What the command wrote before it ended is on its way.
+            // Read the output that is still in transit, but with a timeout: a child process may hold the
+            // pipes open forever.
             Why::Ended => drop(timeout(PIPE_GRACE, read_on(&mut exchange)).await),
             Why::Deadline | Why::Dropped => {
                 if why == Why::Dropped && exchange.said.is_none() {
-                    // Closing the channel would not keep the host from running the line that it has.
+                    // The host runs the line even if we close the channel, so wait for the process id and
+                    // then terminate it.
                     exchange.withhold_input();
                     drop(timeout(START_GRACE, read_start(&mut exchange)).await);
                 }
                 let ended = match exchange.process() {
                     Some(process) => {
-                        // Reads on meanwhile: what is written after the polite signal must not fail.
+                        // Keep reading meanwhile, so that the command's writes after SIGTERM do not fail.
                         let reading = async {
                             read_on(&mut exchange).await;
                             pending::<()>().await;
@@ -190,7 +193,7 @@ impl Supervised {
                 if ended {
                     drop(timeout(KILL_GRACE, read_on(&mut exchange)).await);
                 }
-                // Dropping it closes it, too, and does not wait for a connection that is stuck.
+                // Dropping the exchange also closes it, without waiting on a stuck connection.
                 return Err(self.ended_by_us(why, ended, &exchange));
             }
         }
@@ -234,7 +237,7 @@ impl Supervised {
         tracing::debug!(program, ?deadline, ended, "command ended at its deadline");
         let how = match (ended, exchange.waits_for(&self.host.privilege)) {
             (true, _) => "its process group was terminated".to_owned(),
-            // A login script that takes its time may still come to it.
+            // A slow login script may still start the command later.
             (false, Some(said)) => {
                 format!(
                     "there is no evidence that it started; the host printed '{said}', and may be waiting for \
@@ -249,7 +252,7 @@ impl Supervised {
         PortError::new(PortErrorKind::Deadline, format!("{what} had not returned after {deadline:?}; {how}"))
     }
 
-    /// Ends the process group through a second session. False: it cannot be told whether that worked.
+    /// Terminates the process group through a second session. Returns `false` if that could not be confirmed.
     async fn end(&self, process: Process) -> bool {
         let mark = script::mark();
         let Ok(line) = script::end(&mark, &self.host.privilege, process) else { return false };
@@ -291,7 +294,7 @@ pub(crate) fn no_program(host: &str, program: &str) -> PortError {
     )
 }
 
-/// Copies a file: runs a script of ours that does nothing else, and gives what it left. `what` is for messages.
+/// Runs the file transfer script `text` and returns its result. `what` describes the transfer in messages.
 #[expect(clippy::too_many_arguments, reason = "one caller for each direction")]
 pub(crate) async fn copy(
     pool: &Arc<Pool>,
@@ -304,7 +307,7 @@ pub(crate) async fn copy(
     deadline: Duration,
 ) -> Result<Finished, PortError> {
     let argv = ["sh", "-c", text, "sh"].into_iter().chain(args.iter().copied()).map(str::to_owned).collect();
-    // What reads would wait for ever where the host is never told that the connection is gone.
+    // An upload needs a watcher: it would wait for input forever if the host never notices a lost connection.
     let backstop = if stdin.is_some() { Backstop::Watcher(deadline) } else { Backstop::Itself };
     let command = Command { argv, env: BTreeMap::new(), stdin, deadline, output_cap: cap };
     run_with(pool, host, &command, None, backstop, what).await

@@ -1,11 +1,12 @@
-//! The commands of a transport that still run, for a program that is about to exit.
+//! Tracks a transport's running commands, so that a program can wait for them before it exits.
 
 use std::collections::BTreeSet;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tokio::sync::watch;
 
-/// Holds the hosts on which the command of a dropped call could not be ended. Each running command holds a receiver.
+/// The channel's value lists the hosts on which a cancelled command could not be terminated. Each running
+/// command holds a receiver.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Running(watch::Sender<BTreeSet<String>>);
 
@@ -15,7 +16,7 @@ impl Running {
         self.0.subscribe()
     }
 
-    /// Records a command that may still run, and whose caller is gone.
+    /// Records that a cancelled command may still be running on `host`.
     pub(crate) fn left_on(&self, host: String) {
         self.0.send_modify(|hosts| {
             hosts.insert(host);

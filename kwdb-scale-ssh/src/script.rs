@@ -1,9 +1,9 @@
-//! The shell texts that run on the host, and the one place where they are made.
+//! Builds the wrapper scripts that start and terminate commands on a host.
 //!
-//! What sshd is asked to run is one line for the login shell, which must be a POSIX one: `exec sh -c TEXT …`, so that
-//! the command becomes, in the end, the very process whose exit code or signal sshd reports. sshd starts each line in
-//! a session and process group of its own, whose number is the login shell's `$$`; TEXT verifies that and tells the
-//! number, so that the whole group can be ended later. Everything in the line goes through
+//! sshd passes one line to the login shell, which must be a POSIX shell: `exec sh -c SCRIPT …`. Through
+//! `exec`, the command becomes the process whose exit code or signal sshd reports. sshd starts each line in a
+//! new session and process group, whose id is the login shell's `$$`. The script verifies this and prints the
+//! id, so that the whole group can be terminated later. Everything in the line is quoted by
 //! [`kwdb_scale_core::kwbase::quote`].
 
 use std::collections::BTreeMap;
@@ -16,21 +16,23 @@ use kwdb_scale_core::ports::PortError;
 use crate::config::Privilege;
 use crate::error::config;
 
-/// Linux takes no longer argument (`MAX_ARG_STRLEN`), and the line is one.
+/// The line is passed as one argument, whose length Linux limits (`MAX_ARG_STRLEN`).
 const LONGEST_LINE: usize = (128 << 10) - 1;
-/// What our shells call themselves (`$0`).
+/// The `$0` of the wrapper scripts.
 const OWN_NAME: &str = "kwdb-scale";
-/// Every mark begins with it.
+/// Prefix of every mark.
 const MARK: &str = "kwdb-scale-";
-/// Of a start after its mark, two numbers included.
+/// Upper bound on the rest of a start line after the mark: `start`, the process id and the group id.
 const START_LENGTH: usize = 40;
-/// What the watcher on the host leaves us to end the command ourselves, so that its end can be told.
+/// Extra time before the watcher acts, so that the client can terminate the command first and confirm that it
+/// ended.
 const WATCH_MARGIN: Duration = Duration::from_secs(2);
 
-/// Variables of our texts, and no others, begin with it: what the command finds in its environment is the login's and
-/// its caller's.
+/// Prefix reserved for the wrapper's variables, so that they never clash with those of the login or the
+/// caller.
 const OURS: &str = "_kwdb_";
-/// What a shell keeps for itself: to assign it fails, ends the shell, or gives another value. `BASH…` comes on top.
+/// Variables that shells reserve, in addition to `BASH…`. Assigning one fails, exits the shell or does not
+/// keep the value.
 const OF_SHELLS: [&str; 20] = [
     "_",
     "DIRSTACK",
@@ -53,66 +55,73 @@ const OF_SHELLS: [&str; 20] = [
     "SRANDOM",
     "UID",
 ];
-/// What a shell looks at when it starts, or is found by: with one of these, a text for `sh` gets a shell of its own.
+/// Variables that affect how `sh` is found or starts. If the caller sets one, an `sh -c` script gets its own
+/// shell.
 const AT_START: [&str; 3] = ["IFS", "PATH", "PWD"];
 
-/// First part: who we are. `$1` is the mark, `$2` the leader of the session; the process group is 0 where it is not ours
-/// alone. One that we lead is: a sudo that logs what is said may give its command a group of its own. Where we lead the session it is
-/// enough that a group of our number exists: nobody else can have made it. To read it from /proc costs a system call for each byte.
+/// First part of the wrapper: sets `_kwdb_g` to the process group id, or to 0 if other processes may share
+/// the group. `$1` is the mark and `$2` the session leader.
+///
+/// A group that the script leads also counts as its own, because sudo with I/O logging may create one. If the
+/// script is the session leader, it only checks that a group with its id exists, since no other process can
+/// have created it. That avoids reading /proc, which costs a system call per byte.
 const IDENTITY: &str = include_str!("script/identity.sh");
 
-/// Second part: the environment. Two programs are started only where there is something to take out. The shell that
-/// lists it is also the one that starts the watcher, where there is one (WATCH): to copy a shell is what costs most here.
+/// Second part: unsets the `KWBASE_*` variables and sets the locale. It runs `env` and `sed` only if there is
+/// something to unset. The subshell that lists the environment also starts the watcher (at `WATCH`), because
+/// forking is the main cost here.
 const ENVIRONMENT: &str = include_str!("script/environment.sh");
 
-/// Is there such a program, on the command's own PATH? The shell's own failure to start one cannot be told from a
-/// program's exit code 127.
+/// Checks that the program exists on the command's `PATH`. The shell's failure to start it would be
+/// indistinguishable from the program exiting with 127.
 const PROGRAM: &str = include_str!("script/program.sh");
 
-/// Ends the group at the deadline even when nobody can reach the host any more. It is nobody's child, holds no
-/// descriptor that the command has, and looks once a second whether there is anything left to watch. It stays in the
-/// group, so that the group's number cannot become somebody else's meanwhile. A subshell: its variables are its own.
+/// The *watcher*: a background subshell that terminates the process group at the deadline, even if the host
+/// is unreachable by then. It checks once a second whether the command still runs. It is an orphan, and
+/// shares neither file descriptors nor variables with the command. It stays in the group, so that the group
+/// id cannot be reused meanwhile.
 const WATCHER: &str = include_str!("script/watcher.sh");
-/// The watcher of a command without input has the session's input to itself, and sleeps until that ends: when the
-/// command has ended, when the connection is gone, or when we end it because the command takes its time
-/// ([`crate::exchange`]). So a short command costs the host no clock.
+/// Makes the watcher of a command without input block on the session's input before it starts counting. That
+/// input closes when the command exits, when the connection is lost, or when the client closes it because the
+/// command runs long ([`crate::exchange`]). A short command thus starts no `sleep` on the host.
 const HELD: [&str; 2] = ["exec 3<&0", "read -r c <&3\n"];
 
-/// Both outputs begin here: whatever a login script said before is not the command's.
+/// Prints the marker line, which separates the output of login scripts from that of the command.
 const START: &str = r#"printf '%s start %s %s\n' "$1" "$$" "$_kwdb_g"
 "#;
 const START_STDERR: &str = r#"printf '%s\n' "$1" >&2
 "#;
 
-/// `$3`: process, `$4`: its group or 0.
+/// Terminates a command. `$3` is its process id, and `$4` its group id or 0.
 const END: &str = include_str!("script/end.sh");
 
-/// A word that no output holds by accident, for one command.
+/// Generates the *mark* of one command: a random token that no other output contains by accident.
 pub(crate) fn mark() -> String {
-    // Two hashers of the standard library, each keyed by the operating system's randomness.
+    // The standard library seeds its hashers from the operating system's random source.
     let word = || std::hash::RandomState::new().build_hasher().finish();
     format!("{MARK}{:016x}{:016x}", word(), word())
 }
 
-/// How the command gets its standard input.
+/// The source of a command's standard input.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Input {
-    /// Nothing; the session's own input is the watcher's.
+    /// No input. The watcher reads the session's input instead.
     Empty,
     Given,
     Terminal,
 }
 
-/// What ends a command that has not ended by its deadline, should nobody reach the host then.
+/// The mechanism that ends a command if the client can no longer reach the host.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Backstop {
     /// A watcher on the host, started with the command.
     Watcher(Duration),
-    /// It ends by itself when the connection goes, because all it does is to copy from or to it.
+    /// The command exits when the connection is lost, because it only copies data from or to it.
     Itself,
 }
 
-/// The line that runs a command to its end, and whether its watcher waits for the end of the session's input.
+/// Builds the line that runs a command. The flag is `true` if its watcher waits for EOF on the session's
+/// input.
 pub(crate) fn run(
     mark: &str,
     privilege: &Privilege,
@@ -122,7 +131,7 @@ pub(crate) fn run(
     backstop: Backstop,
 ) -> Result<(String, bool), PortError> {
     program(argv)?;
-    // One more shell would be no better than the one that is there.
+    // Run an `sh -c` script in the wrapper's own shell, which saves starting another.
     let own = match argv {
         [sh, c, text, rest @ ..]
             if sh == "sh" && c == "-c" && !AT_START.iter().any(|name| env.contains_key(*name)) =>
@@ -131,7 +140,7 @@ pub(crate) fn run(
         }
         _ => None,
     };
-    // A deadline of years needs no watcher.
+    // A deadline of decades overflows `i32` below, and gets no watcher.
     let watch = match backstop {
         Backstop::Watcher(deadline) => deadline.saturating_add(WATCH_MARGIN).as_millis().div_ceil(1000),
         Backstop::Itself => 0,
@@ -170,7 +179,8 @@ pub(crate) fn run(
     Ok((line, held))
 }
 
-/// The line that starts a command whose descriptors all lead away from the connection.
+/// Builds the line that starts a detached command, whose input and output are redirected away from the
+/// connection.
 pub(crate) fn spawn(
     mark: &str,
     privilege: &Privilege,
@@ -194,17 +204,17 @@ shift 3; exec "$@""#;
     line(OWN_NAME, mark, privilege, &text, args)
 }
 
-/// The line that ends what [`run`] started.
+/// Builds the line that terminates a command started by [`run`].
 pub(crate) fn end(mark: &str, privilege: &Privilege, process: Process) -> Result<String, PortError> {
     let text = format!("{IDENTITY}{START}{START_STDERR}{END}");
     let (pid, group) = (process.pid.to_string(), process.group.to_string());
     line(OWN_NAME, mark, privilege, &text, [pid, group])
 }
 
-/// The program's name, for messages: never an argument, which could hold anything.
+/// Validates and returns the program name. Messages show only this, since arguments could contain secrets.
 pub(crate) fn program(argv: &[String]) -> Result<&str, PortError> {
     match argv.first() {
-        // A leading dash would be an option of `exec`.
+        // `exec` would parse a leading dash as an option.
         Some(program) if program.starts_with('-') => {
             Err(config(format!("'{}' is not the name of a program", program.escape_default())))
         }
@@ -213,8 +223,9 @@ pub(crate) fn program(argv: &[String]) -> Result<&str, PortError> {
     }
 }
 
-/// Adds what sets the variables, and gives what sets PATH: that comes last, so that nothing of ours is looked for there.
-/// None of them can fail: a text that ends there would have begun, or seem to.
+/// Appends the exports for `env` to `text`. The export of `PATH` is returned instead, to be added last, so
+/// that the wrapper does not use it to find its own tools. Rejects names whose assignment could fail, since
+/// the command would then seem to have started.
 fn exports(env: &BTreeMap<String, String>, text: &mut String) -> Result<String, PortError> {
     let mut path = String::new();
     for (name, value) in env {
@@ -260,7 +271,7 @@ fn line(
     Ok(line)
 }
 
-/// What sudo is told to ask with.
+/// Returns the password prompt to give to sudo.
 pub(crate) fn prompt(mark: &str) -> String {
     format!("{mark}-password:")
 }
@@ -269,11 +280,11 @@ pub(crate) fn prompt(mark: &str) -> String {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Process {
     pub(crate) pid: u32,
-    /// 0: not known to be its own.
+    /// The process group id, or 0 if the command is not known to have its own group.
     pub(crate) group: u32,
 }
 
-/// What the text said before it gave way to the command.
+/// The status that the wrapper script prints on its marker line.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Said {
     Start(Process),
@@ -283,8 +294,8 @@ pub(crate) enum Said {
     Nonsense,
 }
 
-/// Finds the marked line; `None` when it is not complete yet. Gives it and where it ends. On a terminal sudo's [`prompt`],
-/// which holds the mark, stands in the same output before it.
+/// Parses the marker line and returns it with its end offset, or `None` if it is not complete yet. Skips
+/// sudo's [`prompt`], which also contains the mark and precedes the line on a terminal.
 pub(crate) fn find(bytes: &[u8], mark: &str) -> Option<(Said, usize)> {
     let begin = format!("{mark} ");
     let at = bytes.windows(begin.len()).position(|w| w == begin.as_bytes())?;
@@ -294,7 +305,7 @@ pub(crate) fn find(bytes: &[u8], mark: &str) -> Option<(Said, usize)> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let said = match words.as_slice() {
         ["start", pid, group] => match (pid.parse(), group.parse()) {
-            // 0 and 1 would mean everybody.
+            // Passed to `kill`, 0 or -1 would signal unrelated processes.
             (Ok(pid), Ok(group)) if pid > 1 && group != 1 => Said::Start(Process { pid, group }),
             _ => Said::Nonsense,
         },
@@ -306,8 +317,8 @@ pub(crate) fn find(bytes: &[u8], mark: &str) -> Option<(Said, usize)> {
     Some((said, at + mark.len() + length + 1))
 }
 
-/// Whether the output ends within the marked line of a start: whoever said so much of it had begun. What holds the mark
-/// elsewhere, such as the words of a restricted shell that repeats the line that it does not run, does not count.
+/// Returns `true` if the output ends partway through a start line, which shows that the wrapper ran. The mark
+/// does not count elsewhere, such as in a restricted shell's error that quotes the command line.
 pub(crate) fn ends_in_start(bytes: &[u8], mark: &str) -> bool {
     let tail = bytes.rsplit(|b| *b == b'\n').next().unwrap_or_default();
     let tail = tail.get(tail.len().saturating_sub(mark.len() + START_LENGTH)..).unwrap_or_default();
@@ -324,7 +335,7 @@ pub(crate) fn ends_in_start(bytes: &[u8], mark: &str) -> bool {
     }
 }
 
-/// The same for the mark alone, on standard error.
+/// Returns the end offset of the line that holds only the mark, which the wrapper prints on standard error.
 pub(crate) fn find_bare(bytes: &[u8], mark: &str) -> Option<usize> {
     let line = format!("{mark}\n");
     bytes.windows(line.len()).position(|w| w == line.as_bytes()).map(|at| at + line.len())

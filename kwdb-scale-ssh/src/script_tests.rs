@@ -1,4 +1,4 @@
-//! The texts on the shells of this machine, without any SSH.
+//! Runs the wrapper scripts on this machine's shells, without SSH.
 
 use std::collections::BTreeSet;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Where a shell is. In CI each of them is somewhere; elsewhere one line tells of one that is not.
+/// Returns the path of a shell. If it is missing, panics in CI, and elsewhere prints a notice once.
 fn installed(shell: &'static str) -> Option<PathBuf> {
     static TOLD: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
     let path = std::env::var_os("PATH").unwrap();
@@ -22,12 +22,12 @@ fn installed(shell: &'static str) -> Option<PathBuf> {
     found
 }
 
-/// Every POSIX shell that is installed here; `sh` always is.
+/// Returns the installed POSIX shells, which always include `sh`.
 fn shells() -> impl Iterator<Item = &'static str> {
     ["sh", "dash", "bash", "zsh", "ksh"].into_iter().filter(|shell| installed(shell).is_some())
 }
 
-/// Runs a line as sshd does: by a shell that leads a process group of its own.
+/// Runs a line as sshd does: in a shell that leads its own process group.
 fn login(shell: &str, line: &str) -> Output {
     Command::new(shell)
         .args(["-c", line])
@@ -46,7 +46,7 @@ fn plain(argv: &[&str]) -> String {
     run("MARK", &Privilege::AsIs, &words(argv), &BTreeMap::new(), Input::Empty, Backstop::Itself).unwrap().0
 }
 
-/// What the command itself said.
+/// Splits the output into the wrapper's status and the command's stdout and stderr.
 fn said(output: &Output) -> (Said, String, String) {
     let (said, at) = find(&output.stdout, "MARK").expect("the mark");
     let err = find_bare(&output.stderr, "MARK").unwrap_or(0);
@@ -69,7 +69,7 @@ fn the_command_becomes_the_process_of_the_login_shell() {
     }
 }
 
-/// A text for `sh -c` is run by our shell itself: it must not be able to tell.
+/// The wrapper's shell runs an `sh -c` script itself, and the script must see no difference.
 #[test]
 fn a_shell_text_runs_as_in_a_shell_of_its_own() {
     let watched = |argv: &[&str]| {
@@ -92,8 +92,8 @@ fn a_shell_text_runs_as_in_a_shell_of_its_own() {
     }
 }
 
-/// What `sh` is differs between systems: the texts must do on each of them. Gives the shell's name and what makes it `sh`
-/// in a line.
+/// Calls `try_it` for each shell that a system may use as `sh`, with its name and a line prefix that makes it
+/// `sh`.
 fn on_each_sh(try_it: impl Fn(&str, &str)) {
     for shell in ["dash", "bash", "zsh", "busybox"] {
         let Some(file) = installed(shell) else { continue };
@@ -144,7 +144,7 @@ fn a_group_that_is_not_ours_alone_is_not_told() {
     assert!(matches!(said, Said::Start(Process { group: 0, .. })), "{said:?}");
 }
 
-/// Behind a sudo that logs what is said the command leads a group of its own, and all of that is to be ended.
+/// Under sudo with I/O logging, the command leads its own group, and that whole group must be terminated.
 #[test]
 fn a_group_that_the_command_leads_is_told() {
     let dir = tempfile::tempdir().unwrap();
@@ -197,7 +197,7 @@ fn the_environment() {
     }
 }
 
-/// No name is taken: neither does a variable of the command change what our texts do, nor does it get one of theirs.
+/// The command's variables must not affect the wrapper, and the wrapper's must not leak into the command.
 #[test]
 fn the_environment_is_the_login_s_and_the_caller_s() {
     let names = ["a", "c", "d", "g", "h", "l", "n", "o", "p", "t", "v", "w", "x", "z"];
@@ -240,7 +240,7 @@ fn the_environment_is_the_login_s_and_the_caller_s() {
         for (name, value) in [("PS4", "$(exit 3)"), ("ENV", "/x"), ("LD_X", "/x"), ("BASH_ENV", "/x")] {
             env.insert(name.to_owned(), value.to_owned());
         }
-        // What tells how words are split or where programs are reaches the command alone.
+        // `IFS`, `PWD` and `PATH` must affect only the command, not the wrapper.
         let mut special = env.clone();
         let empty = tempfile::tempdir().unwrap();
         special.insert("IFS".to_owned(), "MARK 0123456789".to_owned());
@@ -258,7 +258,7 @@ fn the_environment_is_the_login_s_and_the_caller_s() {
             let out = logged_in(&line);
             env.iter().for_each(|(name, value)| has(&out, name, value));
         }
-        // Programs are looked for where the command would.
+        // The program is looked up on the command's `PATH`.
         std::os::unix::fs::symlink(env_of, empty.path().join("only-there")).unwrap();
         has(&logged_in(&run_line(&["only-there"], &special)), "n", "5");
         for argv in [&["env"][..], &["sh", "-c", ":"]] {
@@ -354,7 +354,7 @@ fn nonsense_is_not_a_process() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Any text that can be an argument arrives as it is, through the login shell and ours.
+    /// Every argument passes unchanged through the login shell and the wrapper.
     #[test]
     fn arguments_arrive(args in prop::collection::vec("[^\0]{0,40}|[ -~\n\t'\"\\\\$`!*?~]{0,40}", 0..6)) {
         let mut argv = words(&["printf", "%s\\0", "first"]);

@@ -1,4 +1,4 @@
-//! A person's ssh_config, as OpenSSH itself reads it: `ssh -G` resolves `Host`, `Match` and `Include`.
+//! Reads a user's ssh_config through `ssh -G`, so that OpenSSH itself resolves `Host`, `Match` and `Include`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,31 +16,34 @@ use crate::keys::{is_public, public_key};
 use crate::paths::{expand, separate, split_home};
 
 const SSH: &str = "ssh";
-/// `ssh -G` reads files only, but a `Match exec` may run anything.
+/// Timeout for `ssh -G`, which may run any command through `Match exec`.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Tokens of paths that only `ssh` knows. Every release since 7.2 takes them in a ControlPath, which `ssh -G` shows with their values.
+/// Path tokens whose values only `ssh` knows. We get them through a ControlPath, which `ssh -G` prints
+/// expanded. All releases since 7.2 support them there.
 const TOKENS: [char; 7] = ['C', 'i', 'L', 'l', 'n', 'p', 'u'];
-/// Between the values; stands in none of them.
+/// Separates the token values, and occurs in none of them.
 const SEPARATOR: char = '\u{1f}';
-/// Jump hosts behind jump hosts; more is a circle.
+/// Maximum depth of nested jump hosts. A longer chain is assumed to be a cycle.
 const MOST_JUMPS: usize = 8;
 
-/// Reads hosts out of an ssh_config by asking `ssh -G`.
+/// Reads host settings from an ssh_config by running `ssh -G`.
 ///
-/// Where `ssh` is not installed and there is no ssh_config either, hosts are reached as by `ssh` without one: as this user or the one
-/// before the `@`, with the agent of `SSH_AUTH_SOCK` and the keys `~/.ssh/id_rsa`, `id_ecdsa` and `id_ed25519`, and by the known_hosts
-/// files of [`HostKeyPolicy::default_files`].
+/// If there is neither `ssh` nor an ssh_config, the defaults of `ssh` apply: the user before the `@` or else
+/// the current user, the agent of `SSH_AUTH_SOCK`, the keys `~/.ssh/id_rsa`, `id_ecdsa` and `id_ed25519`, and
+/// the known_hosts files of [`HostKeyPolicy::default_files`].
 ///
-/// Taken over are HostName, User, Port, AddressFamily, ConnectTimeout, HostKeyAlias, IdentityFile (those that exist), CertificateFile,
-/// IdentitiesOnly, IdentityAgent, ProxyJump, UserKnownHostsFile, GlobalKnownHostsFile, HashKnownHosts, RevokedHostKeys (a list of
-/// keys) and StrictHostKeyChecking, of which `no` and `ask` mean `yes`, because nobody can be asked. A ProxyCommand and a
-/// KnownHostsCommand, which may also revoke keys, are refused with [`Unsupported`](PortErrorKind::Unsupported). Everything else is left to
-/// this crate.
+/// The supported keywords are HostName, User, Port, AddressFamily, ConnectTimeout, HostKeyAlias, IdentityFile
+/// (if the file exists), CertificateFile, IdentitiesOnly, IdentityAgent, ProxyJump, UserKnownHostsFile,
+/// GlobalKnownHostsFile, HashKnownHosts, RevokedHostKeys (a list of keys) and StrictHostKeyChecking. For the
+/// last, `no` and `ask` mean `yes`, because this crate cannot prompt. ProxyCommand and KnownHostsCommand
+/// (which may also revoke keys) fail with [`Unsupported`](PortErrorKind::Unsupported). All other keywords are
+/// ignored.
 ///
-/// Paths hold the tokens that ssh_config(5) allows in them, and `${VARIABLE}` of this process.
+/// Paths may contain the tokens that ssh_config(5) allows, and `${VARIABLE}` from this process's environment.
 ///
-/// The agent's keys that an IdentityFile names come first, then its others unless IdentitiesOnly is set, then the files, as for `ssh`.
-/// An IdentityFile that holds a public key stands for that key in the agent. Certificates in files serve the agent's keys, too.
+/// Keys are tried in the same order as by `ssh`: the agent's keys that an IdentityFile names, its other keys
+/// unless IdentitiesOnly is set, then the key files. An IdentityFile with a public key selects that key in
+/// the agent. Certificate files also apply to the agent's keys.
 ///
 /// ```no_run
 /// # async fn f() -> Result<(), Box<dyn std::error::Error>> {
@@ -55,32 +58,32 @@ const MOST_JUMPS: usize = 8;
 pub struct SshConfig {
     program: PathBuf,
     file: Option<PathBuf>,
-    /// That of the system, which is only looked for here.
+    /// The system-wide ssh_config. We only check whether it exists.
     system: PathBuf,
 }
 
 impl SshConfig {
-    /// `~/.ssh/config` and `/etc/ssh/ssh_config`.
+    /// Uses `~/.ssh/config` and `/etc/ssh/ssh_config`.
     pub fn of_user() -> Self {
         Self { program: SSH.into(), file: None, system: "/etc/ssh/ssh_config".into() }
     }
 
-    /// This file only (`ssh -F`).
+    /// Uses only this file (`ssh -F`).
     pub fn in_file(path: impl Into<PathBuf>) -> Self {
         Self { file: Some(path.into()), ..Self::of_user() }
     }
 
-    /// Another `ssh` than the one on the `PATH`.
+    /// Runs this program instead of the `ssh` on the `PATH`.
     pub fn program(mut self, path: impl Into<PathBuf>) -> Self {
         self.program = path.into();
         self
     }
 
-    /// The host that `ssh NAME` would connect to. More ways to log in can be added to it.
+    /// Returns the host that `ssh NAME` would connect to. The caller can add more login methods to it.
     ///
-    /// Fails with [`NotFound`](PortErrorKind::NotFound) where `ssh` is not installed and there is an ssh_config, and with
-    /// [`Config`](PortErrorKind::Config) where it does not like its configuration. Whether that is so for every host alike is
-    /// told by [`SshFault::of`].
+    /// Fails with [`NotFound`](PortErrorKind::NotFound) if there is an ssh_config but `ssh` is not installed,
+    /// and with [`Config`](PortErrorKind::Config) if `ssh` rejects the configuration. [`SshFault::of`] shows
+    /// whether the error affects every host.
     pub async fn host(&self, name: &str) -> Result<SshHost, PortError> {
         self.resolve(&Target::parse(name)?, 0).await
     }
@@ -94,7 +97,7 @@ impl SshConfig {
         let reading = (settings.clone(), target.host.clone());
         let mut host = blocking(move || reading.0.host(&reading.1, home.as_deref())).await?;
         let jumps = settings.one("proxyjump").filter(|j| *j != "none").unwrap_or_default().to_owned();
-        // The first is reached as its own settings say, each other through the one before.
+        // The first jump host is reached by its own settings, and each later one through the previous one.
         let mut before: Option<SshHost> = None;
         for jump in jumps.split(',').map(str::trim).filter(|j| !j.is_empty()) {
             let next = Box::pin(self.resolve(&Target::parse(jump)?, depth + 1)).await?;
@@ -125,7 +128,7 @@ impl SshConfig {
         let reason = text.lines().map(str::trim).find(|l| !l.is_empty()).unwrap_or("no reason given");
         let error =
             config(format!("'{} -G' cannot resolve '{}': {reason}", self.program.display(), target.host));
-        // What it does not like may be this name alone.
+        // Resolve another name, to learn whether `ssh` rejects only this name or the whole file.
         let other = Target { user: None, host: "localhost".to_owned(), port: None };
         match self.resolved(&other).await?.status.success() {
             true => Err(error),
@@ -133,14 +136,14 @@ impl SshConfig {
         }
     }
 
-    /// Whether there is nothing for `ssh` to read.
+    /// Returns `true` if no default ssh_config exists, and the caller chose neither a file nor a program.
     fn is_absent(&self) -> bool {
         let user = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".ssh/config"));
         let mut files = user.into_iter().chain([self.system.clone()]);
         self.file.is_none() && self.program == Path::new(SSH) && !files.any(|file| file.exists())
     }
 
-    /// What `ssh -G` says of it.
+    /// Runs `ssh -G` for the target.
     async fn resolved(&self, target: &Target) -> Result<Output, PortError> {
         let mut command = Command::new(&self.program);
         let tokens: String = TOKENS.iter().map(|token| format!("{SEPARATOR}%{token}")).collect();
@@ -170,7 +173,7 @@ impl SshConfig {
     }
 }
 
-/// `[ssh://][user@]host[:port]`
+/// A destination of the form `[ssh://][user@]host[:port]`.
 #[derive(Debug, Eq, PartialEq)]
 struct Target {
     user: Option<String>,
@@ -203,7 +206,8 @@ impl Target {
     }
 }
 
-/// What `ssh -G` would say without any ssh_config, as far as it is taken over.
+/// Returns the output that `ssh -G` would give without any ssh_config, for the supported keywords. `own` is
+/// the current user.
 fn defaults(target: &Target, own: Option<&str>) -> String {
     let mut text = format!(
         "hostname {}\nport {}\nidentityfile ~/.ssh/id_rsa\nidentityfile ~/.ssh/id_ecdsa\nidentityfile ~/.ssh/id_ed25519\n\
@@ -217,7 +221,7 @@ fn defaults(target: &Target, own: Option<&str>) -> String {
     text
 }
 
-/// What `ssh -G` printed: a keyword and its value on each line.
+/// The parsed output of `ssh -G`: the values of each keyword.
 #[derive(Clone, Debug)]
 struct Settings(BTreeMap<String, Vec<String>>);
 
@@ -238,7 +242,7 @@ impl Settings {
         self.all(keyword).first().map(String::as_str)
     }
 
-    /// Looks for key files. Blocks.
+    /// Builds the host from these settings. Blocks the thread while it checks key files.
     fn host(&self, name: &str, home: Option<&Path>) -> Result<SshHost, PortError> {
         if let Some(command) = self.one("proxycommand").filter(|c| *c != "none") {
             let program = command.split_whitespace().next().unwrap_or_default();
@@ -293,7 +297,7 @@ impl Settings {
             .map(|i| expand(i))
             .collect::<Result<_, _>>()?;
         let agent = self.agent(&expand)?;
-        // A public key stands for the private one that the agent has.
+        // An IdentityFile with a public key selects the matching private key in the agent.
         let in_agent = |identity: &Path| agent.is_some() && is_public(identity);
         let files: Vec<&PathBuf> = identities.iter().filter(|i| i.is_file() && !in_agent(i)).collect();
         let certificates: Vec<PathBuf> =
@@ -324,11 +328,11 @@ impl Settings {
         Ok(host)
     }
 
-    /// What the tokens of a path stand for.
+    /// Returns the values of the percent tokens for paths.
     fn tokens(&self, address: &str, user: &str, alias: Option<&str>) -> BTreeMap<char, String> {
         let told = self.one("controlpath").unwrap_or_default().split(SEPARATOR).skip(1);
         let told = TOKENS.into_iter().zip(told.map(str::to_owned));
-        // As it stands there with a release that does not know it.
+        // A release of `ssh` that does not know a token leaves it unexpanded. Skip those.
         let mut tokens: BTreeMap<char, String> =
             told.filter(|(token, value)| *value != format!("%{token}")).collect();
         tokens.extend([('h', address.to_owned()), ('r', user.to_owned())]);
@@ -338,7 +342,8 @@ impl Settings {
         tokens
     }
 
-    /// The files of a setting that takes several, of which `ssh -G` has expanded all but the `~`.
+    /// Returns the files of a keyword that takes several. `ssh -G` has already expanded everything except
+    /// `~`.
     fn files(&self, keyword: &str, home: Option<&Path>) -> Result<Vec<PathBuf>, PortError> {
         let files =
             self.all(keyword).iter().flat_map(|line| separate(line, &|path| Path::new(path).is_file()));
@@ -367,7 +372,7 @@ impl Settings {
                 let name = variable.trim_start_matches('$').trim_matches(['{', '}']);
                 std::env::var_os(name).map(PathBuf::from)
             }
-            // Releases up to 8.3 leave the tokens.
+            // OpenSSH up to 8.3 leaves the tokens unexpanded here.
             Some(path) => Some(match Path::new(path).exists() {
                 true => path.into(),
                 false => expand(path)?,
@@ -383,12 +388,13 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// The file that tells an identity's public key: its own, or the `.pub` beside it.
+/// Returns a file from which the identity's public key can be read: the identity itself, or the `.pub` next
+/// to it.
 fn public_file(identity: &Path) -> Option<PathBuf> {
     [identity.to_owned(), with_suffix(identity, ".pub")].into_iter().find(|path| public_key(path).is_ok())
 }
 
-/// Whether a certificate is one of a key.
+/// Returns `true` if the certificate is for the identity's key.
 fn belongs(certificate: &Path, identity: &Path) -> bool {
     let key = public_file(identity).and_then(|path| public_key(&path).ok());
     key.is_some() && key == public_key(certificate).ok()

@@ -1,8 +1,8 @@
-//! The TCP stream of a connection: small packets go out at once, and what comes in is acknowledged at once.
+//! The TCP stream of a connection, tuned to send small packets and acknowledgements without delay.
 //!
-//! A server that leaves Nagle's algorithm on, as sshd does for a command without a terminal, holds its next small packet
-//! until the last is acknowledged, and the kernel acknowledges up to 40 ms late in a conversation. The kernel leaves
-//! that mode when it is told so, and falls back by itself: it is told after every read.
+//! sshd leaves Nagle's algorithm on for commands without a terminal, so it holds back a small packet until
+//! the previous one is acknowledged. Our kernel delays acknowledgements by up to 40 ms. `TCP_QUICKACK`
+//! prevents that, but the kernel resets the option, so it is set again after every read.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,16 +18,16 @@ use tokio::time::{Sleep, sleep, timeout};
 
 use crate::config::AddressFamily;
 
-/// Bytes taken from the socket at once. The protocol library asks for the four of a packet's length first.
+/// Size of the read buffer. Without one, russh would read each packet's four-byte length separately.
 const BUFFER: usize = 32 << 10;
 
-/// What an address has before the next one is tried, too.
+/// Time that an address gets before the next one is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Bytes kept of what a server says first.
+/// Number of initial bytes from the server that are recorded.
 const HEARD: usize = 256;
 
-/// What a server said first.
+/// The first bytes that a server sent.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heard(Arc<Mutex<Vec<u8>>>);
 
@@ -37,14 +37,14 @@ impl Heard {
     }
 }
 
-/// A stream of which the first bytes are kept, for the error where they are no SSH. It fails when nothing that is written is
-/// taken for too long: the protocol library asks for no sign of life, and reads none, while it writes.
+/// A stream that records the first bytes received, for the error message if the peer is not an SSH server. It
+/// also times out blocked writes, because russh neither sends nor reads keepalives while it writes.
 pub(crate) struct HeardStream<S> {
     stream: S,
     heard: Heard,
     left: usize,
     patience: Duration,
-    /// Set while nothing is taken.
+    /// The timer of the currently blocked write.
     stuck: Option<Pin<Box<Sleep>>>,
 }
 
@@ -53,7 +53,7 @@ impl<S> HeardStream<S> {
         Self { stream, heard, left: HEARD, patience, stuck: None }
     }
 
-    /// What writing gave, or the error of having waited for too long.
+    /// Passes on the result of a write, or fails if writing has been blocked for too long.
     fn in_time<T>(&mut self, written: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         if written.is_ready() {
             self.stuck = None;
@@ -102,8 +102,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HeardStream<S> {
     }
 }
 
-/// Connects to the first address that answers. One that says nothing, as where IPv6 leads nowhere, does not use up the time of
-/// the next.
+/// Connects to the first address that responds. Attempts overlap, so that a silent address (such as
+/// unroutable IPv6) does not use up the timeout.
 async fn connect(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<TcpStream> {
     let mut failed =
         io::Error::new(io::ErrorKind::NotFound, "it has no address of that kind (AddressFamily)");
@@ -126,14 +126,14 @@ async fn connect(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<
     Err(failed)
 }
 
-/// See above.
+/// A TCP stream that acknowledges every read at once. See the module documentation.
 pub(crate) struct QuickStream(TcpStream);
 
 impl QuickStream {
     pub(crate) async fn connect(host: &str, port: u16, family: AddressFamily) -> io::Result<BufReader<Self>> {
         let addresses = lookup_host((host, port)).await?;
         let stream = connect(addresses.filter(|address| family.has(address))).await?;
-        // Both only cost time where they fail.
+        // If this or `set_quickack` fails, the connection is only slower.
         let _ = stream.set_nodelay(true);
         Ok(BufReader::with_capacity(BUFFER, Self(stream)))
     }
@@ -185,7 +185,7 @@ mod tests {
     #[tokio::test]
     async fn an_address_that_says_nothing_keeps_no_other_waiting() {
         let any = "127.0.0.1:0".parse().unwrap();
-        // A listener whose queue is full drops what comes.
+        // A listener with a full backlog silently drops new connections.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(any).unwrap();
         let full = socket.listen(1).unwrap();

@@ -16,38 +16,39 @@ use crate::error::config;
 use crate::pool::Pool;
 use crate::{detached, files, probe, run};
 
-/// Runs commands, moves files and probes ports on hosts that are reached over SSH. Clones share their connections,
-/// which close when the last clone is gone.
+/// Runs commands, transfers files and probes ports on hosts over SSH. Clones share their connections, which
+/// close when the last clone is dropped.
 ///
-/// * A deadline of [`run`](HostTransport::run) counts from the call, connecting included. When it passes, or the future
-///   is dropped, the command's process group gets SIGTERM and a second later SIGKILL, through a second session. In case
-///   the connection is lost, a small watcher on the host does the same a few seconds after the deadline.
-///   Processes that left the group by themselves are not followed. [`wait_idle`](HostTransport::wait_idle) waits for
-///   that second session.
-/// * A command that ended but left a process that holds its output open makes the call wait two seconds more; then
-///   what was read is returned, flagged as truncated. That process is left alone, but a further write of it fails:
-///   what is meant to stay is started with [`spawn`](HostTransport::spawn).
-/// * A command of `spawn` is what the SSH server started, so that it leads its own session and its end is told exactly.
-///   When the connection is lost during the wait, that is an error
-///   ([`ConnectionLost`](PortErrorKind::ConnectionLost)) that names the process, which stays. A host that ends the
-///   processes of users who logged out (`KillUserProcesses=yes` of systemd-logind) ends it, too.
-/// * [`put`](HostTransport::put) needs the directory to exist and replaces a symbolic link to a file by the file.
-///   Relative paths are taken from the home directory of the user. A transfer that takes longer than five minutes
-///   fails, and is ended on the host even if its connection is gone.
-/// * [`probe`](HostTransport::probe) asks the SSH server to connect (`direct-tcpip`) or, where that is not allowed,
-///   the host's bash. It answers [`Closed`](PortState::Closed) only when it is told that the connection was refused,
-///   and [`NoAnswer`](PortState::NoAnswer) for every other failure; it fails with
-///   [`Unreachable`](PortErrorKind::Unreachable) when the host cannot resolve the name, and with
-///   [`Unsupported`](PortErrorKind::Unsupported) when there is no bash either. Its deadline counts from when the host
-///   is connected.
-/// * Variables of a command ([`env`](Command::env)) whose names the shell on the host keeps for itself (`UID`, `PPID`,
-///   `OPTIND`, `SECONDS`, `BASH_VERSION`, …), or that begin with `_kwdb_`, are refused
-///   ([`Config`](PortErrorKind::Config)): `env NAME=VALUE PROGRAM` as the command sets them.
-/// * Whatever login scripts write to the outputs before the command starts is left out.
-/// * Exit codes 126 and 127 of a program that is there may also come from the shell that could not start it (a missing
-///   interpreter, say); standard error then holds the shell's words.
+/// * The deadline of [`run`](HostTransport::run) counts from the call and includes connecting. When it
+///   expires or the future is dropped, a second session sends SIGTERM to the command's process group, and
+///   SIGKILL a second later. If the connection is lost, a small watcher process on the host does the same a
+///   few seconds after the deadline. Processes that have left the group are not terminated.
+///   [`wait_idle`](HostTransport::wait_idle) waits for the second session.
+/// * If a command exits but leaves a process that holds its output open, the call waits two more seconds and
+///   returns the output so far, flagged as truncated. That process keeps running, but its further writes
+///   fail. Use [`spawn`](HostTransport::spawn) for processes that should keep running.
+/// * A command started by `spawn` replaces the process that the SSH server started, so it leads its own
+///   session and its exit status is exact. If the connection is lost during the wait, the process keeps
+///   running, and the [`ConnectionLost`](PortErrorKind::ConnectionLost) error names it. A host that kills a
+///   user's processes on logout (`KillUserProcesses=yes` in systemd-logind) kills it too.
+/// * [`put`](HostTransport::put) requires the directory to exist. If the path is a symbolic link to a file,
+///   the link itself is replaced. Relative paths start at the user's home directory. A transfer fails after
+///   five minutes, and is then terminated on the host even if the connection is lost.
+/// * [`probe`](HostTransport::probe) connects through the SSH server (`direct-tcpip`), or through the host's
+///   bash if forwarding is forbidden. It returns [`Closed`](PortState::Closed) only if the connection was
+///   refused, and [`NoAnswer`](PortState::NoAnswer) for any other connect failure. It fails with
+///   [`Unreachable`](PortErrorKind::Unreachable) if the host cannot resolve the name, and with
+///   [`Unsupported`](PortErrorKind::Unsupported) if the host has neither forwarding nor bash. Its deadline
+///   starts once the host is connected.
+/// * Environment variables ([`env`](Command::env)) that shells reserve (`UID`, `PPID`, `OPTIND`, `SECONDS`,
+///   `BASH_VERSION`, …) or that begin with `_kwdb_` are rejected with [`Config`](PortErrorKind::Config). To
+///   set them, run `env NAME=VALUE PROGRAM`.
+/// * Output that login scripts print before the command starts is discarded.
+/// * Exit codes 126 and 127 may also mean that the shell could not start an existing program, for example
+///   because its interpreter is missing. Standard error then holds the shell's message.
 ///
-/// If this process is killed, commands of `run` go on until they end by themselves or their watcher ends them.
+/// If this process is killed, commands started by `run` continue until they exit or their watcher terminates
+/// them.
 #[derive(Clone)]
 pub struct SshTransport {
     hosts: Arc<BTreeMap<HostName, SshHost>>,
@@ -61,15 +62,15 @@ impl fmt::Debug for SshTransport {
 }
 
 impl SshTransport {
-    /// A transport to these hosts, with the default limits. Connects to nothing.
+    /// Creates a transport for these hosts with the default limits, without connecting.
     ///
-    /// Fails with [`Config`](PortErrorKind::Config) when a host cannot be reached as described (no way to log in, a
-    /// fingerprint that is none, …); the message names it.
+    /// Fails with [`Config`](PortErrorKind::Config) if a host's settings are invalid (no login method, a
+    /// malformed fingerprint, …). The message names the host.
     pub fn new(hosts: impl IntoIterator<Item = (HostName, SshHost)>) -> Result<Self, PortError> {
         Self::with_limits(hosts, SshLimits::default())
     }
 
-    /// The same with limits.
+    /// Like [`new`](Self::new), with custom limits.
     pub fn with_limits(
         hosts: impl IntoIterator<Item = (HostName, SshHost)>,
         limits: SshLimits,
@@ -82,12 +83,12 @@ impl SshTransport {
         Ok(Self { hosts: Arc::new(hosts), pool: Arc::new(Pool::new(limits)) })
     }
 
-    /// Runs a command on a pseudo-terminal and answers its prompts: each answer is typed, with a line break, when its
-    /// prompt appears after the one before. Otherwise as [`run`](HostTransport::run).
+    /// Like [`run`](HostTransport::run), but runs the command on a pseudo-terminal and answers its prompts.
+    /// The answers are typed in order, each followed by a line break, as their prompts appear.
     ///
-    /// The terminal does not echo, so that answers are not part of the output, in which stderr is one with stdout.
-    /// Fails with [`Config`](PortErrorKind::Config), and runs nothing, when the command has bytes for its standard input, which
-    /// is the terminal, or an answer or sudo's password holds a control character.
+    /// Echo is off, so the answers do not appear in the output. Standard error is merged into standard
+    /// output. Fails with [`Config`](PortErrorKind::Config) and runs nothing if the command has its own
+    /// standard input, or if an answer or the sudo password contains a control character.
     pub async fn run_on_terminal(
         &self,
         host: &HostName,
@@ -103,8 +104,9 @@ impl SshTransport {
         run::run(&self.pool, host, command, Some(answers)).await.map(Into::into)
     }
 
-    /// As [`put`](HostTransport::put), and gives the file to `owner` (`user`, `user:group` or `:group`) before it
-    /// takes its place. Fails with [`Denied`](PortErrorKind::Denied) when that is not allowed; nothing is left then.
+    /// Like [`put`](HostTransport::put), but sets the file's `owner` (`user`, `user:group` or `:group`)
+    /// before moving it into place. If that is not permitted, fails with [`Denied`](PortErrorKind::Denied)
+    /// and leaves no file behind.
     pub async fn put_owned(
         &self,
         host: &HostName,
@@ -174,14 +176,15 @@ mod tests {
     use crate::config::{Agent, Privilege};
     use crate::host_keys::HostKeyPolicy;
 
-    /// Nobody listens there: whoever went on would say so.
+    /// Returns a transport to a closed port, so that any call that gets past validation fails as
+    /// `Unreachable`.
     fn transport(privilege: Privilege) -> Result<SshTransport, PortError> {
         let keys = HostKeyPolicy::Strict { files: vec!["/nonexistent/known_hosts".into()] };
         let host = SshHost::new("127.0.0.1", "ops", keys).port(1).login(Agent::at("/nonexistent/agent"));
         SshTransport::new([("n1".into(), host.privilege(privilege))])
     }
 
-    /// A task of an embedder takes each of them. Compiling it is the test.
+    /// Applications must be able to spawn each call as a task. The test passes if it compiles.
     #[test]
     fn every_call_can_be_a_task_of_its_own() {
         fn shared<T: Send + Sync + 'static>(_: &T) {}
@@ -223,7 +226,7 @@ mod tests {
         let error = run(Privilege::AsIs, "hunter2\nyes").await;
         assert_eq!(error.kind(), PortErrorKind::Config);
         assert!(error.to_string().contains("'Password:' contains a line break"), "{error}");
-        // A tab is a sign of a password to sudo, and not on a terminal.
+        // sudo accepts control characters such as a tab in a password, but a terminal does not.
         let password = |text: &str| Privilege::SudoPassword { user: None, password: Secret::new(text) };
         assert_eq!(run(password("hunter2"), "x").await.kind(), PortErrorKind::Unreachable);
         assert_eq!(run(password("hunter\u{3}"), "x").await.kind(), PortErrorKind::Config);

@@ -1,6 +1,6 @@
 if [ ! -e "$1" ]; then
 if absent "$1"; then echo absent; exit 0; fi
-# Made meanwhile, or out of sight.
+# Either the file was just created, or a parent directory is inaccessible.
 [ -e "$1" ] || { echo denied; exit 0; }
 fi
 [ -f "$1" ] || { echo no-file; exit 0; }

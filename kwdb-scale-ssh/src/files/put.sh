@@ -2,13 +2,13 @@ set -C
 case $1 in */*) d=${1%/*}/ ;; *) d=./ ;; esac
 [ -d "$d" ] || { if absent "$d"; then echo no-directory; else echo no-entry; fi; exit 0; }
 [ -d "$1" ] && { echo directory; exit 0; }
-# Also what a link leads to. A link that leads nowhere is replaced, as one to a file is.
+# These tests follow symlinks. A dangling link is replaced, like a link to a file.
 [ ! -e "$1" ] || [ -f "$1" ] || { echo no-file; exit 0; }
 umask 077
 t=$d.$6.tmp
 trap 'rm -f -- "$t"' EXIT
-# Not `:`, which is a special builtin: where the file cannot be made, that would end the shell before it says so.
-# PIPE: when the connection goes, the next word to it must not end this before it has tidied up.
+# Use true, not the colon builtin, whose failed redirection would exit the shell before it reports the error.
+# Trap PIPE, so that a write to a lost connection does not kill the script before it cleans up.
 trap 'exit 1' HUP INT TERM PIPE
 true >"$t" && dd bs=64k conv=fsync,notrunc status=none of="$t" || { echo not-written; exit 0; }
 sum <"$t"; w=$5

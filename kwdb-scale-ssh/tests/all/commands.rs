@@ -1,5 +1,5 @@
-//! What the SSH transport promises beyond the contract, on a real sshd: one connection, what survives its loss,
-//! terminals, privilege.
+//! Tests against a real sshd for behaviour beyond the transport contract: connection sharing, lost
+//! connections, terminals and sudo.
 
 use crate::sshd;
 
@@ -49,7 +49,7 @@ async fn an_idle_connection_is_closed() {
 #[ignore = "needs sshd"]
 async fn many_commands_share_one_connection() {
     let Some(program) = installed() else { return };
-    // Fewer than we open at once: the server's limit is waited for, too.
+    // Allow fewer sessions than the client opens at once, so that it must also wait for the server's limit.
     let sshd = Sshd::start(&program, "MaxSessions 5");
     let ssh = sshd.transport();
     let runs: Vec<_> = (0..40)
@@ -86,9 +86,9 @@ async fn a_lost_connection_is_no_failed_command() {
     let error = result.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
     assert!(error.to_string().contains("'sh'"), "{error}");
-    // Nobody can end it from here; its watcher does, at the deadline.
+    // The client can no longer terminate the command, so its watcher does at the deadline.
     until("the watcher ends it", async || (!is_alive(pid)).then_some(())).await;
-    // The next call connects anew, without an error.
+    // The next call reconnects without an error.
     assert_eq!(ssh.run(&n1, &command("echo back")).await.unwrap().stdout, "back\n");
     sshd.cut();
     assert_eq!(ssh.run(&n1, &command("echo again")).await.unwrap().stdout, "again\n");
@@ -121,7 +121,7 @@ async fn the_polite_signal_comes_first() {
     assert!(bye.exists());
 }
 
-/// Runs a shell text, drops the call when a process id stands in `file`, and returns that id.
+/// Runs a shell script, cancels the call once a process id appears in `file`, and returns that id.
 async fn dropped(ssh: &SshTransport, text: &str, file: &std::path::Path) -> u32 {
     let (n1, command) = (n1(), command(text).deadline(Duration::from_secs(300)));
     tokio::select! {
@@ -179,7 +179,7 @@ async fn nothing_stays_behind_a_command() {
 #[ignore = "needs sshd"]
 async fn what_a_login_script_says_is_not_the_output() {
     let Some(program) = installed() else { return };
-    // What sshd runs instead of the line, as a login script that talks would.
+    // ForceCommand simulates a login script that prints text.
     let sshd =
         Sshd::start(&program, "ForceCommand echo hello; echo hello >&2; eval \"$SSH_ORIGINAL_COMMAND\"");
     let output = sshd.transport().run(&n1(), &command("echo out; echo err >&2")).await.unwrap();
@@ -211,7 +211,7 @@ async fn a_detached_command_outlives_the_connection() {
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
     let (log, stop) = (sshd.path("log"), sshd.path("stop"));
-    // Process, its session, and where its descriptors lead.
+    // Prints its process id, its session id and the targets of its file descriptors.
     let text = format!(
         "ps -o pid=,sid= -p $$; for i in 0 1 2; do readlink /proc/$$/fd/$i; done; ls /proc/$$/fd | wc -l; echo up
          while [ -d '{0}' ] && [ ! -e '{1}' ]; do sleep 0.05; done; echo finished",
@@ -265,11 +265,11 @@ async fn a_terminal_and_its_prompts() {
     let output = ssh.run_on_terminal(&n1(), &command(asks), answers).await.unwrap();
     assert_eq!(output.end, CommandEnd::Exit(0));
     assert_eq!(output.stdout, "on a terminal\nPassword: again: right\n", "no echo, no carriage return");
-    // A prompt that never comes is no failure; the command's end is.
+    // An expected prompt that never appears is not an error. The command's exit status is returned.
     let never = vec![Answer::new("Passphrase", Secret::new("hunter2"))];
     let output = ssh.run_on_terminal(&n1(), &command("exit 3"), never).await.unwrap();
     assert_eq!(output.end, CommandEnd::Exit(3));
-    // A question that nobody answers ends at the deadline.
+    // A command whose prompt gets no answer ends at the deadline.
     let asks = command("read -r x").deadline(Duration::from_secs(2));
     let error = ssh.run_on_terminal(&n1(), &asks, vec![]).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline);
@@ -278,8 +278,8 @@ async fn a_terminal_and_its_prompts() {
     assert_eq!(ssh.run_on_terminal(&n1(), &both, vec![]).await.unwrap_err().kind(), PortErrorKind::Config);
 }
 
-/// What sudo does, for hosts without one and without touching anybody's configuration: checks its arguments, asks
-/// for the password `hunter2` up to three times, says as whom.
+/// A fake sudo, which needs neither the real one nor changes to its configuration. It checks its arguments,
+/// asks for the password `hunter2` up to three times, and exports the target user as `SUDO_AS`.
 const SUDO: &str = r#"#!/bin/sh
 user=root ask=no
 while [ $# -gt 0 ]; do
@@ -311,7 +311,7 @@ fn with_sudo(program: &std::path::Path) -> Sshd {
     sshd::key(dir.path(), "host", "ed25519", "");
     let id = sshd::key(dir.path(), "id", "ed25519", "");
     std::fs::write(dir.path().join("authorized_keys"), sshd::public(&id)).unwrap();
-    // Before anything that a login script may put in front.
+    // Put the fake sudo on the `PATH` ahead of anything that a login script adds.
     let line = format!("ForceCommand PATH='{}':$PATH; eval \"$SSH_ORIGINAL_COMMAND\"", dir.path().display());
     Sshd::start_in(dir, program, &line)
 }
@@ -335,7 +335,7 @@ async fn privilege() {
         (sudo(Some("kaiwudb"), None), "kaiwudb"),
         (sudo(None, Some("hunter2")), "root"),
         (sudo(Some("kaiwudb"), Some("hunter2")), "kaiwudb"),
-        // It does not ask: the password must not become the command's input.
+        // sudo does not prompt for this user, and the password must not become the command's input.
         (sudo(Some("trusted"), Some("hunter2")), "trusted"),
     ];
     for (privilege, expected) in cases {
@@ -357,11 +357,11 @@ async fn privilege() {
         let output = ssh.run_on_terminal(&n1(), &asks, answers).await.unwrap();
         let expected = format!("{expected}\nMore: got of it\n");
         assert_eq!(output.stdout, expected, "on a terminal: {privilege:?}");
-        // Ended through sudo as well.
+        // Terminating a command also goes through sudo.
         let error = ssh.run(&n1(), &command("sleep 300").deadline(Duration::from_secs(1))).await.unwrap_err();
         assert!(error.to_string().contains("process group was terminated"), "{error}");
     }
-    // A directory in which no file can be made.
+    // A directory in which no file can be created.
     let error =
         with(sudo(None, None)).put(&n1(), "/proc/kwdb-scale-file", b"content", 0o600).await.unwrap_err();
     assert!(error.to_string().contains("/proc/"), "{error}");
@@ -391,13 +391,13 @@ async fn the_real_sudo() {
         return;
     }
     let sshd = Sshd::start(&program, "");
-    // Its own words.
+    // The error quotes sudo's own message.
     for privilege in [sudo(Some("no-such-user"), None), sudo(Some("no-such-user"), Some("hunter2"))] {
         let ssh = transport(sshd.host().privilege(privilege));
         let error = ssh.run(&n1(), &command("true")).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
         let on_terminal = ssh.run_on_terminal(&n1(), &command("true"), vec![]).await.unwrap_err();
-        // With a colon or without it, by release.
+        // Whether a colon follows "unknown user" depends on the release of sudo.
         for said in [error.chain(), on_terminal.chain()] {
             assert!(
                 said.contains("(exit code 1): sudo: unknown user") && said.contains("no-such-user"),
@@ -457,7 +457,7 @@ async fn an_upload_that_is_cut_off_leaves_nothing() {
     until("the host has tidied up", async || (names() == 0).then_some(())).await;
 }
 
-/// sshd is told nothing when a connection dies silently, which stopping the processes of one comes to.
+/// Simulates a connection that dies without sshd noticing, by suspending its sshd process.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn an_upload_whose_connection_hangs_is_watched() {
@@ -494,7 +494,7 @@ async fn an_upload_whose_connection_hangs_is_watched() {
     assert!(error.to_string().contains(&format!("the transfer of '{path}'")), "{error}");
 }
 
-/// The old file stays, and the error says that nothing was done.
+/// The old file must be unchanged, and the error kind must match the cause.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_file_that_cannot_be_written() {
@@ -516,7 +516,7 @@ async fn a_file_that_cannot_be_written() {
         assert_eq!(names(), before, "nothing is left");
     };
     check(&[7; 1 << 20], PortErrorKind::CommandFailed, "File too large").await;
-    // What a rename says of an immutable file.
+    // Fake an `mv` that fails, as it does on an immutable file.
     std::fs::create_dir(sshd.path("bin")).unwrap();
     let before = names();
     let mv = |text: &str| {
@@ -538,7 +538,7 @@ async fn a_file_that_cannot_be_written() {
     }
 }
 
-/// What cannot be looked for is not called absent.
+/// A file that cannot be checked must not be reported as missing.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_file_below_a_directory_that_may_not_be_entered() {
@@ -594,7 +594,7 @@ async fn a_terminal_on_which_nothing_begins() {
     if !has_terminals() {
         return;
     }
-    // What sshd does for an expired password.
+    // This is what sshd prints for an expired password.
     let expired = "ForceCommand echo 'WARNING: Your password has expired.'; echo 'You must change your password now and login \
                    again!'; printf 'Current password: '; read -r x";
     let sshd = Sshd::start(&program, expired);
@@ -603,7 +603,7 @@ async fn a_terminal_on_which_nothing_begins() {
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(error.to_string().contains("password of the login has expired"), "{error}");
     assert!(started.elapsed() < Duration::from_secs(20), "at once");
-    // Somebody else who asks may still come to it.
+    // After any other prompt the command may still start, so the call waits until the deadline.
     let asks = "ForceCommand echo Welcome; printf 'Which site? '; read -r x; eval \"$SSH_ORIGINAL_COMMAND\"";
     let sshd = Sshd::start(&program, asks);
     let waits = command("true").deadline(Duration::from_secs(3));
@@ -624,7 +624,7 @@ async fn a_host_that_does_not_forward() {
     let probe = async |address: String| ssh.probe(&n1(), &address.into(), PATIENCE).await;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    // Its bash is asked instead.
+    // The probe falls back to the host's bash.
     assert_eq!(probe(address).await.unwrap(), PortState::Open);
     let (_taken, address) = refusing_address().unwrap();
     assert_eq!(probe(address.to_string()).await.unwrap(), PortState::Closed);
@@ -640,7 +640,7 @@ async fn a_host_that_does_not_forward() {
     assert!(error.to_string().contains("AllowTcpForwarding"), "{error}");
 }
 
-/// Each of many probes at once gets the words that were said of it.
+/// The server's failure reasons must be matched to the right probes.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn probes_at_once() {
@@ -682,7 +682,8 @@ async fn jump_hosts() {
     let closed = ssh.probe(&n1(), &"127.0.0.1:1".into(), PATIENCE).await.unwrap();
     assert_eq!(closed, PortState::Closed);
 
-    // The host keys of both are looked at, and a target that is not there is told from a bastion that is not.
+    // The jump host's key is verified too, and an unreachable target gives a different error from a failing
+    // jump host.
     let known = first.known_hosts();
     let stranger = SshHost::new("127.0.0.1", user(), HostKeyPolicy::Strict { files: vec![known] })
         .port(bastion.port)
@@ -694,7 +695,7 @@ async fn jump_hosts() {
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{}", error.chain());
     assert!(error.to_string().contains("refused"), "{error}");
 
-    // A bastion that went away takes the connection with it, and both are made anew.
+    // Losing the jump host's connection also ends the tunnelled one. Both are reopened.
     bastion.cut();
     sh(&ssh, "true").await;
 }

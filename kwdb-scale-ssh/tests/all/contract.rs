@@ -1,4 +1,4 @@
-//! The contract of a host transport over a real sshd.
+//! Runs the contract tests of `HostTransport` against a real sshd.
 
 use crate::sshd;
 

@@ -1,4 +1,4 @@
-//! One look at a host is one command on a real sshd, and tells what is there.
+//! Tests the inspection of a host through a real sshd.
 
 use crate::sshd;
 
@@ -13,7 +13,7 @@ use kwdb_scale_core::ports::{Clock, NodeLifecycle, PortErrorKind, PortState, Sto
 use kwdb_scale_core::topology::Address;
 use sshd::{Sshd, installed, n1, until, user};
 
-/// The operator's clock, that much behind the machine's.
+/// A clock for the operator that runs behind the system clock by the given duration.
 #[derive(Debug)]
 struct Behind(SignedDuration);
 
@@ -30,9 +30,9 @@ impl Clock for Behind {
 #[ignore = "needs sshd"]
 async fn a_look_is_one_command() {
     let Some(program) = installed() else { return };
-    // At this level sshd tells of every session.
+    // At this level sshd logs every session.
     let sshd = Sshd::start(&program, "LogLevel VERBOSE");
-    // Would be seen by a program that inherits it from the login.
+    // The version would be wrong if the program inherited `KWBASE_LEFT_OVER` from the login.
     let script = "#!/bin/sh\necho \"KaiwuDB Version:  V3.2.1${KWBASE_LEFT_OVER}\"\n";
     let kwbase = sshd.path("bin/kwbase");
     std::fs::create_dir_all(kwbase.parent().unwrap()).unwrap();
@@ -56,7 +56,7 @@ async fn a_look_is_one_command() {
     assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
     assert_eq!(facts.can_authenticate, Fact::Known(true));
-    // The sshd itself.
+    // The only listener is the sshd itself.
     assert_eq!(facts.listening.known().unwrap().len(), 1);
     let machine = facts.machine.unwrap();
     assert_eq!(machine.user, Fact::Known(user()));
@@ -65,11 +65,11 @@ async fn a_look_is_one_command() {
     assert!(node.known().unwrap().names_as_issuer(ca.known().unwrap()));
     assert!(node.known().unwrap().is_for("127.0.0.1"));
     assert_eq!(dir.file("node.key").map(|f| (f.mode, f.certificate.is_some())), Some((0o600, false)));
-    // The clocks are the same; how far apart they may be is bounded by the round trip.
+    // Both sides use the same clock, so the measured offset must be within the round-trip uncertainty.
     let clock = machine.clock.known().unwrap();
     assert!(clock.offset.abs() <= clock.uncertainty, "{clock:?}");
 
-    // What is asked next is one more session each.
+    // A second inspection takes exactly one more session.
     hosts.inspect(&n1()).await.unwrap();
     until("the second session", async || (sessions() == 2).then_some(())).await;
     let to = [Address::new(format!("127.0.0.1:{}", sshd.port)), Address::new("127.0.0.1:1")];
@@ -79,7 +79,7 @@ async fn a_look_is_one_command() {
     assert!(left.iter().all(|name| !name.to_str().unwrap().starts_with(".kwdb-scale")), "{left:?}");
 }
 
-/// Everything that is asked of it waits for the same attempt to connect.
+/// Concurrent requests share one connection attempt.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_host_that_hangs_is_waited_for_once() {
@@ -100,13 +100,13 @@ async fn a_host_that_hangs_is_waited_for_once() {
     assert_eq!(error.kind(), PortErrorKind::Unreachable);
     assert!(error.chain().contains("did not answer"), "{}", error.chain());
     assert_eq!(ways.unwrap(), vec![Fact::Unknown(error.chain()); to.len()]);
-    // Whoever asks later finds out anew.
+    // A later request makes a new attempt.
     let ways = hosts.reach(&n1(), &to[..1], Duration::from_secs(10)).await.unwrap();
     assert_eq!(ways, [Fact::Known(PortState::Open)]);
 }
 
-/// What a connection takes to be made is no part of what a clock may be off by. A busy machine may take long all the same:
-/// of several looks one is enough, each over a connection of its own.
+/// The time to connect must not count towards the uncertainty of the clock offset. A busy machine may still
+/// be slow, so one precise measurement out of several is enough, each on a new connection.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_clock_that_is_off_by_50_ms_is_noticed() {

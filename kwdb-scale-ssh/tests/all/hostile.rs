@@ -1,5 +1,5 @@
-//! Servers that no sshd is: played by a server in this process. Also the logins by password and dialogue, which a
-//! real sshd takes only for accounts of the machine.
+//! Tests against misbehaving SSH servers, simulated in this process. Password and keyboard-interactive logins
+//! are tested here too, because a real sshd allows them only for system accounts.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -25,7 +25,7 @@ use tokio::task::JoinHandle;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What no error shows as it is.
+/// A prompt with control characters and excess length, which errors must sanitize.
 const NEW_PASSWORD: &str = concat!(
     "New \u{1b}[2Jpassword:\n",
     "                                                                                                  :"
@@ -34,39 +34,39 @@ const NEW_PASSWORD: &str = concat!(
 /// How the server behaves.
 #[derive(Clone, Debug)]
 enum Play {
-    /// Says this after the mark and exits with 0.
+    /// Prints the marker line and some output, and exits with 0.
     Answer,
-    /// The same, and cuts the connection instead of telling the end.
+    /// Prints the same, then disconnects without an exit status.
     CutAfterOutput,
-    /// Closes the channel without telling the end.
+    /// Closes the channel without an exit status.
     NoEnd,
-    /// Takes the request and says nothing more.
+    /// Accepts the command and sends nothing more.
     Stall,
-    /// Cuts the connection as soon as the request is there.
+    /// Disconnects as soon as it receives the command.
     CutAtOnce,
-    /// Exits with 0, and loses the end of what it said within our own first line.
+    /// Exits with 0, but its output ends partway through the marker line.
     Cut,
-    /// Megabytes without the mark, then an end.
+    /// Prints megabytes without the marker line, then exits.
     Flood,
-    /// A mark with a process that would mean everybody.
+    /// Reports process and group 1, for which `kill` would signal every process.
     Everybody,
-    /// Says no to the request.
+    /// Refuses to run the command.
     RefuseExec,
-    /// Says no to every session.
+    /// Refuses every session.
     RefuseSessions,
     /// Never answers a login.
     StallLogin,
     /// Never answers a request to connect to the host `silent`.
     StallForward,
-    /// Wants the key, and then the password.
+    /// Requires the key and then the password.
     Both,
-    /// Opens channels of every kind to the client, says what became of it, and exits with 0.
+    /// Opens a channel of every type to the client, prints the results, and exits with 0.
     OpenChannels,
-    /// Takes one byte of what the first command is given, and ends it when the next comes.
+    /// Accepts only one byte of the first command's input, and ends that command when the next arrives.
     Narrow,
-    /// Says one byte after the other of the first command, and ends it when the next comes.
+    /// Prints the first command's output one byte at a time, and ends that command when the next arrives.
     Drip,
-    /// Reads nothing more, of the whole connection, as soon as a command is given something.
+    /// Stops reading from the whole connection as soon as a command gets input.
     Deaf,
 }
 
@@ -74,14 +74,14 @@ enum Play {
 struct Host {
     play: Play,
     methods: Vec<MethodKind>,
-    /// Every command line that came.
+    /// Every command line received.
     lines: Arc<Mutex<Vec<String>>>,
-    /// Logins going on, and the most at once.
+    /// The current and the highest number of concurrent logins.
     busy: Arc<(AtomicUsize, AtomicUsize)>,
     gate: Arc<Semaphore>,
-    /// So many connections are closed before anything of the protocol is said.
+    /// Number of initial connections to close before the SSH handshake.
     turns_away: usize,
-    /// The first command, while it is not ended.
+    /// The channel of the first command, while it is open.
     first: Option<ChannelId>,
 }
 
@@ -98,7 +98,7 @@ impl Host {
         }
     }
 
-    /// What a command may be given before more is asked for. One byte is never asked for again.
+    /// Returns the channel's flow-control window. A window of one byte is never refilled.
     fn window(&self) -> u32 {
         match self.play {
             Play::Narrow => 1,
@@ -108,7 +108,7 @@ impl Host {
     }
 }
 
-/// A server that is ended when dropped.
+/// A server that stops when dropped.
 struct Server {
     port: u16,
     dir: tempfile::TempDir,
@@ -131,7 +131,8 @@ impl Server {
         Self::with_keys(host, vec![private()]).await
     }
 
-    /// The first connection meets the first key, and so on; the last stays.
+    /// Starts a server that presents the n-th host key to the n-th connection, and the last key to all later
+    /// ones.
     async fn with_keys(host: Host, keys: Vec<PrivateKey>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -142,13 +143,13 @@ impl Server {
         let connections = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&connections);
         let task = tokio::spawn(async move {
-            // Dropped with the task, and every connection with it.
+            // Dropping the task drops this set, which closes every connection.
             let mut running = tokio::task::JoinSet::new();
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let number = count.fetch_add(1, Ordering::SeqCst);
                 if number < host.turns_away {
-                    // OpenSSH says it in words to some, and to some it does not.
+                    // OpenSSH sometimes sends a message first and sometimes does not.
                     if number % 2 == 1 {
                         let _ = stream.write_all(b"Not allowed at this time\r\n").await;
                     }
@@ -194,7 +195,7 @@ fn n1() -> HostName {
     "n1".into()
 }
 
-/// One that does not wait long for a connection.
+/// Returns a transport with a short connect timeout.
 fn transport(host: SshHost) -> SshTransport {
     let mut limits = SshLimits::default();
     limits.connect = Duration::from_secs(2);
@@ -214,7 +215,7 @@ impl Host {
     }
 }
 
-/// The word that the client looks for.
+/// Extracts the client's output marker from a command line.
 fn mark(line: &str) -> &str {
     let at = line.find(" kwdb-scale-").unwrap();
     line[at + 1..].split(' ').next().unwrap()
@@ -264,7 +265,7 @@ impl server::Handler for Host {
             None => ask("Password for me: "),
             Some(given) if given == [b"hunter2".to_vec()] => ask("Code: "),
             Some(given) if given == [b"123456".to_vec()] => Auth::Accept,
-            // As where the password is right, and has expired.
+            // Simulates a password that is correct but has expired.
             Some(given) if given == [b"hunter2 old".to_vec()] => ask("Current password: "),
             Some(given) if given == [b"hunter2 now".to_vec()] => ask(NEW_PASSWORD),
             Some(_) => Auth::reject(),
@@ -301,7 +302,7 @@ impl server::Handler for Host {
                     drop(reply);
                 });
             }
-            // Without the words that an OpenSSH has for it.
+            // Unlike OpenSSH, gives no reason text.
             _ => reply.reject(ChannelOpenFailure::ConnectFailed).await,
         }
         Ok(())
@@ -476,7 +477,7 @@ async fn stalls_end_at_the_deadline() {
     assert_eq!(forward.connections.load(Ordering::SeqCst), 1, "it is as good as before");
 }
 
-/// Runs a command that does not end by itself, and gives it something to read.
+/// Runs a command that never exits, with `stdin` as its input, and returns the error.
 async fn given(transport: &SshTransport, stdin: Vec<u8>, deadline: Duration) -> PortError {
     transport.connect(&n1()).await.unwrap();
     let mut command = Command::new(["prog"]).deadline(deadline);
@@ -519,13 +520,13 @@ async fn a_transfer_that_is_not_taken_keeps_nobody_waiting() {
     };
     let (result, said) = tokio::join!(ssh.put(&host, "/tmp/file", &content, 0o600), other);
     assert_eq!(said, "output");
-    // Ended without having told that it was written.
+    // The upload's channel closed without confirming the write.
     let error = result.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
     assert!(error.to_string().contains("the transfer of '/tmp/file'"), "{error}");
 }
 
-/// Also where so much is on its way that no sign of life can be sent.
+/// This must also work when so much data is queued that no keepalive can be sent.
 #[tokio::test]
 async fn a_connection_that_goes_silent_is_lost_before_the_deadline() {
     let mut limits = SshLimits::default();
@@ -537,7 +538,7 @@ async fn a_connection_that_goes_silent_is_lost_before_the_deadline() {
         assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{size}: {}", error.chain());
         assert_eq!(run(&ssh).await.unwrap(), "output", "the next call connects anew");
     };
-    // A server that says nothing of the command is there all the same.
+    // A server that answers keepalives counts as connected, even if the command is silent.
     let says_nothing = async {
         let server = Server::start(Host::new(Play::Stall)).await;
         let ssh = SshTransport::with_limits([(n1(), server.host())], limits).unwrap();
@@ -581,7 +582,7 @@ async fn a_changed_host_key() {
     assert!(text.contains(&place) && text.contains(&new.fingerprint(HashAlg::Sha256).to_string()), "{text}");
 }
 
-/// Somebody in the middle can show the key that is known, and no more.
+/// A man in the middle can present the known public key, but cannot sign with it.
 #[tokio::test]
 async fn a_host_key_that_the_server_does_not_hold() {
     let pair = || {
@@ -629,7 +630,7 @@ async fn passwords_and_dialogues() {
     let none = Login::KeyboardInteractive(vec![Answer::new("Passcode", Secret::new("hunter2"))]);
     let text = fails(&with(none), PortErrorKind::Authentication).await;
     assert!(text.contains("(none is given to 'Password for me:')"), "it tells what was asked: {text}");
-    // What is asked after an answer, with an answer to it or not.
+    // The error lists the follow-up prompts, both answered and unanswered.
     let answers = |current: &str| {
         let answers = [("Password for me", "hunter2 old"), (current, "hunter2 now")];
         Login::KeyboardInteractive(answers.map(|(p, s)| Answer::new(p, Secret::new(s))).into())
@@ -645,7 +646,7 @@ async fn passwords_and_dialogues() {
         " ".repeat(44)
     );
     assert!(text.contains(&named), "{text}");
-    // One after the other; a method that is not offered is passed over.
+    // Methods are tried in order, and one that the server does not offer is skipped.
     let all = server
         .bare_host()
         .login(KeyFile::new(server.path("id")))
@@ -659,20 +660,20 @@ async fn a_password_after_a_key() {
     let server = Server::start(Host::new(Play::Both)).await;
     let (key, password) = (KeyFile::new(server.path("id")), Login::Password(Secret::new("hunter2")));
     for first in [key.clone().into(), password.clone()] {
-        // The password is not offered first, and tried again where it is.
+        // A password that is configured before the key is tried again once the server offers that method.
         let host = server.bare_host().login(first).login(password.clone()).login(key.clone());
         assert_eq!(run(&transport(host)).await.unwrap(), "output");
     }
     let text = fails(&server.transport(), PortErrorKind::Authentication).await;
     assert!(text.contains("it accepted the key") && text.contains("it offers password; "), "{text}");
-    // One that is never content.
+    // A server that keeps asking for another login.
     let host = server.host().login(Login::Password(Secret::new("hunter2 and more")));
     let text = fails(&transport(host), PortErrorKind::Authentication).await;
     assert!(text.contains(", then the password, then the password"), "{text}");
 }
 
-/// A server that wants a password changed does not say either that it takes it or that it does not. This library's cannot
-/// say that: one that takes its time is waited for in the same way.
+/// A server that wants a password changed neither accepts nor rejects it. The russh server cannot simulate
+/// that, but a slow reply takes the same path in the client.
 #[tokio::test]
 async fn a_password_that_is_not_answered_at_once() {
     let mut host = Host::new(Play::Answer);
@@ -738,13 +739,13 @@ async fn a_server_with_too_many_logins_is_asked_again() {
     let text = fails(&server.transport(), PortErrorKind::Unreachable).await;
     assert!(text.contains("MaxStartups") && !text.contains("not an SSH server"), "{text}");
     assert!(server.connections.load(Ordering::SeqCst) > 1);
-    // Who stops waiting before the last try is told the same.
+    // A caller whose deadline expires before the last attempt gets the same explanation.
     let hurried = Command::new(["prog"]).deadline(Duration::from_millis(700));
     let error = server.transport().run(&n1(), &hurried).await.unwrap_err();
     assert!(error.to_string().contains("MaxStartups"), "{}", error.chain());
 }
 
-/// A server that is none.
+/// Starts a plain TCP server that handles each connection with `serve`, and returns a transport to it.
 async fn raw<F, Fut>(serve: F) -> (SshTransport, JoinHandle<()>, tempfile::TempDir)
 where
     F: Fn(TcpStream) -> Fut + Send + 'static,
@@ -791,7 +792,7 @@ async fn a_server_of_another_protocol_is_named_at_once() {
 
 #[tokio::test]
 async fn servers_that_do_not_speak_the_protocol() {
-    // Silence, an endless banner, another protocol, a protocol version of the last century.
+    // The cases: silence, an endless banner, another protocol, SSH 1.5, and garbage after the version.
     let (silent, task, _dir) = raw(|stream| async move {
         pending::<()>().await;
         drop(stream);
@@ -818,7 +819,7 @@ async fn servers_that_do_not_speak_the_protocol() {
 
 #[tokio::test]
 async fn a_handshake_of_one_byte_after_the_other() {
-    // A packet of 4 KiB after the version.
+    // The version, then the start of a 4 KiB packet.
     let begin = b"SSH-2.0-x\r\n\0\0\x10\0\x04\x14";
     let (slow, task, _dir) = raw(move |mut stream| async move {
         for byte in begin.iter().chain(std::iter::repeat(&0)) {

@@ -12,7 +12,7 @@ use kwdb_scale_sim::process::refusing_address;
 use kwdb_scale_ssh::{Agent, HostKeyPolicy, KeyFile, SshHost};
 use sshd::{SshAgent, Sshd, installed, key, keygen, n1, public, transport, user};
 
-/// Runs a command on the host, or gives the error.
+/// Runs `true` on the host.
 async fn reach(host: SshHost) -> Result<(), PortError> {
     let command = kwdb_scale_core::ports::Command::new(["true"]);
     let result = transport(host).run(&n1(), &command).await;
@@ -51,7 +51,7 @@ async fn every_kind_of_key() {
         let file = if passphrase.is_empty() { file } else { file.passphrase(Secret::new(passphrase)) };
         reach(sshd.bare_host().login(file)).await.unwrap_or_else(|e| panic!("{name}: {}", e.chain()));
     }
-    // Its private number begins with a zero byte, as that of one key in 256 does.
+    // This key's private scalar starts with a zero byte, like one key in 256.
     let short = sshd.path("ecdsa-short");
     std::fs::copy(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/ecdsa-short"), &short).unwrap();
     std::fs::set_permissions(&short, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
@@ -83,7 +83,7 @@ async fn keys_that_do_not_open() {
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     let text = error.to_string();
     assert!(text.contains("stranger") && text.contains(&user()) && text.contains("publickey"), "{text}");
-    // The next way is tried on the same connection.
+    // After a rejected key, the next one is tried on the same connection.
     reach(sshd.bare_host().login(KeyFile::new(&stranger)).login(KeyFile::new(sshd.path("id"))))
         .await
         .unwrap();
@@ -118,7 +118,7 @@ async fn passwords_that_the_server_does_not_take() {
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{error}");
 }
 
-/// Makes the certificate of a user's key, beside it.
+/// Signs a user's key, and writes the certificate next to it.
 fn certify(authority: &Path, id: &Path) {
     let (authority, id) = (authority.to_str().unwrap(), id.with_extension("pub"));
     keygen(&["-s", authority, "-I", "me", "-n", &user(), id.to_str().unwrap()]);
@@ -143,7 +143,7 @@ async fn certificates_of_users() {
         let other = KeyFile::new(sshd.path("id")).certificate(&certificate);
         assert!(refused(sshd.bare_host().login(other)).await.to_string().contains("belongs to another key"));
     }
-    // The key alone will do where the certificate does not.
+    // If the certificate is rejected or unusable, the key is tried without it.
     let id = sshd.path("user-rsa");
     authorize(&sshd, &[&id]);
     std::fs::write(sshd.path("unreadable"), "x").unwrap();
@@ -179,14 +179,14 @@ async fn agents() {
     assert_eq!(refused(sshd.bare_host().login(other)).await.kind(), PortErrorKind::Authentication);
     let error = refused(sshd.bare_host().login(Agent::at(sshd.path("absent")))).await;
     assert!(error.to_string().contains("absent"), "{error}");
-    // The private key names its public one as well.
+    // A private key file also selects its key in the agent.
     authorize(&sshd, &[&keys[1]]);
     reach(sshd.bare_host().login(Agent::at(&agent.socket).only(&keys[1]))).await.unwrap();
     let error =
         refused(sshd.bare_host().login(Agent::at(&agent.socket).only(sshd.path("sshd_config")))).await;
     assert!(error.to_string().contains("not an OpenSSH public key"), "{error}");
 
-    // A certificate in the agent, of an RSA key too.
+    // The agent holds a certificate, here for an RSA key.
     let authority = key(sshd.dir.path(), "authority", "ed25519", "");
     std::fs::write(sshd.path("authorized_keys"), format!("cert-authority {}", public(&authority))).unwrap();
     let id = key(sshd.dir.path(), "user", "rsa", "");
@@ -196,7 +196,8 @@ async fn agents() {
     reach(sshd.bare_host().login(only)).await.unwrap();
 }
 
-/// The agent has the key alone. A server that hears of three gets the certificate once, then the key.
+/// The agent holds only the key. The server allows three attempts, so the certificate must be offered only
+/// once, before the key.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn certificates_in_files_of_keys_in_an_agent() {
@@ -222,7 +223,7 @@ async fn certificates_in_files_of_keys_in_an_agent() {
         let text = refused(sshd.bare_host().login(Agent::at(&agent.socket).only(&id))).await.to_string();
         assert!(!text.contains("certificate"), "{text}");
 
-        // Of an authority that the server does not trust.
+        // A certificate from a CA that the server does not trust.
         certify(&sshd.path("id"), &id);
         let file = KeyFile::new(&id).certificate(&certificate);
         let text = refused(sshd.bare_host().login(login.clone().only(&id)).login(file)).await.to_string();
@@ -248,7 +249,7 @@ async fn host_keys() {
     let sshd = Sshd::start_in(dir, &program, &format!("HostKey {}", rsa.display()));
     let file = sshd.path("recorded");
 
-    // Recorded once, then strict.
+    // The key is recorded on the first connection and verified on the second.
     for _ in 0..2 {
         reach(accept(&sshd, &file)).await.unwrap();
     }
@@ -257,7 +258,7 @@ async fn host_keys() {
     let known = format!("[127.0.0.1]:{} ssh-ed25519 ", sshd.port);
     assert!(recorded.starts_with(&known), "{recorded}");
 
-    // Another key under that name is refused, with file and line.
+    // A different key for that name is rejected, and the error gives the file and line.
     let other = key(sshd.dir.path(), "other", "ed25519", "");
     std::fs::write(&file, format!("# once\n[127.0.0.1]:{} {}", sshd.port, public(&other))).unwrap();
     let error = refused(accept(&sshd, &file)).await;
@@ -273,7 +274,7 @@ async fn host_keys() {
     assert!(refused(host.clone()).await.to_string().contains(file.to_str().unwrap()));
     reach(host.known_as("Alias")).await.unwrap();
 
-    // Pinned.
+    // Pinned fingerprints.
     let output = Command::new("ssh-keygen").arg("-lf").arg(sshd.path("host")).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let fingerprint = text.split_whitespace().nth(1).unwrap().to_owned();
@@ -287,7 +288,7 @@ async fn host_keys() {
     assert_eq!(sshd.logins(), 5, "nobody logs in to a host that is not known: {}", sshd.log());
 }
 
-/// What is not offered is not spoken, whatever else the server would do.
+/// The client must not fall back to an outdated algorithm.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_server_that_has_outdated_algorithms_only() {
@@ -343,7 +344,7 @@ async fn host_certificates() {
             continue;
         }
         reach(host.clone()).await.unwrap();
-        // Revoked by the certificate itself: neither it nor its key alone passes.
+        // Revoking the certificate rejects both it and its bare key.
         let certificate = std::fs::read_to_string(sshd.path("host-cert.pub")).unwrap();
         for known in [format!("@cert-authority * {}", public(&authority)), format!("* {}", public(&host_key))]
         {
@@ -365,7 +366,7 @@ async fn nobody_there() {
     assert!(error.to_string().contains(&format!("127.0.0.1:{free}")), "{error}");
 }
 
-/// The server hears of two keys only.
+/// The server allows only two attempts.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn the_right_key_first_and_none_twice() {
@@ -376,7 +377,7 @@ async fn the_right_key_first_and_none_twice() {
         ["a", "b", "c"].iter().map(|name| key(sshd.dir.path(), name, "ed25519", "")).collect();
     let id = sshd.path("id");
     agent.add(&strangers[0]);
-    // Declined as the agent's, so not offered from its file.
+    // The server rejects this key from the agent, so it must not be offered again from its file.
     let host = sshd.bare_host().login(Agent::at(&agent.socket));
     reach(host.login(KeyFile::new(&strangers[0])).login(KeyFile::new(&id))).await.unwrap();
     for key in strangers.iter().skip(1).chain([&id]) {
@@ -390,7 +391,7 @@ async fn the_right_key_first_and_none_twice() {
     }
 }
 
-/// Nobody writes into it. A thread that waits for that would keep the process for ever.
+/// The pipe has no writer. A thread that blocked on it would keep the process from exiting.
 #[test]
 #[ignore = "needs sshd"]
 fn named_pipes() {
@@ -406,7 +407,7 @@ fn named_pipes() {
         sshd.host().revoked_keys(&pipe),
         accept(&sshd, &pipe),
     ];
-    // The key alone will do.
+    // If only the certificate is a pipe, the key is used without it.
     let key = sshd.bare_host().login(KeyFile::new(sshd.path("id")).certificate(&pipe));
     let (done, is_done) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
@@ -415,7 +416,7 @@ fn named_pipes() {
             let _ = done.send(Some(runtime.block_on(refused(host))));
         }
         runtime.block_on(reach(key)).unwrap();
-        // Waits for its threads.
+        // Dropping the runtime waits for its blocking threads.
         drop(runtime);
         let _ = done.send(None);
     });
@@ -428,7 +429,8 @@ fn named_pipes() {
     assert!(is_done.recv_timeout(sshd::PATIENCE).unwrap().is_none());
 }
 
-/// Answers so many questions as the agent at `real` does, and nothing more.
+/// Starts an agent that forwards the first `questions` requests to the agent at `real`, and then stops
+/// responding.
 fn stalling_agent(socket: &Path, real: PathBuf, questions: usize) {
     use std::io::{Read, Write};
     use std::os::unix::net::{UnixListener, UnixStream};
@@ -447,7 +449,7 @@ fn stalling_agent(socket: &Path, real: PathBuf, questions: usize) {
                 theirs.write_all(&message(&mut ours)).unwrap();
                 ours.write_all(&message(&mut theirs)).unwrap();
             }
-            // Until the other end has had enough.
+            // Stay silent until the client disconnects.
             let _ = ours.read_to_end(&mut Vec::new());
         }
     });
@@ -468,7 +470,7 @@ async fn an_agent_that_does_not_answer() {
         let text = error.to_string();
         assert_eq!(error.kind(), PortErrorKind::Authentication, "{text}");
         assert!(text.contains(socket.to_str().unwrap()) && text.contains(share), "{text}");
-        // Named where all others fail.
+        // If all other methods fail too, the error still names the agent.
         let stranger = key(sshd.dir.path(), &format!("stranger{questions}"), "ed25519", "");
         let text = refused(host.clone().login(KeyFile::new(&stranger))).await.chain();
         assert!(text.contains(socket.to_str().unwrap()) && text.contains("stranger"), "{text}");
@@ -476,7 +478,7 @@ async fn an_agent_that_does_not_answer() {
     }
 }
 
-/// A key, and something after it.
+/// The server requires a key and then a second login.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn one_login_after_another() {
@@ -495,7 +497,7 @@ async fn one_login_after_another() {
         assert!(text.contains(&id) && text.contains("did not accept the password"), "{text}");
     }
 
-    // Two keys, of which none is offered twice: the server would have had enough.
+    // Two keys are required. Offering one twice would exceed `MaxAuthTries`.
     let sshd = Sshd::start(&program, "MaxAuthTries 2\nAuthenticationMethods publickey,publickey");
     let other = key(sshd.dir.path(), "other", "ecdsa", "");
     authorize(&sshd, &[&sshd.path("id"), &other]);

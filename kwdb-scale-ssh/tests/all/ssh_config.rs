@@ -1,4 +1,4 @@
-//! Hosts of an ssh_config, as the `ssh` of this machine resolves it, reached over real sshds.
+//! Resolves hosts from an ssh_config with the installed `ssh`, and connects to them on real sshd servers.
 
 use crate::sshd;
 
@@ -86,7 +86,7 @@ Host *
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert!(error.to_string().contains("revoked:1 revokes"), "{error}");
 
-    // Listens, and says nothing.
+    // A listener that never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let text = format!(
         "Host *\n  HostName 127.0.0.1\n  Port {}\n  ConnectTimeout 1\n  IdentityFile {}\n  IdentityAgent none\n",
@@ -114,7 +114,7 @@ Host *
     assert_eq!(SshFault::of(&error), Some(SshFault::SshConfig));
 }
 
-/// A server that hears of two keys, and an agent with more.
+/// The server allows two attempts, and the agent holds more keys than that.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn keys_of_an_agent() {
@@ -127,7 +127,8 @@ async fn keys_of_an_agent() {
         agent.add(&key(sshd.dir.path(), name, "ed25519", ""));
     }
     agent.add(&id);
-    // From now on only the agent can open it, and only the file itself tells which it is.
+    // Encrypt the key and move its .pub file away. Only the agent can now sign, and only the key file
+    // identifies the key.
     keygen(&["-p", "-P", "", "-N", "hunter2", "-f", id.to_str().unwrap()]);
     std::fs::rename(id.with_extension("pub"), sshd.path("token.pub")).unwrap();
     let text = format!(
@@ -172,7 +173,7 @@ Host *
     assert!(error.to_string().contains("token.pub") && error.to_string().contains("public key"), "{error}");
 }
 
-/// The agent has the key, and its certificate lies in a file.
+/// The agent holds the key, and its certificate is in a file.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn certificates_of_keys_in_an_agent() {
@@ -226,7 +227,7 @@ Host *
     assert!(bare.run(&n1(), &Command::new(["true"])).await.is_err());
 }
 
-/// Paths with tokens and spaces, found where `ssh` finds them.
+/// Paths with tokens and spaces must resolve to the same files as in `ssh`.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn paths_as_ssh_reads_them() {
@@ -264,7 +265,7 @@ async fn paths_as_ssh_reads_them() {
     );
     let file = sshd.path("config");
     std::fs::write(&file, &text).unwrap();
-    // What ssh itself makes of it.
+    // First confirm that ssh itself can log in with this configuration.
     let by_ssh = [
         "-F",
         file.to_str().unwrap(),

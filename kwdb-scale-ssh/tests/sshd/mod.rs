@@ -1,5 +1,5 @@
-//! A real sshd of OpenSSH for one test: on a loopback port, with keys and configuration of its own in a temporary
-//! directory, ended when dropped.
+//! Runs a real OpenSSH sshd for one test, on a loopback port, with its own keys and configuration in a
+//! temporary directory. It stops when dropped.
 #![allow(dead_code, reason = "every test takes what it needs")]
 
 use std::io::{BufRead, BufReader};
@@ -14,10 +14,10 @@ use kwdb_scale_core::topology::HostName;
 use kwdb_scale_ssh::{HostKeyPolicy, KeyFile, SshHost, SshTransport};
 use tempfile::TempDir;
 
-/// Longer than anything takes on a busy machine; only a failure waits for so long.
+/// A timeout that is generous even on a busy machine. Only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Where sshd is. Without it tests fail in CI, and elsewhere say so and do nothing.
+/// Returns the path of sshd. If it is missing, tests fail in CI, and elsewhere are skipped with a notice.
 pub(crate) fn installed() -> Option<PathBuf> {
     let places = ["/usr/sbin/sshd", "/usr/local/sbin/sshd", "/usr/bin/sshd", "/sbin/sshd"];
     let found = places.iter().map(PathBuf::from).find(|p| p.exists());
@@ -25,7 +25,7 @@ pub(crate) fn installed() -> Option<PathBuf> {
     found
 }
 
-/// Fails in CI where a test cannot run, and elsewhere says why it does not.
+/// Returns `can`. If it is false, panics in CI, and elsewhere prints why the test is skipped.
 pub(crate) fn can_run(can: bool, why_not: &str) -> bool {
     assert!(can || std::env::var_os("CI").is_none(), "{why_not}");
     if !can {
@@ -35,12 +35,12 @@ pub(crate) fn can_run(can: bool, why_not: &str) -> bool {
     can
 }
 
-/// Whether an sshd of the user who runs the tests gives terminals.
+/// Returns `true` if an sshd run by the current user can allocate terminals.
 pub(crate) fn has_terminals() -> bool {
     can_run(user() == "root", "an sshd that is not root's gives no terminals")
 }
 
-/// The name of the user who runs the tests, and so the only one whom an sshd of theirs lets in.
+/// Returns the name of the current user, the only one that its sshd lets log in.
 pub(crate) fn user() -> String {
     let output = Command::new("id").arg("-un").output().unwrap();
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
@@ -51,10 +51,10 @@ pub(crate) fn keygen(args: &[&str]) {
     assert!(output.status.success(), "ssh-keygen {args:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Makes a key pair and gives its path.
+/// Generates a key pair and returns the path of the private key.
 pub(crate) fn key(dir: &Path, name: &str, kind: &str, passphrase: &str) -> PathBuf {
     let path = dir.join(name);
-    // An RSA key of the default size takes seconds to make.
+    // An RSA key of the default size takes seconds to generate.
     let bits = if kind == "rsa" { "2048" } else { "256" };
     keygen(&["-t", kind, "-b", bits, "-N", passphrase, "-C", name, "-f", path.to_str().unwrap()]);
     path
@@ -72,7 +72,8 @@ pub(crate) struct Sshd {
 }
 
 impl Sshd {
-    /// With an Ed25519 host key, in which the key `id` may log in; `extra` lines of configuration come first.
+    /// Starts an sshd with an Ed25519 host key that accepts the user key `id`. The `extra` configuration
+    /// lines take precedence.
     pub(crate) fn start(sshd: &Path, extra: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         key(dir.path(), "host", "ed25519", "");
@@ -81,9 +82,9 @@ impl Sshd {
         Self::start_in(dir, sshd, extra)
     }
 
-    /// The same with the keys that are in `dir`.
+    /// Like `start`, but uses the keys that are already in `dir`.
     pub(crate) fn start_in(dir: TempDir, sshd: &Path, extra: &str) -> Self {
-        // sshd wants its directory when it runs as root; packages make it when the service starts.
+        // As root, sshd needs this directory. Packages create it only when the service starts.
         if user() == "root" {
             std::fs::create_dir_all("/run/sshd").unwrap();
         }
@@ -96,7 +97,7 @@ impl Sshd {
                  KbdInteractiveAuthentication no\nSetEnv KWBASE_LEFT_OVER=x HOME={}\n",
                 at("host"),
                 at("authorized_keys"),
-                // Not the login scripts of whoever runs the tests.
+                // A separate HOME keeps the user's own login scripts from running.
                 dir.path().display(),
             );
             std::fs::write(dir.path().join("sshd_config"), config).unwrap();
@@ -121,7 +122,7 @@ impl Sshd {
             if is_ready.recv_timeout(PATIENCE).is_ok() {
                 return Self { dir, port, child, log };
             }
-            // Somebody took the port meanwhile.
+            // Another process took the port meanwhile, so try another.
             let _ = child.kill();
             let _ = child.wait();
             eprintln!("sshd did not start: {}", log.lock().unwrap());
@@ -133,7 +134,7 @@ impl Sshd {
         self.dir.path().join(name)
     }
 
-    /// A known_hosts file with its key.
+    /// Writes a known_hosts file with the server's key, and returns its path.
     pub(crate) fn known_hosts(&self) -> PathBuf {
         let file = self.path("known_hosts");
         std::fs::write(&file, format!("[127.0.0.1]:{} {}", self.port, public(&self.path("host")))).unwrap();
@@ -144,7 +145,7 @@ impl Sshd {
         HostKeyPolicy::Strict { files: vec![self.known_hosts()] }
     }
 
-    /// How to reach it, without a way to log in.
+    /// Returns the host's settings without any login method.
     pub(crate) fn bare_host(&self) -> SshHost {
         SshHost::new("127.0.0.1", user(), self.strict()).port(self.port)
     }
@@ -161,12 +162,12 @@ impl Sshd {
         self.log.lock().unwrap().clone()
     }
 
-    /// How many connections were let in.
+    /// Returns the number of successful logins.
     pub(crate) fn logins(&self) -> usize {
         self.log().matches("Accepted ").count()
     }
 
-    /// Stops the server, which then takes connections and says nothing, or lets it go on.
+    /// Suspends or resumes the server. While it is suspended, connections open but get no response.
     pub(crate) fn hang(&self, hangs: bool) {
         let signal = if hangs { "-STOP" } else { "-CONT" };
         assert!(
@@ -174,9 +175,9 @@ impl Sshd {
         );
     }
 
-    /// Ends every connection, and leaves the server and whatever was started.
+    /// Kills every connection, but neither the server nor the commands that it started.
     pub(crate) fn cut(&self) {
-        // A connection is a process of sshd, or two: one for what needs privilege and one that speaks.
+        // Each connection is one sshd process, or two with privilege separation.
         let (mut parents, mut found) = (vec![self.child.id().to_string()], Vec::new());
         while let Some(parent) = parents.pop() {
             let output = Command::new("ps").args(["-o", "pid=,comm=", "--ppid", &parent]).output().unwrap();
@@ -205,7 +206,7 @@ impl Drop for Sshd {
     }
 }
 
-/// An agent of OpenSSH for one test.
+/// An OpenSSH agent for one test.
 pub(crate) struct SshAgent {
     child: Child,
     pub(crate) socket: PathBuf,
@@ -245,7 +246,7 @@ pub(crate) fn transport(host: SshHost) -> SshTransport {
     SshTransport::new([(n1(), host)]).unwrap()
 }
 
-/// Asks again until there is an answer.
+/// Polls `ask` until it returns `Some`. Panics after `PATIENCE`.
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let start = std::time::Instant::now();
     loop {
@@ -257,7 +258,7 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>
     }
 }
 
-/// Runs a shell text that must succeed.
+/// Runs a shell script, asserts that it succeeds, and returns its output.
 pub(crate) async fn sh(transport: &SshTransport, text: &str) -> String {
     let command = kwdb_scale_core::ports::Command::new(["sh", "-c", text]);
     let output = transport.run(&n1(), &command).await.unwrap_or_else(|e| panic!("{text}: {}", e.chain()));
