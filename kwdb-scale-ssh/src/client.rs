@@ -16,14 +16,14 @@ use crate::host_check::HostCheck;
 
 /// Number of unanswered keepalives after which the connection counts as lost.
 pub(crate) const UNANSWERED: usize = 3;
-/// Timeout for passing a [`Words`] between two tasks of this process. No network is involved.
-pub(crate) const WORDS_PATIENCE: Duration = Duration::from_secs(5);
+/// Timeout for passing a [`RefusalReason`] between two tasks of this process. No network is involved.
+pub(crate) const REASON_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The server's reason for refusing to open a channel. russh gives no way to match it to a pending request.
 /// But the handler blocks the next message until this value is dropped, so it always belongs to the latest
 /// refusal.
 #[derive(Debug)]
-pub(crate) struct Words {
+pub(crate) struct RefusalReason {
     pub(crate) text: String,
     _taken: oneshot::Sender<()>,
 }
@@ -34,7 +34,7 @@ pub(crate) type Lost = Arc<Mutex<Option<Loss>>>;
 #[derive(Clone, Debug)]
 pub(crate) enum Loss {
     /// The server sent a disconnect message with this reason.
-    Told(String),
+    Disconnected(String),
     /// The connection failed with this error.
     Broke(String),
 }
@@ -89,7 +89,7 @@ fn aes_in_hardware() -> bool {
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) check: HostCheck,
-    pub(crate) words: mpsc::UnboundedSender<Words>,
+    pub(crate) words: mpsc::UnboundedSender<RefusalReason>,
     pub(crate) lost: Lost,
 }
 
@@ -110,9 +110,9 @@ impl client::Handler for Client {
     ) -> Result<(), HandshakeError> {
         let text = plain(description, 200);
         let (_taken, taken) = oneshot::channel();
-        if self.words.send(Words { text, _taken }).is_ok() {
-            // Resolves (with an error) once the receiver has dropped the `Words`.
-            let _ = timeout(WORDS_PATIENCE, taken).await;
+        if self.words.send(RefusalReason { text, _taken }).is_ok() {
+            // Resolves (with an error) once the receiver has dropped the `RefusalReason`.
+            let _ = timeout(REASON_TIMEOUT, taken).await;
         }
         Ok(())
     }
@@ -197,10 +197,12 @@ impl client::Handler for Client {
 
     async fn disconnected(&mut self, reason: DisconnectReason<HandshakeError>) -> Result<(), HandshakeError> {
         let why = match reason {
-            DisconnectReason::ReceivedDisconnect(info) => Loss::Told(match plain(&info.message, 200) {
-                none if none.is_empty() => format!("{:?}", info.reason_code),
-                words => words,
-            }),
+            DisconnectReason::ReceivedDisconnect(info) => {
+                Loss::Disconnected(match plain(&info.message, 200) {
+                    none if none.is_empty() => format!("{:?}", info.reason_code),
+                    words => words,
+                })
+            }
             DisconnectReason::Error(HandshakeError::Ssh(e)) => Loss::Broke(e.to_string()),
             DisconnectReason::Error(HandshakeError::Refused(e)) => Loss::Broke(e.to_string()),
         };
@@ -219,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ciphers_are_authenticated_modes_first() {
+    fn authenticated_ciphers_are_preferred() {
         let both = [cipher::AES_256_GCM, cipher::CHACHA20_POLY1305];
         assert_eq!(ciphers(true)[..2], both);
         assert_eq!(ciphers(false)[..2], [both[1], both[0]]);

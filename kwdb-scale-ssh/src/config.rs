@@ -114,7 +114,7 @@ impl SshHost {
     }
 
     /// Returns the timeout for connecting and logging in.
-    pub(crate) fn patience(&self, limits: &SshLimits) -> Duration {
+    pub(crate) fn time_limit(&self, limits: &SshLimits) -> Duration {
         self.connect_timeout.unwrap_or(limits.connect)
     }
 
@@ -476,7 +476,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sudo_password_is_one_line() {
+    fn a_sudo_password_with_a_line_break_or_nul_is_rejected() {
         let host = |password: &str| {
             let keys = HostKeyPolicy::Strict { files: vec!["/etc/ssh/ssh_known_hosts".into()] };
             let password = Secret::new(password);
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_on_a_terminal_has_no_control_characters() {
+    fn a_terminal_answer_with_a_control_character_is_rejected() {
         let answer = |secret: &str| Answer::new("Password:", Secret::new(secret)).check_typed();
         assert!(answer("correct horse ü").is_ok());
         for (secret, name) in [

@@ -12,13 +12,13 @@ use tokio::io::BufReader;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
-use crate::client::{Client, Loss, Lost, UNANSWERED, WORDS_PATIENCE, Words, configuration};
+use crate::client::{Client, Loss, Lost, REASON_TIMEOUT, RefusalReason, UNANSWERED, configuration};
 use crate::config::{SshHost, SshLimits};
 use crate::error::{NotConnected, blocking, unreachable};
 use crate::host_check::HostCheck;
 use crate::keys::Keys;
 use crate::login::log_in;
-use crate::stream::{Heard, HeardStream, QuickStream};
+use crate::stream::{FirstBytes, QuickStream, RecordingStream};
 
 /// Number of sessions reserved for terminating commands, in case commands occupy all the others.
 const SPARE: usize = 2;
@@ -31,7 +31,7 @@ pub(crate) struct Connection {
     sessions: Arc<Semaphore>,
     /// See [`SPARE`].
     spare: Arc<Semaphore>,
-    refusals: Mutex<mpsc::UnboundedReceiver<Words>>,
+    refusals: Mutex<mpsc::UnboundedReceiver<RefusalReason>>,
     retired: AtomicBool,
     lost: Lost,
     /// Keeps the connection to the jump host open.
@@ -86,21 +86,21 @@ impl Connection {
         let lost = Lost::default();
         let client = Client { check, words, lost: Arc::clone(&lost) };
         let shown = host.shown();
-        let heard = Heard::default();
+        let heard = FirstBytes::default();
         // Give a blocked write as much time as unanswered keepalives get.
-        let patience = limits.keepalive.saturating_mul(UNANSWERED as u32 + 1);
+        let time_limit = limits.keepalive.saturating_mul(UNANSWERED as u32 + 1);
         let handshake = match stream {
             Stream::Tcp(stream) => {
-                let stream = HeardStream::new(stream, heard.clone(), patience);
+                let stream = RecordingStream::new(stream, heard.clone(), time_limit);
                 client::connect_stream(config, stream, client).await
             }
             Stream::Through(channel) => {
-                let stream = HeardStream::new(channel.into_stream(), heard.clone(), patience);
+                let stream = RecordingStream::new(channel.into_stream(), heard.clone(), time_limit);
                 client::connect_stream(config, stream, client).await
             }
         };
         let mut handle = handshake.map_err(|e| e.into_not_connected(&shown, &heard.bytes()))?;
-        log_in(&mut handle, &lost, host, keys, host.patience(limits)).await?;
+        log_in(&mut handle, &lost, host, keys, host.time_limit(limits)).await?;
         tracing::debug!(host = shown, user = host.user, "connected");
         Ok(Arc::new(Self {
             handle,
@@ -128,7 +128,7 @@ impl Connection {
     pub(crate) fn lost(&self, what: &str) -> PortError {
         let why = self.lost.lock().ok().and_then(|lost| lost.clone());
         let why = match why {
-            Some(Loss::Told(why)) => format!(" (the server ended it: {why})"),
+            Some(Loss::Disconnected(why)) => format!(" (the server ended it: {why})"),
             Some(Loss::Broke(why)) => format!(" ({why})"),
             None => String::new(),
         };
@@ -232,7 +232,7 @@ impl Opening {
                 Ok(channel) => Ok(channel),
                 Err(e @ russh::Error::ChannelOpenFailure(_)) => {
                     let mut refusals = connection.refusals.lock().await;
-                    let words = timeout(WORDS_PATIENCE, refusals.recv()).await;
+                    let words = timeout(REASON_TIMEOUT, refusals.recv()).await;
                     Err((e, words.ok().flatten().map(|words| words.text).unwrap_or_default()))
                 }
                 Err(e) => Err((e, String::new())),

@@ -13,10 +13,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::config::SshHost;
 use crate::connection::Connection;
 use crate::error::config;
-use crate::exchange::{Exchange, Order, Step};
+use crate::exchange::{Exchange, ExecRequest, Step};
 use crate::pool::Pool;
 use crate::run::no_program;
-use crate::script::{self, Said};
+use crate::script::{self, WrapperStatus};
 
 /// Timeout for starting the command, not counting the wait for its exit.
 const START: Duration = Duration::from_secs(60);
@@ -37,7 +37,7 @@ pub(crate) async fn spawn(
     let mark = script::mark();
     let line = script::spawn(&mark, &host.privilege, argv, &detached.command.env, output_file)?;
     let sudo = host.privilege.password().cloned();
-    let order = Order { line, mark, stdin: None, held: false, sudo, terminal: None, cap: 0 };
+    let order = ExecRequest { line, mark, stdin: None, held: false, sudo, terminal: None, cap: 0 };
     let until = Instant::now() + START;
     let (connection, session) = pool.session(host, until).await?;
     let lost = |c: &Connection| c.lost(&format!("starting '{program}'"));
@@ -58,22 +58,22 @@ pub(crate) async fn spawn(
     }
     let shown = host.shown();
     let process = match exchange.said.clone() {
-        Some(Said::Start(process)) => process,
+        Some(WrapperStatus::Start(process)) => process,
         Some(said) => {
             staying.stays = false;
             return Err(match said {
-                Said::NoProgram => no_program(&shown, program),
-                Said::NoDirectory => PortError::new(
+                WrapperStatus::NoProgram => no_program(&shown, program),
+                WrapperStatus::NoDirectory => PortError::new(
                     PortErrorKind::NotFound,
                     format!(
                         "'{program}' was not started on '{shown}': the directory of '{output_file}' does not exist"
                     ),
                 ),
-                Said::NoOutput => PortError::new(
+                WrapperStatus::NoOutput => PortError::new(
                     PortErrorKind::Denied,
                     format!("'{program}' was not started on '{shown}': '{output_file}' cannot be written"),
                 ),
-                Said::Start(_) | Said::Nonsense => PortError::new(
+                WrapperStatus::Start(_) | WrapperStatus::Invalid => PortError::new(
                     PortErrorKind::Malformed,
                     format!("'{shown}' sent unexpected output when starting '{program}'"),
                 ),

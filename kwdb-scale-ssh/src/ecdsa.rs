@@ -63,7 +63,7 @@ mod tests {
     const SHORT: &str = include_str!("../tests/data/ecdsa-short");
 
     #[test]
-    fn a_short_number_gets_its_zeros_back() {
+    fn a_short_private_scalar_is_padded_with_zeros() {
         assert!(
             russh::keys::decode_secret_key(SHORT, None).is_err(),
             "the library takes it now: delete this file"
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn other_files_are_left_alone() {
+    fn the_workaround_ignores_other_key_types_and_invalid_files() {
         let pem = |key: PrivateKey| key.to_openssh(Default::default()).unwrap().to_string();
         let rng = &mut russh::keys::key::safe_rng();
         let other = PrivateKey::random(rng, russh::keys::Algorithm::Ed25519).unwrap();

@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use crate::config::{Answer, Privilege};
 use crate::connection::Session;
-use crate::script::{Process, Said, ends_in_start, find, find_bare, prompt};
+use crate::script::{Process, WrapperStatus, ends_in_start, find, find_bare, prompt};
 
 /// Bytes of login output that are kept while waiting for the mark. Older output is discarded.
 const NOISE: usize = 64 << 10;
@@ -48,7 +48,7 @@ pub(crate) struct Exchange {
     answers: std::vec::IntoIter<Answer>,
     next: Option<Answer>,
     tail: Vec<u8>,
-    pub(crate) said: Option<Said>,
+    pub(crate) said: Option<WrapperStatus>,
     pub(crate) end: Option<CommandEnd>,
     pub(crate) sudo_refused: bool,
     refused: bool,
@@ -65,7 +65,7 @@ enum Feed {
 }
 
 /// A command line to run, and the input to send to it.
-pub(crate) struct Order {
+pub(crate) struct ExecRequest {
     pub(crate) line: String,
     pub(crate) mark: String,
     pub(crate) stdin: Option<Vec<u8>>,
@@ -89,7 +89,7 @@ pub(crate) enum Step {
 impl Exchange {
     /// Sends the command line. An error means that the connection is lost; the host may still have received
     /// the line.
-    pub(crate) async fn start(session: Session, order: Order) -> Result<Self, russh::Error> {
+    pub(crate) async fn start(session: Session, order: ExecRequest) -> Result<Self, russh::Error> {
         let Session { channel, permit } = session;
         let (read, write) = channel.split();
         let (feed, fed) = mpsc::unbounded_channel();
@@ -135,7 +135,7 @@ impl Exchange {
     /// Returns the command's process, once the wrapper script has reported it.
     pub(crate) fn process(&self) -> Option<Process> {
         match self.said {
-            Some(Said::Start(process)) => Some(process),
+            Some(WrapperStatus::Start(process)) => Some(process),
             _ => None,
         }
     }
@@ -495,7 +495,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_sudo_says_is_one_line_that_holds_nothing_given_to_it() {
+    fn a_sudo_error_is_reduced_to_one_line_without_password_or_command() {
         let words = |noise: &str| words(noise.as_bytes(), "mark-password:", Some(&Secret::new("hunter2")));
         let said = |text: &str| Some(text.to_owned());
         assert_eq!(words("sudo: unknown user: nobody2\nsudo: error\n"), said("sudo: unknown user: nobody2"));

@@ -33,7 +33,7 @@ fn strict(content: &str) -> (tempfile::NamedTempFile, HostKeyPolicy) {
 }
 
 #[test]
-fn strict_trusts_what_is_known_and_names_what_speaks_against() {
+fn strict_policy_accepts_known_keys_and_names_the_conflicting_line() {
     let (key, other) = (private(), private());
     let (file, policy) = strict(&format!("# mine\n[node.example.com]:2222 {}\n", text(&key)));
     check(&policy).check(&plain(&key)).unwrap();
@@ -76,7 +76,7 @@ fn revoked_keys_are_never_accepted() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_not_an_empty_one() {
+fn an_unreadable_known_hosts_file_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let policy = HostKeyPolicy::Strict { files: vec![dir.path().into()] };
     let error = HostCheck::load(&SshHost::new("h", "root", policy)).unwrap_err();
@@ -84,7 +84,7 @@ fn a_file_that_cannot_be_read_is_not_an_empty_one() {
 }
 
 #[test]
-fn pins() {
+fn pinned_policy_accepts_only_the_listed_fingerprints() {
     let (key, other) = (private(), private());
     let pin = |key: &PrivateKey| key.fingerprint(HashAlg::Sha256).to_string();
     let policy = HostKeyPolicy::Pinned { fingerprints: vec![pin(&other), pin(&key)] };
@@ -101,7 +101,7 @@ fn pins() {
 }
 
 #[test]
-fn a_new_key_is_recorded_once_and_then_strict() {
+fn accept_new_records_the_first_key_and_rejects_a_changed_one() {
     let (key, other) = (private(), private());
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("known_hosts");
@@ -169,7 +169,7 @@ fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
 }
 
 #[test]
-fn known_types_are_asked_for_first() {
+fn types_of_known_host_keys_are_requested_first() {
     let rsa = "ssh-rsa AAAAB3NzaC1yc2EAAAADAQABAAAAgQC7vbqajDw4o6gJy8UtmIbkcpnkO3Kwc4qsEnSZp/TR+fQi62F79RHWmwKOtFmwteURgLbj7D/WGuNLGOfa/2vse3G2eHnHl5CB8ruRX9fBl/KgwCVr2JaEuUm66bBQeP5XeBotdR4cvX38uPYivCDdPjJ1QWPdspTBKcxeFbccDw==";
     let (_file, policy) = strict(&format!("[node.example.com]:2222 {rsa}\n"));
     let algorithms = check(&policy).algorithms();
@@ -219,7 +219,7 @@ impl Cert {
 }
 
 #[test]
-fn certificates_of_known_authorities() {
+fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
     let (authority, key) = (private(), private());
     let (_file, policy) =
         strict(&format!("@cert-authority *.example.com,[*.example.com]:* {}\n", text(&authority)));
@@ -249,7 +249,7 @@ fn certificates_of_known_authorities() {
 }
 
 #[test]
-fn certificates_of_others() {
+fn certificates_from_unknown_or_revoked_cas_are_not_trusted() {
     let (authority, other, key) = (private(), private(), private());
     let certificate = Cert::default().sign(&other, &key);
     let known = format!("@cert-authority * {}\n", text(&authority));
@@ -287,7 +287,7 @@ fn a_revoked_certificate_revokes_its_key() {
 }
 
 #[test]
-fn a_revoked_key_that_cannot_be_read_closes_the_host() {
+fn an_unparsable_revoked_line_blocks_connections_to_that_host() {
     let key = private();
     let host = "[node.example.com]:2222";
     let (file, policy) = strict(&format!("{host} {}\n@revoked {host} ssh-ed25519 AAAA\n", text(&key)));

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_key_is_opened_once_and_a_changed_file_anew() {
+    async fn a_key_is_decrypted_again_only_when_its_file_changes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("id");
         let first = write(&path, "secret");

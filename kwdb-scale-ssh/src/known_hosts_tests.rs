@@ -38,25 +38,25 @@ fn a_known_key_is_trusted_whatever_its_comment() {
 }
 
 #[test]
-fn another_key_is_a_change_at_its_line() {
+fn a_different_key_is_reported_as_changed_with_its_line_number() {
     let text = format!("# a comment\n\nother {ED}\nh {ED2}\n");
     assert_eq!(judged(&text, "h", ED), Verdict::Changed(at(4)));
 }
 
 #[test]
-fn any_of_several_keys_of_a_type_will_do() {
+fn any_of_several_listed_keys_is_trusted() {
     assert_eq!(judged(&format!("h {ED2}\nh {ED}\n"), "h", ED), Verdict::Trusted);
 }
 
 #[test]
-fn a_revoked_key_is_refused_even_if_it_also_stands_in_a_plain_line() {
+fn a_revoked_key_is_rejected_even_if_also_listed_as_trusted() {
     assert_eq!(judged(&format!("h {ED}\n@revoked * {ED}\n"), "h", ED), Verdict::Revoked(at(2)));
     // A revocation for another host does not apply.
     assert_eq!(judged(&format!("h {ED}\n@revoked x {ED}\n"), "h", ED), Verdict::Trusted);
 }
 
 #[test]
-fn a_certificate_revokes_its_key() {
+fn revoking_a_certificate_also_revokes_its_key() {
     assert_eq!(judged(&format!("h {ED}\n@revoked h {ED_CERT} x\n"), "h", ED), Verdict::Revoked(at(2)));
     assert_eq!(judged(&format!("h {ED2}\n@revoked h {ED_CERT}\n"), "h", ED2), Verdict::Trusted);
     let mut listed = Known::default();
@@ -67,7 +67,7 @@ fn a_certificate_revokes_its_key() {
 /// As in OpenSSH, a certificate on a `@cert-authority` line makes its key a CA. On a plain line it matches no
 /// key.
 #[test]
-fn certificates_on_other_lines() {
+fn a_listed_certificate_can_name_a_ca_but_never_matches_a_host_key() {
     let text = format!("@cert-authority h {ED_CERT}\n");
     assert!(known(&text, "h").is_authority(&key(ED)));
     assert_eq!(judged(&text, "h", ED), Verdict::Unknown);
@@ -77,7 +77,7 @@ fn certificates_on_other_lines() {
 }
 
 #[test]
-fn what_is_revoked_must_be_readable() {
+fn a_revoked_line_with_an_invalid_key_is_flagged() {
     let base64 = ED.split_once(' ').unwrap().1;
     let cases = ["", "ssh-ed25519", "ssh-ed25519 AAAA", "ssh-ed25519 !", "1024 65537 1"].map(str::to_owned);
     for rest in cases.into_iter().chain([format!("ssh-rsa {base64}"), ED_CERT.replace("AAAA", "AAAB")]) {
@@ -89,7 +89,7 @@ fn what_is_revoked_must_be_readable() {
 }
 
 #[test]
-fn an_authority_is_no_host_key() {
+fn a_ca_key_is_not_trusted_as_a_host_key() {
     let text = format!("@cert-authority *.example.com {ED}\n");
     assert_eq!(judged(&text, "a.example.com", ED), Verdict::Unknown);
     assert!(known(&text, "a.example.com").is_authority(&key(ED)));
@@ -97,7 +97,7 @@ fn an_authority_is_no_host_key() {
 }
 
 #[test]
-fn a_tab_ends_a_marker() {
+fn a_tab_may_follow_the_revoked_marker() {
     assert_eq!(judged(&format!("@revoked\th {ED}\n"), "h", ED), Verdict::Revoked(at(1)));
 }
 
@@ -109,7 +109,7 @@ fn unusable_lines_are_skipped() {
 }
 
 #[test]
-fn patterns() {
+fn host_patterns_support_wildcards_negation_and_ports() {
     let cases = [
         ("h", "h", true),
         ("h", "hh", false),
@@ -132,7 +132,7 @@ fn patterns() {
 }
 
 #[test]
-fn names() {
+fn lookup_names_are_lower_case_and_include_a_non_default_port() {
     assert_eq!(lookup_name("Host", 22), "host");
     assert_eq!(lookup_name("Host", 2222), "[host]:2222");
     assert_eq!(lookup_name("::1", 22), "::1");
@@ -147,7 +147,7 @@ fn a_written_line_is_found_again() {
 }
 
 #[test]
-fn a_hostile_pattern_takes_no_time() {
+fn a_pattern_with_many_wildcards_is_matched_quickly() {
     let pattern = "*a".repeat(500);
     assert!(!glob(pattern.as_bytes(), "a".repeat(400).as_bytes()));
 }
@@ -222,7 +222,7 @@ fn has_ssh_keygen() -> bool {
 }
 
 #[test]
-fn the_same_lines_as_openssh() {
+fn lookup_finds_the_same_lines_as_ssh_keygen() {
     if !has_ssh_keygen() {
         return;
     }
@@ -243,7 +243,7 @@ fn the_same_lines_as_openssh() {
 }
 
 #[test]
-fn hashed_names_as_openssh_writes_them() {
+fn names_hashed_by_ssh_keygen_are_found() {
     if !has_ssh_keygen() {
         return;
     }

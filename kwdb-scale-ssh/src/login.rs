@@ -29,7 +29,7 @@ const LONGEST_PROMPT: usize = 60;
 /// Maximum number of consecutive logins that a server may require (`AuthenticationMethods`).
 const MOST_STAGES: usize = 8;
 /// Time without a reply to a password after which we suspect that the server wants it changed.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+const PASSWORD_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for the connection's task to finish after a disconnect. No network is involved.
 const ENDING: Duration = Duration::from_secs(1);
@@ -40,13 +40,13 @@ pub(crate) async fn log_in(
     lost: &Lost,
     host: &SshHost,
     keys: &Keys,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<(), PortError> {
     let mut login = Attempts {
         handle,
         lost,
         host,
-        patience,
+        time_limit,
         offered: None,
         accepted: Vec::new(),
         tried: Vec::new(),
@@ -55,9 +55,9 @@ pub(crate) async fn log_in(
         refused: Vec::new(),
         unusable: None,
     };
-    let mut ways: Vec<_> = host.logins.iter().map(|way| (way, true)).collect();
+    let mut methods: Vec<_> = host.logins.iter().map(|method| (method, true)).collect();
     for _ in 0..MOST_STAGES {
-        match login.stage(&mut ways, keys).await? {
+        match login.stage(&mut methods, keys).await? {
             Step::Done => return Ok(()),
             // The next stage may accept a method that the server did not offer or accept before.
             Step::Further => {}
@@ -90,7 +90,7 @@ struct Attempts<'a> {
     lost: &'a Lost,
     host: &'a SshHost,
     /// Timeout for connecting and logging in together.
-    patience: Duration,
+    time_limit: Duration,
     /// The methods that the server offers; `None` until it has listed them.
     offered: Option<MethodSet>,
     /// Descriptions of the logins that partially succeeded, for the error message.
@@ -111,15 +111,15 @@ struct Attempts<'a> {
 impl Attempts<'_> {
     /// Tries each login method until the server accepts one. Clears the flag of a method that turns out to be
     /// unusable.
-    async fn stage(&mut self, ways: &mut [(&Login, bool)], keys: &Keys) -> Result<Step, PortError> {
-        for (way, usable) in ways.iter_mut().filter(|(_, usable)| *usable) {
-            let step = match way {
+    async fn stage(&mut self, methods: &mut [(&Login, bool)], keys: &Keys) -> Result<Step, PortError> {
+        for (method, usable) in methods.iter_mut().filter(|(_, usable)| *usable) {
+            let step = match method {
                 Login::Key(file) if self.offers(MethodKind::PublicKey) => match keys.open(file).await {
                     Ok((key, certificate)) => self.key(file, key, certificate).await?,
                     Err(error) => self.cannot_use(error),
                 },
                 Login::Agent(agent) if self.offers(MethodKind::PublicKey) => {
-                    match identities(agent, self.patience / 3).await {
+                    match identities(agent, self.time_limit / 3).await {
                         Ok((signer, identities)) => self.agent(signer, identities).await?,
                         Err(error) => self.cannot_use(error),
                     }
@@ -236,7 +236,7 @@ impl Attempts<'_> {
         // The reason is stored before the connection's task ends, so wait for the task.
         let _ = timeout(ENDING, &mut *self.handle).await;
         match self.lost.lock().ok()?.clone()? {
-            Loss::Told(words) => Some(words),
+            Loss::Disconnected(words) => Some(words),
             Loss::Broke(_) => None,
         }
     }
@@ -276,7 +276,7 @@ impl Attempts<'_> {
 
     async fn password(&mut self, password: &Secret) -> Result<Step, PortError> {
         let asked = self.handle.authenticate_password(&self.host.user, password.expose());
-        match timeout(ANSWER_PATIENCE, asked).await {
+        match timeout(PASSWORD_REPLY_TIMEOUT, asked).await {
             Ok(result) => self.take("the password", result).await,
             Err(_) => self.unanswered().await,
         }
@@ -414,7 +414,7 @@ impl Attempts<'_> {
         mut signer: AgentSigner,
         identities: Vec<AgentIdentity>,
     ) -> Result<Step, PortError> {
-        signer.patience = self.patience / 2;
+        signer.time_limit = self.time_limit / 2;
         for identity in &identities {
             if !self.offers(MethodKind::PublicKey) {
                 break;
@@ -458,7 +458,9 @@ impl Attempts<'_> {
                     }
                 }
                 // Stop using the agent: its late reply would be mistaken for the reply to the next request.
-                Err(_) if signer.silent => return Ok(self.cannot_use(silent(&signer.shown, signer.patience))),
+                Err(_) if signer.silent => {
+                    return Ok(self.cannot_use(silent(&signer.shown, signer.time_limit)));
+                }
                 // The agent refused to sign, for example because confirmation was denied or a token was
                 // unplugged.
                 Err(e) => {
@@ -476,7 +478,7 @@ struct AgentSigner {
     client: AgentClient<tokio::net::UnixStream>,
     /// The socket path, for messages.
     shown: String,
-    patience: Duration,
+    time_limit: Duration,
     /// Set once a request has timed out.
     silent: bool,
     /// Certificates read from files. The agent holds only their keys.
@@ -499,16 +501,16 @@ impl russh::Signer for AgentSigner {
             key = &plain;
         }
         let signing = self.client.auth_sign(key, hash, data);
-        timeout(self.patience, signing).await.unwrap_or_else(|_| {
+        timeout(self.time_limit, signing).await.unwrap_or_else(|_| {
             self.silent = true;
             Err(russh::keys::Error::IO(ErrorKind::TimedOut.into()).into())
         })
     }
 }
 
-fn silent(shown: &str, patience: Duration) -> PortError {
+fn silent(shown: &str, time_limit: Duration) -> PortError {
     let message =
-        format!("the SSH agent at '{shown}' did not answer within {patience:?}: end it and start another");
+        format!("the SSH agent at '{shown}' did not answer within {time_limit:?}: end it and start another");
     PortError::new(PortErrorKind::Authentication, message)
 }
 
@@ -516,7 +518,7 @@ fn silent(shown: &str, patience: Duration) -> PortError {
 /// is none.
 async fn identities(
     agent: &Agent,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<(AgentSigner, Vec<AgentIdentity>), PortError> {
     let socket = match &agent.socket {
         Some(socket) => socket.clone(),
@@ -525,9 +527,9 @@ async fn identities(
             .ok_or_else(|| config("no SSH agent is known: SSH_AUTH_SOCK is not set"))?,
     };
     let shown = socket.display().to_string();
-    let listing = timeout(patience, listed(agent, &socket, &shown)).await;
-    let (client, identities, certificates) = listing.unwrap_or_else(|_| Err(silent(&shown, patience)))?;
-    Ok((AgentSigner { client, shown, patience, silent: false, certificates }, identities))
+    let listing = timeout(time_limit, listed(agent, &socket, &shown)).await;
+    let (client, identities, certificates) = listing.unwrap_or_else(|_| Err(silent(&shown, time_limit)))?;
+    Ok((AgentSigner { client, shown, time_limit, silent: false, certificates }, identities))
 }
 
 /// Does the work of [`identities`] without the timeout. Also returns the certificates read from files.

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn several_paths_of_a_line() {
+    fn a_line_is_split_into_paths_that_may_contain_spaces() {
         let cases: [(&str, &[&str], &[&str]); 9] = [
             ("/a /b", &[], &["/a", "/b"]),
             ("/a b/c ~/d", &[], &["/a b/c", "~/d"]),

@@ -17,7 +17,7 @@ use crate::running::Running;
 
 /// Time after which a pending TCP connect releases its handshake permit, so that hosts that are down do not
 /// delay the others.
-const DIAL_PATIENCE: Duration = Duration::from_millis(500);
+const SLOW_DIAL: Duration = Duration::from_millis(500);
 
 /// Initial retry delay after a server disconnects before the key exchange, as sshd does under too many logins
 /// (`MaxStartups`). It doubles with each retry.
@@ -89,7 +89,7 @@ impl Pool {
         }
     }
 
-    async fn right(&self) -> Result<SemaphorePermit<'_>, PortError> {
+    async fn handshake_permit(&self) -> Result<SemaphorePermit<'_>, PortError> {
         self.handshakes.acquire().await.map_err(|_| config("the transport is closed"))
     }
 
@@ -141,13 +141,13 @@ impl Pool {
             None => None,
         };
         // The wait for a permit is not the host's fault, so it does not count towards the timeout.
-        let right = self.right().await?;
-        let patience = host.patience(&self.limits);
-        let connecting = self.connect(host, via.as_ref(), right, slot);
-        timeout(patience, connecting).await.unwrap_or_else(|_| {
+        let permit = self.handshake_permit().await?;
+        let time_limit = host.time_limit(&self.limits);
+        let connecting = self.connect(host, via.as_ref(), permit, slot);
+        timeout(time_limit, connecting).await.unwrap_or_else(|_| {
             Err(slot.turned_away().clone().unwrap_or_else(|| {
                 unreachable(format!(
-                    "'{}' did not answer or complete the login within {patience:?}",
+                    "'{}' did not answer or complete the login within {time_limit:?}",
                     host.shown()
                 ))
             }))
@@ -159,12 +159,12 @@ impl Pool {
         &'a self,
         host: &SshHost,
         via: Option<&Arc<Connection>>,
-        mut right: SemaphorePermit<'a>,
+        mut permit: SemaphorePermit<'a>,
         slot: &Slot,
     ) -> Result<Arc<Connection>, PortError> {
         let mut pause = TURNED_AWAY_PAUSE;
         for _ in 1..TURNED_AWAY_TRIES {
-            match self.connect_once(host, via, right).await {
+            match self.connect_once(host, via, permit).await {
                 Ok(connection) => return Ok(connection),
                 Err(NotConnected::Failed(error)) => return Err(error),
                 Err(NotConnected::TurnedAway(error)) => {
@@ -178,16 +178,16 @@ impl Pool {
             }
             sleep(pause).await;
             pause *= 2;
-            right = self.right().await?;
+            permit = self.handshake_permit().await?;
         }
-        self.connect_once(host, via, right).await.map_err(NotConnected::into_error)
+        self.connect_once(host, via, permit).await.map_err(NotConnected::into_error)
     }
 
     async fn connect_once<'a>(
         &'a self,
         host: &SshHost,
         via: Option<&Arc<Connection>>,
-        mut right: SemaphorePermit<'a>,
+        mut permit: SemaphorePermit<'a>,
     ) -> Result<Arc<Connection>, NotConnected> {
         let opening = async {
             match via {
@@ -196,17 +196,17 @@ impl Pool {
             }
         };
         let mut opening = pin!(opening);
-        let stream = match timeout(DIAL_PATIENCE, &mut opening).await {
+        let stream = match timeout(SLOW_DIAL, &mut opening).await {
             Ok(stream) => stream?,
             Err(_) => {
-                drop(right);
+                drop(permit);
                 let stream = opening.await?;
-                right = self.right().await?;
+                permit = self.handshake_permit().await?;
                 stream
             }
         };
         let connection = Connection::open(host, stream, via.cloned(), &self.limits, &self.keys).await;
-        drop(right);
+        drop(permit);
         connection
     }
 

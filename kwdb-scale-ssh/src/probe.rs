@@ -98,7 +98,7 @@ mod tests {
     use crate::host_keys::HostKeyPolicy;
 
     #[test]
-    fn words_of_the_server() {
+    fn connect_error_messages_map_to_port_states() {
         let host = SshHost::new("h", "u", HostKeyPolicy::default_files());
         let said = |words| state(&host, "x", words).map_err(|e| e.kind());
         assert_eq!(said("Connection refused"), Ok(PortState::Closed));

@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::config::{Answer, SshHost};
 use crate::connection::Connection;
-use crate::exchange::{Exchange, Order, Step};
+use crate::exchange::{Exchange, ExecRequest, Step};
 use crate::pool::Pool;
 use crate::running::Running;
-use crate::script::{self, Backstop, Input, Process, Said};
+use crate::script::{self, Backstop, Input, Process, WrapperStatus};
 
 /// Time to wait for EOF on the outputs after the command has exited.
 const PIPE_GRACE: Duration = Duration::from_secs(2);
@@ -80,7 +80,7 @@ async fn run_with(
         (None, None) => Input::Empty,
     };
     let (line, held) = script::run(&mark, &host.privilege, &command.argv, &command.env, input, backstop)?;
-    let order = Order {
+    let order = ExecRequest {
         line,
         mark,
         stdin: command.stdin.clone(),
@@ -205,8 +205,8 @@ impl Supervised {
     fn judge(&self, exchange: &mut Exchange) -> Result<Finished, PortError> {
         let host = self.host.shown();
         match (&exchange.said, exchange.end) {
-            (Some(Said::NoProgram), _) => Err(no_program(&host, &self.program)),
-            (Some(Said::Start(_)), Some(end)) => {
+            (Some(WrapperStatus::NoProgram), _) => Err(no_program(&host, &self.program)),
+            (Some(WrapperStatus::Start(_)), Some(end)) => {
                 tracing::debug!(host, program = self.program, %end, "command ended");
                 if let Some(prompt) = exchange.unanswered() {
                     tracing::debug!(host, program = self.program, prompt, "the prompt never came");
@@ -215,7 +215,7 @@ impl Supervised {
                 let (out, err) = (exchange.out.bytes(), exchange.err.bytes());
                 Ok(Finished { end, outputs: Outputs { out, err, truncated } })
             }
-            (Some(Said::Start(_)), None) => Err(self.lost()),
+            (Some(WrapperStatus::Start(_)), None) => Err(self.lost()),
             (Some(_), _) => Err(PortError::new(
                 PortErrorKind::Malformed,
                 format!("'{host}' sent unexpected output when starting {}", self.what),
@@ -256,7 +256,7 @@ impl Supervised {
     async fn end(&self, process: Process) -> bool {
         let mark = script::mark();
         let Ok(line) = script::end(&mark, &self.host.privilege, process) else { return false };
-        let order = Order {
+        let order = ExecRequest {
             line,
             mark,
             stdin: None,

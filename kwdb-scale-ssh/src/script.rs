@@ -286,17 +286,17 @@ pub(crate) struct Process {
 
 /// The status that the wrapper script prints on its marker line.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Said {
+pub(crate) enum WrapperStatus {
     Start(Process),
     NoProgram,
     NoDirectory,
     NoOutput,
-    Nonsense,
+    Invalid,
 }
 
 /// Parses the marker line and returns it with its end offset, or `None` if it is not complete yet. Skips
 /// sudo's [`prompt`], which also contains the mark and precedes the line on a terminal.
-pub(crate) fn find(bytes: &[u8], mark: &str) -> Option<(Said, usize)> {
+pub(crate) fn find(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, usize)> {
     let begin = format!("{mark} ");
     let at = bytes.windows(begin.len()).position(|w| w == begin.as_bytes())?;
     let rest = bytes.get(at + mark.len()..)?;
@@ -306,13 +306,13 @@ pub(crate) fn find(bytes: &[u8], mark: &str) -> Option<(Said, usize)> {
     let said = match words.as_slice() {
         ["start", pid, group] => match (pid.parse(), group.parse()) {
             // Passed to `kill`, 0 or -1 would signal unrelated processes.
-            (Ok(pid), Ok(group)) if pid > 1 && group != 1 => Said::Start(Process { pid, group }),
-            _ => Said::Nonsense,
+            (Ok(pid), Ok(group)) if pid > 1 && group != 1 => WrapperStatus::Start(Process { pid, group }),
+            _ => WrapperStatus::Invalid,
         },
-        ["no-program"] => Said::NoProgram,
-        ["no-directory"] => Said::NoDirectory,
-        ["no-output"] => Said::NoOutput,
-        _ => Said::Nonsense,
+        ["no-program"] => WrapperStatus::NoProgram,
+        ["no-directory"] => WrapperStatus::NoDirectory,
+        ["no-output"] => WrapperStatus::NoOutput,
+        _ => WrapperStatus::Invalid,
     };
     Some((said, at + mark.len() + length + 1))
 }

@@ -47,7 +47,7 @@ fn plain(argv: &[&str]) -> String {
 }
 
 /// Splits the output into the wrapper's status and the command's stdout and stderr.
-fn said(output: &Output) -> (Said, String, String) {
+fn said(output: &Output) -> (WrapperStatus, String, String) {
     let (said, at) = find(&output.stdout, "MARK").expect("the mark");
     let err = find_bare(&output.stderr, "MARK").unwrap_or(0);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -64,14 +64,14 @@ fn the_command_becomes_the_process_of_the_login_shell() {
         assert_eq!(output.status.signal(), Some(9), "{shell}: {output:?}");
         let (said, out, err) = said(&output);
         let pid = out.trim().parse().unwrap();
-        assert_eq!(said, Said::Start(Process { pid, group: pid }), "{shell}");
+        assert_eq!(said, WrapperStatus::Start(Process { pid, group: pid }), "{shell}");
         assert_eq!(err, "", "{shell}");
     }
 }
 
 /// The wrapper's shell runs an `sh -c` script itself, and the script must see no difference.
 #[test]
-fn a_shell_text_runs_as_in_a_shell_of_its_own() {
+fn an_inlined_sh_script_behaves_as_in_a_separate_shell() {
     let watched = |argv: &[&str]| {
         let backstop = Backstop::Watcher(Duration::from_secs(30));
         run("MARK", &Privilege::AsIs, &words(argv), &BTreeMap::new(), Input::Empty, backstop).unwrap()
@@ -104,7 +104,7 @@ fn on_each_sh(try_it: impl Fn(&str, &str)) {
 }
 
 #[test]
-fn whatever_sh_is_a_command_is_known_by_its_group_and_ended_with_it() {
+fn the_process_group_is_reported_and_terminated_on_every_shell() {
     on_each_sh(|shell, path| {
         let backstop = Backstop::Watcher(Duration::from_secs(60));
         let argv = words(&["sh", "-c", "sleep 50 & echo $!; kill -0 $! && echo lives; wait"]);
@@ -121,7 +121,7 @@ fn whatever_sh_is_a_command_is_known_by_its_group_and_ended_with_it() {
             std::io::BufRead::read_line(&mut out, &mut line).unwrap();
             line
         };
-        let Some((Said::Start(process), _)) = find(line().as_bytes(), "MARK") else {
+        let Some((WrapperStatus::Start(process), _)) = find(line().as_bytes(), "MARK") else {
             let mut more = String::new();
             let _ = std::io::Read::read_to_string(&mut child.stderr.take().unwrap(), &mut more);
             panic!("{shell}: {more}")
@@ -138,15 +138,15 @@ fn whatever_sh_is_a_command_is_known_by_its_group_and_ended_with_it() {
 }
 
 #[test]
-fn a_group_that_is_not_ours_alone_is_not_told() {
+fn a_shared_process_group_is_not_reported() {
     let output = Command::new("sh").args(["-c", &format!("( {} )", plain(&["true"]))]).output().unwrap();
     let (said, ..) = said(&output);
-    assert!(matches!(said, Said::Start(Process { group: 0, .. })), "{said:?}");
+    assert!(matches!(said, WrapperStatus::Start(Process { group: 0, .. })), "{said:?}");
 }
 
 /// Under sudo with I/O logging, the command leads its own group, and that whole group must be terminated.
 #[test]
-fn a_group_that_the_command_leads_is_told() {
+fn a_process_group_created_by_sudo_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let sudo = dir.path().join("sudo");
     kwdb_scale_sim::programs::write_program(&sudo, "#!/bin/sh\nshift 2\nexec setsid -w \"$@\"\n", 0o755)
@@ -157,16 +157,16 @@ fn a_group_that_the_command_leads_is_told() {
         let output = login("sh", &format!("{path}PATH={}:$PATH; {line}", dir.path().display()));
         let (said, out, err) = said(&output);
         let pid = out.trim().parse().unwrap();
-        assert_eq!((said, err.as_str()), (Said::Start(Process { pid, group: pid }), ""), "{shell}");
+        assert_eq!((said, err.as_str()), (WrapperStatus::Start(Process { pid, group: pid }), ""), "{shell}");
     });
 }
 
 #[test]
-fn programs_that_are_not_there() {
+fn missing_programs_and_invalid_program_names_are_reported() {
     for shell in shells() {
         for program in ["kwdb-scale-no-such-program", "/nonexistent/x", "/", "/etc/passwd", "a*"] {
             let output = login(shell, &plain(&[program, "x"]));
-            assert_eq!(said(&output).0, Said::NoProgram, "{shell} {program}");
+            assert_eq!(said(&output).0, WrapperStatus::NoProgram, "{shell} {program}");
         }
     }
     for argv in [&[][..], &[""], &["-c"]] {
@@ -177,7 +177,7 @@ fn programs_that_are_not_there() {
 }
 
 #[test]
-fn the_environment() {
+fn variables_are_exported_and_reserved_names_are_rejected() {
     let env: BTreeMap<_, _> =
         [("A".to_owned(), "it's\n$x".to_owned()), ("KWBASE_B".to_owned(), "b".to_owned())].into();
     for shell in shells() {
@@ -199,7 +199,7 @@ fn the_environment() {
 
 /// The command's variables must not affect the wrapper, and the wrapper's must not leak into the command.
 #[test]
-fn the_environment_is_the_login_s_and_the_caller_s() {
+fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
     let names = ["a", "c", "d", "g", "h", "l", "n", "o", "p", "t", "v", "w", "x", "z"];
     let watched = Backstop::Watcher(Duration::from_secs(30));
     on_each_sh(|shell, path| {
@@ -217,7 +217,7 @@ fn the_environment_is_the_login_s_and_the_caller_s() {
             login.args(["-c", &format!("{path}{line}")]).envs(names.map(|name| (name, "the login's")));
             let output = login.stdin(Stdio::null()).process_group(0).output().unwrap();
             let (begun, out, err) = said(&output);
-            assert!(matches!(begun, Said::Start(_)), "{shell}: {begun:?}");
+            assert!(matches!(begun, WrapperStatus::Start(_)), "{shell}: {begun:?}");
             assert_eq!(err, "", "{shell}");
             let written = std::fs::read_to_string(&file).unwrap_or_default();
             let _ = std::fs::remove_file(&file);
@@ -263,13 +263,13 @@ fn the_environment_is_the_login_s_and_the_caller_s() {
         has(&logged_in(&run_line(&["only-there"], &special)), "n", "5");
         for argv in [&["env"][..], &["sh", "-c", ":"]] {
             let output = login("sh", &format!("{path}{}", run_line(argv, &special)));
-            assert_eq!(said(&output).0, Said::NoProgram, "{shell}");
+            assert_eq!(said(&output).0, WrapperStatus::NoProgram, "{shell}");
         }
     });
 }
 
 #[test]
-fn limits_of_a_line() {
+fn nul_bytes_and_overlong_lines_are_rejected_without_showing_arguments() {
     let long = "x".repeat(LONGEST_LINE);
     for arg in ["a\0hunter2", &long] {
         let error = run(
@@ -286,7 +286,7 @@ fn limits_of_a_line() {
 }
 
 #[test]
-fn sudo_stands_in_front() {
+fn the_command_line_is_prefixed_with_sudo_and_omits_the_password() {
     let user = Some("kaiwudb".to_owned());
     let argv = words(&["true"]);
     let line = |privilege: &Privilege| {
@@ -304,14 +304,14 @@ fn sudo_stands_in_front() {
 }
 
 #[test]
-fn marks_differ_and_need_no_quotes() {
+fn output_markers_are_unique_and_need_no_quoting() {
     let (a, b) = (mark(), mark());
     assert_ne!(a, b);
     assert_eq!(quote::quote(&a), a);
 }
 
 #[test]
-fn an_output_that_ends_within_the_start_is_told_from_other_words() {
+fn a_truncated_start_line_is_distinguished_from_other_output() {
     let mark = mark();
     let start = format!("{mark} start 4194304 4194304");
     for length in MARK.len()..=start.len() {
@@ -329,7 +329,7 @@ fn an_output_that_ends_within_the_start_is_told_from_other_words() {
 }
 
 #[test]
-fn nonsense_is_not_a_process() {
+fn an_invalid_start_line_yields_no_process_id() {
     for line in [
         "MARK start 1 1\n",
         "MARK start 0 0\n",
@@ -338,16 +338,16 @@ fn nonsense_is_not_a_process() {
         "MARK \n",
         "MARK else\n",
     ] {
-        assert_eq!(find(line.as_bytes(), "MARK").unwrap().0, Said::Nonsense, "{line}");
+        assert_eq!(find(line.as_bytes(), "MARK").unwrap().0, WrapperStatus::Invalid, "{line}");
     }
     assert_eq!(find(b"noise MARK start 5 5", "MARK"), None, "not complete");
     let asked = format!("{}\r\nMARK start 5 5\r\nrest", prompt("MARK"));
     let (said, at) = find(asked.as_bytes(), "MARK").unwrap();
-    assert_eq!((said, &asked[at..]), (Said::Start(Process { pid: 5, group: 5 }), "rest"));
+    assert_eq!((said, &asked[at..]), (WrapperStatus::Start(Process { pid: 5, group: 5 }), "rest"));
     assert_eq!(find(prompt("MARK").as_bytes(), "MARK"), None);
     assert_eq!(
         find(b"noise MARK start 5 0\nrest", "MARK"),
-        Some((Said::Start(Process { pid: 5, group: 0 }), 21))
+        Some((WrapperStatus::Start(Process { pid: 5, group: 0 }), 21))
     );
 }
 
@@ -356,7 +356,7 @@ proptest! {
 
     /// Every argument passes unchanged through the login shell and the wrapper.
     #[test]
-    fn arguments_arrive(args in prop::collection::vec("[^\0]{0,40}|[ -~\n\t'\"\\\\$`!*?~]{0,40}", 0..6)) {
+    fn arguments_reach_the_command_unchanged(args in prop::collection::vec("[^\0]{0,40}|[ -~\n\t'\"\\\\$`!*?~]{0,40}", 0..6)) {
         let mut argv = words(&["printf", "%s\\0", "first"]);
         argv.extend(args.iter().cloned());
         let line = run("MARK", &Privilege::AsIs, &argv, &BTreeMap::new(), Input::Empty, Backstop::Itself).unwrap().0;

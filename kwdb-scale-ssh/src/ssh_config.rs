@@ -405,7 +405,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets() {
+    fn destinations_are_parsed_into_user_host_and_port() {
         let parse = |text| Target::parse(text).map(|t| (t.user, t.host, t.port)).ok();
         let some =
             |user: Option<&str>, host: &str, port| Some((user.map(str::to_owned), host.to_owned(), port));
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn paths() {
+    fn tilde_tokens_and_variables_in_paths_are_expanded() {
         let told = "hostname h\ncontrolpath /\u{1f}c0\u{1f}1000\u{1f}box\u{1f}%l\u{1f}N\u{1f}22\u{1f}me";
         let expand = |path: &str, alias| {
             let tokens = Settings::parse(told).tokens("h", "r", alias);
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn without_ssh_and_without_a_file() {
+    fn openssh_defaults_apply_without_ssh_and_ssh_config() {
         let home = tempfile::tempdir().unwrap();
         std::fs::create_dir(home.path().join(".ssh")).unwrap();
         let id = home.path().join(".ssh/id_ed25519");
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn never_less_than_strict() {
+    fn ssh_config_cannot_turn_off_host_key_checking() {
         for (word, new) in
             [("yes", false), ("ask", false), ("no", false), ("false", false), ("accept-new", true)]
         {
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn families_of_addresses() {
+    fn the_address_family_is_read_from_ssh_config() {
         for (word, family) in
             [("any", AddressFamily::Any), ("inet", AddressFamily::V4), ("inet6", AddressFamily::V6)]
         {
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_refused() {
+    fn proxy_command_and_known_hosts_command_are_unsupported() {
         for (keyword, name) in [("proxycommand", "ProxyCommand"), ("knownhostscommand", "KnownHostsCommand")]
         {
             let host = |value: &str| Settings::parse(&format!("user u\n{keyword} {value}\n")).host("h", None);

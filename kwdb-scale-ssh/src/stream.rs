@@ -29,9 +29,9 @@ const HEARD: usize = 256;
 
 /// The first bytes that a server sent.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Heard(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct FirstBytes(Arc<Mutex<Vec<u8>>>);
 
-impl Heard {
+impl FirstBytes {
     pub(crate) fn bytes(&self) -> Vec<u8> {
         self.0.lock().map(|heard| heard.clone()).unwrap_or_default()
     }
@@ -39,18 +39,18 @@ impl Heard {
 
 /// A stream that records the first bytes received, for the error message if the peer is not an SSH server. It
 /// also times out blocked writes, because russh neither sends nor reads keepalives while it writes.
-pub(crate) struct HeardStream<S> {
+pub(crate) struct RecordingStream<S> {
     stream: S,
-    heard: Heard,
+    heard: FirstBytes,
     left: usize,
-    patience: Duration,
+    time_limit: Duration,
     /// The timer of the currently blocked write.
     stuck: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S> HeardStream<S> {
-    pub(crate) fn new(stream: S, heard: Heard, patience: Duration) -> Self {
-        Self { stream, heard, left: HEARD, patience, stuck: None }
+impl<S> RecordingStream<S> {
+    pub(crate) fn new(stream: S, heard: FirstBytes, time_limit: Duration) -> Self {
+        Self { stream, heard, left: HEARD, time_limit, stuck: None }
     }
 
     /// Passes on the result of a write, or fails if writing has been blocked for too long.
@@ -59,13 +59,13 @@ impl<S> HeardStream<S> {
             self.stuck = None;
             return written;
         }
-        let patience = self.patience;
-        ready!(self.stuck.get_or_insert_with(|| Box::pin(sleep(patience))).as_mut().poll(cx));
+        let time_limit = self.time_limit;
+        ready!(self.stuck.get_or_insert_with(|| Box::pin(sleep(time_limit))).as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer accepts no more data")))
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for HeardStream<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -86,7 +86,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeardStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for HeardStream<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
         self.in_time(written, cx)
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_that_says_nothing_keeps_no_other_waiting() {
+    async fn an_unresponsive_address_does_not_block_the_next_one() {
         let any = "127.0.0.1:0".parse().unwrap();
         // A listener with a full backlog silently drops new connections.
         let socket = TcpSocket::new_v4().unwrap();

@@ -186,7 +186,7 @@ mod tests {
 
     /// Applications must be able to spawn each call as a task. The test passes if it compiles.
     #[test]
-    fn every_call_can_be_a_task_of_its_own() {
+    fn every_method_returns_a_future_that_can_be_spawned() {
         fn shared<T: Send + Sync + 'static>(_: &T) {}
         fn task<T: Send + 'static>(call: impl Future<Output = Result<T, PortError>> + Send + 'static) {
             drop(call);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_terminal_would_not_take_is_refused_before_anything_is_sent() {
+    async fn control_characters_in_terminal_input_are_rejected_before_connecting() {
         let run = async |privilege: Privilege, answer: &str| {
             let answers = ["yes", answer].map(|text| Answer::new("Password:", Secret::new(text)));
             let ssh = transport(privilege).unwrap();

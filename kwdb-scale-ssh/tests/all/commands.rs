@@ -69,7 +69,7 @@ async fn many_commands_share_one_connection() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_lost_connection_is_no_failed_command() {
+async fn a_connection_lost_during_a_command_is_reported_and_reopened() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
@@ -96,7 +96,7 @@ async fn a_lost_connection_is_no_failed_command() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_host_that_went_away() {
+async fn a_host_whose_sshd_has_stopped_is_unreachable() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
@@ -109,7 +109,7 @@ async fn a_host_that_went_away() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn the_polite_signal_comes_first() {
+async fn a_timed_out_command_gets_sigterm_before_sigkill() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let bye = sshd.path("bye");
@@ -132,7 +132,7 @@ async fn dropped(ssh: &SshTransport, text: &str, file: &std::path::Path) -> u32 
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_command_that_is_dropped_during_its_login_script_is_ended() {
+async fn a_command_cancelled_during_the_login_script_is_terminated() {
     let Some(program) = installed() else { return };
     let slow =
         "ForceCommand echo $$ >~/pid; until [ -e ~/go ]; do sleep 0.1; done; eval \"$SSH_ORIGINAL_COMMAND\"";
@@ -146,7 +146,7 @@ async fn a_command_that_is_dropped_during_its_login_script_is_ended() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_dropped_command_that_cannot_be_ended_is_reported_once() {
+async fn a_cancelled_command_that_cannot_be_terminated_is_reported_once() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "ForceCommand [ -e ~/pid ] || eval \"$SSH_ORIGINAL_COMMAND\"");
     let ssh = sshd.transport();
@@ -163,7 +163,7 @@ async fn a_dropped_command_that_cannot_be_ended_is_reported_once() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn nothing_stays_behind_a_command() {
+async fn a_finished_command_leaves_no_process_behind() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let group = sh(&sshd.transport(), "echo $$").await;
@@ -177,7 +177,7 @@ async fn nothing_stays_behind_a_command() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn what_a_login_script_says_is_not_the_output() {
+async fn login_script_output_is_left_out_of_the_command_output() {
     let Some(program) = installed() else { return };
     // ForceCommand simulates a login script that prints text.
     let sshd =
@@ -189,7 +189,7 @@ async fn what_a_login_script_says_is_not_the_output() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_host_that_runs_nothing() {
+async fn a_login_that_may_not_run_commands_is_reported_as_denied() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "ForceCommand echo 'This account is not available.'; exit 1");
     let error = sshd.transport().run(&n1(), &command("true; : hunter2")).await.unwrap_err();
@@ -235,7 +235,7 @@ async fn a_detached_command_outlives_the_connection() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn detached_commands_do_not_use_the_sessions_up() {
+async fn detached_commands_do_not_exhaust_the_session_limit() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "MaxSessions 2");
     let ssh = sshd.transport();
@@ -250,7 +250,7 @@ async fn detached_commands_do_not_use_the_sessions_up() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_terminal_and_its_prompts() {
+async fn prompts_on_a_terminal_are_answered_without_echo() {
     let Some(program) = installed() else { return };
     if !has_terminals() {
         return;
@@ -326,7 +326,7 @@ fn sudo(user: Option<&str>, password: Option<&str>) -> Privilege {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn privilege() {
+async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     let Some(program) = installed() else { return };
     let sshd = with_sudo(&program);
     let with = |privilege| transport(sshd.host().privilege(privilege));
@@ -383,7 +383,7 @@ async fn privilege() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn the_real_sudo() {
+async fn commands_run_and_are_terminated_through_the_real_sudo() {
     let Some(program) = installed() else { return };
     let may =
         std::process::Command::new("sudo").args(["-n", "true"]).output().is_ok_and(|o| o.status.success());
@@ -419,7 +419,7 @@ async fn the_real_sudo() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn owners() {
+async fn put_owned_succeeds_for_a_valid_owner_and_else_keeps_the_old_file() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
@@ -438,7 +438,7 @@ async fn owners() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn an_upload_that_is_cut_off_leaves_nothing() {
+async fn an_interrupted_upload_leaves_no_file() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
@@ -460,7 +460,7 @@ async fn an_upload_that_is_cut_off_leaves_nothing() {
 /// Simulates a connection that dies without sshd noticing, by suspending its sshd process.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn an_upload_whose_connection_hangs_is_watched() {
+async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
@@ -497,7 +497,7 @@ async fn an_upload_whose_connection_hangs_is_watched() {
 /// The old file must be unchanged, and the error kind must match the cause.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_file_that_cannot_be_written() {
+async fn a_failed_write_keeps_the_old_file() {
     let Some(program) = installed() else { return };
     let line =
         "ForceCommand trap '' XFSZ; ulimit -f 64; PATH=$HOME/bin:$PATH; eval \"$SSH_ORIGINAL_COMMAND\"";
@@ -541,7 +541,7 @@ async fn a_file_that_cannot_be_written() {
 /// A file that cannot be checked must not be reported as missing.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_file_below_a_directory_that_may_not_be_entered() {
+async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let dir = sshd.path("closed/inner");
@@ -589,7 +589,7 @@ async fn a_file_below_a_directory_that_may_not_be_entered() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_terminal_on_which_nothing_begins() {
+async fn an_expired_password_or_a_login_prompt_on_a_terminal_is_reported() {
     let Some(program) = installed() else { return };
     if !has_terminals() {
         return;
@@ -617,7 +617,7 @@ async fn a_terminal_on_which_nothing_begins() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_host_that_does_not_forward() {
+async fn without_tcp_forwarding_probes_use_bash_and_jumps_fail() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "AllowTcpForwarding no");
     let ssh = sshd.transport();
@@ -643,7 +643,7 @@ async fn a_host_that_does_not_forward() {
 /// The server's failure reasons must be matched to the right probes.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn probes_at_once() {
+async fn concurrent_probes_each_get_their_own_result() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
@@ -669,7 +669,7 @@ async fn probes_at_once() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn jump_hosts() {
+async fn a_jump_host_is_shared_verified_and_reconnected() {
     let Some(program) = installed() else { return };
     let (bastion, first, second) =
         (Sshd::start(&program, ""), Sshd::start(&program, ""), Sshd::start(&program, ""));
@@ -701,7 +701,7 @@ async fn jump_hosts() {
 }
 
 #[tokio::test]
-async fn limits_are_checked() {
+async fn invalid_hosts_and_limits_are_rejected() {
     let host = || SshHost::new("h", "u", HostKeyPolicy::default_files()).login(KeyFile::new("k"));
     let kind = |host| SshTransport::new([(n1(), host)]).unwrap_err().kind();
     assert_eq!(kind(SshHost::new("h", "u", HostKeyPolicy::default_files())), PortErrorKind::Config);

@@ -28,7 +28,7 @@ impl Clock for Behind {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_look_is_one_command() {
+async fn inspecting_a_host_takes_one_ssh_session() {
     let Some(program) = installed() else { return };
     // At this level sshd logs every session.
     let sshd = Sshd::start(&program, "LogLevel VERBOSE");
@@ -82,7 +82,7 @@ async fn a_look_is_one_command() {
 /// Concurrent requests share one connection attempt.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_host_that_hangs_is_waited_for_once() {
+async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let host = KwbaseHost::new(n1(), Security::Insecure);

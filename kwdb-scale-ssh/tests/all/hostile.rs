@@ -422,13 +422,13 @@ async fn fails(transport: &SshTransport, kind: PortErrorKind) -> String {
 }
 
 #[tokio::test]
-async fn a_server_that_plays_along() {
+async fn a_command_succeeds_on_a_well_behaved_server() {
     let server = Server::start(Host::new(Play::Answer)).await;
     assert_eq!(run(&server.transport()).await.unwrap(), "output");
 }
 
 #[tokio::test]
-async fn ends_that_are_not_told_are_losses() {
+async fn a_missing_exit_status_or_start_line_is_a_lost_connection() {
     for play in [Play::CutAfterOutput, Play::NoEnd, Play::CutAtOnce, Play::Cut] {
         let server = Server::start(Host::new(play.clone())).await;
         let text = fails(&server.transport(), PortErrorKind::ConnectionLost).await;
@@ -444,7 +444,7 @@ async fn ends_that_are_not_told_are_losses() {
 }
 
 #[tokio::test]
-async fn a_command_is_sent_once() {
+async fn a_command_is_not_resent_after_a_lost_connection() {
     let host = Host::new(Play::CutAtOnce);
     let lines = Arc::clone(&host.lines);
     let server = Server::start(host).await;
@@ -453,7 +453,7 @@ async fn a_command_is_sent_once() {
 }
 
 #[tokio::test]
-async fn stalls_end_at_the_deadline() {
+async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
     let stalled = Server::start(Host::new(Play::Stall)).await;
     let text = fails(&stalled.transport(), PortErrorKind::Deadline).await;
     assert!(text.contains("could not be terminated"), "{text}");
@@ -490,7 +490,7 @@ async fn given(transport: &SshTransport, stdin: Vec<u8>, deadline: Duration) -> 
 }
 
 #[tokio::test]
-async fn a_command_that_takes_or_says_one_byte_after_the_other_ends_at_the_deadline() {
+async fn a_command_with_trickling_input_or_output_ends_at_the_deadline() {
     let ends = async |play: Play| {
         let server = Server::start(Host::new(play.clone())).await;
         let ssh = server.transport();
@@ -504,7 +504,7 @@ async fn a_command_that_takes_or_says_one_byte_after_the_other_ends_at_the_deadl
 }
 
 #[tokio::test]
-async fn a_transfer_that_is_not_taken_keeps_nobody_waiting() {
+async fn a_stalled_upload_does_not_block_other_commands() {
     let host = Host::new(Play::Narrow);
     let lines = Arc::clone(&host.lines);
     let server = Server::start(host).await;
@@ -528,7 +528,7 @@ async fn a_transfer_that_is_not_taken_keeps_nobody_waiting() {
 
 /// This must also work when so much data is queued that no keepalive can be sent.
 #[tokio::test]
-async fn a_connection_that_goes_silent_is_lost_before_the_deadline() {
+async fn a_silent_connection_is_reported_as_lost_before_the_deadline() {
     let mut limits = SshLimits::default();
     limits.keepalive = Duration::from_millis(200);
     let goes_silent = async |size| {
@@ -548,14 +548,14 @@ async fn a_connection_that_goes_silent_is_lost_before_the_deadline() {
 }
 
 #[tokio::test]
-async fn a_refusal_without_words_is_no_closed_port() {
+async fn a_probe_that_fails_without_a_reason_does_not_report_a_closed_port() {
     let server = Server::start(Host::new(Play::Answer)).await;
     let state = server.transport().probe(&n1(), &"h:1".into(), Duration::from_secs(20)).await.unwrap();
     assert_eq!(state, PortState::NoAnswer);
 }
 
 #[tokio::test]
-async fn refusals() {
+async fn refused_commands_and_invalid_start_output_give_the_right_error_kind() {
     for play in [Play::RefuseExec, Play::RefuseSessions, Play::Flood] {
         let server = Server::start(Host::new(play)).await;
         fails(&server.transport(), PortErrorKind::Denied).await;
@@ -572,7 +572,7 @@ async fn channels_that_the_server_opens_are_refused() {
 }
 
 #[tokio::test]
-async fn a_changed_host_key() {
+async fn a_changed_host_key_is_rejected_on_reconnect() {
     let (old, new) = (private(), private());
     let server = Server::with_keys(Host::new(Play::CutAfterOutput), vec![old, new.clone()]).await;
     let ssh = server.transport();
@@ -584,7 +584,7 @@ async fn a_changed_host_key() {
 
 /// A man in the middle can present the known public key, but cannot sign with it.
 #[tokio::test]
-async fn a_host_key_that_the_server_does_not_hold() {
+async fn a_server_without_the_private_host_key_is_rejected() {
     let pair = || {
         let algorithm = Algorithm::Ecdsa { curve: EcdsaCurve::NistP256 };
         let key = PrivateKey::random(&mut safe_rng(), algorithm).unwrap();
@@ -602,7 +602,7 @@ async fn a_host_key_that_the_server_does_not_hold() {
 }
 
 #[tokio::test]
-async fn a_key_that_is_right_for_another_user() {
+async fn a_valid_key_is_rejected_for_the_wrong_user() {
     let server = Server::start(Host::new(Play::Answer)).await;
     let policy = HostKeyPolicy::Strict { files: vec![server.path("known_hosts")] };
     let other = SshHost::new("127.0.0.1", "you", policy).port(server.port);
@@ -613,7 +613,7 @@ async fn a_key_that_is_right_for_another_user() {
 }
 
 #[tokio::test]
-async fn passwords_and_dialogues() {
+async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
     let mut host = Host::new(Play::Answer);
     host.methods = vec![MethodKind::Password, MethodKind::KeyboardInteractive];
     let server = Server::start(host).await;
@@ -656,7 +656,7 @@ async fn passwords_and_dialogues() {
 }
 
 #[tokio::test]
-async fn a_password_after_a_key() {
+async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
     let server = Server::start(Host::new(Play::Both)).await;
     let (key, password) = (KeyFile::new(server.path("id")), Login::Password(Secret::new("hunter2")));
     for first in [key.clone().into(), password.clone()] {
@@ -675,7 +675,7 @@ async fn a_password_after_a_key() {
 /// A server that wants a password changed neither accepts nor rejects it. The russh server cannot simulate
 /// that, but a slow reply takes the same path in the client.
 #[tokio::test]
-async fn a_password_that_is_not_answered_at_once() {
+async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
     let mut host = Host::new(Play::Answer);
     host.methods = vec![MethodKind::Password, MethodKind::KeyboardInteractive];
     let server = Server::start(host).await;
@@ -694,7 +694,7 @@ async fn a_password_that_is_not_answered_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn handshakes_over_a_fleet_are_bounded() {
+async fn concurrent_handshakes_are_limited_across_hosts() {
     let mut host = Host::new(Play::Answer);
     host.gate = Arc::new(Semaphore::new(0));
     let (gate, busy) = (Arc::clone(&host.gate), Arc::clone(&host.busy));
@@ -727,7 +727,7 @@ async fn handshakes_over_a_fleet_are_bounded() {
 }
 
 #[tokio::test]
-async fn a_server_with_too_many_logins_is_asked_again() {
+async fn connecting_is_retried_when_the_server_has_too_many_logins() {
     let mut host = Host::new(Play::Answer);
     host.turns_away = 3;
     let server = Server::start(host).await;
@@ -767,7 +767,7 @@ where
 }
 
 #[tokio::test]
-async fn a_server_of_another_protocol_is_named_at_once() {
+async fn a_non_ssh_server_is_reported_without_retries() {
     for (text, shown) in [
         ("HTTP/1.1 400 Bad \u{1b}[2JRequest\r\nConnection: close\r\n\r\n", "'HTTP/1.1 400 Bad [2JRequest'"),
         ("\0\u{1}", "''"),
@@ -791,7 +791,7 @@ async fn a_server_of_another_protocol_is_named_at_once() {
 }
 
 #[tokio::test]
-async fn servers_that_do_not_speak_the_protocol() {
+async fn servers_that_send_nothing_or_garbage_are_unreachable() {
     // The cases: silence, an endless banner, another protocol, SSH 1.5, and garbage after the version.
     let (silent, task, _dir) = raw(|stream| async move {
         pending::<()>().await;
@@ -818,7 +818,7 @@ async fn servers_that_do_not_speak_the_protocol() {
 }
 
 #[tokio::test]
-async fn a_handshake_of_one_byte_after_the_other() {
+async fn a_handshake_that_trickles_in_times_out() {
     // The version, then the start of a 4 KiB packet.
     let begin = b"SSH-2.0-x\r\n\0\0\x10\0\x04\x14";
     let (slow, task, _dir) = raw(move |mut stream| async move {

@@ -38,7 +38,7 @@ fn accept(sshd: &Sshd, file: &Path) -> SshHost {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn every_kind_of_key() {
+async fn login_works_with_every_key_type_and_format() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     for (kind, passphrase) in
@@ -75,7 +75,7 @@ async fn every_kind_of_key() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn keys_that_do_not_open() {
+async fn rejected_or_unusable_keys_are_reported_and_the_next_is_tried() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let stranger = key(sshd.dir.path(), "stranger", "ed25519", "");
@@ -110,7 +110,7 @@ async fn keys_that_do_not_open() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn passwords_that_the_server_does_not_take() {
+async fn password_login_fails_if_the_server_disables_it() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let error =
@@ -126,7 +126,7 @@ fn certify(authority: &Path, id: &Path) {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn certificates_of_users() {
+async fn login_uses_a_user_certificate_and_falls_back_to_the_key() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let authority = key(sshd.dir.path(), "authority", "ed25519", "");
@@ -155,7 +155,7 @@ async fn certificates_of_users() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn agents() {
+async fn login_works_with_the_selected_keys_of_an_agent() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let agent = SshAgent::start(sshd.dir.path());
@@ -200,7 +200,7 @@ async fn agents() {
 /// once, before the key.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn certificates_in_files_of_keys_in_an_agent() {
+async fn a_certificate_file_can_be_used_with_a_key_in_the_agent() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
     let authority = key(dir.path(), "authority", "ed25519", "");
@@ -239,7 +239,7 @@ async fn certificates_in_files_of_keys_in_an_agent() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn host_keys() {
+async fn host_keys_are_verified_under_each_policy() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
     key(dir.path(), "host", "ed25519", "");
@@ -291,7 +291,7 @@ async fn host_keys() {
 /// The client must not fall back to an outdated algorithm.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_server_that_has_outdated_algorithms_only() {
+async fn a_server_with_only_outdated_algorithms_is_unsupported() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
     keygen(&["-t", "rsa", "-b", "2048", "-N", "", "-f", dir.path().join("host").to_str().unwrap()]);
@@ -310,7 +310,7 @@ async fn a_server_that_has_outdated_algorithms_only() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn host_certificates() {
+async fn a_host_certificate_must_name_the_host_and_not_be_revoked() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
     let authority = key(dir.path(), "authority", "ed25519", "");
@@ -356,7 +356,7 @@ async fn host_certificates() {
 }
 
 #[tokio::test]
-async fn nobody_there() {
+async fn a_closed_port_is_reported_as_unreachable() {
     let (_taken, free) = refusing_address().unwrap();
     let free = free.port().unwrap();
     let policy = HostKeyPolicy::Strict { files: vec!["/nonexistent".into()] };
@@ -369,7 +369,7 @@ async fn nobody_there() {
 /// The server allows only two attempts.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn the_right_key_first_and_none_twice() {
+async fn preferred_keys_are_offered_first_and_no_key_twice() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "MaxAuthTries 2");
     let agent = SshAgent::start(sshd.dir.path());
@@ -394,7 +394,7 @@ async fn the_right_key_first_and_none_twice() {
 /// The pipe has no writer. A thread that blocked on it would keep the process from exiting.
 #[test]
 #[ignore = "needs sshd"]
-fn named_pipes() {
+fn a_named_pipe_as_key_or_known_hosts_file_is_rejected_without_blocking() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let pipe = sshd.path("pipe");
@@ -457,7 +457,7 @@ fn stalling_agent(socket: &Path, real: PathBuf, questions: usize) {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn an_agent_that_does_not_answer() {
+async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let agent = SshAgent::start(sshd.dir.path());
@@ -481,7 +481,7 @@ async fn an_agent_that_does_not_answer() {
 /// The server requires a key and then a second login.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn one_login_after_another() {
+async fn a_server_can_require_two_logins_in_sequence() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "PasswordAuthentication yes\nAuthenticationMethods publickey,password");
     let error = refused(sshd.host()).await;

@@ -8,7 +8,7 @@ use sshd::{SshAgent, Sshd, installed, key, keygen, n1, public, sh, transport, us
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn hosts_of_a_file() {
+async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
     let Some(program) = installed() else { return };
     let (bastion, node) = (Sshd::start(&program, ""), Sshd::start(&program, ""));
     let file = node.path("config");
@@ -117,7 +117,7 @@ Host *
 /// The server allows two attempts, and the agent holds more keys than that.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn keys_of_an_agent() {
+async fn identity_file_selects_the_matching_key_in_the_agent() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "MaxAuthTries 2");
     let agent = SshAgent::start(sshd.dir.path());
@@ -176,7 +176,7 @@ Host *
 /// The agent holds the key, and its certificate is in a file.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn certificates_of_keys_in_an_agent() {
+async fn certificates_from_ssh_config_apply_to_keys_in_the_agent() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
     let authority = key(dir.path(), "authority", "ed25519", "");
@@ -230,7 +230,7 @@ Host *
 /// Paths with tokens and spaces must resolve to the same files as in `ssh`.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn paths_as_ssh_reads_them() {
+async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let output = |program: &str, args: &[&str]| {
