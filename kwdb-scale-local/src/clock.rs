@@ -1,16 +1,16 @@
-//! The time of this machine.
+//! The system clock.
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::ports::{Clock, async_trait};
 use tokio::time::{Duration, Instant, sleep};
 
-/// A sleep is never longer than this before the clock is looked at again.
+/// Maximum length of one sleep. Longer waits read the clock again in between.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 
-/// The wall clock, read once when it is made, and monotonic time from then on: it never steps, neither back nor
-/// forth, whatever is done to the wall clock later. Time during which the machine is suspended does not count.
+/// A clock that never jumps. It reads the wall clock once when it is created and then adds monotonic time, so
+/// later changes to the wall clock do not affect it. Time while the machine is suspended does not count.
 ///
-/// Monotonic time is tokio's, so that a test under `tokio::time::pause` moves it.
+/// The monotonic time is tokio's, so tests can control it with `tokio::time::pause`.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {
     wall: Timestamp,
@@ -18,7 +18,7 @@ pub struct SystemClock {
 }
 
 impl SystemClock {
-    /// A clock anchored now. Clones share the anchor.
+    /// Creates a clock that starts at the current wall-clock time. Clones return the same time.
     pub fn new() -> Self {
         Self { wall: Timestamp::now(), anchor: Instant::now() }
     }

@@ -1,7 +1,8 @@
 //! Starting a command that outlives its caller.
 //!
-//! One thread per started command opens the output file, starts the command, waits for its end and reaps it. It knows
-//! nothing of the future that asked for it nor of any runtime, so neither can end the command or leave a zombie.
+//! Each command gets a thread that opens the output file, starts the command, waits for it and reaps it. The
+//! thread is independent of the calling future and the runtime, so dropping either neither ends the command
+//! nor leaves a zombie.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -58,8 +59,9 @@ fn keep(
         }
         Ok(mut child) => {
             let _ = started.send(Ok(child.id()));
-            // The inner child is the command alone. The wrapper would also wait for its descendants where they become
-            // ours to wait for (a caller that is process 1 of a container), such as a node that went to the background.
+            // Wait for the command alone. If this process is PID 1 of a container, it adopts the command's
+            // descendants, such as a node that went into the background, and the wrapper would wait for those
+            // too.
             let _ = ended.send(child.inner_mut().wait());
         }
     }
@@ -86,6 +88,6 @@ fn launch(command: &Command, output_file: &str) -> Result<Box<dyn ChildWrapper>,
 
 fn launch_once(mut std: std::process::Command, output: &File) -> io::Result<Box<dyn ChildWrapper>> {
     std.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
-    // Its own session: no terminal's Ctrl-C or hang-up reaches it.
+    // In its own session, the command gets neither Ctrl-C nor SIGHUP from the terminal.
     CommandWrap::from(std).wrap(ProcessSession).spawn()
 }

@@ -1,10 +1,11 @@
-//! From the operating system's errors to the ports' one error.
+//! Converts operating system errors into `PortError`.
 
 use std::io::{self, ErrorKind};
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
-/// Runs file and lock work on the runtime's blocking threads. The work goes on to its end when the future is dropped.
+/// Runs file and lock operations on the runtime's blocking threads. They run to completion even if the future
+/// is dropped.
 pub(crate) async fn blocking<T, F>(work: F) -> Result<T, PortError>
 where
     T: Send + 'static,
@@ -16,7 +17,7 @@ where
     })
 }
 
-/// Makes the error of a file operation; `what` says what was tried on which path.
+/// Builds the error of a file operation. `what` describes the operation and the path.
 pub(crate) fn file_error(what: impl Into<String>, error: io::Error) -> PortError {
     let kind = match error.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory => PortErrorKind::NotFound,
@@ -33,7 +34,7 @@ pub(crate) fn file_error(what: impl Into<String>, error: io::Error) -> PortError
     PortError::new(kind, what).with_source(error)
 }
 
-/// Makes the error of a program that could not be started: nothing was done, whatever the kind.
+/// Builds the error for a program that could not be started. Whatever the kind, nothing was done.
 pub(crate) fn start_error(program: &str, error: io::Error) -> PortError {
     let (kind, why) = match error.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory => (

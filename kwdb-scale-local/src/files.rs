@@ -1,4 +1,4 @@
-//! Whole files: written atomically, read up to a limit.
+//! Atomic file writes, and reads with a size limit.
 
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
@@ -9,11 +9,11 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
 use crate::error::file_error;
 
-/// Writes `content` under a temporary name beside `path` (readable by the owner only until it is complete), syncs it,
-/// gives it the mode, renames it and syncs the directory. Replaces regular files and links to them, and nothing else.
+/// Writes a file atomically: writes a temporary file next to `path` that only the owner can read, sets the
+/// mode, syncs it, renames it and syncs the directory. Replaces only regular files and links to them.
 pub(crate) fn put(path: &Path, content: &[u8], mode: u32) -> Result<(), PortError> {
     let failed = |e| file_error(format!("'{}' cannot be written", path.display()), e);
-    // What cannot be looked at is absent, a link that leads nowhere, or fails below.
+    // If `metadata` fails, the path is missing or a dangling link, or the write below fails too.
     if let Ok(found) = fs::metadata(path)
         && !found.is_file()
     {
@@ -25,7 +25,7 @@ pub(crate) fn put(path: &Path, content: &[u8], mode: u32) -> Result<(), PortErro
     let mut temporary =
         tempfile::Builder::new().prefix(".kwdb-scale-").suffix(".tmp").tempfile_in(&dir).map_err(failed)?;
     temporary.write_all(content).map_err(failed)?;
-    // By descriptor, so the umask has no say.
+    // Set the mode through the descriptor, so that the umask does not apply.
     temporary.as_file().set_permissions(Permissions::from_mode(mode & 0o7777)).map_err(failed)?;
     temporary.as_file().sync_all().map_err(failed)?;
     temporary.persist(path).map_err(|e| failed(e.error))?;
@@ -37,7 +37,7 @@ pub(crate) fn get(path: &Path, max: usize) -> Result<Vec<u8>, PortError> {
     let failed = |e| file_error(format!("'{}' cannot be read", path.display()), e);
     let malformed =
         |why: &str| PortError::new(PortErrorKind::Malformed, format!("'{}' {why}", path.display()));
-    // Looked at before it is opened: opening a named pipe would wait for a writer.
+    // Check the type before opening, because opening a named pipe would block until it has a writer.
     if !fs::metadata(path).map_err(failed)?.is_file() {
         return Err(malformed("is not a regular file"));
     }
@@ -50,13 +50,13 @@ pub(crate) fn get(path: &Path, max: usize) -> Result<Vec<u8>, PortError> {
     Ok(content)
 }
 
-/// Makes names created, renamed or removed in `dir` durable.
+/// Syncs `dir`, so that files created, renamed or removed in it survive a crash.
 pub(crate) fn sync_directory(dir: &Path) -> Result<(), PortError> {
     let sync = || File::open(dir)?.sync_all();
     sync().map_err(|e| file_error(format!("the directory '{}' cannot be synced", dir.display()), e))
 }
 
-/// Makes `dir` and its parents, each for the owner only, durably.
+/// Creates `dir` and its missing parents with mode 0700, and syncs their parent directories.
 pub(crate) fn make_directory(dir: &Path) -> Result<(), PortError> {
     use std::os::unix::fs::DirBuilderExt;
     if dir.is_dir() {
@@ -68,7 +68,7 @@ pub(crate) fn make_directory(dir: &Path) -> Result<(), PortError> {
     }
     match fs::DirBuilder::new().mode(0o700).create(dir) {
         Ok(()) => sync_directory(&parent),
-        // Somebody else made it meanwhile.
+        // Another process or thread created it meanwhile.
         Err(_) if dir.is_dir() => Ok(()),
         Err(e) => Err(file_error(format!("the directory '{}' cannot be created", dir.display()), e)),
     }

@@ -16,12 +16,12 @@ use crate::text::{LARGEST_MIB, read_up_to};
 
 pub(crate) const EXTENSION: &str = "jsonl";
 
-/// An append-only file of JSON lines, one record a line, in core's codec.
+/// A journal in an append-only file, with one JSON record per line in the encoding of `kwdb-scale-core`.
 ///
-/// Each record is one write followed by a sync; the file has mode 0600 and its directory is synced once it exists.
-/// After a failed append the file's end is unknown, so the journal takes no more records until it is opened again; the
-/// same when the file changed under it (one writer at a time is what the [`FileLock`](crate::FileLock) is for).
-/// An append goes on to its end when its future is dropped.
+/// Each record is one write followed by a sync. The file has mode 0600, and its directory is synced after it
+/// is created. If an append fails or another process changes the file, the journal rejects further records
+/// until it is reopened. Use a [`FileLock`](crate::FileLock) to ensure a single writer. An append completes
+/// even if its future is dropped.
 #[derive(Debug)]
 pub struct FileJournal {
     path: PathBuf,
@@ -31,21 +31,21 @@ pub struct FileJournal {
 #[derive(Debug)]
 struct State {
     file: File,
-    /// Length of the file as we know it.
+    /// Expected length of the file.
     length: u64,
-    /// Length of the whole records in it: less than `length` when the last line was torn by a crash.
+    /// Length of the complete records. It is less than `length` if a crash left a partial last line.
     whole: u64,
-    /// Number of the record that is due.
+    /// Sequence number of the next record.
     next: u64,
-    /// Why no more records are taken.
+    /// The reason why further records are rejected, if they are.
     broken: Option<&'static str>,
 }
 
 impl FileJournal {
-    /// Makes a new journal `<time>-<name>.jsonl` in `dir`, which is made when it is absent.
+    /// Creates a journal named `<time>-<name>.jsonl` in `dir`, creating the directory if needed.
     ///
-    /// The time is the present in UTC to the millisecond, so that names sort by age. Of `name`, letters, digits, `.`,
-    /// `_` and `-` are kept and anything else becomes `-`.
+    /// The time is the current UTC time in milliseconds, so that names sort by age. In `name`, every
+    /// character other than letters, digits, `.`, `_` and `-` is replaced by `-`.
     pub async fn create(dir: impl AsRef<Path>, name: &str) -> Result<Self, PortError> {
         let plain = |c: char| if c.is_alphanumeric() || "._-".contains(c) { c } else { '-' };
         let name: String = name.chars().map(plain).collect();
@@ -53,7 +53,7 @@ impl FileJournal {
         Self::create_at(dir.as_ref().join(format!("{time}-{name}.{EXTENSION}"))).await
     }
 
-    /// Makes a new journal at `path`; refuses (with `Config`) when a file is there already.
+    /// Creates a journal at `path`. Fails with `Config` if the file already exists.
     pub async fn create_at(path: impl Into<PathBuf>) -> Result<Self, PortError> {
         let path = path.into();
         blocking(move || {
@@ -73,17 +73,17 @@ impl FileJournal {
         .await
     }
 
-    /// Opens an existing journal to read it and to go on writing it.
+    /// Opens an existing journal for reading and appending.
     ///
-    /// A last line torn by a crash is left in the file until the next append takes its place. Fails with `NotFound`
-    /// when there is no such file, `Malformed` when it is damaged before its last line, `Unsupported` when a newer
-    /// library wrote it.
+    /// A partial last line left by a crash stays in the file until the next append replaces it. Fails with
+    /// `NotFound` if the file does not exist, `Malformed` if it is damaged before its last line, and
+    /// `Unsupported` if a newer version of the library wrote it.
     pub async fn open(path: impl Into<PathBuf>) -> Result<Self, PortError> {
         let path = path.into();
         blocking(move || {
             let failed = |e| file_error(format!("the journal '{}' cannot be opened", path.display()), e);
             let mut file = OpenOptions::new().read(true).append(true).open(&path).map_err(failed)?;
-            // What a crashed writer left may not have reached the disk; from here on it is relied upon.
+            // A crashed writer's records may not be on disk yet. Sync them before relying on them.
             file.sync_all().map_err(failed)?;
             let content = read_all(&mut file).map_err(failed)?;
             let records = decode_bytes(&path, &content)?;
@@ -100,7 +100,7 @@ impl FileJournal {
         .await
     }
 
-    /// The journals in `dir`, the oldest first; none when the directory does not exist.
+    /// Lists the journals in `dir`, oldest first. The list is empty if the directory does not exist.
     pub async fn list(dir: impl Into<PathBuf>) -> Result<Vec<PathBuf>, PortError> {
         let dir = dir.into();
         blocking(move || {
@@ -123,17 +123,17 @@ impl FileJournal {
         .await
     }
 
-    /// The newest journal in `dir`, finished or not.
+    /// Returns the newest journal in `dir`, whether or not its operation has finished.
     pub async fn latest(dir: impl Into<PathBuf>) -> Result<Option<PathBuf>, PortError> {
         Ok(Self::list(dir).await?.pop())
     }
 
-    /// Where it is.
+    /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Does `work` on a blocking thread with the state locked.
+    /// Runs `work` on a blocking thread with the state locked.
     async fn with_state<T, F>(&self, work: F) -> Result<T, PortError>
     where
         T: Send + 'static,
@@ -176,7 +176,7 @@ impl State {
                 format!("the journal '{path}' was given record {seq} where {} was expected", self.next);
             return Err(PortError::new(PortErrorKind::Config, message));
         }
-        // Until the last step has succeeded nothing more may be written after whatever is there now.
+        // Mark the journal as broken until every step below has succeeded.
         self.broken = Some("an append failed");
         let failed = |e| file_error(format!("the journal '{path}' cannot be written"), e);
         let found = self.file.metadata().map_err(failed)?;
@@ -217,7 +217,7 @@ fn read_all(file: &mut File) -> io::Result<Vec<u8>> {
 pub(crate) fn decode_bytes(path: &Path, content: &[u8]) -> Result<Vec<JournalRecord>, PortError> {
     let whole = content.iter().rposition(|b| *b == b'\n').map_or(0, |last| last + 1);
     let (lines, torn) = content.split_at_checked(whole).unwrap_or((content, &[]));
-    // A torn line may end within a character; it is no record either way.
+    // A partial last line may end in the middle of a UTF-8 character. It is ignored anyway.
     let text = match str::from_utf8(content) {
         Ok(text) => text,
         Err(e) if e.valid_up_to() >= lines.len() && !torn.is_empty() => {
@@ -260,7 +260,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let journal = FileJournal::create(dir.path(), "x").await.unwrap();
         journal.append(&record(1)).await.unwrap();
-        // A descriptor that cannot be written stands for a full disk.
+        // A read-only descriptor simulates a full disk.
         let unwritable = File::open(journal.path()).unwrap();
         let good = std::mem::replace(&mut journal.state.lock().unwrap().file, unwritable);
         journal.append(&record(2)).await.unwrap_err();

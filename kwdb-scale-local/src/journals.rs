@@ -1,4 +1,4 @@
-//! The journals of a directory.
+//! A directory of journals.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _};
@@ -13,15 +13,15 @@ use crate::error::{blocking, file_error};
 use crate::journal::{EXTENSION, FileJournal, decode_bytes};
 use crate::text::LARGEST_MIB;
 
-/// Keeps journals as files `<id>.jsonl` in a directory. A file is made with its journal's first record, so what was refused
-/// leaves none.
+/// Stores journals as files named `<id>.jsonl` in a directory. A file is created with its journal's first
+/// record, so a refused operation leaves none.
 #[derive(Clone, Debug)]
 pub struct FileJournals {
     dir: PathBuf,
 }
 
 impl FileJournals {
-    /// The journals in `dir`, which is made with the first record.
+    /// Uses the journals in `dir`, which is created when the first record is written.
     pub fn in_dir(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into() }
     }
@@ -36,7 +36,7 @@ impl FileJournals {
         self.dir.join(format!("{id}.{EXTENSION}"))
     }
 
-    /// The same for an id that may come from anywhere.
+    /// Like [`Self::path`], but rejects an untrusted id that could escape the directory.
     fn checked(&self, id: &str) -> Result<PathBuf, PortError> {
         if id.is_empty() || id.contains(['/', '\0']) {
             let text = format!("'{}' is not a journal id; write one without a slash", id.escape_debug());
@@ -64,7 +64,7 @@ impl Journals for FileJournals {
         }
     }
 
-    /// Reads one line: the file may be long.
+    /// Reads only the first line, since the file may be large.
     async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError> {
         let path = self.checked(id)?;
         blocking(move || {
@@ -81,7 +81,7 @@ impl Journals for FileJournals {
     }
 }
 
-/// A journal whose file is made with the first record.
+/// A journal whose file is created when the first record is appended.
 #[derive(Debug)]
 struct NewJournal {
     path: PathBuf,

@@ -1,4 +1,4 @@
-//! What every started program has in common: its argv, its environment and the retry of a busy file.
+//! Shared code for starting programs: arguments, environment, and retries while the executable is busy.
 
 use std::io;
 use std::process::Command as StdCommand;
@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use kwdb_scale_core::ports::{Command, CommandEnd, PortError, PortErrorKind};
 
-/// How often and how long apart a "text file busy" is tried again. A file that was just written can be busy for a
-/// moment because a process forked in that moment by another thread still holds the descriptor.
+/// Number of retries after "text file busy". A newly written executable can be busy for a moment, if another
+/// thread forked meanwhile and its child still holds the descriptor.
 pub(crate) const BUSY_TRIES: u32 = 50;
-/// See [`BUSY_TRIES`].
+/// Delay between those retries.
 pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The program's name, for messages: never an argument, which could hold anything.
+/// Validates and returns the program name. Messages show only this, since arguments could contain secrets.
 pub(crate) fn program(command: &Command) -> Result<&str, PortError> {
     match command.argv.first() {
         Some(program) if !program.is_empty() => Ok(program),
@@ -20,7 +20,7 @@ pub(crate) fn program(command: &Command) -> Result<&str, PortError> {
     }
 }
 
-/// The command with its arguments and its environment; descriptors are the caller's matter.
+/// Builds the command with its arguments and environment. The caller sets up stdin, stdout and stderr.
 pub(crate) fn prepare(command: &Command) -> Result<StdCommand, PortError> {
     let mut std = StdCommand::new(program(command)?);
     std.args(command.argv.iter().skip(1));
@@ -34,18 +34,18 @@ pub(crate) fn prepare(command: &Command) -> Result<StdCommand, PortError> {
     Ok(std)
 }
 
-/// Whether starting failed only because the program's file was still open for writing somewhere.
+/// Returns `true` if starting failed only because the executable was still open for writing.
 pub(crate) fn is_busy(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::ExecutableFileBusy
 }
 
-/// Tells an exit from a signal.
+/// Converts an exit status into an exit code or a signal.
 pub(crate) fn end_of(status: std::process::ExitStatus) -> CommandEnd {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
         (Some(code), _) => CommandEnd::Exit(code),
         (None, Some(signal)) => CommandEnd::Signal(signal),
-        // A stopped or continued process is never reported by a plain wait; should it be, it is not a success.
+        // A plain wait never reports a stopped or continued process. If it does, treat that as a failure.
         (None, None) => CommandEnd::Exit(-1),
     }
 }

@@ -1,4 +1,4 @@
-//! The lock that lets one operation run at a time, for the programs of this machine.
+//! A file lock that allows one operation at a time on this machine.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -14,39 +14,43 @@ use crate::files::make_directory;
 
 /// Name of the lock file in a directory of journals.
 const FILE_NAME: &str = "operation.lock";
-/// More than this of a holder's note is not shown.
+/// Maximum number of bytes of the holder's label that an error shows.
 const LONGEST_NOTE: u64 = 500;
 
-/// How often, and how far apart, a lock is tried: [`FileLock::must_be_free`] holds it for a moment.
+/// Number of attempts to take the lock. Retries are needed because [`FileLock::must_be_free`] holds it
+/// briefly.
 const TRIES: u32 = 5;
 const BETWEEN_TRIES: Duration = Duration::from_millis(20);
 
-/// An advisory lock on a file, which holds the holder's label and process id while it is locked.
+/// An advisory file lock. While it is held, the file contains the holder's label and process id.
 ///
-/// The operating system gives the lock back when the holder's process ends, however it ends, so there is nothing to
-/// clean up and the file is never removed. It binds programs that see the same file: those of this machine.
+/// The operating system releases the lock when the holder's process ends for any reason, so no cleanup is
+/// needed and the file is never removed. It excludes only programs that use the same file, that is, those on
+/// this machine.
 #[derive(Clone, Debug)]
 pub struct FileLock {
     path: PathBuf,
 }
 
 impl FileLock {
-    /// The lock of the operations that keep their journals in `dir` (the file `operation.lock` in it).
+    /// Returns the lock for operations that keep their journals in `dir`. It uses the file `operation.lock`
+    /// there.
     pub fn in_dir(dir: impl AsRef<Path>) -> Self {
         Self::at(dir.as_ref().join(FILE_NAME))
     }
 
-    /// A lock on the file at `path`, which is made when it is absent, as is its directory.
+    /// Returns a lock on the file at `path`. Acquiring it creates the file and its directory if needed.
     pub fn at(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
 
-    /// Where it is.
+    /// Returns the path of the lock file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Checks that no operation holds the lock. Takes nothing, and never makes another [`acquire`](OperationLock::acquire) fail.
+    /// Checks that no operation holds the lock, without acquiring it. This never makes a concurrent
+    /// [`acquire`](OperationLock::acquire) fail.
     ///
     /// # Errors
     /// [`PortErrorKind::Denied`], with the holder's label, while an operation holds it; any other kind when the file cannot be
@@ -60,7 +64,8 @@ impl FileLock {
                 Err(e) => return Err(unusable(&path, e)),
             };
             match file.try_lock_shared() {
-                // Closing would do unless a process being started by another thread holds a copy of the descriptor just now.
+                // Unlock explicitly. Closing is not enough if a child forked by another thread holds a copy
+                // of the descriptor.
                 Ok(()) => file.unlock().map_err(|e| unusable(&path, e)),
                 Err(TryLockError::WouldBlock) => Err(held(&path, &mut file)),
                 Err(TryLockError::Error(e)) => Err(unusable(&path, e)),
@@ -86,7 +91,7 @@ impl OperationLock for FileLock {
     }
 }
 
-/// Gives the lock back when dropped.
+/// Releases the lock when dropped.
 #[derive(Debug)]
 struct FileGuard {
     file: File,
@@ -101,7 +106,8 @@ impl LockGuard for FileGuard {
 impl Drop for FileGuard {
     fn drop(&mut self) {
         let _ = self.file.set_len(0);
-        // Closing would do unless a process being started by another thread holds a copy of the descriptor just now.
+        // Unlock explicitly. Closing is not enough if a child forked by another thread holds a copy of the
+        // descriptor.
         if let Err(e) = self.file.unlock() {
             tracing::warn!(error = %e, "an operation lock could not be released");
         }
@@ -128,7 +134,7 @@ fn take(path: PathBuf, label: &str) -> Result<FileGuard, PortError> {
             Err(TryLockError::Error(e)) => return Err(unusable(&path, e)),
         }
     }
-    // From here on an error gives the lock back with the guard.
+    // Create the guard first, so that an error below releases the lock.
     let mut guard = FileGuard { file };
     let note = format!("{label} (process {})\n", std::process::id());
     guard
@@ -143,7 +149,7 @@ fn unusable(path: &Path, error: io::Error) -> PortError {
     not_held(file_error(format!("the lock file '{}' cannot be used", path.display()), error))
 }
 
-/// Keeps a missing permission apart from a lock that is held, which is what `Denied` means for a lock.
+/// Turns a permission error into `Authentication`, because for a lock `Denied` means that it is held.
 fn not_held(error: PortError) -> PortError {
     match error.kind() {
         PortErrorKind::Denied => {
@@ -153,7 +159,7 @@ fn not_held(error: PortError) -> PortError {
     }
 }
 
-/// Another operation holds the lock. Its note names it.
+/// Builds the error for a lock that another operation holds, naming the holder from the file's content.
 fn held(path: &Path, file: &mut File) -> PortError {
     let mut note = Vec::new();
     let _ = Read::by_ref(file).take(LONGEST_NOTE).read_to_end(&mut note);

@@ -1,9 +1,10 @@
-//! Who runs this process, for people who look at what it does.
+//! Identifies the user and machine that run this process.
 
 use std::env;
 use std::fs;
 
-/// Names the user who runs this process and the machine: `ops@bastion`. With `sudo` it is the user who gave that command.
+/// Returns the user who runs this process and the machine, such as `ops@bastion`. Under `sudo`, this is the
+/// user who invoked `sudo`.
 pub fn operator() -> String {
     let uid = rustix::process::getuid().as_raw();
     let user = variable("SUDO_USER")
@@ -22,7 +23,8 @@ fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
-/// The name of a user in the text of `/etc/passwd`. Users of a directory service are not in it.
+/// Looks up a user id in the content of `/etc/passwd`, which lacks the users of a directory service such as
+/// LDAP.
 fn name_of(uid: u32, passwd: &str) -> Option<String> {
     let uid = uid.to_string();
     passwd.lines().find_map(|line| {

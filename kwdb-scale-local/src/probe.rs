@@ -1,4 +1,4 @@
-//! Does something listen there?
+//! Checks whether a TCP port is open.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -10,7 +10,8 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Tries every address of the name at once: open if one accepts, closed only if all refuse.
+/// Connects to all addresses of the name in parallel. The port is open if any accepts, and closed only if all
+/// refuse.
 pub(crate) async fn probe(address: &Address, deadline: Duration) -> Result<PortState, PortError> {
     let (host, Some(port)) = (address.host(), address.port()) else {
         return Err(PortError::new(PortErrorKind::Config, format!("'{address}' has no port to probe")));
@@ -39,8 +40,8 @@ pub(crate) async fn probe(address: &Address, deadline: Duration) -> Result<PortS
 
 async fn connect(to: SocketAddr) -> PortState {
     match TcpStream::connect(to).await {
-        // A connection to a free port of the ephemeral range of this machine can come from that very port: TCP then
-        // connects the socket to itself, and nobody listens.
+        // When connecting to an unused local port in the ephemeral range, the kernel may pick the same port
+        // as the source. The socket is then connected to itself, although nothing listens.
         Ok(stream) if stream.local_addr().is_ok_and(|local| local == to) => PortState::Closed,
         Ok(_) => PortState::Open,
         Err(e) if e.kind() == ErrorKind::ConnectionRefused => PortState::Closed,

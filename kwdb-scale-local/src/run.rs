@@ -1,4 +1,4 @@
-//! Running a command to its end: pipes, cap, deadline and the end of its whole process group.
+//! Runs a command to completion with capped output, and terminates its process group at the deadline.
 
 use std::future::pending;
 use std::io;
@@ -16,11 +16,11 @@ use tokio::time::{sleep, timeout};
 use crate::error::start_error;
 use crate::launch::{BUSY_PAUSE, BUSY_TRIES, end_of, is_busy, prepare, program};
 
-/// Between the polite signal and the one that cannot be refused.
+/// Time between SIGTERM and SIGKILL.
 const TERM_GRACE: Duration = Duration::from_secs(1);
-/// For a killed process to be gone; only one stuck in the kernel takes longer.
+/// Time to wait for a process to exit after SIGKILL. Only one stuck in the kernel takes longer.
 const KILL_GRACE: Duration = Duration::from_secs(5);
-/// For the pipes to reach their end once the command itself has ended.
+/// Time to wait for EOF on the pipes after the command has exited.
 const PIPE_GRACE: Duration = Duration::from_secs(2);
 
 /// The part of an output that is kept if it exceeds [`Command::output_cap`].
@@ -38,7 +38,7 @@ pub(crate) struct Finished {
     pub(crate) stderr: Capture,
 }
 
-/// Runs a command, and keeps `running` until the command has ended.
+/// Runs a command. Holds `running` until the command has ended, so that `wait_idle` waits for it.
 pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Result<CommandOutput, PortError> {
     let Finished { end, stdout, stderr } =
         run_prepared(command, prepare(command)?, Keep::Start, Some(running)).await?;
@@ -60,7 +60,8 @@ pub(crate) async fn run_prepared(
     running: Option<watch::Receiver<()>>,
 ) -> Result<Finished, PortError> {
     let group = Group(launch(command, prepared).await?);
-    // A task of its own ends the group politely even when this future is dropped: then `caller` is, too.
+    // A separate task terminates the group gracefully if this future is dropped. It notices that because
+    // `caller` is dropped too.
     let (caller, gone) = oneshot::channel();
     let task = tokio::spawn(supervise(group, command.clone(), keep, gone, running));
     let result = task.await;
@@ -120,10 +121,11 @@ async fn supervise(
             }
         };
         match why {
-            // A descendant may hold the pipes open for ever. What the command wrote before it ended is in them by now.
+            // The command's output is already in the pipes. Read with a timeout, since a child process may
+            // hold them open forever.
             Why::Ended(_) if !all_read => drop(timeout(PIPE_GRACE, &mut read).await),
             Why::Ended(_) => {}
-            // Read on meanwhile: what is written after the polite signal must not fail on a closed pipe.
+            // Keep reading meanwhile, so that writes after SIGTERM do not fail on a closed pipe.
             Why::Deadline | Why::Dropped => {
                 let reading = async {
                     if !all_read {
@@ -160,8 +162,8 @@ async fn supervise(
     }
 }
 
-/// Writes everything and closes. A command that does not read its input to the end closes the pipe early: its exit
-/// says whether that is a failure, so an error here is none.
+/// Writes the input and closes the pipe. A write error is ignored: a command need not read all its input, and
+/// its exit status decides whether it failed.
 async fn feed(pipe: Option<ChildStdin>, bytes: &[u8]) {
     if let Some(mut pipe) = pipe
         && let Err(e) = pipe.write_all(bytes).await
@@ -170,22 +172,22 @@ async fn feed(pipe: Option<ChildStdin>, bytes: &[u8]) {
     }
 }
 
-/// The command and whatever it started and left in its group. Ends the group when dropped while the command runs
-/// (which happens only when the runtime shuts down).
+/// A command and its process group. Dropping this while the command runs kills the group, which happens only
+/// when the runtime shuts down.
 struct Group(Child);
 
 impl Group {
     fn signal(&self, id: Option<u32>, signal: Signal) {
         let pid = id.and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(pid) = pid {
-            // Fails only when nobody is left.
+            // Fails only if the group has no process left.
             let _ = kill_process_group(pid, signal);
         }
     }
 
     async fn end(&mut self) {
-        // Kept because the id is gone once the leader is reaped, while others of its group may still be there. The
-        // number stays theirs for as long as one of them lives.
+        // Save the id, because `id()` returns `None` once the leader is reaped, while other group members may
+        // still run. The group id is not reused while any of them lives.
         let id = self.0.id();
         self.signal(id, Signal::TERM);
         let _ = timeout(TERM_GRACE, self.0.wait()).await;
@@ -200,7 +202,7 @@ impl Drop for Group {
     }
 }
 
-/// What is kept of one output.
+/// The captured part of one output stream.
 pub(crate) struct Capture {
     kept: Vec<u8>,
     cap: usize,
@@ -214,7 +216,7 @@ impl Capture {
         Self { kept: Vec::new(), cap, keep, cut: false, ended: false }
     }
 
-    /// Reads to the end, and drops what exceeds the limit, so that the command is never blocked.
+    /// Reads to EOF and discards what exceeds the cap, so that the command never blocks.
     async fn fill(&mut self, pipe: Option<impl AsyncRead + Unpin>) {
         let Some(mut pipe) = pipe else { return };
         let mut buffer = vec![0; 16 << 10];
@@ -237,7 +239,7 @@ impl Capture {
         }
     }
 
-    /// Whether something may be missing.
+    /// Returns `true` if the output was truncated or has not reached EOF.
     fn incomplete(&self) -> bool {
         self.cut || !self.ended
     }

@@ -1,4 +1,4 @@
-//! Text files as people save them.
+//! Reads text files in the encodings and line endings that editors produce.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -28,7 +28,7 @@ pub fn read_text_up_to(file: &Path, mib: u64) -> io::Result<String> {
 /// Reads the rest of a file, unless it is larger than `mib` MiB.
 pub(crate) fn read_up_to(file: &File, mib: u64) -> io::Result<Vec<u8>> {
     let (limit, mut content) = (mib.saturating_mul(1 << 20), Vec::new());
-    // A pipe or a device has no length.
+    // A pipe or a device reports no length, so limit the read as well.
     if file.metadata()?.len() > limit
         || file.take(limit.saturating_add(1)).read_to_end(&mut content)? as u64 > limit
     {
@@ -47,7 +47,7 @@ fn decode(bytes: Vec<u8>) -> io::Result<String> {
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         _ => String::from_utf8(bytes).ok(),
     };
-    // UTF-32, and UTF-16 without its mark, have these.
+    // NUL characters indicate UTF-32, or UTF-16 without a byte-order mark.
     let text = text.filter(|text| !text.contains('\0'));
     text.map(mended)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is not valid UTF-8; save it as UTF-8"))
@@ -91,7 +91,7 @@ mod tests {
         for odd in ["a\rb\r", "a\r\r\nb\r\r\n", "\u{feff}a\n\u{feff}b"] {
             assert_eq!(decode(odd.into()).unwrap().lines().collect::<Vec<_>>(), ["a", "b"], "{odd:?}");
         }
-        // GBK, Latin-1, UTF-16 without its mark, UTF-32, and half a sign.
+        // Rejected: GBK, Latin-1, UTF-16 without a byte-order mark, UTF-32, and truncated UTF-16.
         for bytes in [
             b"label = \"\xb1\xb1\"".to_vec(),
             b"caf\xe9".to_vec(),

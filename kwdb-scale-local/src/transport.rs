@@ -16,37 +16,39 @@ use tokio::sync::watch;
 use crate::error::blocking;
 use crate::{detached, files, probe, run};
 
-/// Runs commands, moves files and probes ports on this machine, under one or several host names.
+/// Runs commands, transfers files and probes ports on this machine, under one or several host names.
 ///
-/// * A command of [`run`](HostTransport::run) is the leader of its own process group. At the deadline, or when the
-///   future is dropped, the group gets SIGTERM and a second later SIGKILL; when the runtime shuts down it gets
-///   SIGKILL at once. Processes that left the group by themselves are not followed.
-/// * A command that ended but left a process that holds its output open makes the call wait two seconds more; then
-///   what was read is returned, flagged as truncated, and the pipes are closed. That process is left alone, but a
-///   further write of it fails: what is meant to stay is started with [`spawn`](HostTransport::spawn).
-/// * A command of `spawn` leads its own session, so that neither the terminal's Ctrl-C nor its hang-up reaches it,
-///   and is reaped in the background for as long as this process lives.
-/// * [`put`](HostTransport::put) needs the directory to exist and replaces a symbolic link to a file by the file.
-///   Relative paths are taken from the caller's working directory.
-/// * [`probe`](HostTransport::probe) fails with [`Unreachable`](PortErrorKind::Unreachable) when the name cannot be
-///   resolved, and answers [`NoAnswer`](PortState::NoAnswer) for a network error other than a refusal.
+/// * A command started by [`run`](HostTransport::run) leads its own process group. At the deadline, or when
+///   the future is dropped, the group gets SIGTERM, and SIGKILL a second later. When the runtime shuts down,
+///   it gets SIGKILL at once. Processes that have left the group are not terminated.
+/// * If a command exits but leaves a process that holds its output open, the call waits two more seconds,
+///   closes the pipes and returns the output so far, flagged as truncated. That process keeps running, but
+///   its further writes fail. Use [`spawn`](HostTransport::spawn) for processes that should keep running.
+/// * A command started by `spawn` leads its own session, so it gets neither Ctrl-C nor SIGHUP from the
+///   terminal. It is reaped in the background if it exits while this process lives.
+/// * [`put`](HostTransport::put) requires the directory to exist. If the path is a symbolic link to a file,
+///   the link itself is replaced. Relative paths start at the current working directory.
+/// * [`probe`](HostTransport::probe) fails with [`Unreachable`](PortErrorKind::Unreachable) if the name
+///   cannot be resolved, and returns [`NoAnswer`](PortState::NoAnswer) for any network error other than a
+///   refused connection.
 ///
-/// If this process is killed, commands of `run` go on until they end by themselves.
+/// If this process is killed, commands started by `run` continue until they exit.
 #[derive(Clone, Debug)]
 pub struct LocalTransport {
-    /// `None`: any.
+    /// The accepted host names, or `None` to accept all.
     known: Option<BTreeSet<HostName>>,
     /// Each running command holds a receiver. The channel carries no value that a panic could leave half written.
     running: Arc<AssertUnwindSafe<watch::Sender<()>>>,
 }
 
 impl LocalTransport {
-    /// The names in `hosts` all mean this machine; any other is refused with [`Config`](PortErrorKind::Config).
+    /// Creates a transport for which each name in `hosts` means this machine. Other names fail with
+    /// [`Config`](PortErrorKind::Config).
     pub fn new(hosts: impl IntoIterator<Item = HostName>) -> Self {
         Self { known: Some(hosts.into_iter().collect()), ..Self::any_host() }
     }
 
-    /// Every name means this machine.
+    /// Creates a transport for which every host name means this machine.
     pub fn any_host() -> Self {
         Self { known: None, running: Arc::default() }
     }

@@ -1,4 +1,4 @@
-//! The contracts of a host transport, a journal, a lock and a clock, on this machine.
+//! Runs the contract tests for the local transport, journal, lock and clock.
 
 use std::net::TcpListener;
 
@@ -39,7 +39,7 @@ async fn journal() {
 #[tokio::test]
 async fn lock() {
     let dir = tempfile::tempdir().unwrap();
-    // Two handles, as two programs have.
+    // Two separate handles, as two programs would have.
     let [first, second] = [FileLock::in_dir(dir.path()), FileLock::in_dir(dir.path())];
     contract::operation_lock(&first, &second).await;
     drop(second.acquire("the next").await.unwrap());

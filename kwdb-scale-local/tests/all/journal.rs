@@ -1,4 +1,4 @@
-//! The file journal and the file lock, and what a crash leaves of them.
+//! Tests of the file journal and the file lock, including recovery after a crash.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -145,7 +145,7 @@ async fn a_journal_that_changed_under_us_takes_no_more() {
     let first = FileJournal::create_at(&path).await.unwrap();
     let second = FileJournal::open(&path).await.unwrap();
     first.append(&record(1)).await.unwrap();
-    // The other writer would write record 1 again.
+    // The second handle has not seen that record, so it tries to write record 1 again.
     assert_eq!(second.append(&record(1)).await.unwrap_err().kind(), PortErrorKind::Malformed);
     let again = second.append(&record(1)).await.unwrap_err();
     assert!(again.to_string().contains("then resume"), "{again}");

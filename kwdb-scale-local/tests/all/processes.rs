@@ -1,5 +1,5 @@
-//! What only the transport of this machine promises, and what takes a second process to see: this executable, started
-//! again with a variable that tells the test to play the other part.
+//! Tests specific to the local transport, and tests that need a second process. The latter run this
+//! executable again, with an environment variable that makes the test act as the child.
 
 use crate::wait;
 
@@ -25,7 +25,7 @@ fn sh(script: &str) -> Command {
     Command::new(["sh", "-c", script])
 }
 
-/// This executable once more, to run the test `name` with its files in `dir`.
+/// Returns a command that runs the test `name` of this executable as the child, with its files in `dir`.
 fn again(name: &str, dir: &Path) -> std::process::Command {
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
     command.args([&format!("processes::{name}"), "--exact", "--test-threads=1"]).env(PART, dir);
@@ -114,11 +114,11 @@ fn a_command_ends_with_its_runtime() {
     runtime.spawn(async move { LocalTransport::any_host().run(&n1(), &sh(&script)).await.map(drop) });
     let id = runtime.block_on(until("it runs", || file(&path))).trim().parse().unwrap();
     runtime.shutdown_background();
-    // A second runtime reaps what the first left.
+    // A second runtime reaps the process that the first one killed.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         until("it is gone", || async {
-            // Children started meanwhile make the runtime look at what there is to reap.
+            // Running another command makes tokio reap its orphaned children.
             LocalTransport::any_host().run(&n1(), &sh("true")).await.unwrap();
             test_kill_process(pid(id)).is_err().then_some(())
         })
@@ -135,7 +135,7 @@ async fn a_dead_detached_command_is_reaped() {
     let Spawned::Running(id) = spawned else { panic!("{spawned:?}") };
     assert_eq!(getsid(Some(pid(id))).unwrap(), pid(id), "it leads a session of its own");
     kill_process_group(pid(id), Signal::KILL).unwrap();
-    // A zombie could still be signalled.
+    // Signalling a zombie still succeeds, so a failure proves that it was reaped.
     until("it is reaped", || async { test_kill_process(pid(id)).is_err().then_some(()) }).await;
 }
 
@@ -153,8 +153,8 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
         Detached { command: sh(&script), output_file, wait: Duration::from_secs(300) }
     };
     if let Some(dir) = std::env::var_os(PART) {
-        // The other part: starts the command and waits for it until it is killed. Its own handler makes Ctrl-C
-        // count also where the signal was ignored from the start, as in a background job.
+        // The child: starts the command and waits until it is killed. It installs its own SIGINT handler,
+        // because a background job starts with that signal ignored.
         let mut interrupt =
             tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()).unwrap();
         let transport = LocalTransport::any_host();
@@ -194,7 +194,7 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
 #[tokio::test]
 async fn kwbase_variables_of_the_caller_are_cleared() {
     if std::env::var_os(PART).is_some() {
-        // The other part: has such variables in its environment.
+        // The child, which has `KWBASE_*` variables in its environment.
         assert!(std::env::var_os("KWBASE_URL").is_some());
         let output =
             LocalTransport::any_host().run(&n1(), &sh("env; echo \"$KWDB_SCALE_KEPT\"")).await.unwrap();
@@ -222,7 +222,7 @@ async fn kwbase_variables_of_the_caller_are_cleared() {
 #[tokio::test]
 async fn the_lock_of_a_dead_holder_is_free() {
     if let Some(dir) = std::env::var_os(PART) {
-        // The other part: holds the lock until it is killed.
+        // The child: holds the lock until it is killed.
         let held = FileLock::in_dir(&dir).acquire("scale-out by n5").await.unwrap();
         std::fs::write(Path::new(&dir).join("held"), "\n").unwrap();
         tokio::time::sleep(Duration::from_secs(300)).await;
@@ -248,13 +248,13 @@ async fn names_are_probed_at_all_their_addresses() {
     let local = LocalTransport::any_host();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("localhost:{}", listener.local_addr().unwrap().port());
-    // `localhost` may mean ::1 first, where nobody listens.
+    // `localhost` may resolve to ::1 first, where nothing listens.
     let state = local.probe(&n1(), &address.as_str().into(), Duration::from_secs(30)).await.unwrap();
     assert_eq!(state, PortState::Open);
-    // An empty label cannot be asked for, so this needs no name server.
+    // A name with an empty label is invalid, so this needs no name server.
     let unknown = local.probe(&n1(), &"no..host:1".into(), Duration::from_secs(30)).await;
     assert_eq!(unknown.unwrap_err().kind(), PortErrorKind::Unreachable);
-    // TCP cannot go to the broadcast address: an error of the network that says nothing of a listener.
+    // TCP cannot connect to the broadcast address. That network error says nothing about a listener.
     let odd = local.probe(&n1(), &"255.255.255.255:1".into(), Duration::from_secs(30)).await;
     assert_eq!(odd.unwrap(), PortState::NoAnswer);
 }
