@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn sleeps_until_and_no_less() {
+    async fn sleep_until_wakes_at_the_given_time_and_not_earlier() {
         let clock = SystemClock::new();
         let start = clock.now();
         let until = start + SignedDuration::from_hours(5) + SignedDuration::from_micros(1);
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_past_is_no_wait() {
+    async fn sleeping_until_a_past_time_returns_at_once() {
         let clock = SystemClock::new();
         let start = clock.now();
         clock.sleep_until(start - SignedDuration::from_hours(1)).await;
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn starts_at_the_wall_clock() {
+    fn a_new_clock_starts_at_the_wall_clock_time() {
         let before = Timestamp::now();
         let now = SystemClock::new().now();
         assert!(now >= before && now < before + SignedDuration::from_secs(60));

@@ -31,7 +31,7 @@ pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
     let (command, output_file) = (detached.command.clone(), detached.output_file.clone());
     thread::Builder::new()
         .name("kwdb-scale-wait".into())
-        .spawn(move || keep(&command, &output_file, started, ended))
+        .spawn(move || launch_and_reap(&command, &output_file, started, ended))
         .map_err(|e| start_error(&program, e))?;
 
     let lost = |pid: Option<u32>| {
@@ -47,7 +47,7 @@ pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
     }
 }
 
-fn keep(
+fn launch_and_reap(
     command: &Command,
     output_file: &str,
     started: oneshot::Sender<Result<u32, PortError>>,

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_a_failed_append_it_must_be_opened_again() {
+    async fn a_journal_must_be_reopened_after_a_failed_append() {
         let dir = tempfile::tempdir().unwrap();
         let journal = FileJournal::create(dir.path(), "x").await.unwrap();
         journal.append(&record(1)).await.unwrap();

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_record_is_that_of_the_whole_journal() {
+    async fn first_returns_the_same_first_record_as_a_full_read() {
         let dir = tempfile::tempdir().unwrap();
         let journals = FileJournals::in_dir(dir.path());
         assert!(journals.first("1").await.unwrap().is_none(), "nothing was recorded");

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_is_found_by_number() {
+    fn the_user_name_is_looked_up_by_uid() {
         let passwd = "root:x:0:0:root:/root:/bin/sh\n\nops:x:1005:1005::/home/ops:/bin/sh\n";
         assert_eq!(name_of(1005, passwd).as_deref(), Some("ops"));
         assert_eq!(name_of(5, passwd), None);

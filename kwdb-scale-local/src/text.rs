@@ -49,11 +49,11 @@ fn decode(bytes: Vec<u8>) -> io::Result<String> {
     };
     // NUL characters indicate UTF-32, or UTF-16 without a byte-order mark.
     let text = text.filter(|text| !text.contains('\0'));
-    text.map(mended)
+    text.map(normalize_lines)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is not valid UTF-8; save it as UTF-8"))
 }
 
-fn mended(text: String) -> String {
+fn normalize_lines(text: String) -> String {
     let text = if text.contains('\n') { text.replace("\r\r\n", "\r\n") } else { text.replace('\r', "\n") };
     text.replace("\n\u{feff}", "\n")
 }
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn every_way_to_save_a_text() {
+    fn utf8_and_utf16_are_decoded_and_other_encodings_rejected() {
         let text = "[cluster]\r\nlabel = \"北\"\r\n";
         let units = || text.encode_utf16();
         let little: Vec<u8> = [0xfeff].into_iter().chain(units()).flat_map(u16::to_le_bytes).collect();

@@ -27,7 +27,7 @@ fn fixture() -> TransportFixture {
 transport_contract!(posix, fixture());
 
 #[tokio::test]
-async fn journal() {
+async fn the_file_journal_meets_the_journal_contract() {
     let dir = tempfile::tempdir().unwrap();
     let first = FileJournal::create(dir.path(), "contract").await.unwrap();
     contract::journal(&first).await;
@@ -37,7 +37,7 @@ async fn journal() {
 }
 
 #[tokio::test]
-async fn lock() {
+async fn the_file_lock_meets_the_lock_contract() {
     let dir = tempfile::tempdir().unwrap();
     // Two separate handles, as two programs would have.
     let [first, second] = [FileLock::in_dir(dir.path()), FileLock::in_dir(dir.path())];
@@ -46,6 +46,6 @@ async fn lock() {
 }
 
 #[tokio::test]
-async fn clock() {
+async fn the_system_clock_meets_the_clock_contract() {
     contract::clock(&SystemClock::new()).await;
 }

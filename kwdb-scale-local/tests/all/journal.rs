@@ -25,7 +25,7 @@ async fn written(path: &Path, records: u64) -> Vec<JournalRecord> {
 }
 
 #[tokio::test]
-async fn records_come_back_after_a_restart() {
+async fn records_are_read_back_after_reopening_the_journal() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("made/on the way");
     let journal = FileJournal::create(&dir, "scale-in/4").await.unwrap();
@@ -45,7 +45,7 @@ async fn records_come_back_after_a_restart() {
 }
 
 #[tokio::test]
-async fn the_latest_is_the_newest() {
+async fn latest_returns_the_newest_journal_in_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(FileJournal::latest(dir.path().join("absent")).await.unwrap(), None);
     assert_eq!(FileJournal::latest(dir.path()).await.unwrap(), None);
@@ -58,7 +58,7 @@ async fn the_latest_is_the_newest() {
 }
 
 #[tokio::test]
-async fn a_journal_is_never_written_over() {
+async fn an_existing_journal_is_never_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("j.jsonl");
     let before = written(&path, 2).await;
@@ -93,7 +93,7 @@ async fn a_crash_at_any_byte_loses_the_torn_record_only() {
 }
 
 #[tokio::test]
-async fn damage_before_the_end_is_an_error() {
+async fn corruption_before_the_last_line_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("j.jsonl");
     written(&path, 3).await;
@@ -127,7 +127,7 @@ async fn damage_before_the_end_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_number_out_of_turn_is_refused_and_harms_nothing() {
+async fn an_out_of_sequence_record_is_rejected_and_the_journal_stays_usable() {
     let dir = tempfile::tempdir().unwrap();
     let journal = FileJournal::create(dir.path(), "x").await.unwrap();
     for seq in [0, 2] {
@@ -139,7 +139,7 @@ async fn a_number_out_of_turn_is_refused_and_harms_nothing() {
 }
 
 #[tokio::test]
-async fn a_journal_that_changed_under_us_takes_no_more() {
+async fn appending_fails_after_another_writer_changed_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("j.jsonl");
     let first = FileJournal::create_at(&path).await.unwrap();
@@ -156,7 +156,7 @@ async fn a_journal_that_changed_under_us_takes_no_more() {
 }
 
 #[tokio::test]
-async fn the_second_holder_is_refused() {
+async fn acquiring_a_held_lock_fails_and_names_the_holder() {
     let dir = tempfile::tempdir().unwrap();
     let lock = FileLock::in_dir(dir.path().join("made"));
     lock.must_be_free().await.unwrap();

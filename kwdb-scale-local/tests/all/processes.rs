@@ -41,7 +41,7 @@ fn pid(id: u32) -> Pid {
 }
 
 #[tokio::test]
-async fn unknown_host_is_named() {
+async fn an_unknown_host_is_rejected_and_named_in_the_error() {
     let local = LocalTransport::new([n1(), "n2".into()]);
     let error = local.run(&"n3".into(), &sh("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
@@ -54,7 +54,7 @@ async fn unknown_host_is_named() {
 }
 
 #[tokio::test]
-async fn unusable_programs() {
+async fn programs_that_cannot_be_started_give_the_right_error_kind() {
     let dir = tempfile::tempdir().unwrap();
     let local = LocalTransport::any_host();
     let path = dir.path().join("text").to_str().unwrap().to_owned();
@@ -70,7 +70,7 @@ async fn unusable_programs() {
 }
 
 #[tokio::test]
-async fn an_idle_transport_has_ended_the_commands_of_dropped_calls() {
+async fn wait_idle_waits_until_cancelled_commands_are_terminated() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pid");
     let (local, host) = (LocalTransport::any_host(), n1());
@@ -84,7 +84,7 @@ async fn an_idle_transport_has_ended_the_commands_of_dropped_calls() {
 }
 
 #[tokio::test]
-async fn the_polite_signal_comes_first() {
+async fn a_timed_out_command_gets_sigterm_before_sigkill() {
     let dir = tempfile::tempdir().unwrap();
     let bye = dir.path().join("bye");
     let script = format!("trap 'echo >\"{}\"; exit 0' TERM; while :; do sleep 0.05; done", bye.display());
@@ -97,7 +97,7 @@ async fn the_polite_signal_comes_first() {
 }
 
 #[tokio::test]
-async fn endless_deadline_and_wait() {
+async fn the_maximum_duration_works_as_deadline_and_wait() {
     let local = LocalTransport::any_host();
     let output = local.run(&n1(), &sh("echo x").deadline(Duration::MAX)).await.unwrap();
     assert_eq!(output.stdout, "x\n");
@@ -106,7 +106,7 @@ async fn endless_deadline_and_wait() {
 }
 
 #[test]
-fn a_command_ends_with_its_runtime() {
+fn a_command_is_killed_when_its_runtime_shuts_down() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pid");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
