@@ -1,4 +1,4 @@
-//! The rustls configuration made of a caller's credentials.
+//! Builds the rustls configuration from a caller's credentials.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -12,24 +12,25 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::credentials::{Pem, Secure};
 
-/// The *ring* provider of rustls, for every TLS connection of these crates.
+/// Returns the *ring* provider of rustls, which all TLS connections of these crates use.
 ///
-/// Newer versions of rustls deprecate it in favour of aws-lc, for algorithms that KWDB does not speak. That one needs more than a C compiler
-/// to build.
+/// Newer versions of rustls deprecate it in favour of aws-lc. That provider adds algorithms that KWDB does
+/// not use, and needs more than a C compiler to build.
 pub fn provider() -> Arc<CryptoProvider> {
     #[allow(deprecated, reason = "see above")]
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
 impl Secure {
-    /// Reads the files and makes the configuration: TLS 1.2 and 1.3 with the *ring* provider, never the process default. An
-    /// embedder may have set another one, or two of them, in which case rustls would panic.
+    /// Reads the files and builds a configuration for TLS 1.2 and 1.3 with the *ring* provider. It never uses
+    /// the process-wide default provider: the application may have chosen another, or enabled two, which
+    /// would make rustls panic.
     ///
     /// New connections use a client certificate that was renewed on disk. The CA is read only once.
     ///
     /// # Errors
-    /// [`NotFound`](PortErrorKind::NotFound) when a file cannot be read, [`Config`](PortErrorKind::Config) when it holds
-    /// something else, or certificate and key do not fit together. The message names the file.
+    /// [`NotFound`](PortErrorKind::NotFound) if a file cannot be read. [`Config`](PortErrorKind::Config) if
+    /// its content is invalid, or the certificate does not match the key. The message names the file.
     pub fn client_config(&self) -> Result<ClientConfig, PortError> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()

@@ -1,4 +1,4 @@
-//! What a caller says of a cluster's security.
+//! The security mode and credentials for a cluster.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,12 +8,12 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::Address;
 
-/// How a cluster is reached.
+/// The security mode for connections to a cluster.
 #[derive(Clone, Debug)]
 pub enum Security {
-    /// Without TLS and without a password: a cluster started with `--insecure`.
+    /// No TLS and no password, for a cluster started with `--insecure`.
     Insecure,
-    /// With TLS always, the node's certificate and name verified.
+    /// Always TLS, with the node's certificate and name verified.
     Secure(Secure),
 }
 
@@ -23,12 +23,12 @@ impl From<Secure> for Security {
     }
 }
 
-/// A secure cluster: its CA, and a client certificate or a password or both.
+/// Credentials for a secure cluster: its CA, and a client certificate, a password or both.
 ///
-/// TLS is demanded, whatever the node says: a secure KWDB accepts a plaintext connection and asks there for the
-/// password in clear text, so a client that falls back gives it away.
+/// TLS is always required. A secure KWDB also accepts plaintext connections and asks for the password on
+/// them, so a client that fell back to plaintext would leak it.
 ///
-/// SQL takes either. The admin RPC takes the client certificate of `root` or `node`, and no password will do.
+/// SQL accepts either credential. The admin RPC accepts only the client certificate of `root` or `node`.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Secure {
@@ -45,13 +45,13 @@ impl Secure {
         Self::new(Pem::File(path.into()))
     }
 
-    /// Verifies nodes against the CA certificates in a PEM text.
+    /// Verifies nodes against the CA certificates in a PEM string.
     pub fn ca_pem(pem: impl Into<String>) -> Self {
         Self::new(Pem::Text(Secret::new(pem)))
     }
 
-    /// The files that `kwbase cert` makes: `ca.crt` and `client.<user>.crt` with its key in a directory; for the user
-    /// `node`, `node.crt` and `node.key`.
+    /// Uses the files that `kwbase cert` creates in a directory: `ca.crt`, `client.<user>.crt` and
+    /// `client.<user>.key`. For the user `node`, uses `node.crt` and `node.key` instead of the last two.
     pub fn certs_dir(dir: impl AsRef<Path>, user: &str) -> Self {
         let dir = dir.as_ref();
         let stem = if user == "node" { user.to_owned() } else { format!("client.{user}") };
@@ -63,48 +63,49 @@ impl Secure {
         Self { ca, identity: None, password: None, server_name: None, server_names: BTreeMap::new() }
     }
 
-    /// Logs in with a client certificate, whose common name is the user. The key may be PKCS#1 (what
-    /// `kwbase cert` makes), SEC1 or PKCS#8, not encrypted.
+    /// Logs in with a client certificate, whose common name is the user. The key must be unencrypted PKCS#1
+    /// (which `kwbase cert` creates), SEC1 or PKCS#8.
     pub fn client_cert_files(mut self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.identity = Some((Pem::File(cert.into()), Pem::File(key.into())));
         self
     }
 
-    /// The same with PEM texts.
+    /// Like [`client_cert_files`](Self::client_cert_files), but takes PEM strings.
     pub fn client_cert_pem(mut self, cert: impl Into<String>, key: Secret) -> Self {
         self.identity = Some((Pem::Text(Secret::new(cert)), Pem::Text(key)));
         self
     }
 
-    /// Logs in with a password, used when the server asks for one. It is sent under TLS only.
+    /// Logs in with a password if the server asks for one. It is sent only over TLS.
     pub fn password(mut self, password: Secret) -> Self {
         self.password = Some(password);
         self
     }
 
-    /// The name that every node's certificate must be valid for, instead of the host of its address.
+    /// Sets the name that every node's certificate must be valid for, instead of the host in its address.
     pub fn server_name(mut self, name: impl Into<String>) -> Self {
         self.server_name = Some(name.into());
         self
     }
 
-    /// The name that the certificate of the node at `address` must be valid for.
+    /// Sets the name that the certificate of the node at `address` must be valid for.
     pub fn server_name_of(mut self, address: Address, name: impl Into<String>) -> Self {
         self.server_names.insert(address, name.into());
         self
     }
 
-    /// The name to verify for the node at `address`.
+    /// Returns the name to verify for the node at `address`.
     pub fn name_of<'a>(&'a self, address: &'a Address) -> &'a str {
         self.server_names.get(address).or(self.server_name.as_ref()).map_or(address.host(), String::as_str)
     }
 
-    /// Whether a client certificate is given.
+    /// Returns `true` if a client certificate is configured.
     pub fn has_client_certificate(&self) -> bool {
         self.identity.is_some()
     }
 
-    /// SHA-256 of the client certificate, as 64 lower-case hex digits, where there is one that can be read.
+    /// Returns the SHA-256 of the client certificate as 64 lower-case hex digits, or `None` if there is no
+    /// readable certificate.
     pub fn client_fingerprint(&self) -> Option<String> {
         Some(self.client_certificate()?.fingerprint)
     }
@@ -115,13 +116,13 @@ impl Secure {
         Certificate::from_pem(std::str::from_utf8(&pem).ok()?).ok()
     }
 
-    /// The password that is given.
+    /// Returns the configured password.
     pub fn given_password(&self) -> Option<&Secret> {
         self.password.as_ref()
     }
 }
 
-/// PEM in a file or at hand. The text of a key is never shown.
+/// PEM data in a file or in memory. The text is a `Secret`, because it may be a key.
 #[derive(Clone, Debug)]
 pub(crate) enum Pem {
     File(PathBuf),
@@ -129,7 +130,7 @@ pub(crate) enum Pem {
 }
 
 impl Pem {
-    /// The bytes; an error names the file.
+    /// Reads the data. An error names the file, and describes it as `what`.
     pub(crate) fn read(&self, what: &str) -> Result<Vec<u8>, PortError> {
         match self {
             Self::Text(text) => Ok(text.expose().as_bytes().to_vec()),
@@ -140,7 +141,7 @@ impl Pem {
         }
     }
 
-    /// How to name it in a message.
+    /// Describes the source of the data, for messages.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::File(path) => format!("'{}'", path.display()),

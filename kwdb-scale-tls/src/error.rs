@@ -1,15 +1,15 @@
-//! Why TLS failed, and what to do about it.
+//! Explains TLS failures.
 
 use kwdb_scale_core::ports::PortErrorKind;
 use rustls::{AlertDescription, CertificateError, Error};
 
-/// The kind of a TLS failure, and one sentence with the reason and the cure. It may come from the handshake or from what
-/// follows it: TLS 1.3 refuses a client certificate there.
+/// Returns the error kind of a TLS failure, and one sentence with the cause and the remedy. The failure may
+/// also occur after the handshake, which is when TLS 1.3 rejects a client certificate.
 pub fn explain(error: &Error) -> (PortErrorKind, String) {
     use AlertDescription as Alert;
     match error {
         Error::InvalidCertificate(
-            // All CAs made by `kwbase cert` have one name, so the wrong one shows as a bad signature too.
+            // `kwbase cert` gives every CA the same name, so a wrong CA can also appear as a bad signature.
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => (
             PortErrorKind::Tls,
