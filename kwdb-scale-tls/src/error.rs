@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_by_cause() {
+    fn tls_errors_map_to_the_right_error_kind() {
         let kind = |e: Error| super::explain(&e).0;
         assert_eq!(kind(Error::InvalidCertificate(CertificateError::BadSignature)), Kind::Tls);
         assert_eq!(kind(Error::InvalidCertificate(CertificateError::NotValidForName)), Kind::Tls);
