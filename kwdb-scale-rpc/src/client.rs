@@ -1,4 +1,4 @@
-//! The calls: one channel a node, attempts within a deadline, and the methods that only ask or mark.
+//! The RPC client: one channel per node, retries within a deadline, and the status and decommission calls.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -25,19 +25,21 @@ use crate::messages::{
     DecommissionStatusResponse, HEALTH, HealthRequest, HealthResponse, NodeStatus,
 };
 
-/// The pause before a call that the server was too busy for is made again: doubled each time.
+/// Initial delay before retrying a call to an overloaded server. It doubles with each retry.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// A longer deadline is this one: it is added to a clock and goes over the wire in eight digits.
+/// Cap on deadlines, so that they can be added to an `Instant` and fit the eight digits of gRPC's timeout
+/// header.
 pub(crate) const LONGEST: Duration = Duration::from_secs(30 * 86_400);
 
-/// KWDB's admin RPC.
+/// A client of KWDB's admin RPC.
 ///
-/// Cheap to clone; clones share their channels: one a node, made when first needed, kept and used by many calls at once,
-/// and given up when it fails or an answer does not come in time. Going on to another node is the caller's choice.
+/// Cloning is cheap, and clones share their channels. Each node has one channel, which is opened on first
+/// use, carries concurrent calls, and is discarded after a failure or a timeout. The caller decides whether
+/// to try another node.
 ///
-/// A call that was dropped is given up at once, here and at the server.
+/// Dropping a call's future cancels it at once, on both the client and the server.
 #[derive(Clone)]
 pub struct AdminRpc {
     inner: Arc<Inner>,
@@ -50,7 +52,7 @@ struct Inner {
     slots: Mutex<Slots>,
 }
 
-/// The nodes spoken to, each with when it was last used.
+/// The channel of each node, with a counter value from its last use for LRU eviction.
 #[derive(Default)]
 struct Slots {
     used: u64,
@@ -60,7 +62,7 @@ struct Slots {
 type Slot = tokio::sync::Mutex<Option<Channel>>;
 
 impl AdminRpc {
-    /// Begins with an insecure cluster and the usual deadlines.
+    /// Creates a builder with the defaults: an insecure cluster and the standard timeouts.
     pub fn builder() -> AdminRpcBuilder {
         AdminRpcBuilder::new()
     }
@@ -73,9 +75,10 @@ impl AdminRpc {
         })
     }
 
-    /// Whether the node at the RPC address `node` takes clients: what "joined" means to itself. Only reads.
+    /// Asks the node at the RPC address `node` whether it accepts clients, that is, whether it considers
+    /// itself joined. Changes nothing.
     ///
-    /// A node that cannot be told (TLS, credentials, no answer in time) is an error.
+    /// Fails if the state cannot be determined, because of TLS, credentials or a timeout.
     pub async fn ready(&self, node: &Address, deadline: Duration) -> Result<Readiness, PortError> {
         let request = HealthRequest { ready: true };
         let answer: Result<HealthResponse, _> = self.call(node, HEALTH, &request, deadline).await;
@@ -96,7 +99,7 @@ impl AdminRpc {
         &self.inner.connector
     }
 
-    /// A short call that may be repeated, made again while the server is too busy, within the deadline.
+    /// Makes a short, idempotent call. Retries it until the deadline while the server is overloaded.
     pub(crate) async fn call<Q, R>(
         &self,
         node: &Address,
@@ -135,7 +138,8 @@ impl AdminRpc {
         }
     }
 
-    /// One attempt; a second one at once when a channel that was kept turns out to have died.
+    /// Makes one attempt at a call. If a reused channel turns out to be dead, repeats it once on a new
+    /// channel.
     pub(crate) async fn attempt<Q, R>(
         &self,
         node: &Address,
@@ -183,7 +187,8 @@ impl AdminRpc {
                 Err(failed)
             }
             Err(_) => {
-                // It may be the channel: the next call makes another. Calls that run on this one go on.
+                // The channel may be at fault, so the next call opens a new one. Running calls continue on
+                // this one.
                 if let Some(channel) = used {
                     self.forget(node, &channel);
                 }
@@ -194,7 +199,8 @@ impl AdminRpc {
         }
     }
 
-    /// The node's channel, and whether it was there before.
+    /// Returns the node's channel, opening it if needed. The flag is `true` if an existing channel was
+    /// reused.
     pub(crate) async fn channel(&self, node: &Address) -> Result<(Channel, bool), PortError> {
         let slot = self.slot(node);
         let mut slot = slot.lock().await;
@@ -207,7 +213,7 @@ impl AdminRpc {
         Ok((channel, false))
     }
 
-    /// Drops a channel that failed, unless there is another one by now or one is just being made.
+    /// Discards a failed channel, unless it has already been replaced or a replacement is being opened.
     pub(crate) fn forget(&self, node: &Address, failed: &Channel) {
         let slot = self.slot(node);
         if let Ok(mut slot) = slot.try_lock()
@@ -233,7 +239,7 @@ impl AdminRpc {
         slot
     }
 
-    /// SHA-256 of the client certificate, where there is one that can be read.
+    /// Returns the SHA-256 of the client certificate, if there is a readable one.
     pub(crate) fn client_fingerprint(&self) -> Option<String> {
         self.connector().client_fingerprint()
     }
@@ -247,14 +253,14 @@ impl AdminRpc {
         let request = DecommissionStatusRequest { node_ids: ids.to_vec() };
         match self.call(via, DECOMMISSION_STATUS, &request, deadline).await {
             Ok(answer) => self.read(via, ids, answer),
-            // The server does not always name the one that it does not know.
+            // The server's error does not always name the unknown node, so add the ids.
             Err(e) if e.kind() == PortErrorKind::UnknownNode => Err(about(&e, ids)),
             Err(e) => Err(e),
         }
     }
 
-    /// Sets or clears the bit of all nodes in one call, after every id was proven: the server would keep those before an
-    /// unknown one marked.
+    /// Sets or clears the decommissioning flag of all `nodes` in one call. Verifies the ids first, because on
+    /// an unknown id the server would leave the preceding nodes marked.
     async fn set_bit(
         &self,
         via: &Address,
@@ -292,7 +298,7 @@ impl AdminRpc {
         }
     }
 
-    /// Ids as the server takes them, each once; never none.
+    /// Converts node ids for the server and removes duplicates. Fails for an empty list or an invalid id.
     fn ids(&self, via: &Address, nodes: &[NodeId]) -> Result<Vec<i32>, PortError> {
         let peer = self.connector().peer(via);
         if nodes.is_empty() {
@@ -335,7 +341,7 @@ impl AdminRpc {
     }
 }
 
-/// The error with the ids that the question was about.
+/// Adds the requested node ids to an error's message.
 fn about(error: &PortError, ids: &[i32]) -> PortError {
     let ids: Vec<String> = ids.iter().map(i32::to_string).collect();
     let about = PortError::new(error.kind(), format!("{error} (it was asked about {})", ids.join(", ")));
@@ -358,7 +364,7 @@ fn one(status: &NodeStatus) -> Option<DecommissionStatus> {
 /// An attempt that failed.
 pub(crate) struct Failed {
     pub(crate) error: PortError,
-    /// The server was too busy, or did not answer in time.
+    /// Set if the server was overloaded or did not respond in time.
     pub(crate) busy: bool,
 }
 
@@ -368,7 +374,7 @@ impl Failed {
     }
 }
 
-/// The method's own name.
+/// Returns the method name from a gRPC path.
 pub(crate) fn method(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
@@ -410,8 +416,9 @@ impl DecommissionControl for AdminRpc {
         self.set_bit(&via.address, nodes, true, deadline).await
     }
 
-    /// Without a question before it: `DecommissionStatus` fails for a dead node that the member's liveness cache lacks, while the mark
-    /// itself reads the record (`GetLiveness` and `SetDecommissioning`, node_liveness.go).
+    /// Skips the status request that verifies the ids. `DecommissionStatus` fails for a dead node that is
+    /// missing from the gateway's liveness cache, whereas setting the flag reads the stored record
+    /// (`GetLiveness` and `SetDecommissioning`, node_liveness.go).
     async fn mark_gone(
         &self,
         via: &Gateway,

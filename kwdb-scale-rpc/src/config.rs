@@ -1,4 +1,4 @@
-//! What a caller configures: security and deadlines. The same names as in kwdb-scale-sql.
+//! Configuration of a client: security and timeouts. The names match those in kwdb-scale-sql.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use kwdb_scale_tls::Security;
 
 use crate::AdminRpc;
 
-/// Makes an [`AdminRpc`]. Start with [`AdminRpc::builder`].
+/// Builder for an [`AdminRpc`], created by [`AdminRpc::builder`].
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct AdminRpcBuilder {
@@ -32,56 +32,57 @@ impl AdminRpcBuilder {
         }
     }
 
-    /// How the cluster is reached, [`Security::Insecure`] unless set.
+    /// Sets the TLS configuration and credentials (default: [`Security::Insecure`]).
     pub fn security(mut self, security: impl Into<Security>) -> Self {
         self.security = security.into();
         self
     }
 
-    /// How long one TCP connection may take to be accepted, 5 s unless set.
+    /// Sets the timeout for opening a TCP connection (default: 5 s).
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// How long TLS, HTTP/2 and the first answer may take after that, 5 s unless set.
+    /// Sets the additional time allowed for TLS, HTTP/2 and the first response (default: 5 s).
     pub fn startup_timeout(mut self, timeout: Duration) -> Self {
         self.startup_timeout = timeout;
         self
     }
 
-    /// After how long one attempt of a short call (status, mark, recommission, readiness) is given up and made again
-    /// within the call's deadline, 10 s unless set and 100 ms at least. A server under load lets some calls run out.
+    /// Sets the timeout for one attempt of a short call: status, mark, recommission or readiness (default: 10
+    /// s, minimum: 100 ms). A server under load lets some calls time out, so they are retried within the
+    /// call's deadline.
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt_timeout = timeout.max(Duration::from_millis(100));
         self
     }
 
-    /// After how long without a word a channel is pinged, also while it is idle, 15 s unless set. A ping that is not
-    /// answered within 10 s ends the channel.
+    /// Sets the time without traffic after which a channel is pinged, even if it has no calls (default: 15
+    /// s). A ping that gets no reply within 10 s closes the channel.
     pub fn keepalive(mut self, idle: Duration) -> Self {
         self.keepalive = idle;
         self
     }
 
-    /// How many channels are kept, one a node, 64 unless set. The one not used for longest goes first; calls on it end
-    /// as they would have.
+    /// Sets the maximum number of cached channels, one per node (default: 64). The least recently used one is
+    /// evicted first, and its running calls still complete.
     pub fn max_channels(mut self, max: usize) -> Self {
         self.max_channels = max.max(1);
         self
     }
 
-    /// Reads the certificate files and checks the configuration. Connects to nothing.
+    /// Reads the certificate files and validates the configuration, without connecting.
     ///
-    /// Fails with [`Config`](PortErrorKind::Config) when a secure configuration has no client certificate, or files that
-    /// do not fit together; with [`NotFound`](PortErrorKind::NotFound) when a file cannot be read. The message names the
-    /// file.
+    /// Fails with [`Config`](PortErrorKind::Config) if a secure configuration has no client certificate, or
+    /// its files do not match. Fails with [`NotFound`](PortErrorKind::NotFound) if a file cannot be read. The
+    /// message names the file.
     pub fn build(self) -> Result<AdminRpc, PortError> {
         AdminRpc::new(self)
     }
 }
 
-/// The two parts of an address, or why it cannot be used.
+/// Splits an address into host and port. Fails if either is missing or invalid.
 pub(crate) fn host_and_port(address: &Address) -> Result<(&str, u16), PortError> {
     let host = address.host();
     match address.port() {

@@ -1,4 +1,4 @@
-//! One channel to one node: TCP, TLS where demanded, HTTP/2, and a first answer that shows who is there.
+//! Opens a channel to one node: TCP, TLS if configured, HTTP/2, and a test call.
 
 use std::error::Error;
 use std::io;
@@ -29,13 +29,13 @@ use crate::config::{AdminRpcBuilder, host_and_port};
 use crate::error::{Peer, Stage, cause};
 use crate::messages::{HEALTH, HealthRequest, HealthResponse};
 
-/// A ping that is not answered for so long ends a channel.
+/// Time without a reply to a ping after which the channel is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest answer that is read: the trace of a run is tens of thousands of bytes.
+/// Maximum size of a response. The trace that `EnqueueRange` returns has tens of kilobytes.
 const MAX_ANSWER: usize = 32 << 20;
 
-/// How channels are made; shared by all.
+/// Opens the channels of one client, all with the same settings.
 pub(crate) struct Connector {
     tls: Option<(TlsConnector, Secure)>,
     connect_timeout: Duration,
@@ -44,7 +44,7 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// SHA-256 of the client certificate, where there is one that can be read.
+    /// Returns the SHA-256 of the client certificate, if there is a readable one.
     pub(crate) fn client_fingerprint(&self) -> Option<String> {
         self.tls.as_ref()?.1.client_fingerprint()
     }
@@ -75,8 +75,8 @@ impl Connector {
         Peer { address, secure: self.tls.is_some() }
     }
 
-    /// Connects and has the node say a first word, so that whatever is wrong with address, certificate or node is known
-    /// before anything is asked of it.
+    /// Connects and makes a `Health` call, so that a wrong address, certificate or node is detected before
+    /// any real request is sent.
     pub(crate) async fn connect(&self, address: &Address) -> Result<Channel, PortError> {
         let peer = self.peer(address);
         let stream = self.tcp(&peer, address).await?;
@@ -101,7 +101,7 @@ impl Connector {
             greeted.map_err(|status| peer.of_status(Stage::Connecting, status))?;
             Ok(channel)
         };
-        // TCP has its own timeout, so what ends here is a node that took the connection.
+        // The TCP connect has its own timeout. If this one expires, the node did accept the connection.
         timeout(self.startup_timeout, start).await.unwrap_or_else(|_| {
             let text = format!(
                 "the node accepted the connection and then sent nothing for {} s (it hangs, or this is not its \
@@ -129,12 +129,13 @@ impl Connector {
             let text = format!("cannot connect: {e} (is the node up, and is this its RPC address?)");
             peer.error(PortErrorKind::Unreachable, text).with_source(e)
         })?;
-        // Only a matter of latency.
+        // A failure here only affects latency.
         let _ = stream.set_nodelay(true);
         Ok(stream)
     }
 
-    /// Whether something takes connections at an address: not when the host itself refuses. Anything else tells nothing.
+    /// Returns `true` if `address` accepts a TCP connection, and `false` if it refuses. Any other outcome is
+    /// inconclusive and gives an error.
     pub(crate) async fn is_open(&self, address: &Address, within: Duration) -> Result<bool, PortError> {
         let peer = self.peer(address);
         match timeout(within, self.tcp(&peer, address)).await {
@@ -170,7 +171,7 @@ impl Connector {
     }
 }
 
-/// Whether nothing listens at an address: the host itself refused the connection.
+/// Returns `true` if the host refused the connection, which shows that nothing listens on the port.
 pub(crate) fn is_refused(error: &PortError) -> bool {
     error.kind() == PortErrorKind::Unreachable
         && cause::<io::Error>(error).is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
@@ -186,7 +187,7 @@ fn of_handshake(peer: &Peer<'_>, error: io::Error) -> PortError {
     peer.error(PortErrorKind::Tls, text).with_source(error)
 }
 
-/// The task that moves a channel's bytes. Ends with the last call that uses it.
+/// The task that drives a channel's socket. It is aborted when the last clone of the channel is dropped.
 #[derive(Debug)]
 struct Task(JoinHandle<()>);
 
@@ -196,7 +197,7 @@ impl Drop for Task {
     }
 }
 
-/// An HTTP/2 connection on which calls run side by side.
+/// An HTTP/2 connection that carries concurrent calls.
 #[derive(Clone)]
 pub(crate) struct Channel {
     sender: http2::SendRequest<Body>,

@@ -1,4 +1,4 @@
-//! Draining and ending a node.
+//! Draining and shutting down a node.
 
 use std::time::Duration;
 
@@ -14,24 +14,25 @@ use crate::connection::Channel;
 use crate::error::{Stage, is_loss, is_overload, one_line};
 use crate::messages::{DRAIN, DrainRequest, DrainResponse};
 
-/// Between two calls: a server that had nothing to do for a call comes back at once.
+/// Delay between drain calls. Without it the loop would spin, since a call with nothing to do returns at
+/// once.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How far a drain is, as the node says itself.
+/// The progress of a drain, as reported by the node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct DrainProgress {
-    /// Whether it has begun to drain: it refuses new clients.
+    /// `true` if the node has started to drain and refuses new clients.
     pub is_draining: bool,
-    /// What there was to do when the call began (clients, leases, its liveness record). Zero after a call that drained
-    /// is drained; zero of a mere question says nothing.
+    /// Amount of work left when the call began: clients, leases and the liveness record. After a call that
+    /// drains, zero means that the node is drained. After [`AdminRpc::drain_progress`], zero has no meaning.
     pub remaining: u64,
-    /// The same in words, such as `liveness record: 1, range lease iterations: 23`.
+    /// The remaining work as text, such as `liveness record: 1, range lease iterations: 23`.
     pub description: String,
 }
 
 impl AdminRpc {
-    /// Asks how far a drain is, without beginning one. Only reads.
+    /// Returns the progress of a drain without starting one. Changes nothing.
     pub async fn drain_progress(
         &self,
         node: &Address,
@@ -40,11 +41,13 @@ impl AdminRpc {
         self.drain_once(node, false, deadline).await
     }
 
-    /// Makes the node at the RPC address `node` refuse new clients and hand over its leases, until nothing remains, and
-    /// tells each step. Cannot be undone without a restart; may be repeated.
+    /// Drains the node at the RPC address `node`: it refuses new clients and transfers its leases. Calls
+    /// `progress` after each step, until no work remains. Only a restart undoes a drain. It is safe to
+    /// repeat.
     ///
-    /// A call of the server takes a second, or ten more while clients have transactions open. When something remains at
-    /// the deadline the error is [`Deadline`](PortErrorKind::Deadline) and says what; the node goes on draining.
+    /// Each call to the server takes a second, or ten more while clients have open transactions. If work
+    /// remains at the deadline, fails with [`Deadline`](PortErrorKind::Deadline) and describes that work. The
+    /// node continues to drain.
     pub async fn drain(
         &self,
         node: &Address,
@@ -75,11 +78,11 @@ impl AdminRpc {
         }
     }
 
-    /// Ends the process of the node at the RPC address `node`, drained or not.
+    /// Shuts down the node at the RPC address `node`, whether or not it is drained.
     ///
-    /// A node that goes closes the connection without an answer, so a connection that ends after the request was sent is
-    /// `Ok`: that the node is gone is to be proven by the cluster and by its port. Errors before that are of a node to
-    /// which nothing was said.
+    /// A node that shuts down closes the connection without responding, so a connection lost after the
+    /// request counts as success. The caller must confirm through the cluster and the node's port that it has
+    /// stopped. A connection error before the request means that the node received nothing.
     pub async fn shutdown(&self, node: &Address, deadline: Duration) -> Result<(), PortError> {
         let peer = self.connector().peer(node);
         let run = async {
@@ -88,7 +91,8 @@ impl AdminRpc {
             self.forget(node, &channel);
             match said {
                 Err(NotSent) if kept => {
-                    // It had died before; now it is known whether the node is there.
+                    // The reused channel was already dead. Reconnect to find out whether the node is still
+                    // up.
                     let (channel, _) = self.channel(node).await?;
                     let said = self.send_shutdown(&channel).await;
                     self.forget(node, &channel);
@@ -104,7 +108,7 @@ impl AdminRpc {
         })
     }
 
-    /// The outer error: the channel was dead already.
+    /// Sends the shutdown request. The outer error means that the channel was already dead.
     async fn send_shutdown(&self, channel: &Channel) -> Result<Result<(), Status>, NotSent> {
         let mut grpc = channel.grpc();
         grpc.ready().await.map_err(|_| NotSent)?;
@@ -120,7 +124,8 @@ impl AdminRpc {
         Ok(ended.or_else(|status| if is_loss(&status) { Ok(()) } else { Err(status) }))
     }
 
-    /// One call; a second one when a channel that was kept turns out to have died.
+    /// Makes one drain call. Repeats it if a reused channel turns out to be dead, or while the server is
+    /// overloaded.
     pub(crate) async fn drain_once(
         &self,
         node: &Address,
@@ -178,7 +183,7 @@ async fn drain_call(
     last(answer.into_inner()).await
 }
 
-/// The last message of a stream that ended well.
+/// Reads a stream to its end and returns the last message.
 async fn last(mut stream: Streaming<DrainResponse>) -> Result<Option<DrainResponse>, Status> {
     let mut last = None;
     while let Some(message) = stream.message().await? {

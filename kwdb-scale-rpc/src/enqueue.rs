@@ -1,4 +1,4 @@
-//! Sending a range to a queue of its replica's store, so that the server looks at it sooner.
+//! Runs a range through a store's queue, so that the server processes it before its scanner would.
 
 use std::error::Error;
 use std::time::Duration;
@@ -12,28 +12,30 @@ use crate::client::AdminRpc;
 use crate::error::{ServerSaid, one_line};
 use crate::messages::{ENQUEUE_RANGE, EnqueueDetails, EnqueueRangeRequest, EnqueueRangeResponse, TraceEvent};
 
-/// One range for one queue.
+/// A request to run one range through one queue.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EnqueueRange {
-    /// On which node: the range's leaseholder, or nothing is done. `None` is every node that the gateway knows, one of
-    /// which is the leaseholder; the others answer with an error each, and nodes that are down are waited for.
+    /// The node to run it on, which must be the range's leaseholder for anything to happen. `None` means
+    /// every node that the gateway knows. All but the leaseholder then return an error, and the call waits
+    /// for nodes that are down.
     pub node: Option<NodeId>,
     /// The queue: `replicate`, `split`, `merge`, `gc`, …
     pub queue: String,
     /// The range.
     pub range: RangeId,
-    /// Run the queue without asking it first whether there is anything to do.
+    /// Processes the range without first checking whether the queue has work for it.
     pub skip_should_queue: bool,
 }
 
 impl EnqueueRange {
-    /// A range for the replicate queue of its leaseholder, without asking first: what moves replicas off a leaving node.
+    /// Creates a request for the leaseholder's replicate queue, which moves replicas off a leaving node. Sets
+    /// `skip_should_queue`.
     pub fn replicate(leaseholder: NodeId, range: RangeId) -> Self {
         Self { node: Some(leaseholder), queue: "replicate".to_owned(), range, skip_should_queue: true }
     }
 }
 
-/// What one node says of it.
+/// One node's response to an [`EnqueueRange`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Enqueued {
@@ -41,7 +43,7 @@ pub struct Enqueued {
     pub node: Option<NodeId>,
     /// The trace of the run, in order.
     pub events: Vec<EnqueueEvent>,
-    /// Why it failed; `None` when it ran to its end, whether or not there was anything to do.
+    /// The reason for a failure; `None` if the run completed, even with nothing to do.
     pub error: Option<EnqueueError>,
 }
 
@@ -49,49 +51,52 @@ pub struct Enqueued {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct EnqueueEvent {
-    /// By the node's clock; `None` when the server gave none that makes sense.
+    /// The time by the node's clock; `None` if the server sent no valid time.
     pub time: Option<Timestamp>,
     /// The text, on one line.
     pub message: String,
 }
 
-/// Why a node did nothing or not everything.
+/// The reason why a node did not fully process a range.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct EnqueueError {
-    /// What to decide by.
+    /// The category of the error.
     pub kind: EnqueueErrorKind,
-    /// The server's own words, on one line.
+    /// The server's message, on one line.
     pub text: String,
 }
 
-/// What to decide by. Texts: seen on V3.2.1; `server/admin.go`, `kv/kvserver/store.go`, `replica_command.go`,
-/// `allocator.go`.
+/// The category of an [`EnqueueError`]. The messages were observed on V3.2.1, and come from
+/// `server/admin.go`, `kv/kvserver/store.go`, `replica_command.go` and `allocator.go`.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum EnqueueErrorKind {
-    /// `nX has no replica for rY`: the leaseholder is another one by now, or the range is gone. Look it up again.
+    /// `nX has no replica for rY`: the leaseholder has changed, or the range no longer exists. Look the range
+    /// up again.
     NoReplica,
-    /// `… does not have the range lease`: as well.
+    /// `… does not have the range lease`: the leaseholder has changed. Look the range up again.
     NotLeaseholder,
-    /// `descriptor changed: …`: somebody else changed the range at the same time. Look at it again.
+    /// `descriptor changed: …`: the range was changed concurrently. Read it again.
     DescriptorChanged,
-    /// `target nX,sY not found`: the replica to be removed is gone already.
+    /// `target nX,sY not found`: the replica to be removed is already gone.
     TargetNotFound,
-    /// `0 of N live stores are able to take a new replica …`: the allocator finds no place. This is why a drain stalls.
+    /// `0 of N live stores are able to take a new replica …`: the allocator finds no target store, so a
+    /// decommission stalls.
     NoPlace,
-    /// `… deadline exceeded`, `… canceled`: the run was cut off; the server goes on by itself.
+    /// `… deadline exceeded`, `… canceled`: the run was aborted. The server's own queue continues the work
+    /// later.
     TimedOut,
-    /// The node could not be reached by the gateway.
+    /// The gateway could not reach the node.
     NodeUnreachable,
     /// Anything else.
     Other,
 }
 
-/// The gateway cannot reach the node named.
+/// Part of the server's message when the gateway cannot reach the requested node.
 const NO_HEARTBEAT: &str = "initial connection heartbeat failed";
 
-/// In order: the first that fits counts.
+/// Substrings of the server's messages, and their categories. The first match wins.
 const KINDS: &[(&str, EnqueueErrorKind)] = &[
     ("has no replica for r", EnqueueErrorKind::NoReplica),
     ("does not have the range lease", EnqueueErrorKind::NotLeaseholder),
@@ -104,15 +109,15 @@ const KINDS: &[(&str, EnqueueErrorKind)] = &[
 ];
 
 impl EnqueueError {
-    /// What a server's words mean.
+    /// Classifies a server's error message.
     pub fn new(words: &str) -> Self {
         Self { kind: EnqueueErrorKind::of(words), text: one_line(words) }
     }
 
-    /// The same as the port [`ReplicateQueue`] tells it.
+    /// Converts this into the result of the [`ReplicateQueue`] port.
     ///
     /// # Errors
-    /// The run was cut off, or the node was not reached: nothing is known of the range.
+    /// Fails if the run was aborted or the node was unreachable. The state of the range is then unknown.
     pub fn into_outcome(self) -> Result<ports::Enqueued, PortError> {
         use EnqueueErrorKind as Kind;
 
@@ -151,11 +156,11 @@ impl ReplicateQueue for AdminRpc {
 }
 
 impl AdminRpc {
-    /// Sends a range through a queue at once, and comes back when that is done. The allocator decides as ever: this only
-    /// makes it look. May be repeated.
+    /// Runs a range through a queue immediately, and returns when it has been processed. The allocator makes
+    /// its usual decisions; this only triggers it sooner. It is safe to repeat.
     ///
-    /// A run that moves a replica takes as long as its snapshot; one that is cut off by the deadline is given up by the
-    /// server, and nothing is lost. That a node did nothing is no error of the call: see [`Enqueued::error`].
+    /// A run that moves a replica takes as long as its snapshot. At the deadline the server aborts the run,
+    /// and no data is lost. The call succeeds even if a node did nothing: see [`Enqueued::error`].
     pub async fn enqueue_range(
         &self,
         via: &Gateway,
@@ -182,11 +187,12 @@ impl AdminRpc {
             range_id,
             skip_should_queue: job.skip_should_queue,
         };
-        // One attempt: a run may take as long as the deadline allows, and whoever paces the runs counts those cut off.
+        // No retries: a run may use the whole deadline, and the caller counts timeouts to pace its requests.
         let answer = self.attempt(&via.address, ENQUEUE_RANGE, &request, deadline).await;
         let answer: EnqueueRangeResponse = match answer {
             Ok(answer) => answer,
-            // Of one node named, the server makes a failure of the call what is otherwise that node's answer.
+            // If the only requested node is unreachable, the server fails the whole call. Report it as that
+            // node's error instead.
             Err(failed) => match said(&failed.error).filter(|text| text.contains(NO_HEARTBEAT)) {
                 Some(text) => {
                     let details = EnqueueDetails { node_id, events: Vec::new(), error: text.to_owned() };

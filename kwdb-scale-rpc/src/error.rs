@@ -1,7 +1,9 @@
-//! What went wrong, told apart: one line that names the address, the reason and the cure.
+//! Converts gRPC and transport errors into one-line port errors that give the address, the cause and the
+//! remedy.
 //!
-//! The server says UNKNOWN to nearly everything, so the text decides. Texts: seen on V3.2.1, and `server/admin.go`,
-//! `server/server.go`, `kv/kvserver/node_liveness.go` of V2.2.2 to V3.2.1.
+//! The server returns the code UNKNOWN for nearly everything, so errors are classified by their text. The
+//! texts were observed on V3.2.1, and come from `server/admin.go`, `server/server.go` and
+//! `kv/kvserver/node_liveness.go` of V2.2.2 to V3.2.1.
 
 use std::error::Error;
 use std::fmt;
@@ -11,14 +13,14 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::Address;
 use tonic::{Code, Status};
 
-/// A text of the server is cut there: descriptors in it can be long.
+/// Maximum number of characters kept from a server's message. Range descriptors in it can be long.
 const MAX_TEXT: usize = 1000;
 
-/// What the server said, as the source of an error: `rpc error: code = Unknown desc = …`.
+/// The server's gRPC status (`rpc error: code = Unknown desc = …`), available as the source of an error.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct ServerSaid {
-    /// The gRPC code by its name, such as `UNKNOWN`.
+    /// The name of the gRPC code, such as `UNKNOWN`.
     pub code: &'static str,
     /// The description on one line.
     pub message: String,
@@ -33,7 +35,7 @@ impl fmt::Display for ServerSaid {
 impl Error for ServerSaid {}
 
 struct Rule {
-    /// Any of these, in lower case.
+    /// Lower-case substrings, any of which selects this rule.
     any: &'static [&'static str],
     kind: PortErrorKind,
     says: &'static str,
@@ -43,7 +45,7 @@ const fn rule(any: &'static [&'static str], kind: PortErrorKind, says: &'static 
     Rule { any, kind, says }
 }
 
-/// In order: the first that fits counts.
+/// Rules that classify a server's message. The first match wins.
 const RULES: &[Rule] = &[
     rule(
         &["is not allowed to perform this rpc"],
@@ -112,7 +114,7 @@ const RULES: &[Rule] = &[
     ),
 ];
 
-/// The kind of what a server said, and a sentence with the cure. Only for statuses that came from a server.
+/// Returns the error kind and the advice for a status that a server sent. Not for transport errors.
 fn kind_of(code: Code, message: &str) -> (PortErrorKind, Option<&'static str>) {
     let text = message.to_lowercase();
     if let Some(rule) = RULES.iter().find(|r| r.any.iter().any(|needle| text.contains(needle))) {
@@ -139,16 +141,16 @@ fn kind_of(code: Code, message: &str) -> (PortErrorKind, Option<&'static str>) {
     }
 }
 
-/// When something failed.
+/// The stage at which an error occurred.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Stage {
-    /// From the first byte to the first answer of a new channel: no call was made.
+    /// While opening a channel, up to its first response. No real call was sent.
     Connecting,
-    /// After a call was sent: what it asked for may have been done.
+    /// After a call was sent. The server may have carried it out.
     Calling,
 }
 
-/// Whom we spoke to, for messages.
+/// The node of a channel, for error messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer<'a> {
     pub(crate) address: &'a Address,
@@ -160,9 +162,10 @@ impl Peer<'_> {
         PortError::new(kind, format!("{}: {}", self.address, one_line(what.as_ref())))
     }
 
-    /// The one function from (code, message, transport source chain) to an error.
+    /// Converts a gRPC status, from the server or from the transport, into a port error.
     pub(crate) fn of_status(&self, stage: Stage, status: Status) -> PortError {
-        // A status with a source was made here, of a transport error; tonic gives those any code.
+        // A status with a source was created locally from a transport error. Its code from tonic is
+        // meaningless.
         if status.source().is_some() {
             return self.of_transport(stage, status);
         }
@@ -175,7 +178,7 @@ impl Peer<'_> {
         self.error(kind, what).with_source(said)
     }
 
-    /// An error of TCP, TLS or HTTP/2.
+    /// Converts an error from TCP, TLS or HTTP/2.
     pub(crate) fn of_transport(&self, stage: Stage, error: impl Error + Send + Sync + 'static) -> PortError {
         let (kind, text) = self.transport_text(stage, &error);
         self.error(kind, text).with_source(error)
@@ -187,7 +190,7 @@ impl Peer<'_> {
         }
         let causes = causes(error);
         let text = causes.to_lowercase();
-        // An answer that is no HTTP/2 makes a protocol error, and the connection is then closed from here.
+        // A response that is not HTTP/2 causes a protocol error, after which our side closes the connection.
         let garbled = [
             "frame with invalid size",
             "protocol error",
@@ -220,17 +223,17 @@ impl Peer<'_> {
     }
 }
 
-/// Whether the server was only too busy: the same call may be made again.
+/// Returns `true` if the server was only overloaded, so that the call can be retried.
 pub(crate) fn is_overload(status: &Status) -> bool {
     status.source().is_none() && kind_of(status.code(), status.message()).0 == PortErrorKind::Deadline
 }
 
-/// Whether the connection ended under a call.
+/// Returns `true` if the connection was lost during a call.
 pub(crate) fn is_loss(status: &Status) -> bool {
     status.source().is_some() || kind_of(status.code(), status.message()).0 == PortErrorKind::ConnectionLost
 }
 
-/// The text on one line, without control characters, not longer than a screen.
+/// Puts text on one line without control characters, and truncates it to [`MAX_TEXT`] characters.
 pub(crate) fn one_line(text: &str) -> String {
     let clean: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let line = clean.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -262,7 +265,7 @@ fn code_name(code: Code) -> &'static str {
     }
 }
 
-/// The first of the error and its causes that is a `T`, also inside of an `io::Error`.
+/// Returns the first `T` among the error and its causes, including one wrapped in an `io::Error`.
 pub(crate) fn cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
     let mut next = Some(error);
     while let Some(e) = next {
@@ -278,9 +281,9 @@ pub(crate) fn cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) ->
     None
 }
 
-/// The error and its causes on one line.
+/// Formats the error and its causes on one line.
 fn causes(error: &(dyn Error + 'static)) -> String {
-    // A status repeats its source in its own words.
+    // Skip a `Status` that has a source, because it only rephrases that source.
     let error = error.downcast_ref::<Status>().and_then(Error::source).unwrap_or(error);
     let mut text = error.to_string();
     let mut next = error.source();
@@ -312,7 +315,8 @@ mod tests {
         Peer { address: &address, secure: true }.of_status(Stage::Calling, Status::new(code, message))
     }
 
-    /// Every row that a server says, verbatim as a KWDB V3.2.1 said it.
+    /// Server errors, verbatim from KWDB V3.2.1, each with the expected kind and a part of the expected
+    /// advice.
     const SEEN: &[(Code, &str, Kind, &str)] = &[
         (Code::Unknown, "user [alice] is not allowed to perform this RPC", Kind::Denied, "root or node"),
         (Code::Unknown, "no client certificates in request", Kind::Authentication, "root or node"),
@@ -411,7 +415,7 @@ mod tests {
 
     #[test]
     fn a_certificate_that_is_refused_after_the_handshake() {
-        // Wrapped as the transport wraps it.
+        // Wrap the alert as the transport does.
         let alert = rustls::Error::AlertReceived(rustls::AlertDescription::BadCertificate);
         let status = Status::from_error(Box::new(std::io::Error::other(alert)));
         let address = Address::new("10.0.0.1:26257");

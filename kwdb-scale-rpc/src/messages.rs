@@ -1,7 +1,8 @@
-//! The messages of `kwbase.server.serverpb.Admin`, written by hand after `server/serverpb/admin.proto` and `status.proto`
-//! (V2.2.2 to V3.2.1): only the methods and fields that are used. Shared with the simulated cluster, which serves them.
+//! The messages of `kwbase.server.serverpb.Admin`, transcribed from `server/serverpb/admin.proto` and
+//! `status.proto` (V2.2.2 to V3.2.1). Only the methods and fields in use are included. The simulated cluster
+//! uses them too.
 
-/// The service, as it stands in every path.
+/// The service name, which starts every path.
 pub const SERVICE: &str = "kwbase.server.serverpb.Admin";
 
 /// Path of `Decommission`.
@@ -18,26 +19,26 @@ pub const ENQUEUE_RANGE: &str = "/kwbase.server.serverpb.Admin/EnqueueRange";
 /// Sets or clears the decommissioning bit.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DecommissionRequest {
-    /// The nodes; empty is the recipient itself, so it is never sent empty.
+    /// The nodes. An empty list means the recipient itself, so the client never sends one.
     #[prost(int32, repeated, tag = "1")]
     pub node_ids: Vec<i32>,
-    /// Set or clear.
+    /// The new value of the bit.
     #[prost(bool, tag = "2")]
     pub decommissioning: bool,
 }
 
-/// Asks for the status of nodes.
+/// Requests the decommissioning status of nodes.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DecommissionStatusRequest {
-    /// The nodes; empty is all.
+    /// The nodes. An empty list means all nodes.
     #[prost(int32, repeated, tag = "1")]
     pub node_ids: Vec<i32>,
 }
 
-/// The answer to both.
+/// The response to both `Decommission` and `DecommissionStatus`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DecommissionStatusResponse {
-    /// One a node.
+    /// One entry per node.
     #[prost(message, repeated, tag = "2")]
     pub status: Vec<NodeStatus>,
 }
@@ -48,10 +49,10 @@ pub struct NodeStatus {
     /// The node.
     #[prost(int32, tag = "1")]
     pub node_id: i32,
-    /// Whether it is live.
+    /// `true` if the node is live.
     #[prost(bool, tag = "2")]
     pub is_live: bool,
-    /// Replicas by a scan of the meta ranges.
+    /// Number of replicas on the node, counted by a scan of the meta ranges.
     #[prost(int64, tag = "3")]
     pub replica_count: i64,
     /// The decommissioning bit.
@@ -62,50 +63,50 @@ pub struct NodeStatus {
     pub draining: bool,
 }
 
-/// Drains, shuts down, or (neither) only asks.
+/// Drains or shuts down a node. With neither flag set, only queries the drain status.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DrainRequest {
-    /// End the process.
+    /// Shuts the process down.
     #[prost(bool, tag = "3")]
     pub shutdown: bool,
-    /// Drain.
+    /// Drains the node.
     #[prost(bool, tag = "4")]
     pub do_drain: bool,
 }
 
-/// How far a drain is.
+/// The progress of a drain.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DrainResponse {
-    /// `[0, 1]` of a draining node: for clients of 19.x.
+    /// `[0, 1]` if the node is draining. Kept for 19.x clients.
     #[prost(int32, repeated, tag = "1")]
     pub deprecated_drain_status: Vec<i32>,
-    /// Whether the node drains.
+    /// `true` if the node is draining.
     #[prost(bool, tag = "2")]
     pub is_draining: bool,
-    /// What there was to do when the call began; zero is drained.
+    /// Amount of work left when the call began. Zero means drained.
     #[prost(uint64, tag = "3")]
     pub drain_remaining_indicator: u64,
-    /// The same in words.
+    /// The remaining work as text.
     #[prost(string, tag = "4")]
     pub drain_remaining_description: String,
 }
 
-/// Asks whether the node is there, or whether it is ready.
+/// Checks that a node is up, or that it is ready.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HealthRequest {
-    /// Ready for clients.
+    /// Also requires the node to accept clients.
     #[prost(bool, tag = "1")]
     pub ready: bool,
 }
 
-/// It is.
+/// The response of a healthy node. An unhealthy one returns an error.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HealthResponse {}
 
 /// Runs a range through a queue of its replica's store.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EnqueueRangeRequest {
-    /// The node; zero is every node.
+    /// The node. Zero means every node.
     #[prost(int32, tag = "1")]
     pub node_id: i32,
     /// The queue.
@@ -114,15 +115,15 @@ pub struct EnqueueRangeRequest {
     /// The range.
     #[prost(int32, tag = "3")]
     pub range_id: i32,
-    /// Without asking the queue first whether there is anything to do.
+    /// Processes the range without first checking whether the queue has work for it.
     #[prost(bool, tag = "4")]
     pub skip_should_queue: bool,
 }
 
-/// What came of it.
+/// The response to `EnqueueRange`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EnqueueRangeResponse {
-    /// One a node.
+    /// One entry per node.
     #[prost(message, repeated, tag = "1")]
     pub details: Vec<EnqueueDetails>,
 }
@@ -130,13 +131,13 @@ pub struct EnqueueRangeResponse {
 /// `EnqueueRangeResponse.Details`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EnqueueDetails {
-    /// The node; zero in an error of the call as a whole.
+    /// The node, or zero for an error that concerns the whole call.
     #[prost(int32, tag = "1")]
     pub node_id: i32,
     /// The trace of the run.
     #[prost(message, repeated, tag = "2")]
     pub events: Vec<TraceEvent>,
-    /// Why it failed; empty when it did not.
+    /// The error message, or empty on success.
     #[prost(string, tag = "3")]
     pub error: String,
 }
@@ -144,10 +145,10 @@ pub struct EnqueueDetails {
 /// One line of a trace.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TraceEvent {
-    /// When.
+    /// The time of the event.
     #[prost(message, optional, tag = "1")]
     pub time: Option<Timestamp>,
-    /// What.
+    /// The text of the event.
     #[prost(string, tag = "2")]
     pub message: String,
 }

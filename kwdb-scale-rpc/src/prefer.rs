@@ -1,4 +1,4 @@
-//! [`Prefer`]: the admin RPC where it can be had, else commands on hosts.
+//! [`Prefer`]: uses the admin RPC if it is available, and commands on hosts otherwise.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use kwdb_scale_core::topology::NodeId;
 use crate::client::AdminRpc;
 use crate::stop::{RpcStop, left_behind};
 
-/// For one node to show that it takes the RPC.
+/// Timeout for testing the RPC on one node.
 const TRY: Duration = Duration::from_secs(5);
-/// Nodes that are asked.
+/// Maximum number of nodes on which the RPC is tested.
 const TRIED: usize = 2;
 
-/// Chooses between the admin RPC and `C`, another implementation of the ports (`kwbase` on hosts, say).
+/// Chooses between the admin RPC and `C`, another implementation of the ports, such as `kwbase` on hosts.
 ///
-/// The RPC can be had when a member that stays answers a question of the service that is served: that shows its address,
-/// the certificates and their rights. Nothing is changed by it. Nodes whose process something [owns](NodeLifecycle::owned)
-/// are stopped by `C` in any case.
+/// The RPC counts as available if a remaining node answers a read-only status request, which proves the
+/// address, the certificates and their privileges. Nodes whose process is [owned](NodeLifecycle::owned) by a
+/// systemd unit or a container are always stopped by `C`.
 ///
 /// ```no_run
 /// use std::sync::Arc;
@@ -38,7 +38,7 @@ const TRIED: usize = 2;
 /// let rpc = AdminRpc::builder().security(Secure::certs_dir("/etc/kaiwudb/certs", "root")).build();
 /// let chosen = Prefer::new(rpc, commands).choose(members_that_stay).await;
 /// println!("by {}", chosen.means);
-/// // `Observation::means` takes `chosen.means`, `Ports` the others.
+/// Pass `chosen.means` to `Observation::means`, and the other fields to `Ports`.
 /// # Ok(())
 /// # }
 /// ```
@@ -49,33 +49,34 @@ pub struct Prefer<C> {
     marks_on_hosts: bool,
 }
 
-/// The ports for acts on a cluster, and which they are.
+/// The chosen implementations of the ports that change a cluster.
 #[derive(Clone, Debug)]
 pub struct Chosen {
-    /// Marks and counts.
+    /// Decommissions and recommissions nodes, and counts their replicas.
     pub control: Arc<dyn DecommissionControl>,
-    /// Where servers are asked to look at ranges sooner; only the RPC can.
+    /// Asks servers to process ranges sooner. Only the RPC supports this.
     pub queue: Option<Arc<dyn ReplicateQueue>>,
-    /// Processes of nodes.
+    /// Starts and stops nodes.
     pub lifecycle: Arc<dyn NodeLifecycle>,
-    /// Which it is, and why. The control says the same.
+    /// The choice and its reason. `control` reports the same.
     pub means: Means,
 }
 
 impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
-    /// The two. A client that could not be built is one that cannot be had.
+    /// Creates a choice between `rpc` and `commands`. If `rpc` is an error, the RPC counts as unavailable.
     pub fn new(rpc: Result<AdminRpc, PortError>, commands: Arc<C>) -> Self {
         Self { rpc, commands, marks_on_hosts: false }
     }
 
-    /// Leaves marks to `C` in any case: there is a script that wants to be asked.
+    /// Always decommissions and recommissions through `C`, for hosts on which a deployment script must do
+    /// that.
     #[must_use]
     pub fn with_marks_on_hosts(mut self, yes: bool) -> Self {
         self.marks_on_hosts = yes;
         self
     }
 
-    /// The RPC where one of the first of `gateways` takes it, else the commands.
+    /// Chooses the RPC if one of the first two `gateways` accepts it, and the commands otherwise.
     pub async fn choose(self, gateways: &[Gateway]) -> Chosen {
         match within_reach(&self.rpc, gateways).await {
             Ok((rpc, via)) => self.over_rpc(rpc, says(&via)),
@@ -88,16 +89,16 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
         }
     }
 
-    /// The RPC and nothing else, demanded by `whom` (the name of a setting, say).
+    /// Chooses the RPC, without a fallback. `whom` names what requires it, such as a setting.
     ///
     /// # Errors
-    /// It cannot be had.
+    /// Fails if the RPC is not available.
     pub async fn demand(self, gateways: &[Gateway], whom: &str) -> Result<Chosen, PortError> {
         let (rpc, via) = within_reach(&self.rpc, gateways).await?;
         Ok(self.over_rpc(rpc, format!("{whom}; {}", says(&via))))
     }
 
-    /// The commands and nothing else, for that reason. Nobody is asked.
+    /// Chooses the commands for the reason `why`, without contacting any node.
     pub fn by_commands(self, why: &str) -> Chosen {
         self.commands_for(why.to_owned(), None)
     }
@@ -128,7 +129,8 @@ fn says(via: &Gateway) -> String {
     format!("node {} at {} accepts it", via.node.0, via.address)
 }
 
-/// The RPC and the member that took it. It is asked for its own status: that shows the certificate's rights, too.
+/// Returns the client and the first gateway that accepts the RPC. The test is a status request, which also
+/// checks the certificate's privileges.
 async fn within_reach(
     rpc: &Result<AdminRpc, PortError>,
     gateways: &[Gateway],
@@ -148,7 +150,7 @@ async fn within_reach(
     Err(last)
 }
 
-/// Marks and counts by what was chosen.
+/// Routes each decommission and status call to the chosen implementation.
 #[derive(Debug)]
 struct Control<C> {
     rpc: Option<AdminRpc>,
@@ -180,7 +182,7 @@ impl<C: DecommissionControl + 'static> DecommissionControl for Control<C> {
         self.marking().mark(via, nodes, deadline).await
     }
 
-    /// Over the RPC also where a script marks live nodes on their own hosts.
+    /// Uses the RPC even if a script decommissions live nodes on their own hosts.
     async fn mark_gone(
         &self,
         via: &Gateway,
@@ -214,7 +216,7 @@ impl<C: DecommissionControl + 'static> DecommissionControl for Control<C> {
         }
     }
 
-    /// A call ends with its connection; a command that an earlier run left behind may go on.
+    /// An earlier run's RPC call ended with its connection, but its commands on hosts may still be running.
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
         let told = self.commands.mark_under_way(begun).await;
         let nowhere = begun.hosts.is_empty() && begun.via.iter().all(|via| via.host.is_none());

@@ -1,4 +1,4 @@
-//! [`RpcStop`]: drain and stop over RPC, everything else by another implementation.
+//! [`RpcStop`]: drains and stops nodes over RPC, and delegates everything else.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,26 +19,26 @@ use crate::client::{AdminRpc, LONGEST};
 use crate::connection::is_refused;
 use crate::drain::DrainProgress;
 
-/// Of a stop's deadline, kept for what follows the drain: a server takes up to 10 s to end. The same as with `kwbase
-/// quit`.
+/// Part of a stop's deadline that is reserved for the shutdown after the drain, which takes up to 10 s. The
+/// stop through `kwbase quit` reserves the same.
 const AFTER_DRAIN: Duration = Duration::from_secs(15);
 
-/// For the question whether the node is empty.
+/// Timeout for checking that the node is empty.
 const GUARD: Duration = Duration::from_secs(20);
 
-/// For one attempt to connect.
+/// Timeout for probing the node's port.
 const PROBE: Duration = Duration::from_secs(3);
 
-/// Told of each step of a drain.
+/// Callback for each step of a drain.
 type OnProgress = Arc<dyn Fn(&StopNode, &DrainProgress) + Send + Sync>;
 
-/// A `NodeLifecycle` that drains and stops over RPC, tries itself whether something listens there, and leaves looking at
-/// hosts, starting and clearing to `L`. A node is stopped only
-/// when a node that stays says at that moment that it is marked and holds nothing.
+/// A `NodeLifecycle` that drains and stops nodes over RPC and probes their ports directly. It delegates
+/// inspecting hosts, starting nodes and clearing data to `L`. A node is stopped only if a remaining node
+/// confirms just before that it is decommissioning and has no replicas.
 ///
-/// Where the RPC cannot be reached drain and stop fail, each with its kind: there is no fallback here. The RPC ends a node and
-/// tells nobody not to start it again, so `L` stops those on hosts that it calls [owned](NodeLifecycle::owned): their
-/// processes belong to a systemd unit or to a container.
+/// If the RPC is unreachable, drain and stop fail without a fallback. The RPC cannot keep a systemd unit or a
+/// container from restarting a node, so `L` stops the nodes on the hosts that it reports as
+/// [owned](NodeLifecycle::owned).
 pub struct RpcStop<L: NodeLifecycle + ?Sized> {
     rpc: AdminRpc,
     inner: Arc<L>,
@@ -46,12 +46,12 @@ pub struct RpcStop<L: NodeLifecycle + ?Sized> {
 }
 
 impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
-    /// Puts the RPC before `inner`.
+    /// Wraps `inner`, so that drains and stops go through `rpc`.
     pub fn new(rpc: AdminRpc, inner: Arc<L>) -> Self {
         Self { rpc, inner, progress: None }
     }
 
-    /// Tells each step of a drain.
+    /// Sets a callback for each step of a drain.
     #[must_use]
     pub fn with_progress(mut self, told: impl Fn(&StopNode, &DrainProgress) + Send + Sync + 'static) -> Self {
         self.progress = Some(Arc::new(told));
@@ -66,7 +66,7 @@ impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
         node.host.as_ref().is_some_and(|host| self.inner.looks_on(host))
     }
 
-    /// Asks a node that stays, at the last moment.
+    /// Fails unless a remaining node confirms that `node` is decommissioning and has no replicas.
     async fn must_be_empty(&self, node: &StopNode) -> Result<(), PortError> {
         let said = self.rpc.status(&node.via, &[node.node], node.deadline.min(GUARD)).await?;
         let why = match said.and_then(|list| list.into_iter().find(|s| s.node == node.node)) {
@@ -107,7 +107,7 @@ impl<L: NodeLifecycle + ?Sized> fmt::Debug for RpcStop<L> {
     }
 }
 
-/// How long a drain may take of a stop's deadline.
+/// Returns the part of a stop's deadline that the drain may use.
 fn drain_wait(deadline: Duration) -> Duration {
     deadline.saturating_sub(AFTER_DRAIN).max(deadline / 2)
 }
@@ -199,8 +199,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
             Err(e) if e.kind() == PortErrorKind::Deadline => {
                 tracing::warn!(node = node.node.0, error = %e, "shutting down before the drain has finished");
             }
-            // Refused: nothing listens there, so the node is down already, unless its host knows better. A host that does
-            // not answer at all proves nothing.
+            // Connection refused: nothing listens, so the node is already down, unless its host still finds
+            // the process. A host that does not respond proves nothing.
             Err(e) if is_refused(&e) => {
                 let is_down = !self.looks_on_its_host(node)
                     || matches!(self.inner.process(node).await, Ok(ProcessState::Stopped));
@@ -209,7 +209,7 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
             Err(e) => return Err(e),
         }
         match self.rpc.shutdown(&node.address, end.saturating_duration_since(Instant::now())).await {
-            // It went by itself in between.
+            // The node exited on its own in the meantime.
             Err(e) if is_refused(&e) => Ok(()),
             ended => ended,
         }
@@ -224,7 +224,7 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         self.rpc.drain_progress(&node.address, limit).await.map(drop)
     }
 
-    /// A call ends with its connection; a command that an earlier run left behind may go on.
+    /// An earlier run's RPC call ended with its connection, but its commands on hosts may still be running.
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
         let told = self.inner.work_under_way(begun).await;
         let nowhere = matches!(begun, BegunWork::Stop { node, via }
@@ -236,8 +236,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         self.inner.looks_on(host)
     }
 
-    /// Tried from here, as everything else is; where nothing listens, its host or its owner has a say, or that tells nothing,
-    /// by `L`.
+    /// Probes the node's port directly. Asks `L` instead if the node is owned, if the probe is inconclusive,
+    /// or if the port is closed and `L` can check the host.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         if self.is_owned(node) {
             return self.inner.process(node).await;
@@ -250,7 +250,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
     }
 }
 
-/// What the commands say of an earlier run's, where there may be no host on which one could have run.
+/// Passes on the result of searching hosts for an earlier run's command. If no host is known (`nowhere`), a
+/// `Config` error means that no such command can exist.
 pub(crate) fn left_behind(
     told: Result<Option<String>, PortError>,
     nowhere: bool,

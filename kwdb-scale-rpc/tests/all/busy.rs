@@ -1,4 +1,4 @@
-//! Servers that are too busy, break off, hang, or are none: what a KWDB does only in bad moments.
+//! Tests against fake servers that are overloaded, disconnect, hang, or are not KWDB at all.
 use crate::twin;
 
 use std::collections::VecDeque;
@@ -23,15 +23,15 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use twin::{DEADLINE, fails, gateway, hasty, insecure};
 
-/// What a call other than the greeting is answered with.
+/// The fake server's response to any call except `Health`.
 #[derive(Clone, Copy)]
 enum Say {
     Code(Code, &'static str),
-    /// The status of node 4, encoded.
+    /// An encoded status that shows node 4 without replicas.
     FourIsEmpty,
-    /// To a range that was sent to node 4: this error.
+    /// An `EnqueueRange` response in which node 4 reports this error.
     Enqueued(&'static str),
-    /// The connection ends.
+    /// Closes the connection.
     Cut,
     Hang,
 }
@@ -43,7 +43,7 @@ struct Fake {
 }
 
 impl Fake {
-    /// Says one after the other, and the last one for ever.
+    /// Starts a server that gives the responses in order, and then repeats the last.
     async fn start(says: Vec<Say>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::new(listener.local_addr().unwrap().to_string());
@@ -101,7 +101,8 @@ impl Fake {
     }
 }
 
-/// A message and `grpc-status: 0` in the headers' place, which gRPC allows only without a body: in trailers here.
+/// Builds a gRPC response with one message. With a body, `grpc-status: 0` must go in the trailers, not the
+/// headers.
 fn message(bytes: &[u8]) -> http::Response<Body> {
     let mut framed = vec![0, 0, 0, 0, u8::try_from(bytes.len()).unwrap()];
     framed.extend_from_slice(bytes);
@@ -109,7 +110,7 @@ fn message(bytes: &[u8]) -> http::Response<Body> {
     http::Response::builder().header("content-type", "application/grpc").body(body).unwrap()
 }
 
-/// A body of one frame, and trailers that say OK.
+/// A body with one data frame, followed by trailers with status OK.
 struct Framed(Option<Vec<u8>>, bool);
 
 impl hyper::body::Body for Framed {
@@ -161,7 +162,7 @@ async fn one_that_hangs_is_asked_again_on_another_channel() {
     let fake = Fake::start(vec![Say::Hang]).await;
     let error = fails(rpc.status(&gateway(1, &fake.address), &[NodeId(4)], Duration::from_millis(500)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline);
-    // A range that moves slowly is not sent twice.
+    // A slow `EnqueueRange` is not retried.
     let fake = Fake::start(vec![Say::Hang]).await;
     let job = EnqueueRange::replicate(NodeId(1), RangeId(7));
     let error = fails(rpc.enqueue_range(&gateway(1, &fake.address), &job, Duration::from_millis(500)).await);
@@ -172,7 +173,8 @@ async fn one_that_hangs_is_asked_again_on_another_channel() {
 async fn a_connection_cut_in_a_call_may_have_done_it() {
     let fake = Fake::start(vec![Say::FourIsEmpty, Say::Cut]).await;
     let (rpc, via) = (insecure(), gateway(1, &fake.address));
-    // The proof is answered, then the mark is cut: on the channel that was there, and once more on a new one.
+    // The status check succeeds. The decommission call is then cut off twice: on the reused channel and on a
+    // new one.
     let error = fails(rpc.mark(&via, &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
     assert!(error.kind().may_have_been_done());
@@ -196,8 +198,8 @@ async fn a_shutdown_is_a_connection_that_ends() {
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
 }
 
-/// What a node says of a range that it was sent, in the words of a KWDB V3.2.1, and what is made of it: those that the
-/// simulated cluster says, and those that only a busy one does.
+/// The messages are from KWDB V3.2.1. They include some that only a busy cluster gives, and the simulator
+/// does not.
 #[tokio::test]
 async fn what_becomes_of_a_range_is_told_by_the_nodes_words() {
     let no_place =
@@ -256,7 +258,7 @@ async fn channels_are_bounded() {
 
 #[tokio::test]
 async fn what_is_no_rpc_port_is_said_to_be_none() {
-    // An HTTP/1 server, one that says nothing, and one that answers with a method it does not have.
+    // The cases: an HTTP/1 server, a silent server, and a server that lacks the method.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let http = Address::new(listener.local_addr().unwrap().to_string());
     tokio::spawn(async move {

@@ -1,4 +1,5 @@
-//! Over the twin's ports without TLS: the contract, readiness, drain and shutdown, ranges sent to their queue.
+//! Tests against a simulated cluster without TLS: the port contract, readiness, drain, shutdown and
+//! `EnqueueRange`.
 use crate::twin;
 
 use std::sync::{Arc, Mutex};
@@ -53,7 +54,7 @@ async fn the_contract_on_a_single_replica_cluster() {
     .await;
     let error = fails(rpc.recommission(&twin.via(1), &[NodeId(2)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::SingleReplica, "{}", error.chain());
-    // A status works there.
+    // A status request works even in single-replica mode.
     let status = rpc.status(&twin.via(1), &[NodeId(2)], DEADLINE).await.unwrap().unwrap();
     assert_eq!((status[0].node, status[0].decommissioning), (NodeId(2), false));
 }
@@ -71,7 +72,8 @@ async fn an_unknown_id_among_others_marks_nobody() {
     let all = rpc.status(&via, &[1, 2, 3, 4].map(NodeId), DEADLINE).await.unwrap().unwrap();
     assert!(all.iter().all(|s| !s.decommissioning && s.is_live), "{all:?}");
 
-    // The server itself does what it was seen to do: those before the unknown one stay marked.
+    // Called directly, the simulated server behaves like the real one: nodes before the unknown id stay
+    // marked.
     let raw = twin.cluster.lock().unwrap().decommission(&via.address, &[NodeId(4), NodeId(99)]);
     assert!(raw.is_err());
     let four = rpc.status(&via, &[NodeId(4), NodeId(4)], DEADLINE).await.unwrap().unwrap();
@@ -108,16 +110,16 @@ async fn readiness_is_told_apart() {
     let closed = of(&addresses[1]).await.unwrap();
     assert!(matches!(&closed, Readiness::Unreachable(why) if why.contains("refused")), "{closed:?}");
 
-    // Members.
+    // Nodes that have joined.
     let twin = Twin::plain(4, Pace::Times(20.0)).await;
     assert_eq!(of(&twin.addresses[3]).await.unwrap(), Readiness::Ready);
     rpc.drain(&twin.addresses[3], DEADLINE, |_| {}).await.unwrap();
     assert_eq!(of(&twin.addresses[3]).await.unwrap(), Readiness::ShuttingDown);
-    // It still answers what every member answers.
+    // A draining node still answers status requests.
     let status = rpc.status(&twin.via(4), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert!(status[0].draining && status[0].is_live, "{status:?}");
 
-    // One that hangs cannot be told, on the channel that was there and on a new one.
+    // A frozen node gives a timeout, both on the existing channel and on a new one.
     assert_eq!(of(&twin.addresses[2]).await.unwrap(), Readiness::Ready);
     twin.cluster.lock().unwrap().freeze_node(&twin.addresses[2], true);
     for _ in 0..2 {
@@ -169,7 +171,7 @@ async fn a_node_is_drained_and_ends() {
         assert!(begun.elapsed() < Duration::from_secs(5), "the process is there for ever");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // The port goes a moment after the process.
+    // The port closes shortly after the process ends.
     tokio::time::sleep(Duration::from_millis(200)).await;
     lifecycle.stop(&four).await.unwrap();
     let error = fails(lifecycle.drain(&four).await);
@@ -231,7 +233,7 @@ async fn a_channel_that_died_is_made_anew() {
     tokio::time::sleep(Duration::from_millis(200)).await;
     let status = rpc.status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!(status[0].node, NodeId(4));
-    // A crowd on one channel.
+    // Many concurrent calls on one channel.
     let nodes = [NodeId(1)];
     let crowd = (0..50).map(|_| rpc.status(&via, &nodes, DEADLINE));
     for answer in futures(crowd).await {
@@ -266,7 +268,7 @@ async fn ranges_on(twin: &Twin, node: NodeId) -> Vec<RangeId> {
     ranges.iter().map(|r| r.range_id).collect()
 }
 
-/// Sends a range to every node; the answer of the leaseholder, which is the one that is none of the refusals.
+/// Enqueues a range on every node. Returns the leaseholder's response, and the refusals of the other nodes.
 async fn everywhere(twin: &Twin, range: RangeId) -> (Option<Enqueued>, Vec<Enqueued>) {
     let job = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), range) };
     let answers = insecure().enqueue_range(&twin.via(1), &job, DEADLINE).await.unwrap();
@@ -279,7 +281,8 @@ async fn everywhere(twin: &Twin, range: RangeId) -> (Option<Enqueued>, Vec<Enque
     (holder.into_iter().next(), others)
 }
 
-/// Sends every range of a marked node until it has none; how many of the calls moved one.
+/// Enqueues the ranges of a decommissioning node until it has none. Returns the number of calls that moved a
+/// replica.
 async fn empty(twin: &Twin, node: NodeId) -> usize {
     let (mut rounds, mut moved) = (0, 0);
     loop {
@@ -302,7 +305,7 @@ async fn empty(twin: &Twin, node: NodeId) -> usize {
 
 #[tokio::test]
 async fn ranges_sent_to_their_leaseholder_leave_at_once() {
-    // Slow enough for the scanner to do little in the meantime.
+    // Run the clock slowly, so that the scanner moves few ranges by itself.
     let twin = Twin::new(4, StartMode::MultiReplica, Pace::Times(4.0), None, 60).await;
     let rpc = insecure();
     rpc.mark(&twin.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
@@ -317,12 +320,12 @@ async fn ranges_sent_to_their_leaseholder_leave_at_once() {
 
 #[tokio::test]
 async fn why_a_range_was_not_moved() {
-    // Three nodes, of which one is to leave: nobody can take its replicas.
+    // With three nodes and one leaving, no node can take its replicas.
     let twin = Twin::plain(3, Pace::Times(1.0)).await;
     let (rpc, via) = (insecure(), twin.via(1));
     rpc.mark(&via, &[NodeId(3)], DEADLINE).await.unwrap();
     let range = ranges_on(&twin, NodeId(3)).await[5];
-    // A leaseholder that is to go gives its lease away first, without an error.
+    // A leaving leaseholder first transfers its lease, without an error.
     let first = everywhere(&twin, range).await.0.unwrap();
     let told = if first.error.is_none() { everywhere(&twin, range).await.0.unwrap() } else { first };
     let error = told.error.unwrap();
@@ -332,7 +335,7 @@ async fn why_a_range_was_not_moved() {
     assert_eq!(error.text, seen);
     rpc.recommission(&via, &[NodeId(3)], DEADLINE).await.unwrap();
 
-    // What the call itself is refused for.
+    // Requests for unknown or invalid ranges, queues and nodes.
     let of = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
     let stale = of(EnqueueRange::replicate(NodeId(2), RangeId(9_999))).await.unwrap();
     let error = stale[0].error.clone().unwrap();
@@ -354,12 +357,12 @@ async fn why_a_range_was_not_moved() {
     assert_eq!(fails(of(no_queue).await).kind(), PortErrorKind::Config);
     assert_eq!(fails(of(EnqueueRange::replicate(NodeId(2), RangeId(0))).await).kind(), PortErrorKind::Config);
     assert_eq!(fails(of(EnqueueRange::replicate(NodeId(0), range)).await).kind(), PortErrorKind::Config);
-    // Asked first, a queue that has nothing to do does nothing.
+    // Without `skip_should_queue`, a queue that has no work does nothing.
     let job =
         EnqueueRange { node: None, skip_should_queue: false, ..EnqueueRange::replicate(NodeId(1), range) };
     let asked = of(job).await.unwrap();
     assert!(asked.iter().any(|a| a.error.is_none() && a.events.len() == 1), "{asked:?}");
-    // Of nodes that have a replica one holds the lease.
+    // All nodes have a replica, and those without the lease report that.
     let job = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), range) };
     let not_the_holder = format!(",r{}:", range.0);
     for error in of(job.clone()).await.unwrap().into_iter().filter_map(|a| a.error) {
@@ -375,21 +378,23 @@ async fn why_a_range_was_not_moved() {
     );
     let error = fails(rpc.enqueue(&via, NodeId(2), range, DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
-    // One among others.
+    // The dead node is also reported in a request to all nodes.
     let all = of(job).await.unwrap();
     let down = all.iter().find(|a| a.node == Some(NodeId(2))).and_then(|a| a.error.clone()).unwrap();
     assert_eq!(down.kind, EnqueueErrorKind::NodeUnreachable);
     assert!(down.text.starts_with("failed to dial into node 2 ("), "{down:?}");
 }
 
-/// While a change of the range goes on, a run that planned another finds that the descriptor is not what it was.
+/// While one change of a range is in progress, a run that planned a different change finds the descriptor
+/// changed.
 #[tokio::test]
 async fn a_range_that_somebody_else_changes_is_raced() {
     let twin = Twin::plain(4, Pace::Times(0.2)).await;
     let (rpc, via) = (insecure(), twin.via(1));
     for range in ranges_on(&twin, NodeId(4)).await {
         rpc.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap();
-        // The mark is taken back when the move has begun: the second run wants nothing gone, and finds a change.
+        // Recommission once the move has begun. The second run then plans no removal, and collides with the
+        // first.
         let second = async {
             tokio::time::sleep(Duration::from_millis(60)).await;
             rpc.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();

@@ -1,4 +1,4 @@
-//! The choice between the RPC and commands, over the twin's ports.
+//! Tests the choice between the RPC and commands on hosts, against a simulated cluster.
 use crate::twin;
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use kwdb_scale_rpc::{AdminRpc, Prefer, Secure};
 use kwdb_scale_sim::process::{Pace, refusing_address};
 use twin::{DEADLINE, Twin, fails, gateway, hasty, insecure};
 
-/// Commands that only note that they were run. Nothing can be looked up on hosts.
+/// Fake host commands that only record their calls. Every lookup on a host fails.
 #[derive(Debug, Default)]
 struct Commands(Mutex<Vec<&'static str>>);
 
@@ -98,7 +98,7 @@ async fn the_rpc_where_it_can_be_had() {
     let nobody = gateway(9, &nobody);
     let via = twin.via(1);
 
-    // The first that is asked is gone; the second takes it.
+    // The first gateway is down, and the second accepts the RPC.
     let chosen = Prefer::new(Ok(insecure()), commands.clone()).choose(&[nobody.clone(), twin.via(2)]).await;
     let why = format!("node 2 at {} accepts it", twin.addresses[1]);
     assert_eq!(chosen.means, Means::AdminRpc { why, marks_on_hosts: false });
@@ -121,11 +121,11 @@ async fn the_rpc_where_it_can_be_had() {
     let elsewhere = StopNode { host: Some(HostName::new("n5")), ..gone.clone() };
     assert_eq!(chosen.lifecycle.process(&elsewhere).await.unwrap(), ProcessState::Stopped);
     assert_eq!(commands.take(), Vec::<&str>::new());
-    // A host that is described is asked itself, whatever its address says.
+    // For a configured host, a closed port is not enough: the host itself is checked.
     let there = StopNode { host: Some(HostName::new("n4")), ..gone };
     assert_eq!(chosen.lifecycle.process(&there).await.unwrap(), ProcessState::Unknown);
     assert_eq!(commands.take(), ["process"]);
-    // Where no host is known nothing can have been left behind on one.
+    // If no host is known, an earlier run cannot have left a command running on one.
     let mark = BegunMark { nodes: vec![four], hosts: Vec::new(), via: vec![via.clone()] };
     assert_eq!(chosen.control.mark_under_way(&mark).await.unwrap(), None);
     let work = BegunWork::Stop { node: stop(4, None), via: vec![via.clone()] };
@@ -134,7 +134,7 @@ async fn the_rpc_where_it_can_be_had() {
     assert!(chosen.control.mark_under_way(&known).await.is_err());
     assert_eq!(commands.take(), Vec::<&str>::new());
 
-    // What belongs to scripts and services stays theirs.
+    // Decommissioning through a script, and stopping a node that systemd owns, still use the commands.
     let chosen = Prefer::new(Ok(insecure()), commands.clone())
         .with_marks_on_hosts(true)
         .demand(std::slice::from_ref(&via), "a test")

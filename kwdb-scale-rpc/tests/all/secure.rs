@@ -1,4 +1,5 @@
-//! Over the twin's ports with TLS 1.2, as KWDB speaks it: whose certificate is taken, and what is said of the others.
+//! Tests against a simulated cluster with TLS 1.2, which KWDB uses: which certificates are accepted, and the
+//! errors for the others.
 use crate::twin;
 
 use std::path::Path;
@@ -23,7 +24,7 @@ fn certs(names: &[&str]) -> TempDir {
     dir
 }
 
-/// The cluster's own: keys take their time to make.
+/// The cluster's certificates, shared between tests because generating keys is slow.
 static OURS: LazyLock<TempDir> = LazyLock::new(|| certs(&["127.0.0.1", "localhost"]));
 
 fn rpc(secure: Secure) -> AdminRpc {
@@ -132,7 +133,7 @@ async fn tls_to_an_insecure_node_is_said_to_be_that() {
     assert!(error.to_string().contains("does not support TLS"), "{error}");
 }
 
-/// The code and the words that a client without a certificate, or with a method of its own, is answered with.
+/// Calls `path` without a client certificate, and returns the gRPC code and message of the response.
 async fn raw(address: &Address, ca: Option<&Path>, path: &str) -> (String, String) {
     let stream = tokio::net::TcpStream::connect(address.as_str()).await.unwrap();
     let request = http::Request::post(format!("http://{address}{path}"))

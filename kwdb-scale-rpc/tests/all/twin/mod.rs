@@ -1,4 +1,4 @@
-//! A cluster of the twin on real ports, asked over RPC.
+//! A simulated cluster that serves the RPC on real TCP ports.
 #![allow(dead_code, reason = "every test file uses its part")]
 
 use std::path::Path;
@@ -20,12 +20,12 @@ pub(crate) struct Twin {
 }
 
 impl Twin {
-    /// An insecure cluster whose ranges have found their places.
+    /// Starts an insecure cluster whose ranges have finished rebalancing.
     pub(crate) async fn plain(nodes: usize, pace: Pace) -> Self {
         Self::new(nodes, StartMode::MultiReplica, pace, None, 0).await
     }
 
-    /// The same with the certificates of a directory.
+    /// Like `plain`, but secure, with the certificates in `certs`.
     pub(crate) async fn secure(nodes: usize, certs: &Path) -> Self {
         Self::new(nodes, StartMode::MultiReplica, Pace::Times(20.0), Some(certs), 0).await
     }
@@ -48,7 +48,7 @@ impl Twin {
             };
             cluster.start_node(start).unwrap();
             cluster.advance(Duration::from_secs(2));
-            // One after the other, so that the n-th address gets the n-th id.
+            // Nodes join one at a time, so that the n-th address gets the n-th id.
             if i == 0 {
                 cluster.init(address).unwrap();
                 cluster.advance(Duration::from_secs(2));
@@ -88,13 +88,13 @@ pub(crate) fn insecure() -> AdminRpc {
     AdminRpc::builder().build().unwrap()
 }
 
-/// For nodes that do not answer.
+/// Returns a client with short timeouts, for nodes that do not respond.
 pub(crate) fn hasty() -> AdminRpc {
     let short = Duration::from_millis(400);
     AdminRpc::builder().connect_timeout(short).startup_timeout(short).build().unwrap()
 }
 
-/// What failed, as kind and whole text.
+/// Asserts that `result` is an error, and returns it.
 #[track_caller]
 pub(crate) fn fails<T: std::fmt::Debug>(result: Result<T, PortError>) -> PortError {
     result.expect_err("this must fail")
