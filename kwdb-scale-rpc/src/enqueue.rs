@@ -229,7 +229,7 @@ mod tests {
     use super::EnqueueErrorKind as Kind;
 
     #[test]
-    fn errors_by_kind() {
+    fn enqueue_error_messages_map_to_the_right_kind() {
         let seen = [
             ("n4 has no replica for r48", Kind::NoReplica),
             ("change replicas of r229 failed: target n3,s3 not found", Kind::TargetNotFound),

@@ -379,7 +379,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_row_of_the_table() {
+    fn each_known_server_error_gets_its_kind_and_advice() {
         for (code, message, kind, cure) in SEEN {
             let error = of(*code, message);
             assert_eq!(error.kind(), *kind, "{message}");
@@ -392,14 +392,14 @@ mod tests {
     }
 
     #[test]
-    fn only_overload_is_tried_again() {
+    fn only_server_timeouts_count_as_retryable_overload() {
         for (code, message, kind, _) in SEEN {
             assert_eq!(is_overload(&Status::new(*code, *message)), *kind == Kind::Deadline, "{message}");
         }
     }
 
     #[test]
-    fn transport_errors_by_stage_and_security() {
+    fn a_reset_is_a_lost_connection_unless_connecting_in_plaintext() {
         let address = Address::new("10.0.0.1:26257");
         let of = |stage, secure| {
             let io = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_is_refused_after_the_handshake() {
+    fn a_certificate_rejected_after_the_handshake_is_an_authentication_error() {
         // Wrap the alert as the transport does.
         let alert = rustls::Error::AlertReceived(rustls::AlertDescription::BadCertificate);
         let status = Status::from_error(Box::new(std::io::Error::other(alert)));
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_a_server_are_one_short_line() {
+    fn server_messages_are_reduced_to_one_short_line() {
         assert_eq!(one_line("a\n\u{1b}[31mb\t c"), "a [31mb c");
         assert!(one_line(&"x".repeat(5000)).chars().count() < 1100);
     }

@@ -78,7 +78,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
 
     /// Chooses the RPC if one of the first two `gateways` accepts it, and the commands otherwise.
     pub async fn choose(self, gateways: &[Gateway]) -> Chosen {
-        match within_reach(&self.rpc, gateways).await {
+        match first_accepting_gateway(&self.rpc, gateways).await {
             Ok((rpc, via)) => self.over_rpc(rpc, says(&via)),
             Err(e) => {
                 let refused = matches!(e.kind(), PortErrorKind::Authentication | PortErrorKind::Denied);
@@ -94,7 +94,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
     /// # Errors
     /// Fails if the RPC is not available.
     pub async fn demand(self, gateways: &[Gateway], whom: &str) -> Result<Chosen, PortError> {
-        let (rpc, via) = within_reach(&self.rpc, gateways).await?;
+        let (rpc, via) = first_accepting_gateway(&self.rpc, gateways).await?;
         Ok(self.over_rpc(rpc, format!("{whom}; {}", says(&via))))
     }
 
@@ -131,7 +131,7 @@ fn says(via: &Gateway) -> String {
 
 /// Returns the client and the first gateway that accepts the RPC. The test is a status request, which also
 /// checks the certificate's privileges.
-async fn within_reach(
+async fn first_accepting_gateway(
     rpc: &Result<AdminRpc, PortError>,
     gateways: &[Gateway],
 ) -> Result<(AdminRpc, Gateway), PortError> {

@@ -1,5 +1,5 @@
 //! Tests against fake servers that are overloaded, disconnect, hang, or are not KWDB at all.
-use crate::twin;
+use crate::sim;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -16,12 +16,12 @@ use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_rpc::messages::{EnqueueDetails, EnqueueRangeResponse};
 use kwdb_scale_rpc::{AdminRpc, EnqueueRange};
 use prost::Message;
+use sim::{DEADLINE, fails, gateway, hasty, insecure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tonic::body::Body;
 use tonic::{Code, Status};
-use twin::{DEADLINE, fails, gateway, hasty, insecure};
 
 /// The fake server's response to any call except `Health`.
 #[derive(Clone, Copy)]
@@ -137,7 +137,7 @@ const BUSY: Say = Say::Code(Code::Unknown, "aborted during DistSender.Send: cont
 const LATE: Say = Say::Code(Code::DeadlineExceeded, "context deadline exceeded");
 
 #[tokio::test]
-async fn a_busy_server_is_asked_again_within_the_deadline() {
+async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
     let fake = Fake::start(vec![BUSY, LATE, Say::FourIsEmpty]).await;
     let rpc = insecure();
     let via = gateway(1, &fake.address);
@@ -153,7 +153,7 @@ async fn a_busy_server_is_asked_again_within_the_deadline() {
 }
 
 #[tokio::test]
-async fn one_that_hangs_is_asked_again_on_another_channel() {
+async fn a_hanging_call_is_retried_on_a_new_channel() {
     let fake = Fake::start(vec![Say::Hang, Say::FourIsEmpty]).await;
     let rpc = AdminRpc::builder().attempt_timeout(Duration::from_millis(200)).build().unwrap();
     rpc.status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await.unwrap();
@@ -170,7 +170,7 @@ async fn one_that_hangs_is_asked_again_on_another_channel() {
 }
 
 #[tokio::test]
-async fn a_connection_cut_in_a_call_may_have_done_it() {
+async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
     let fake = Fake::start(vec![Say::FourIsEmpty, Say::Cut]).await;
     let (rpc, via) = (insecure(), gateway(1, &fake.address));
     // The status check succeeds. The decommission call is then cut off twice: on the reused channel and on a
@@ -182,7 +182,7 @@ async fn a_connection_cut_in_a_call_may_have_done_it() {
 }
 
 #[tokio::test]
-async fn a_shutdown_is_a_connection_that_ends() {
+async fn shutdown_treats_a_closed_connection_as_success() {
     let rpc = insecure();
     let fake = Fake::start(vec![Say::Cut]).await;
     rpc.shutdown(&fake.address, DEADLINE).await.unwrap();
@@ -201,7 +201,7 @@ async fn a_shutdown_is_a_connection_that_ends() {
 /// The messages are from KWDB V3.2.1. They include some that only a busy cluster gives, and the simulator
 /// does not.
 #[tokio::test]
-async fn what_becomes_of_a_range_is_told_by_the_nodes_words() {
+async fn the_outcome_of_an_enqueue_follows_from_the_error_message() {
     let no_place =
         "0 of 2 live stores are able to take a new replica for the range (2 already have a replica)";
     let rows = [
@@ -236,7 +236,7 @@ async fn what_becomes_of_a_range_is_told_by_the_nodes_words() {
 }
 
 #[tokio::test]
-async fn words_that_nobody_has_seen_are_passed_on() {
+async fn an_unknown_server_error_is_passed_on_verbatim() {
     let fake = Fake::start(vec![Say::Code(Code::Unknown, "raft: stopped")]).await;
     let error = fails(insecure().status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Other, "{error}");
@@ -247,7 +247,7 @@ async fn words_that_nobody_has_seen_are_passed_on() {
 }
 
 #[tokio::test]
-async fn channels_are_bounded() {
+async fn the_number_of_cached_channels_is_limited() {
     let rpc = AdminRpc::builder().max_channels(1).build().unwrap();
     let (one, other) = (Fake::start(vec![Say::FourIsEmpty]).await, Fake::start(vec![Say::FourIsEmpty]).await);
     for fake in [&one, &one, &other, &one] {
@@ -257,7 +257,7 @@ async fn channels_are_bounded() {
 }
 
 #[tokio::test]
-async fn what_is_no_rpc_port_is_said_to_be_none() {
+async fn an_address_that_is_not_a_kwdb_rpc_port_is_reported() {
     // The cases: an HTTP/1 server, a silent server, and a server that lacks the method.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let http = Address::new(listener.local_addr().unwrap().to_string());

@@ -12,4 +12,4 @@ mod busy;
 mod plain;
 mod prefer;
 mod secure;
-mod twin;
+mod sim;

@@ -1,6 +1,6 @@
 //! Tests against a simulated cluster without TLS: the port contract, readiness, drain, shutdown and
 //! `EnqueueRange`.
-use crate::twin;
+use crate::sim;
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -17,21 +17,21 @@ use kwdb_scale_sim::memory::World;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
 use kwdb_scale_sim::process::{Listeners, Pace, free_addresses, refusing_address};
 use kwdb_scale_sql::SqlSource;
-use twin::{DEADLINE, Twin, fails, hasty, insecure};
+use sim::{DEADLINE, SimCluster, fails, hasty, insecure};
 
-fn facts(twin: &Twin) -> SqlSource {
-    SqlSource::builder(twin.addresses.clone()).build().unwrap()
+fn facts(sim: &SimCluster) -> SqlSource {
+    SqlSource::builder(sim.addresses.clone()).build().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_contract_of_decommission_control() {
-    let twin = Twin::plain(5, Pace::Times(100.0)).await;
+async fn the_rpc_client_meets_the_decommission_contract() {
+    let sim = SimCluster::plain(5, Pace::Times(100.0)).await;
     let (_taken, nobody) = refusing_address().unwrap();
     contract::decommission_control(&ControlFixture {
         control: &insecure(),
-        facts: &facts(&twin),
+        facts: &facts(&sim),
         clock: &SystemClock::new(),
-        via: twin.via(1),
+        via: sim.via(1),
         leaving: [NodeId(4), NodeId(5)],
         nobody,
     })
@@ -39,30 +39,30 @@ async fn the_contract_of_decommission_control() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_contract_on_a_single_replica_cluster() {
-    let twin = Twin::new(3, StartMode::SingleReplica, Pace::Times(20.0), None, 0).await;
+async fn decommissioning_is_refused_on_a_single_replica_cluster() {
+    let sim = SimCluster::new(3, StartMode::SingleReplica, Pace::Times(20.0), None, 0).await;
     let rpc = insecure();
     let (_taken, nobody) = refusing_address().unwrap();
     contract::decommission_control_single_replica(&ControlFixture {
         control: &rpc,
-        facts: &facts(&twin),
+        facts: &facts(&sim),
         clock: &SystemClock::new(),
-        via: twin.via(1),
+        via: sim.via(1),
         leaving: [NodeId(2), NodeId(3)],
         nobody,
     })
     .await;
-    let error = fails(rpc.recommission(&twin.via(1), &[NodeId(2)], DEADLINE).await);
+    let error = fails(rpc.recommission(&sim.via(1), &[NodeId(2)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::SingleReplica, "{}", error.chain());
     // A status request works even in single-replica mode.
-    let status = rpc.status(&twin.via(1), &[NodeId(2)], DEADLINE).await.unwrap().unwrap();
+    let status = rpc.status(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap().unwrap();
     assert_eq!((status[0].node, status[0].decommissioning), (NodeId(2), false));
 }
 
 #[tokio::test]
-async fn an_unknown_id_among_others_marks_nobody() {
-    let twin = Twin::plain(4, Pace::Times(20.0)).await;
-    let (rpc, via) = (insecure(), twin.via(1));
+async fn no_node_is_decommissioned_if_one_id_is_unknown() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let (rpc, via) = (insecure(), sim.via(1));
     let error = fails(rpc.mark(&via, &[NodeId(4), NodeId(99)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::UnknownNode);
     let raw = "unable to get liveness for 99: node not in the liveness table";
@@ -74,7 +74,7 @@ async fn an_unknown_id_among_others_marks_nobody() {
 
     // Called directly, the simulated server behaves like the real one: nodes before the unknown id stay
     // marked.
-    let raw = twin.cluster.lock().unwrap().decommission(&via.address, &[NodeId(4), NodeId(99)]);
+    let raw = sim.cluster.lock().unwrap().decommission(&via.address, &[NodeId(4), NodeId(99)]);
     assert!(raw.is_err());
     let four = rpc.status(&via, &[NodeId(4), NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!((four.len(), four[0].decommissioning), (1, true));
@@ -87,7 +87,7 @@ async fn an_unknown_id_among_others_marks_nobody() {
 }
 
 #[tokio::test]
-async fn readiness_is_told_apart() {
+async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
     // Nodes that wait for init.
     let addresses = free_addresses(2).unwrap();
     let mut cluster = Cluster::new(Config::default());
@@ -100,7 +100,7 @@ async fn readiness_is_told_apart() {
     let rpc = hasty();
     let of = async |at: &Address| rpc.ready(at, DEADLINE).await;
     assert_eq!(of(&addresses[0]).await.unwrap(), Readiness::WaitingForInit);
-    let error = fails(rpc.status(&twin::gateway(1, &addresses[0]), &[NodeId(1)], DEADLINE).await);
+    let error = fails(rpc.status(&sim::gateway(1, &addresses[0]), &[NodeId(1)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::NotInitialised, "{}", error.chain());
     assert!(
         error.chain().contains(
@@ -111,39 +111,39 @@ async fn readiness_is_told_apart() {
     assert!(matches!(&closed, Readiness::Unreachable(why) if why.contains("refused")), "{closed:?}");
 
     // Nodes that have joined.
-    let twin = Twin::plain(4, Pace::Times(20.0)).await;
-    assert_eq!(of(&twin.addresses[3]).await.unwrap(), Readiness::Ready);
-    rpc.drain(&twin.addresses[3], DEADLINE, |_| {}).await.unwrap();
-    assert_eq!(of(&twin.addresses[3]).await.unwrap(), Readiness::ShuttingDown);
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    assert_eq!(of(&sim.addresses[3]).await.unwrap(), Readiness::Ready);
+    rpc.drain(&sim.addresses[3], DEADLINE, |_| {}).await.unwrap();
+    assert_eq!(of(&sim.addresses[3]).await.unwrap(), Readiness::ShuttingDown);
     // A draining node still answers status requests.
-    let status = rpc.status(&twin.via(4), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
+    let status = rpc.status(&sim.via(4), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert!(status[0].draining && status[0].is_live, "{status:?}");
 
     // A frozen node gives a timeout, both on the existing channel and on a new one.
-    assert_eq!(of(&twin.addresses[2]).await.unwrap(), Readiness::Ready);
-    twin.cluster.lock().unwrap().freeze_node(&twin.addresses[2], true);
+    assert_eq!(of(&sim.addresses[2]).await.unwrap(), Readiness::Ready);
+    sim.cluster.lock().unwrap().freeze_node(&sim.addresses[2], true);
     for _ in 0..2 {
-        let error = fails(rpc.ready(&twin.addresses[2], Duration::from_millis(600)).await);
+        let error = fails(rpc.ready(&sim.addresses[2], Duration::from_millis(600)).await);
         assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
     }
-    twin.cluster.lock().unwrap().freeze_node(&twin.addresses[2], false);
-    assert_eq!(of(&twin.addresses[2]).await.unwrap(), Readiness::Ready);
+    sim.cluster.lock().unwrap().freeze_node(&sim.addresses[2], false);
+    assert_eq!(of(&sim.addresses[2]).await.unwrap(), Readiness::Ready);
 }
 
-fn stop(twin: &Twin, n: usize) -> StopNode {
-    let node = twin.via(n);
-    StopNode { node: node.node, address: node.address, host: None, via: twin.via(1), deadline: DEADLINE }
+fn stop(sim: &SimCluster, n: usize) -> StopNode {
+    let node = sim.via(n);
+    StopNode { node: node.node, address: node.address, host: None, via: sim.via(1), deadline: DEADLINE }
 }
 
 #[tokio::test]
-async fn a_node_is_drained_and_ends() {
-    let twin = Twin::plain(4, Pace::Times(5.0)).await;
-    let world = World::over(Arc::clone(&twin.cluster));
+async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
+    let sim = SimCluster::plain(4, Pace::Times(5.0)).await;
+    let world = World::over(Arc::clone(&sim.cluster));
     let told = Arc::new(Mutex::new(Vec::new()));
     let heard = Arc::clone(&told);
     let lifecycle = RpcStop::new(insecure(), world.ports().lifecycle)
         .with_progress(move |node, progress| heard.lock().unwrap().push((node.node, progress.clone())));
-    let four = stop(&twin, 4);
+    let four = stop(&sim, 4);
     assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running);
     let before = insecure().drain_progress(&four.address, DEADLINE).await.unwrap();
     assert!(!before.is_draining && before.description.is_empty(), "{before:?}");
@@ -164,7 +164,7 @@ async fn a_node_is_drained_and_ends() {
     let error = fails(lifecycle.stop(&four).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "not empty: {error}");
     assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running, "a refusal stops nothing");
-    empty(&twin, four.node).await;
+    empty(&sim, four.node).await;
     lifecycle.stop(&four).await.unwrap();
     let begun = Instant::now();
     while lifecycle.process(&four).await.unwrap() != ProcessState::Stopped {
@@ -176,21 +176,21 @@ async fn a_node_is_drained_and_ends() {
     lifecycle.stop(&four).await.unwrap();
     let error = fails(lifecycle.drain(&four).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
-    let status = insecure().status(&twin.via(1), &[NodeId(3)], DEADLINE).await.unwrap();
+    let status = insecure().status(&sim.via(1), &[NodeId(3)], DEADLINE).await.unwrap();
     assert!(status.is_some(), "nobody else was stopped");
 }
 
 #[tokio::test]
-async fn a_drain_that_waits_for_a_client_ends_by_its_deadline() {
-    let twin = Twin::plain(4, Pace::Times(4.0)).await;
-    insecure().mark(&twin.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
-    empty(&twin, NodeId(4)).await;
+async fn a_drain_blocked_by_an_open_transaction_times_out() {
+    let sim = SimCluster::plain(4, Pace::Times(4.0)).await;
+    insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
+    empty(&sim, NodeId(4)).await;
     {
-        let mut cluster = twin.cluster.lock().unwrap();
+        let mut cluster = sim.cluster.lock().unwrap();
         let until = cluster.now() + Duration::from_secs(60);
-        cluster.hold_transaction(&twin.addresses[3], until);
+        cluster.hold_transaction(&sim.addresses[3], until);
     }
-    let error = fails(insecure().drain(&twin.addresses[3], Duration::from_millis(700), |_| {}).await);
+    let error = fails(insecure().drain(&sim.addresses[3], Duration::from_millis(700), |_| {}).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
 }
 
@@ -198,18 +198,18 @@ async fn a_drain_that_waits_for_a_client_ends_by_its_deadline() {
 async fn an_empty_node_is_drained_once_and_then_shut_down() {
     // In the second case the drain does not fit into the deadline.
     for (drain_wait, deadline, calls) in [("5s", DEADLINE, 1), ("1h0m0s", Duration::from_secs(4), 0)] {
-        let twin = Twin::plain(4, Pace::Times(20.0)).await;
-        twin.cluster.lock().unwrap().set_setting("server.shutdown.drain_wait", drain_wait).unwrap();
-        insecure().mark(&twin.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
-        empty(&twin, NodeId(4)).await;
+        let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+        sim.cluster.lock().unwrap().set_setting("server.shutdown.drain_wait", drain_wait).unwrap();
+        insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
+        empty(&sim, NodeId(4)).await;
         let finished = Arc::new(Mutex::new(0));
         let count = Arc::clone(&finished);
-        let lifecycle = RpcStop::new(insecure(), World::over(Arc::clone(&twin.cluster)).ports().lifecycle)
+        let lifecycle = RpcStop::new(insecure(), World::over(Arc::clone(&sim.cluster)).ports().lifecycle)
             .with_progress(move |_, progress| *count.lock().unwrap() += usize::from(progress.is_draining));
-        let node = StopNode { deadline, ..stop(&twin, 4) };
+        let node = StopNode { deadline, ..stop(&sim, 4) };
         lifecycle.stop(&node).await.unwrap();
         assert_eq!(*finished.lock().unwrap(), calls, "{drain_wait}");
-        let mut cluster = twin.cluster.lock().unwrap();
+        let mut cluster = sim.cluster.lock().unwrap();
         let later = cluster.now() + Duration::from_secs(1);
         cluster.advance_to(later);
         assert!(!cluster.listening(&node.address), "{drain_wait}");
@@ -217,19 +217,19 @@ async fn an_empty_node_is_drained_once_and_then_shut_down() {
 }
 
 #[tokio::test]
-async fn a_channel_that_died_is_made_anew() {
-    let mut twin = Twin::plain(4, Pace::Times(20.0)).await;
-    let (rpc, via) = (insecure(), twin.via(4));
+async fn the_client_reconnects_after_a_node_restarts() {
+    let mut sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let (rpc, via) = (insecure(), sim.via(4));
     rpc.status(&via, &[NodeId(1)], DEADLINE).await.unwrap();
-    twin.cluster.lock().unwrap().kill_node(&via.address);
+    sim.cluster.lock().unwrap().kill_node(&via.address);
     tokio::time::sleep(Duration::from_millis(300)).await;
     let error = fails(rpc.mark(&via, &[NodeId(3)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
     assert!(error.to_string().contains("refused"), "{error}");
 
-    let start = NodeStart::new(via.address.clone(), twin.addresses.clone());
-    twin.cluster.lock().unwrap().start_node(start).unwrap();
-    twin.listeners.open(&via.address).await.unwrap();
+    let start = NodeStart::new(via.address.clone(), sim.addresses.clone());
+    sim.cluster.lock().unwrap().start_node(start).unwrap();
+    sim.listeners.open(&via.address).await.unwrap();
     tokio::time::sleep(Duration::from_millis(200)).await;
     let status = rpc.status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!(status[0].node, NodeId(4));
@@ -256,22 +256,22 @@ async fn futures<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
     done.into_iter().flatten().collect()
 }
 
-async fn ranges_on(twin: &Twin, node: NodeId) -> Vec<RangeId> {
-    let facts = facts(twin);
-    let stores = facts.fetch(&twin.addresses[0], &Query::Stores).await.unwrap().rows;
+async fn ranges_on(sim: &SimCluster, node: NodeId) -> Vec<RangeId> {
+    let facts = facts(sim);
+    let stores = facts.fetch(&sim.addresses[0], &Query::Stores).await.unwrap().rows;
     let Rows::Stores(stores) = stores else { panic!("stores") };
     let stores: Vec<StoreId> = stores.iter().filter(|s| s.node_id == node).map(|s| s.store_id).collect();
     let query = Query::RangesOn { stores, limit: 10_000 };
-    let Rows::Ranges(ranges) = facts.fetch(&twin.addresses[0], &query).await.unwrap().rows else {
+    let Rows::Ranges(ranges) = facts.fetch(&sim.addresses[0], &query).await.unwrap().rows else {
         panic!("ranges")
     };
     ranges.iter().map(|r| r.range_id).collect()
 }
 
 /// Enqueues a range on every node. Returns the leaseholder's response, and the refusals of the other nodes.
-async fn everywhere(twin: &Twin, range: RangeId) -> (Option<Enqueued>, Vec<Enqueued>) {
+async fn everywhere(sim: &SimCluster, range: RangeId) -> (Option<Enqueued>, Vec<Enqueued>) {
     let job = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), range) };
-    let answers = insecure().enqueue_range(&twin.via(1), &job, DEADLINE).await.unwrap();
+    let answers = insecure().enqueue_range(&sim.via(1), &job, DEADLINE).await.unwrap();
     let refused = |a: &Enqueued| {
         let kind = a.error.as_ref().map(|e| e.kind);
         matches!(kind, Some(EnqueueErrorKind::NoReplica | EnqueueErrorKind::NotLeaseholder))
@@ -283,17 +283,17 @@ async fn everywhere(twin: &Twin, range: RangeId) -> (Option<Enqueued>, Vec<Enque
 
 /// Enqueues the ranges of a decommissioning node until it has none. Returns the number of calls that moved a
 /// replica.
-async fn empty(twin: &Twin, node: NodeId) -> usize {
+async fn empty(sim: &SimCluster, node: NodeId) -> usize {
     let (mut rounds, mut moved) = (0, 0);
     loop {
-        let ranges = ranges_on(twin, node).await;
+        let ranges = ranges_on(sim, node).await;
         if ranges.is_empty() {
             return moved;
         }
         rounds += 1;
         assert!(rounds < 20, "{ranges:?} stay");
         for range in ranges {
-            let (holder, others) = everywhere(twin, range).await;
+            let (holder, others) = everywhere(sim, range).await;
             assert_eq!(others.len() + usize::from(holder.is_some()), 4, "every node answers");
             if let Some(Enqueued { error: None, events, .. }) = holder {
                 assert!(events.iter().all(|e| e.time.is_some()) && !events.is_empty(), "{events:?}");
@@ -304,30 +304,30 @@ async fn empty(twin: &Twin, node: NodeId) -> usize {
 }
 
 #[tokio::test]
-async fn ranges_sent_to_their_leaseholder_leave_at_once() {
+async fn enqueueing_its_ranges_empties_a_decommissioning_node() {
     // Run the clock slowly, so that the scanner moves few ranges by itself.
-    let twin = Twin::new(4, StartMode::MultiReplica, Pace::Times(4.0), None, 60).await;
+    let sim = SimCluster::new(4, StartMode::MultiReplica, Pace::Times(4.0), None, 60).await;
     let rpc = insecure();
-    rpc.mark(&twin.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
+    rpc.mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
     let begun = Instant::now();
-    let moved = empty(&twin, NodeId(4)).await;
+    let moved = empty(&sim, NodeId(4)).await;
     assert!(moved > 20, "{moved} ranges were moved by the calls");
     let model_seconds = begun.elapsed().as_secs_f64() * 4.0;
-    let status = rpc.status(&twin.via(2), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
+    let status = rpc.status(&sim.via(2), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!((status[0].replicas, status[0].decommissioning), (0, true), "after {model_seconds:.0} s");
-    assert_eq!(twin.cluster.lock().unwrap().under_replicated(), 0);
+    assert_eq!(sim.cluster.lock().unwrap().under_replicated(), 0);
 }
 
 #[tokio::test]
-async fn why_a_range_was_not_moved() {
+async fn enqueue_reports_why_a_range_was_not_moved() {
     // With three nodes and one leaving, no node can take its replicas.
-    let twin = Twin::plain(3, Pace::Times(1.0)).await;
-    let (rpc, via) = (insecure(), twin.via(1));
+    let sim = SimCluster::plain(3, Pace::Times(1.0)).await;
+    let (rpc, via) = (insecure(), sim.via(1));
     rpc.mark(&via, &[NodeId(3)], DEADLINE).await.unwrap();
-    let range = ranges_on(&twin, NodeId(3)).await[5];
+    let range = ranges_on(&sim, NodeId(3)).await[5];
     // A leaving leaseholder first transfers its lease, without an error.
-    let first = everywhere(&twin, range).await.0.unwrap();
-    let told = if first.error.is_none() { everywhere(&twin, range).await.0.unwrap() } else { first };
+    let first = everywhere(&sim, range).await.0.unwrap();
+    let told = if first.error.is_none() { everywhere(&sim, range).await.0.unwrap() } else { first };
     let error = told.error.unwrap();
     assert_eq!(error.kind, EnqueueErrorKind::NoPlace);
     let seen = "0 of 2 live stores are able to take a new replica for the range (2 already have a replica); likely not \
@@ -370,7 +370,7 @@ async fn why_a_range_was_not_moved() {
         assert!(error.text.starts_with("replica [n") && error.text.contains(&not_the_holder), "{error:?}");
         assert!(error.text.ends_with("] does not have the range lease"), "{error:?}");
     }
-    twin.cluster.lock().unwrap().kill_node(&twin.addresses[1]);
+    sim.cluster.lock().unwrap().kill_node(&sim.addresses[1]);
     let down = of(EnqueueRange::replicate(NodeId(2), range)).await.unwrap();
     assert_eq!(
         (down[0].node, down[0].error.as_ref().unwrap().kind),
@@ -388,19 +388,19 @@ async fn why_a_range_was_not_moved() {
 /// While one change of a range is in progress, a run that planned a different change finds the descriptor
 /// changed.
 #[tokio::test]
-async fn a_range_that_somebody_else_changes_is_raced() {
-    let twin = Twin::plain(4, Pace::Times(0.2)).await;
-    let (rpc, via) = (insecure(), twin.via(1));
-    for range in ranges_on(&twin, NodeId(4)).await {
+async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
+    let sim = SimCluster::plain(4, Pace::Times(0.2)).await;
+    let (rpc, via) = (insecure(), sim.via(1));
+    for range in ranges_on(&sim, NodeId(4)).await {
         rpc.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap();
         // Recommission once the move has begun. The second run then plans no removal, and collides with the
         // first.
         let second = async {
             tokio::time::sleep(Duration::from_millis(60)).await;
             rpc.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
-            everywhere(&twin, range).await.0
+            everywhere(&sim, range).await.0
         };
-        let (_, second) = tokio::join!(everywhere(&twin, range), second);
+        let (_, second) = tokio::join!(everywhere(&sim, range), second);
         let Some(error) = second.and_then(|second| second.error) else { continue };
         assert_eq!(error.kind, EnqueueErrorKind::DescriptorChanged, "{error:?}");
         let start = format!("change replicas of r{0} failed: descriptor changed: [expected] r{0}:", range.0);
@@ -411,22 +411,22 @@ async fn a_range_that_somebody_else_changes_is_raced() {
 }
 
 #[tokio::test]
-async fn nobody_is_marked_while_a_node_is_being_upgraded() {
-    let twin = Twin::plain(4, Pace::Times(20.0)).await;
-    twin.cluster.lock().unwrap().set_upgrading(NodeId(2), true);
-    let error = fails(insecure().mark(&twin.via(1), &[NodeId(4)], DEADLINE).await);
+async fn decommissioning_is_refused_while_a_node_is_upgrading() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    sim.cluster.lock().unwrap().set_upgrading(NodeId(2), true);
+    let error = fails(insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Upgrading, "{}", error.chain());
     let said = "can not run node decommission when cluster has node UPGRADING";
     assert!(error.chain().contains(said), "{}", error.chain());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_at_once_disturb_each_other_harmlessly() {
-    let twin = Twin::plain(4, Pace::Times(0.5)).await;
+async fn the_loser_of_two_concurrent_enqueues_reports_target_not_found() {
+    let sim = SimCluster::plain(4, Pace::Times(0.5)).await;
     let rpc = insecure();
-    rpc.mark(&twin.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
-    for range in ranges_on(&twin, NodeId(4)).await {
-        let (first, second) = tokio::join!(everywhere(&twin, range), everywhere(&twin, range));
+    rpc.mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
+    for range in ranges_on(&sim, NodeId(4)).await {
+        let (first, second) = tokio::join!(everywhere(&sim, range), everywhere(&sim, range));
         let errors = [first.0, second.0].into_iter().flatten().filter_map(|a| a.error);
         if let Some(error) = errors.into_iter().find(|e| e.kind == EnqueueErrorKind::TargetNotFound) {
             let text = format!("change replicas of r{} failed: target n4,s14 not found", range.0);

@@ -1,5 +1,5 @@
 //! Tests the choice between the RPC and commands on hosts, against a simulated cluster.
-use crate::twin;
+use crate::sim;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::{HostName, NodeId};
 use kwdb_scale_rpc::{AdminRpc, Prefer, Secure};
 use kwdb_scale_sim::process::{Pace, refusing_address};
-use twin::{DEADLINE, Twin, fails, gateway, hasty, insecure};
+use sim::{DEADLINE, SimCluster, fails, gateway, hasty, insecure};
 
 /// Fake host commands that only record their calls. Every lookup on a host fails.
 #[derive(Debug, Default)]
@@ -91,16 +91,16 @@ impl NodeLifecycle for Commands {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_rpc_where_it_can_be_had() {
-    let twin = Twin::plain(4, Pace::Times(20.0)).await;
+async fn the_rpc_is_chosen_when_a_node_accepts_it() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
     let (_taken, nobody) = refusing_address().unwrap();
     let nobody = gateway(9, &nobody);
-    let via = twin.via(1);
+    let via = sim.via(1);
 
     // The first gateway is down, and the second accepts the RPC.
-    let chosen = Prefer::new(Ok(insecure()), commands.clone()).choose(&[nobody.clone(), twin.via(2)]).await;
-    let why = format!("node 2 at {} accepts it", twin.addresses[1]);
+    let chosen = Prefer::new(Ok(insecure()), commands.clone()).choose(&[nobody.clone(), sim.via(2)]).await;
+    let why = format!("node 2 at {} accepts it", sim.addresses[1]);
     assert_eq!(chosen.means, Means::AdminRpc { why, marks_on_hosts: false });
     assert_eq!(chosen.control.means().as_ref(), Some(&chosen.means));
     assert!(chosen.queue.is_some());
@@ -110,7 +110,7 @@ async fn the_rpc_where_it_can_be_had() {
     chosen.control.recommission(&via, &[four], DEADLINE).await.unwrap();
     let stop = |node: usize, host: Option<&str>| StopNode {
         node: NodeId(u32::try_from(node).unwrap()),
-        address: twin.addresses[node - 1].clone(),
+        address: sim.addresses[node - 1].clone(),
         host: host.map(HostName::new),
         via: via.clone(),
         deadline: DEADLINE,
@@ -154,8 +154,8 @@ async fn the_rpc_where_it_can_be_had() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_elsewhere_and_the_reason() {
-    let twin = Twin::plain(3, Pace::Times(20.0)).await;
+async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
+    let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
     let (_taken, nobody) = refusing_address().unwrap();
     let nobody = gateway(9, &nobody);
@@ -166,8 +166,8 @@ async fn commands_elsewhere_and_the_reason() {
     for (rpc, gateways, kind, words) in [
         (Ok(hasty()), vec![nobody], PortErrorKind::Unreachable, "refused"),
         (Ok(hasty()), Vec::new(), PortErrorKind::Unreachable, "no live remaining member is known"),
-        (tls, vec![twin.via(1)], PortErrorKind::Tls, "TLS"),
-        (unbuilt, vec![twin.via(1)], PortErrorKind::NotFound, "client.nobody.crt"),
+        (tls, vec![sim.via(1)], PortErrorKind::Tls, "TLS"),
+        (unbuilt, vec![sim.via(1)], PortErrorKind::NotFound, "client.nobody.crt"),
     ] {
         let again = || match &rpc {
             Ok(rpc) => Ok(rpc.clone()),
@@ -177,10 +177,10 @@ async fn commands_elsewhere_and_the_reason() {
         let Means::CommandLine { why, refused: None } = &chosen.means else { panic!("{:?}", chosen.means) };
         assert!(why.starts_with("the admin RPC is not available: ") && why.contains(words), "{why}");
         assert!(chosen.queue.is_none() && chosen.control.means().as_ref() == Some(&chosen.means));
-        assert_eq!(chosen.control.status(&twin.via(1), &[NodeId(2)], DEADLINE).await.unwrap(), None);
+        assert_eq!(chosen.control.status(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap(), None);
         let error = fails(Prefer::new(again(), commands.clone()).demand(&gateways, "a test").await);
         assert_eq!(error.kind(), kind, "{}", error.chain());
-        chosen.control.mark(&twin.via(1), &[NodeId(2)], DEADLINE).await.unwrap();
+        chosen.control.mark(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap();
         assert_eq!(commands.take(), ["mark"]);
     }
 }

@@ -1,6 +1,6 @@
 //! Tests against a simulated cluster with TLS 1.2, which KWDB uses: which certificates are accepted, and the
 //! errors for the others.
-use crate::twin;
+use crate::sim;
 
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
@@ -14,9 +14,9 @@ use kwdb_scale_sim::certs;
 use kwdb_scale_sim::process::Pace;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
+use sim::{DEADLINE, SimCluster, fails, insecure};
 use tempfile::TempDir;
 use tokio_rustls::TlsConnector;
-use twin::{DEADLINE, Twin, fails, insecure};
 
 fn certs(names: &[&str]) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
@@ -38,10 +38,10 @@ fn text(dir: &Path, file: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_client_certificate_is_used_after_a_refusal() {
     let (ours, dir) = (OURS.path(), certs(&["127.0.0.1"]));
-    let twin = Twin::secure(3, ours).await;
+    let sim = SimCluster::secure(3, ours).await;
     let install = |file| std::fs::copy(ours.join(file), dir.path().join(file)).unwrap();
     install("ca.crt");
-    let (rpc, via) = (rpc(Secure::certs_dir(dir.path(), "root")), twin.via(1));
+    let (rpc, via) = (rpc(Secure::certs_dir(dir.path(), "root")), sim.via(1));
     fails(rpc.status(&via, &[NodeId(1)], DEADLINE).await);
     // The certificate does not match the old key.
     install("client.root.crt");
@@ -51,10 +51,10 @@ async fn a_renewed_client_certificate_is_used_after_a_refusal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn root_and_node_are_taken_and_nobody_else() {
+async fn only_the_certificates_of_root_and_node_are_accepted() {
     let ours = &*OURS;
-    let twin = Twin::secure(4, ours.path()).await;
-    let via = twin.via(1);
+    let sim = SimCluster::secure(4, ours.path()).await;
+    let via = sim.via(1);
     for user in ["root", "node"] {
         let rpc = rpc(Secure::certs_dir(ours.path(), user));
         assert_eq!(rpc.ready(&via.address, DEADLINE).await.unwrap(), Readiness::Ready);
@@ -124,11 +124,11 @@ async fn root_and_node_are_taken_and_nobody_else() {
 }
 
 #[tokio::test]
-async fn tls_to_an_insecure_node_is_said_to_be_that() {
+async fn tls_to_an_insecure_node_reports_that_it_lacks_tls() {
     let ours = &*OURS;
-    let twin = Twin::plain(3, Pace::Times(20.0)).await;
+    let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
     let secure = rpc(Secure::certs_dir(ours.path(), "root"));
-    let error = fails(secure.status(&twin.via(1), &[NodeId(1)], DEADLINE).await);
+    let error = fails(secure.status(&sim.via(1), &[NodeId(1)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Tls, "{}", error.chain());
     assert!(error.to_string().contains("does not support TLS"), "{error}");
 }
@@ -177,16 +177,16 @@ where
 }
 
 #[tokio::test]
-async fn the_twin_says_what_a_kwdb_says_to_strangers() {
+async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwdb() {
     let ours = &*OURS;
-    let twin = Twin::secure(3, ours.path()).await;
+    let sim = SimCluster::secure(3, ours.path()).await;
     let ca = ours.path().join("ca.crt");
     for method in ["Health", "DecommissionStatus", "Decommission", "Drain", "EnqueueRange"] {
         let path = format!("/kwbase.server.serverpb.Admin/{method}");
-        let said = raw(&twin.addresses[0], Some(&ca), &path).await;
+        let said = raw(&sim.addresses[0], Some(&ca), &path).await;
         assert_eq!(said, ("2".to_owned(), "no client certificates in request".to_owned()), "{method}");
     }
-    let plain = Twin::plain(3, Pace::Times(20.0)).await;
+    let plain = SimCluster::plain(3, Pace::Times(20.0)).await;
     let unknown = raw(&plain.addresses[0], None, "/kwbase.server.serverpb.Admin/Nope").await;
     let text = "unknown method Nope for service kwbase.server.serverpb.Admin";
     assert_eq!(unknown, ("12".to_owned(), text.to_owned()));
@@ -195,7 +195,7 @@ async fn the_twin_says_what_a_kwdb_says_to_strangers() {
 }
 
 #[test]
-fn what_is_missing_is_named_before_any_connection() {
+fn missing_or_invalid_credentials_are_rejected_before_connecting() {
     let ours = &*OURS;
     let build = |secure: Secure| AdminRpc::builder().security(secure).build().unwrap_err();
     let none = build(Secure::ca_file(ours.path().join("ca.crt")));

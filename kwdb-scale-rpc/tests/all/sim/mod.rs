@@ -13,13 +13,13 @@ use kwdb_scale_sim::process::{Listeners, Pace, free_addresses};
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
-pub(crate) struct Twin {
+pub(crate) struct SimCluster {
     pub(crate) cluster: Shared,
     pub(crate) addresses: Vec<Address>,
     pub(crate) listeners: Listeners,
 }
 
-impl Twin {
+impl SimCluster {
     /// Starts an insecure cluster whose ranges have finished rebalancing.
     pub(crate) async fn plain(nodes: usize, pace: Pace) -> Self {
         Self::new(nodes, StartMode::MultiReplica, pace, None, 0).await
