@@ -1,7 +1,7 @@
-//! What a command over SSH costs: on an open connection, and with the connection made first.
+//! Measures a command over SSH, both on an open connection and including the connection setup.
 //!
-//! Against an sshd of OpenSSH on a loopback port, whose share is in every figure; without one, a line says so.
-//! `peers/` measures the same beside other programs.
+//! It runs against an OpenSSH sshd on a loopback port, whose time is part of every figure. Without an sshd,
+//! it prints a notice and measures nothing. `peers/` compares the same with other programs.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

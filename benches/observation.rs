@@ -1,7 +1,8 @@
-//! What one observation costs: each statement with its rows, the bytes of its answer on the wire, and its median time.
+//! Measures one observation of a cluster: the rows, bytes on the wire and median time of each statement.
 //!
-//! On the twin's ports in this process, or with `KWDB_SCALE_SEEDS=host:port,host:port` on a running insecure cluster,
-//! which is only read. Prints Markdown tables; criterion has no part in it, because bytes are not time.
+//! It runs against a simulated cluster in this process. With `KWDB_SCALE_SEEDS=host:port,host:port`, it reads
+//! from a running insecure cluster instead. It prints Markdown tables, and does not use criterion, which
+//! measures only time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,7 +22,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-/// How often each statement is asked.
+/// Number of times that each statement is run.
 const RUNS: usize = 11;
 
 fn main() -> Outcome {
@@ -96,7 +97,7 @@ async fn table(title: &str, source: &SqlSource, gateway: &Address, queries: &[Qu
     );
     let wire = Wire::before(gateway).await?;
     let counted = SqlSource::builder([wire.address.clone()]).build()?;
-    // So that the log-in is not counted.
+    // Connect first, so that the login is not counted.
     counted.fetch(&wire.address, &Query::Cluster).await?;
     let (mut sent, mut received, mut total) = (0, 0, 0.0);
     for query in queries {
@@ -140,7 +141,7 @@ fn rows(answer: &Answer) -> usize {
     }
 }
 
-/// A port before a gateway that counts what passes.
+/// A TCP proxy in front of a gateway that counts the bytes in each direction.
 struct Wire {
     address: Address,
     counts: Arc<[AtomicU64; 2]>,
@@ -164,7 +165,7 @@ impl Wire {
         Ok(Self { address, counts })
     }
 
-    /// Bytes sent and received so far.
+    /// Returns the bytes sent and received so far.
     fn count(&self) -> (u64, u64) {
         let [sent, received] = &*self.counts;
         (sent.load(Ordering::SeqCst), received.load(Ordering::SeqCst))

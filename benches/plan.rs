@@ -1,4 +1,4 @@
-//! From rows to a plan: reading an answer, making the observation, checking, planning.
+//! Measures the steps from rows to a plan: parsing, building the observation, checking and planning.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -18,7 +18,7 @@ use kwdb_scale_core::rows::Query;
 use kwdb_scale_core::statement;
 use kwdb_scale_core::topology::{HostName, NodeId};
 
-/// Nodes and ranges.
+/// Cluster sizes, as numbers of nodes and ranges.
 const SIZES: [(u32, u64); 4] = [(10, 1_000), (100, 10_000), (100, 100_000), (1_000, 1_000_000)];
 
 fn parsing(c: &mut Criterion) {

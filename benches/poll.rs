@@ -1,8 +1,8 @@
-//! What one poll costs: a kwbase process each time, or a question over a connection that is kept, by SQL and by RPC; in
-//! time, and in what it takes of the client's processor.
+//! Measures the time and client CPU of one poll: by starting a kwbase process, and by SQL and RPC on an open
+//! connection.
 //!
-//! On the twin always; with `KWDB_SCALE_KWBASE=/path/to/kwbase` also on a real cluster of three nodes, which is
-//! started on free ports and ended by pid.
+//! It always runs against a simulated cluster. With `KWDB_SCALE_KWBASE=/path/to/kwbase`, it also starts a
+//! real cluster of three nodes on free ports, and stops it afterwards by process id.
 
 use std::hint::black_box;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ const RANGES: u32 = 40;
 const DEADLINE: Duration = Duration::from_secs(20);
 
 fn main() -> Outcome {
-    // Nodes and the kwbase of the twin are this executable started again.
+    // The simulated nodes and the simulated kwbase are copies of this executable.
     kwdb_scale_sim::process::hook();
     let mut criterion = Criterion::default()
         .sample_size(20)
@@ -51,7 +51,7 @@ fn main() -> Outcome {
     Ok(())
 }
 
-/// What `kwbase node status --all --format=csv` prints of `nodes` nodes.
+/// Returns the output of `kwbase node status --all --format=csv` for `nodes` nodes.
 fn status_csv(nodes: usize) -> String {
     let header = "id,address,sql_address,build,started_at,updated_at,locality,start_mode,is_available,is_live,\
                   replicas_leaders,replicas_leaseholders,ranges,ranges_unavailable,ranges_underreplicated,\
@@ -80,7 +80,7 @@ fn parsing(c: &mut Criterion) {
     group.finish();
 }
 
-/// Each record is written and synced before the next.
+/// Measures journal appends. Each record is written and synced before the next.
 fn journal(c: &mut Criterion, runtime: &Runtime) -> Outcome {
     let dir = tempfile::tempdir()?;
     let journal = runtime.block_on(FileJournal::create(dir.path(), "bench"))?;
@@ -96,7 +96,7 @@ fn journal(c: &mut Criterion, runtime: &Runtime) -> Outcome {
     Ok(())
 }
 
-/// The twin's ports in this process: what a question costs besides the database.
+/// Measures queries to a simulated cluster in this process, which shows their cost without a real database.
 fn questions_to_the_twin(c: &mut Criterion, runtime: &Runtime) -> Outcome {
     let addresses = free_addresses(5)?;
     let mut cluster = Cluster::new(Config::default());
@@ -111,7 +111,7 @@ fn questions_to_the_twin(c: &mut Criterion, runtime: &Runtime) -> Outcome {
     cluster.create_table(TableSpec::new("app", "kv", RANGES))?;
     cluster.advance(Duration::from_secs(300));
     let _guard = runtime.enter();
-    // Its clock stands, so that only questions are measured.
+    // The simulated clock is stopped, so that only the queries are measured.
     let mut listeners = Listeners::new(Arc::new(Mutex::new(cluster)), Pace::Manual);
     for address in &addresses {
         runtime.block_on(listeners.open(address))?;
@@ -119,7 +119,7 @@ fn questions_to_the_twin(c: &mut Criterion, runtime: &Runtime) -> Outcome {
     questions(c, runtime, "twin, in process", &addresses)
 }
 
-/// Polls over SQL and RPC, on connections that are kept.
+/// Measures polls over SQL and RPC, mostly on open connections.
 fn questions(c: &mut Criterion, runtime: &Runtime, name: &str, seeds: &[Address]) -> Outcome {
     let source = SqlSource::builder(seeds.to_vec()).build()?;
     let first = seeds.first().ok_or("no seed")?;
@@ -183,8 +183,8 @@ fn gateway(address: &Address) -> Gateway {
     Gateway { node: NodeId(1), sql_address: address.clone(), address: address.clone(), host: None }
 }
 
-/// Polls by the command line: a process for each. And what each way takes of the client's processor, which only shows
-/// where the nodes are processes of their own.
+/// Measures polls that start a kwbase process each. Also measures the client CPU of every kind of poll, which
+/// is possible only when the nodes are separate processes.
 fn processes(c: &mut Criterion, runtime: &Runtime, kwbase: Option<PathBuf>) -> Outcome {
     let tmp = tempfile::tempdir()?;
     let name = if kwbase.is_some() { "real" } else { "twin, processes" };
@@ -222,7 +222,7 @@ fn processes(c: &mut Criterion, runtime: &Runtime, kwbase: Option<PathBuf>) -> O
     Ok(())
 }
 
-/// Says what a poll takes of the processor of its client and of the processes that it starts.
+/// Prints the CPU time that each kind of poll takes in the client and the processes that it starts.
 fn client_cpu(runtime: &Runtime, name: &str, at: &Address, spawn: &dyn Fn()) -> Outcome {
     let sql = SqlSource::builder([at.clone()]).build()?;
     let (rpc, via) = (AdminRpc::builder().build()?, gateway(at));
@@ -253,10 +253,11 @@ fn client_cpu(runtime: &Runtime, name: &str, at: &Address, spawn: &dyn Fn()) -> 
     Ok(())
 }
 
-/// User and system time of this process and of the children that have ended.
+/// Returns the user and system time of this process and of its exited children.
 fn cpu_time() -> Outcome<Duration> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
-    // The name, in brackets, may hold anything; utime, stime, cutime and cstime are the 14th to 17th field.
+    // Skip the name in parentheses, which may contain anything. utime, stime, cutime and cstime are fields 14
+    // to 17.
     let (_, fields) = stat.rsplit_once(") ").ok_or("/proc/self/stat is not as expected")?;
     let ticks: Result<Vec<u64>, _> = fields.split_whitespace().skip(11).take(4).map(str::parse).collect();
     let ticks = ticks?.into_iter().sum::<u64>() as f64;

@@ -1,4 +1,4 @@
-"""Real sshd endpoints on loopback ports, each with keys and a configuration of its own; ended by pid."""
+"""Real sshd endpoints on loopback ports, each with its own host key and configuration. Stopped by pid."""
 
 import getpass
 import os
@@ -91,7 +91,7 @@ class Fleet:
                 time.sleep(0.05)
 
     def cpu(self):
-        """CPU seconds of the servers and of their children that ended."""
+        """Returns the CPU seconds of the servers and of their exited children."""
         total = 0
         for server in self.servers:
             fields = open(f"/proc/{server.pid}/stat").read().rsplit(")", 1)[1].split()

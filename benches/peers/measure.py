@@ -1,14 +1,14 @@
-"""Measures kwscale exec beside its peers: the same script on the same sshd endpoints, in turn.
+"""Compares kwscale exec with similar tools, by running the same script on the same sshd endpoints with each in turn.
 
     measure.py --kwscale PATH --scratch DIR --hosts 1,16,64 --repeat 7 [--only WORD,…] [--json FILE]
 
-Of each run: wall time of the program; CPU time (user and system) of its whole process tree, daemons that it leaves
-included; CPU time of the sshds. Medians. Memory is the largest sum of PSS over the tree, sampled in a run of its own.
+Reports the medians of: wall time; CPU time (user and system) of the whole process tree, including daemons that it
+leaves; and CPU time of the sshds. Memory is the peak sum of PSS over the tree, sampled in a separate run.
 
-The programs do not do quite the same. parallel-ssh compares no host keys. Of the uploads, those of kwscale, Ansible and
-the shell line for ssh compare checksums, and Ansible's are not synced. With kwscale and asyncssh no host waits for the
-rounds of another; parallel-ssh and xargs begin a round when the one before has ended everywhere. OpenSSH's default key
-exchange costs its client 0.1 s of CPU a host, so ssh also runs with curve25519.
+The tools do slightly different work. parallel-ssh does not verify host keys. Uploads by kwscale, Ansible and the shell
+command for ssh verify checksums, and Ansible's are not synced. With kwscale and asyncssh, each host runs its rounds
+independently; parallel-ssh and xargs start a round only when the previous one has ended on all hosts. OpenSSH's default
+key exchange costs the client 0.1 s of CPU per host, so ssh is also measured with curve25519.
 """
 
 import argparse
@@ -62,7 +62,7 @@ def pss(pid):
 
 
 def run(argv, env, sample):
-    """Runs argv in a process that inherits whatever it leaves; gives wall, cpu, memory, exit code and output."""
+    """Runs argv under a subreaper that adopts its orphans. Returns wall time, CPU, memory, exit code and output."""
     read, write = os.pipe()
     output = tempfile.TemporaryFile()
     middle = os.fork()
@@ -92,7 +92,7 @@ def run(argv, env, sample):
                 cpu += usage.ru_utime + usage.ru_stime
                 if pid == child.pid:
                     wall, code = time.monotonic() - begun, os.waitstatus_to_exitcode(how)
-                    # Masters that were left to serve later calls.
+                    # Terminate the ssh control masters that stay running for later calls.
                     for rest in tree(os.getpid()):
                         os.kill(rest, signal.SIGTERM)
             over.set()
@@ -135,7 +135,7 @@ class Bench:
         fleet.write("probe.yml", f"{play}{raw}")
         fleet.write("rounds.yml", f"{play}{raw}      loop: \"{{{{ range({ROUNDS}) | list }}}}\"\n")
         fleet.write("upload.yml", f"{play}    - copy: src={self.file} dest={self.up}/{{{{ inventory_hostname }}}}\n")
-        # The same environment for all, without an agent.
+        # All tools get the same environment, without an SSH agent.
         self.env = {k: v for k, v in os.environ.items() if k != "SSH_AUTH_SOCK"}
         libraries = f"{self.root}/usr/lib/{os.uname().machine}-linux-gnu"
         self.env.update({
@@ -161,7 +161,7 @@ class Bench:
         ]
 
     def tools(self, what):
-        """Name, argv and environment of each tool for a measure."""
+        """Returns the name, argv and environment of each tool for the measurement `what`."""
         f, n, probe = self.fleet, str(self.count), open(self.script).read()
         names = ",".join(f.names)
         python = f"{self.venv}/python"
@@ -193,7 +193,7 @@ class Bench:
                 ("Ansible", self.ansible("rounds.yml"), ansible),
             ]
         target = f"{self.up}/{{port}}"
-        # What `kwscale exec --put` promises, by a shell on the host.
+        # A shell command with the same guarantees as `kwscale exec --put`: synced, verified and renamed.
         sum = hashlib.sha256(open(self.file, "rb").read()).hexdigest()
         careful = (f"cat >{self.up}/{{}}.part && sync {self.up}/{{}}.part && echo {sum} {self.up}/{{}}.part | sha256sum -c --quiet && "
                    f"mv {self.up}/{{}}.part {self.up}/{{}}")
@@ -246,9 +246,9 @@ def main():
                 for name, argv, env in tools:
                     memory[name] = bench.once(what, name, argv, env, sample=True)["memory"]
                 for repeat in range(args.repeat):
-                    # In turn, and each time another one first.
+                    # Rotate the order, so that a different tool goes first each time.
                     for name, argv, env in tools[repeat % len(tools):] + tools[:repeat % len(tools)]:
-                        # What takes ten times as long need not be repeated as often.
+                        # Ansible takes ten times as long, so it gets fewer repetitions.
                         if name == "Ansible" and repeat >= 3:
                             continue
                         runs[name].append(bench.once(what, name, argv, env))
@@ -269,7 +269,7 @@ def report(count, what, runs, memory):
     middle = {n: {k: statistics.median(r[k] for r in rs) for k in ("wall", "cpu", "server")} for n, rs in runs.items()}
     mine = middle["kwscale"]
     for name, m in sorted(middle.items(), key=lambda item: item[1]["wall"]):
-        # How much of a peer's time, work and memory ours takes.
+        # Each ratio is kwscale's time, CPU or memory divided by that of the other tool.
         print(f"| {name} | {m['wall']:.3f} | {mine['wall'] / m['wall']:.2f} | {m['cpu']:.3f} | {mine['cpu'] / m['cpu']:.2f} "
               f"| {m['server']:.2f} | {memory[name]:.0f} | {memory['kwscale'] / memory[name]:.2f} |")
     sys.stdout.flush()

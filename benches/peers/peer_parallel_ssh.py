@@ -1,6 +1,6 @@
 """One script on every host with parallel-ssh: peer_parallel_ssh.py FLEET ROUNDS [FILE TARGET].
 
-It compares no host keys: its library has no known_hosts.
+It does not verify host keys, because its library has no known_hosts support.
 """
 
 import json

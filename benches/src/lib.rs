@@ -1,4 +1,4 @@
-//! Synthetic clusters of any size, as the rows that a real one would deliver.
+//! Generates the rows that a real cluster of any size would return.
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::observation::{Reply, full_survey, view_survey};
@@ -8,7 +8,7 @@ use kwdb_scale_core::rows::{
 };
 use kwdb_scale_core::topology::{Address, ClusterId, Locality, NodeId, RangeId, StartMode, StoreId};
 
-/// The server's clock in every answer.
+/// Returns the server time used in every response.
 pub fn server_time() -> Timestamp {
     Timestamp::from_second(1_795_438_474).unwrap_or_default()
 }
@@ -17,17 +17,18 @@ fn before(seconds: i64) -> Timestamp {
     server_time().checked_sub(SignedDuration::from_secs(seconds)).unwrap_or_default()
 }
 
-/// Address of node `n`.
+/// Returns the address of node `n`.
 pub fn address(n: u32) -> Address {
     Address::new(format!("10.0.{}.{}:26257", n / 250, n % 250 + 1))
 }
 
-/// Store of node `n`: not the node's number.
+/// Returns the store id of node `n`, which deliberately differs from the node id.
 pub fn store(n: u32) -> StoreId {
     StoreId(n + 1000)
 }
 
-/// The rows that answer `query` in a healthy cluster of `nodes` nodes with `ranges` ranges of three replicas.
+/// Returns the rows for `query` in a healthy cluster with `nodes` nodes and `ranges` ranges of three replicas
+/// each.
 pub fn rows(query: &Query, nodes: u32, ranges: u64) -> Rows {
     let all = 1..=nodes;
     match query {
@@ -128,7 +129,8 @@ fn setting(name: &str) -> SettingRow {
     SettingRow { name: name.to_owned(), value: value.to_owned() }
 }
 
-/// A full survey through node 1 and views through nodes 2 and 3.
+/// Returns the replies for one observation: all queries from node 1, and the cross-check queries from nodes 2
+/// and 3.
 pub fn replies(nodes: u32, ranges: u64) -> Vec<Reply> {
     let reply = |gateway: u32, query: Query| {
         let mut rows = rows(&query, nodes, ranges);
@@ -147,7 +149,8 @@ pub fn replies(nodes: u32, ranges: u64) -> Vec<Reply> {
     list
 }
 
-/// Places every range on three random nodes, one of each residue of the node id modulo 3. With `has_zones`, these are three zones.
+/// Splits the nodes into three groups by id modulo 3, and places every range on a random node of each group.
+/// With `has_zones`, each group is a zone.
 pub fn place_randomly(replies: &mut [Reply], nodes: u32, has_zones: bool) {
     let mut state = 1_u64;
     let mut node_in = |zone: u32| {
