@@ -1,7 +1,7 @@
-//! A part of your own: every command that runs on a host is written down first.
+//! A custom transport that logs every command before it runs on a host.
 //!
-//! `cargo run --example audit -- cluster.toml` looks at all hosts of a cluster. An agent on the hosts, or Kubernetes, is plugged in the same
-//! way, with `ClusterBuilder::transport`.
+//! `cargo run --example audit -- cluster.toml` inspects all hosts of a cluster. A transport for a host agent
+//! or for Kubernetes is plugged in the same way, with `ClusterBuilder::transport`.
 
 use std::sync::Arc;
 use std::time::Duration;

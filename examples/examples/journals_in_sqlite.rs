@@ -1,6 +1,7 @@
-//! Journals and the lock of a cluster in SQLite, in place of files.
+//! Stores the journals and the lock of a cluster in SQLite instead of files.
 //!
-//! `cargo run --example journals_in_sqlite` removes a node of a simulated cluster, and lists what the database holds then.
+//! `cargo run --example journals_in_sqlite` removes a node from a simulated cluster, and then lists the
+//! journals in the database.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -14,7 +15,8 @@ use kwdb_scale::sim::World;
 use kwdb_scale::{Change, ClusterBuilder};
 use rusqlite::{Connection, ErrorCode};
 
-/// A database file. Each call opens it: operations write a few records a minute.
+/// A database file. Each call opens it anew, which is fast enough for the few records per minute that an
+/// operation writes.
 #[derive(Clone, Debug)]
 struct Sqlite(PathBuf);
 
@@ -71,7 +73,8 @@ impl Journal for Rows {
     }
 }
 
-/// The lock is a write transaction on a file of its own, which ends with the process.
+/// The held lock: a write transaction on a separate file, which ends when this is dropped or the process
+/// exits.
 #[derive(Debug)]
 struct Held(#[expect(dead_code, reason = "dropping it ends the transaction")] Mutex<Connection>);
 

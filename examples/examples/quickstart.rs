@@ -1,6 +1,6 @@
 //! A cluster of four local processes grows to five and shrinks back to four.
 //!
-//! `cargo run --example quickstart`. The processes are those of a simulated KWDB, and need no server.
+//! Run it with `cargo run --example quickstart`. The processes simulate KWDB, so no server is needed.
 
 use std::error::Error;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use kwdb_scale::{Change, Cluster, ClusterSpec, HostSpec};
 use kwdb_scale_sim::lab::{Lab, LabHost, LabInfo, LabOptions};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // A simulated node is this program, started again.
+    // Each simulated node is a copy of this program.
     kwdb_scale_sim::process::hook();
     let scratch = tempfile::tempdir()?;
     let options =
@@ -24,7 +24,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn grow_and_shrink(mut spec: ClusterSpec, fifth: &LabHost) -> Result<(), Box<dyn Error>> {
-    // Two gateways are asked one after the other, and the simulated clock runs on meanwhile.
+    // Nodes are queried one after another while the fast simulated clock runs on, which looks like clock
+    // skew.
     spec.policy.max_clock_skew = jiff::SignedDuration::from_secs(10);
     let cluster = Cluster::builder(spec).build().await?;
     for change in [Change::add([fifth.name.clone()]), Change::remove([fifth.name.clone()])] {
@@ -40,7 +41,7 @@ async fn grow_and_shrink(mut spec: ClusterSpec, fifth: &LabHost) -> Result<(), B
     Ok(())
 }
 
-/// How a host of the lab runs its node.
+/// Returns the configuration of one simulated host.
 fn describe(lab: &LabInfo, host: &LabHost) -> HostSpec {
     let mut spec = HostSpec::local(host.name.clone(), host.address.clone());
     spec.program = Some(lab.kwbase.display().to_string());

@@ -1,9 +1,10 @@
-//! A service that looks after two clusters. It grows and shrinks them, tells a web client how far they are, and takes up what was
-//! interrupted when it starts again.
+//! A service that manages two clusters. It adds and removes nodes, reports progress to a web client, and
+//! resumes interrupted operations after a restart.
 //!
 //! `cargo run --example service -- north.toml add n5 south.toml remove n4`
 //!
-//! Each file says how its hosts are reached over SSH. Facts come over SQL, and nodes are marked over the admin RPC.
+//! Each file configures SSH access to its hosts. The cluster's state is read over SQL, and nodes are
+//! decommissioned over the admin RPC.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ async fn main() -> Result<(), Failure> {
     let ([north, south], []) = arguments.as_chunks() else {
         return Err("name two clusters, each as FILE add HOST or FILE remove HOST".into());
     };
-    // A failure of one does not cut the other off.
+    // A failure in one cluster does not interrupt the other.
     let tell = async |order: &[String; 3]| serve(order).await.map_err(|e| eprintln!("{}: {e}", order[0]));
     let (north, south) = tokio::join!(tell(north), tell(south));
     north.and(south).map_err(|()| "not every change was made".into())
@@ -31,7 +32,8 @@ async fn serve([file, verb, host]: &[String; 3]) -> Result<(), Failure> {
         _ => return Err(format!("say `add` or `remove`, not `{verb}`").into()),
     };
     let cluster = Cluster::open(file).await?;
-    // What a restart has interrupted comes first. If it is this very change, the plan below is empty.
+    // First resume an operation that a restart interrupted. If it was this same change, the plan below is
+    // empty.
     let interrupted = cluster.unfinished().await?.into_iter().find(|it| it.why() == Why::Interrupted);
     if let Some(interrupted) = interrupted {
         follow(file, interrupted.resume().await?).await?;

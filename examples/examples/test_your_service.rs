@@ -1,4 +1,5 @@
-//! How you test a service that changes clusters: on a simulated one in memory, in milliseconds and without a server.
+//! Tests a service that changes clusters against an in-memory simulation, in milliseconds and without a
+//! server.
 //!
 //! `cargo test --examples` runs the tests.
 

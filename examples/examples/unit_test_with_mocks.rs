@@ -1,4 +1,5 @@
-//! How code that uses the ports is unit-tested: with the mocks of core's feature `mock`, without any cluster.
+//! Unit-tests code that uses the ports, with the mocks from the `mock` feature of `kwdb-scale-core` and no
+//! cluster.
 //!
 //! `cargo run --example unit_test_with_mocks` runs the tests as a program; `cargo test --examples` as tests.
 
@@ -10,7 +11,7 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::topology::NodeId;
 
-/// The code under test, a caller's own: takes a mark back, once more when the connection was lost on the way.
+/// The application code under test: recommissions a node, and retries once if the connection is lost.
 async fn take_back(control: &dyn DecommissionControl, via: &Gateway, node: NodeId) -> Result<(), PortError> {
     let deadline = Duration::from_secs(10);
     let answer = match control.recommission(via, &[node], deadline).await {
