@@ -39,14 +39,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_large_cluster_shrinks() {
+    async fn a_cluster_shrinks_only_down_to_the_target_size() {
         let cluster = Cluster::simulated(&World::started(5));
         assert!(shrink(&cluster, 4).await.unwrap().unwrap().is_ok());
         assert!(shrink(&cluster, 4).await.unwrap().is_none(), "four are enough");
     }
 
     #[tokio::test]
-    async fn three_nodes_are_never_too_many() {
+    async fn shrinking_below_three_nodes_is_refused() {
         let cluster = Cluster::simulated(&World::started(3));
         let error = shrink(&cluster, 2).await.unwrap_err();
         assert!(

@@ -99,17 +99,17 @@ async fn main() -> ExitCode {
 #[cfg(test)]
 mod tests {
     #[tokio::test]
-    async fn lost() {
+    async fn recommission_is_retried_after_a_lost_connection() {
         super::a_lost_connection_is_tried_again().await.unwrap();
     }
 
     #[tokio::test]
-    async fn unknown() {
+    async fn recommission_is_not_retried_for_an_unknown_node() {
         super::an_unknown_node_is_not_tried_again().await.unwrap();
     }
 
     #[tokio::test]
-    async fn word() {
+    async fn recommission_fails_if_the_node_is_still_decommissioning() {
         super::success_is_not_taken_at_its_word().await.unwrap();
     }
 }
