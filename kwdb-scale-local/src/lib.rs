@@ -33,13 +33,13 @@
 //! let transport = LocalTransport::new(hosts.clone());
 //! let [n1, ..] = &hosts;
 //!
-//! Arguments are passed unchanged, without a shell. At the deadline, the whole process group is terminated.
+//! // Arguments are passed unchanged, without a shell. At the deadline, the process group is terminated.
 //! let command = Command::new(["printf", "%s", "a b; $(c)"]).deadline(Duration::from_secs(10));
 //! let output = transport.run(n1, &command).await?;
 //! assert!(output.end.success());
 //! assert_eq!(output.stdout, "a b; $(c)");
 //!
-//! Check whether a port is open.
+//! // Check whether a port is open.
 //! let state = transport.probe(n1, &Address::from("127.0.0.1:1"), Duration::from_secs(2)).await?;
 //! assert_ne!(state, PortState::Open);
 //!

@@ -38,7 +38,7 @@ const TRIED: usize = 2;
 /// let rpc = AdminRpc::builder().security(Secure::certs_dir("/etc/kaiwudb/certs", "root")).build();
 /// let chosen = Prefer::new(rpc, commands).choose(members_that_stay).await;
 /// println!("by {}", chosen.means);
-/// Pass `chosen.means` to `Observation::means`, and the other fields to `Ports`.
+/// // Pass `chosen.means` to `Observation::means`, and the other fields to `Ports`.
 /// # Ok(())
 /// # }
 /// ```

@@ -50,7 +50,7 @@
 //! # use std::sync::Arc;
 //! # use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost};
 //! # fn f(transport: kwdb_scale_ssh::SshTransport, hosts: Vec<KwbaseHost>) -> Result<(), Box<dyn std::error::Error>> {
-//! Use the same host names as the transport does: see `KwbaseHost`.
+//! // Use the same host names as the transport does: see `KwbaseHost`.
 //! let kwbase = Arc::new(Kwbase::new(Arc::new(transport), hosts)?);
 //! // It is a `DecommissionControl` and a `NodeLifecycle`: give it to `kwdb_scale_core::execute::Ports`.
 //! # let _ = kwbase;
