@@ -1,17 +1,18 @@
-//! Files whose seeds lead nowhere, or whose hosts have other spellings of the nodes' addresses.
+//! Configurations whose seeds are unreachable, or whose hosts spell the nodes' addresses differently.
 
 use rustix::process::Signal;
 
 use crate::support::Case;
 
-/// Returns the text of a file with other seeds, and with the line ends of Windows.
+/// Replaces the seeds in a configuration, and converts it to Windows line endings.
 fn with_seeds(text: &str, seeds: &[&str]) -> String {
     let line =
         |line: &str| if line.starts_with("seeds") { format!("seeds = {seeds:?}") } else { line.to_owned() };
     text.lines().map(line).collect::<Vec<_>>().join("\r\n")
 }
 
-/// A member is found through a leaving seed, else through a host of the file, else through the plan in the journal.
+/// If no remaining member is a seed, one is found through a leaving seed, a configured host, or the plan in
+/// the journal.
 pub(crate) fn seeds_that_are_gone(case: &Case) {
     const GONE: &str = "127.0.0.1:1";
     const NAMED: &str = "no member runs at seed 127.0.0.1:1";
@@ -54,7 +55,7 @@ pub(crate) fn other_spellings(case: &Case) {
         text.replace(&format!("name = \"{host}\"\n"), &format!("name = \"{host}\"\n{line}\n"))
     };
 
-    // KWDB keeps the capitals.
+    // KWDB reports the address with its capital letters.
     let capitals = lab.listen_addr("n4").replace("127.0.0.1", "LocalHost");
     lab.rewrite(|text| with_line(text, "n4", &format!("advertise_addr = \"{capitals}\"")));
     lab.change(&["scale-out", "n4", "--no-await-balance"]).says(&["joined as node 4"]);
@@ -68,7 +69,8 @@ pub(crate) fn other_spellings(case: &Case) {
         (&"n4".into(), &serde_json::json!([]))
     );
 
-    // A name in place of the IP address matches no node, so that the host's owner would be ignored.
+    // A host name in place of the IP address matches no node. That is refused, or the host's `owner` would be
+    // ignored.
     let first = lab.listen_addr("n1");
     let named = first.replace("127.0.0.1", "localhost");
     let alias = lab.edited("alias.toml", |text| {

@@ -1,4 +1,4 @@
-//! Hosts that get their certificates by the operation, each in a directory of its own.
+//! Scale-outs that issue certificates for the new host. Each new host has its own certificate directory.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +12,7 @@ use crate::support::{Case, Out, TestLab};
 const SPEED: u32 = 40;
 const FILES: [&str; 5] = ["ca.crt", "client.root.crt", "client.root.key", "node.crt", "node.key"];
 
-/// A secure lab whose file says who issues certificates, and a place for everything temporary.
+/// A secure lab with a `[certificates]` table, and a directory for `kwscale`'s temporary files.
 struct Scene<'a> {
     lab: TestLab<'a>,
     temp: PathBuf,
@@ -24,7 +24,8 @@ impl<'a> Scene<'a> {
         let lab = case.lab(3, SPEED, &["--secure", "--ranges", "4"]);
         let temp = PathBuf::from(lab.path("temp"));
         fs::create_dir(&temp).unwrap();
-        // Slow where it is to be interrupted.
+        // A kwbase wrapper that delays `create-client` while `be-slow` exists, so that the test can interrupt
+        // it.
         let slow = lab.path("slow-kwbase");
         let text = format!(
             "#!/bin/sh\n[ \"$2\" != create-client ] || [ ! -e '{0}' ] || {{ touch '{0}.seen'; sleep 3; }}\nexec '{1}' \"$@\"\n",
@@ -35,7 +36,7 @@ impl<'a> Scene<'a> {
         Self { lab, temp, case }
     }
 
-    /// Adds a host with a certificate directory of its own to the cluster's file.
+    /// Adds a host to `cluster.toml`, and returns its own certificate directory.
     fn add(&self) -> PathBuf {
         let name = self.lab.lab("add", &[]).stdout.trim().to_owned();
         let dir = self.lab.inside(&format!("{name}-certs"));
@@ -45,7 +46,8 @@ impl<'a> Scene<'a> {
         dir
     }
 
-    /// The file with who issues. `more` are further lines of the table.
+    /// Writes a configuration in which n1 issues certificates with `ca_key`. `more` is appended to
+    /// `[certificates]`.
     fn file(&self, ca_key: &Path, more: &str) -> String {
         let table = format!(
             "\n[certificates]\nca_host = \"n1\"\nca_key = \"{}\"\nprogram = \"{}\"\nnames = [\"db.example.com\"]\n{more}",
@@ -55,7 +57,7 @@ impl<'a> Scene<'a> {
         self.lab.edited("issuing.toml", |text| format!("{text}{table}"))
     }
 
-    /// The key lies on the operator's machine.
+    /// Configures the CA key to be on the machine that runs `kwscale`.
     fn by_operator(&self) {
         self.issuing();
         let file = self.lab.inside("issuing.toml");
@@ -83,7 +85,7 @@ impl<'a> Scene<'a> {
         plan
     }
 
-    /// Ends the apply of a plan while certificates are made.
+    /// Applies a plan, and kills `kwscale` while it issues certificates.
     fn killed(&self, plan: &str) {
         let (slow, seen) = (self.lab.path("be-slow"), self.lab.path("be-slow.seen"));
         fs::write(&slow, "").unwrap();
@@ -100,7 +102,7 @@ impl<'a> Scene<'a> {
         fs::remove_file(&seen).unwrap();
     }
 
-    /// Nothing temporary is left, here or beside `dir`, and no key of the authority.
+    /// Asserts that no temporary files remain, locally or beside `dir`, and that `dir` has no CA key.
     fn nothing_left(&self, dir: &Path) {
         let names = |dir: &Path| -> Vec<String> {
             let entries = fs::read_dir(dir).into_iter().flatten();
@@ -131,7 +133,7 @@ pub(crate) fn certificates_are_made(case: &Case) {
     let scene = Scene::new(case);
     let n4 = scene.add();
 
-    // Nobody issues, another authority does, or the key is not there: nothing begins.
+    // The plan is refused if no CA is configured, if it is the wrong CA, or if its key is missing.
     scene
         .lab
         .kwscale(&["plan", "--certificates", "issue", "scale-out", "n4"])
@@ -147,10 +149,10 @@ pub(crate) fn certificates_are_made(case: &Case) {
         .says(&["not the one that the cluster trusts", "cure"]);
     scene.file(&scene.lab.inside("certs/no.key"), "");
     scene.kwscale(&["plan", "--certificates", "issue", "scale-out", "n4"]).exit(3).says(&["cannot be read"]);
-    // Nor where the key is another one, or nothing makes certificates there.
+    // It is also refused if the key does not match the CA certificate, or if the issuing program is missing.
     fs::copy(format!("{other}/ca.key"), scene.lab.inside("certs/other.key")).unwrap();
     scene.file(&scene.lab.inside("certs/other.key"), "");
-    // The host compares them with openssl, where it has that.
+    // Comparing the key with the certificate needs openssl on the host.
     if std::process::Command::new("openssl").arg("version").output().is_ok() {
         scene
             .kwscale(&["check", "--certificates", "issue", "scale-out", "n4"])
@@ -169,7 +171,8 @@ pub(crate) fn certificates_are_made(case: &Case) {
     scene.kwscale(&["check", "--certificates", "archive", "scale-out", "n4"]).exit(0);
     assert!(!n4.exists());
 
-    // Issued where the key lies. What lay there, of another authority, is kept aside.
+    // `issue` creates the certificates on the host with the CA key. Another CA's files on the new host are
+    // moved aside.
     scene.issuing();
     fs::create_dir(&n4).unwrap();
     fs::set_permissions(&n4, fs::Permissions::from_mode(0o700)).unwrap();
@@ -191,7 +194,7 @@ pub(crate) fn certificates_are_made(case: &Case) {
     assert_eq!(fs::metadata(&old[0]).unwrap().permissions().mode() & 0o777, 0o700);
     assert_eq!(fs::read(old[0].join("ca.key")).unwrap(), fs::read(format!("{other}/ca.key")).unwrap());
 
-    // The page's way.
+    // `archive` is the method of KWDB's scaling page: it copies the CA key to the new host.
     let n5 = scene.add();
     scene.issuing();
     let text = scene.kwscale(&["plan", "--certificates", "archive", "scale-out", "n5"]).exit(0);
@@ -201,7 +204,7 @@ pub(crate) fn certificates_are_made(case: &Case) {
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5]);
     scene.installed(&n5);
 
-    // Ended with SIGKILL while certificates are made: taken back, and begun again and gone on with.
+    // Kill `kwscale` while it issues certificates. Undo the first attempt, and resume the second.
     let n6 = scene.add();
     scene.issuing();
     let plan = scene.plan(&["--certificates", "issue", "scale-out", "n6", "--no-await-balance"]);
@@ -219,7 +222,7 @@ pub(crate) fn certificates_are_made(case: &Case) {
 
     another_plan_after_a_kill(&scene);
 
-    // A directory of two hosts is never touched.
+    // A certificate directory that two hosts share is refused.
     let shared = scene.lab.lab("add", &[]).stdout.trim().to_owned();
     scene.issuing();
     scene
@@ -228,10 +231,11 @@ pub(crate) fn certificates_are_made(case: &Case) {
         .says(&["share a certificate directory", "certs_dir"]);
 }
 
-/// A killed operation is not gone on with: what it left is told of, and removed before the next one begins.
+/// If a killed operation is not resumed, its leftover files are reported, and the next operation removes
+/// them.
 fn another_plan_after_a_kill(scene: &Scene<'_>) {
     let n7 = scene.add();
-    // Of an archive certificates are made on the host itself.
+    // With `archive`, the new host issues its own certificates, so its kwbase must be the slow one.
     let file = scene.issuing();
     let text = fs::read_to_string(&file).unwrap();
     let (others, own) = text.split_once("name = \"n7\"").unwrap();
@@ -249,17 +253,17 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
         list
     };
     let killed = journals().pop().unwrap().display().to_string();
-    // What it had begun over there ends by itself, and leaves nothing.
+    // The command that was left running on the host finishes and cleans up by itself.
     let text = fs::read_to_string(&killed).unwrap();
     let tag = text.split("\"tag\":\"").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
     let new = PathBuf::from(format!("{}.new-{tag}", n7.display()));
     scene.case.until("it has tidied up", 60, || !new.exists());
     scene.nothing_left(&n7);
-    // As if its host had died in the middle.
+    // Create the leftovers of a host that crashed while issuing.
     fs::create_dir(&new).unwrap();
     fs::set_permissions(&new, fs::Permissions::from_mode(0o700)).unwrap();
     let space = fs::read_link("/proc/self/ns/pid").unwrap();
-    // No process has such a number.
+    // This pid is above Linux's maximum, so no process has it.
     let pid = format!("4194304 {}\n", space.display());
     for (name, text, mode) in [("pid", &*pid, 0o600), ("client.root.key", "x", 0o600), ("ca.key", "x", 0o644)]
     {
@@ -292,7 +296,8 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6, 7]);
     scene.installed(&n7);
 
-    // It is named, can be gone on with, and is not undone over what the newer one did.
+    // The killed operation is still listed and can be resumed. It cannot be undone, because that would revert
+    // the newer one.
     let out = scene.kwscale(&["resume", "--yes"]).exit(2);
     out.says(&[
         "no operation to resume",
@@ -312,7 +317,7 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
     out.says(&["has ended"]);
 }
 
-/// Members take a new authority beside the old one once they have read their certificates again.
+/// After reloading their certificates, the members trust both the old and the new CA, and a scale-out works.
 pub(crate) fn the_authority_is_rotated(case: &Case) {
     let lab = case.lab(3, SPEED, &["--secure", "--ranges", "4"]);
     lab.lab("add", &[]);

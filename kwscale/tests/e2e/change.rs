@@ -1,4 +1,4 @@
-//! Changes that are carried out.
+//! Scale-outs, scale-ins and replacements that succeed.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ pub(crate) fn out_in_out_in(case: &Case) {
     let host = lab.lab("add", &[]).stdout;
     assert_eq!(host.trim(), "n5");
 
-    // Out. What a file says can be shown, and once it is true there is nothing to do.
+    // Scale out. The plan file can be shown as text and as JSON.
     let plan = lab.plan(&["scale-out", "n5"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["scale-out", "n5", "verify"]);
     let shown = lab.kwscale(&["show", &plan, "--format", "json"]).exit(0);
@@ -24,18 +24,18 @@ pub(crate) fn out_in_out_in(case: &Case) {
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4, 5]);
     assert!(status.good() && status.node(5).unwrap()["host"] == "n5");
-    // The plan's facts are not true any more, and to apply it again is refused.
+    // The plan no longer matches the cluster, so applying it again is refused.
     lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
 
-    // In.
+    // Scale in.
     lab.change(&["scale-in", "5"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.good());
 
-    // Out again: the store of the node that left is not empty.
+    // Adding the host again is refused, because it still has the removed node's store.
     lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", "store", "cure"]);
-    // A member is not wiped, and may be stopped one at a time.
+    // Only the removed node may be wiped. One member may be stopped, but not two.
     lab.kwscale(&["safe-to-wipe", "4"]).exit(3).says(&["safe-to-wipe node 4: no", "a live member", "cure"]);
     lab.kwscale(&["safe-to-wipe", "n5"]).exit(0).says(&[
         "safe-to-wipe node 5: yes",
@@ -46,7 +46,8 @@ pub(crate) fn out_in_out_in(case: &Case) {
     lab.kwscale(&["ok-to-stop", "n4"]).exit(0).says(&["ok-to-stop node 4: yes"]);
     let no = lab.kwscale(&["ok-to-stop", "3", "4", "--format", "json"]).exit(3).json();
     assert_eq!((&no["yes"], &no["question"]), (&false.into(), &"ok_to_stop".into()));
-    // The old data is moved aside, by a plan that shows it and with the consent to just that.
+    // `--wipe-old-data` moves the old data aside. The plan lists it, and `apply` needs that plan's consent
+    // token.
     let store = lab.inside("nodes/n5/store");
     std::fs::write(store.join("precious.doc"), "mine").unwrap();
     let foreign = "files that are not KWDB's, which would be deleted: precious.doc";
@@ -63,7 +64,7 @@ pub(crate) fn out_in_out_in(case: &Case) {
         .exit(3)
         .says(&["clear-0123456789abcdef is not this plan's", &token]);
     assert!(!aside.exists());
-    // What came after the consent is not part of it.
+    // The consent does not cover a file that was created after the plan.
     std::fs::write(store.join("late.doc"), "mine").unwrap();
     lab.kwscale(&["apply", &plan, "--yes", "--consent", &token])
         .exit(3)
@@ -73,12 +74,12 @@ pub(crate) fn out_in_out_in(case: &Case) {
     lab.kwscale(&["apply", &plan, "--yes", "--consent", &token]).exit(0).says(&["store.node-5"]);
     assert!(aside.join("precious.doc").is_file());
     assert!(aside.join("kwbase.start_mode").is_file() && store.join("kwbase.start_mode").is_file());
-    // The address is the same, the node is another.
+    // The host joined as a new node, at the old address.
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4, 6], "removed"));
     assert_eq!(status.node(5).unwrap()["address"], status.node(6).unwrap()["address"]);
 
-    // In again, by the name of the host, which now means node 6.
+    // Scale in by host name, which now resolves to node 6.
     lab.change(&["scale-in", "n5"]);
     let status = lab.status();
     assert_eq!(
@@ -112,7 +113,8 @@ pub(crate) fn two_of_six_at_once(case: &Case) {
     assert!(status.good());
 }
 
-/// The second is not marked before the first is gone, and what that costs is said.
+/// With `--batch 1`, the second node is marked only after the first has stopped. The plan mentions the extra
+/// moves.
 pub(crate) fn two_of_five_one_at_a_time(case: &Case) {
     let lab = case.lab(5, SPEED, &["--ranges", "10"]);
     let plan = lab.plan(&["--batch", "1", "scale-in", "4", "5"]);
@@ -138,7 +140,7 @@ pub(crate) fn out_by_two_then_factor_five_shrinks(case: &Case) {
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4, 5]);
     assert!(status.good());
-    // System ranges, which want five replicas, fall to three: told, not refused.
+    // System ranges shrink from five replicas to three. The plan reports that, and is not refused.
     let plan = lab.plan(&["scale-in", "5"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["5 → 3 replicas", "tolerates 2 → 1"]);
     lab.kwscale(&["apply", &plan, "--yes"]).exit(0);
@@ -190,11 +192,11 @@ pub(crate) fn leave_drained_and_settings(case: &Case) {
     assert_eq!(status.node(4).unwrap()["replicas"], 0);
     assert_eq!(status.node(4).unwrap()["live"], true);
     assert_eq!(status.0["settings"][SETTING], "true");
-    // Taken back, it is a member again.
+    // Recommissioning makes the empty node a member again.
     lab.kwscale(&["recommission", "4"]).exit(0).says(&["recommissioned: 4"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
     lab.kwscale(&["recommission", "4"]).exit(0).says(&["not marked"]);
-    // Left once more, it is stopped by a plan of its own.
+    // A node that was left running and empty can be stopped by a later scale-in.
     if case.real.is_none() {
         lab.lab("add", &[]);
         lab.change(&["scale-out", "n5", "--no-await-balance"]);
@@ -203,7 +205,7 @@ pub(crate) fn leave_drained_and_settings(case: &Case) {
         lab.change(&["scale-in", "5"]);
         assert_eq!((lab.status().members(), lab.status().class(5)), (vec![1, 2, 3, 4], "removed"));
     }
-    // Off stays off.
+    // `--redistribution off` stays in effect after the operation.
     lab.change(&["scale-in", "4", "--redistribution", "off", "--drain"]).says(&["drain node 4"]);
     let status = lab.status();
     assert_eq!(status.class(4), "removed");

@@ -1,4 +1,4 @@
-//! Every kind of change on a cluster in which nothing is default.
+//! Every kind of change on a cluster with non-default flags, settings, certificates and SQL user.
 
 use std::fs;
 use std::path::Path;
@@ -49,7 +49,7 @@ fn configured(case: &Case) -> TestLab<'_> {
     lab
 }
 
-/// `init` finds every setting of the lab's own file.
+/// Asserts that `init` detects the same settings that the lab's own `cluster.toml` has.
 fn init(lab: &TestLab<'_>) {
     let read = |path: &str| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
     let (own, file, certs) = (read(&lab.cluster_file()), lab.path("found.toml"), lab.inside("certs"));
@@ -87,7 +87,8 @@ pub(crate) fn nothing_is_default(case: &Case) {
     lab.control("auto");
     lab.change(&["replace", "n3", "--with", &add(&lab), "--no-await-balance"]);
     lab.change(&["scale-out", &add(&lab), "--no-await-balance"]);
-    // Until the new members have heard of every store, a repair waits for `server.time_until_store_dead`.
+    // Let the new members learn of every store. Otherwise the repair waits for
+    // `server.time_until_store_dead`.
     sleep(Duration::from_secs(if case.real.is_some() { 60 } else { 4 }));
     lab.lab("kill", &["n2"]);
     case.until("it is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));

@@ -1,7 +1,7 @@
-//! A node in a container of a real engine: added, looked at, stopped and taken out through podman, and through docker.
+//! Adds, inspects and removes a node that runs in a real podman or docker container.
 //!
-//! The engine keeps everything in a directory of the case, and its images are made here of nothing but links into the
-//! machine's `/usr`, so that nothing is fetched.
+//! The engine keeps all its data in the case's directory. Nothing is downloaded: the image has only links
+//! into this machine's `/usr`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -16,20 +16,20 @@ use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 40;
 const IMAGE: &str = "kwdb-twin:1";
-/// Where KWDB's own images have the store and the program.
+/// The paths of the store and of kwbase in KWDB's own images.
 const STORE: &str = "/kaiwudb/deploy/kaiwudb-container";
 const PROGRAM: &str = "/kaiwudb/bin/kwbase";
-/// What the node's container is called.
+/// The name of the node's container.
 const NAME: &str = "kwdb5";
 
-/// An engine of the case's own. Its containers end with it.
+/// A container engine that is private to one case. Dropping it removes its containers.
 struct Engine {
     dir: PathBuf,
-    /// The program as `kwscale` is told it.
+    /// The wrapper script that `kwscale` uses as the engine.
     program: PathBuf,
-    /// What `create` and `run` need on this machine.
+    /// Flags that `create` and `run` need on this machine.
     flags: Vec<String>,
-    /// The program that the daemon is started by, and the daemon.
+    /// The path of dockerd, and its process.
     daemon: Option<(PathBuf, Child)>,
 }
 
@@ -43,7 +43,7 @@ fn program(path: &Path, text: &str) {
     kwdb_scale_sim::programs::write_program(path, text, 0o755).unwrap();
 }
 
-/// A tree with nothing in it but places to mount at, and links such as every merged `/usr` has.
+/// Builds a minimal image as a tar file: mount points, and the links of a merged `/usr`.
 fn image(dir: &Path) -> PathBuf {
     let tree = dir.join("tree");
     for name in ["usr", "proc", "sys", "dev", "tmp", "run", "etc", "var", "root", "kaiwudb"] {
@@ -68,13 +68,14 @@ impl Engine {
         Self { dir, program: file, flags: ["--network", "host"].map(str::to_owned).to_vec(), daemon: None }
     }
 
-    /// Podman with storage of the case's own. It does not take a machine with both kinds of cgroups, so it is given one
-    /// with the newer kind, which it then leaves alone; nor may a container have higher limits than we have.
+    /// Sets up podman with private storage. Podman rejects a machine with both cgroup v1 and v2, so it runs
+    /// in a mount namespace with only v2, which it is told not to use. A container's resource limits cannot
+    /// exceed this process's.
     fn podman(dir: PathBuf) -> Result<Self, String> {
         let real = found("podman").ok_or("podman is not installed")?;
         found("unshare").ok_or("unshare (util-linux) is not installed")?;
         let mut engine = Self::new(dir, &real);
-        // Other cases look at what comes to the directories of this machine.
+        // Use a private TMPDIR, because other cases check this machine's directories for new files.
         fs::create_dir(engine.dir.join("unpacked")).unwrap();
         let (dir, real) = (engine.dir.display(), real.display());
         let text = format!(
@@ -83,7 +84,7 @@ impl Engine {
              --root {dir}/root --runroot {dir}/run --tmpdir {dir}/tmp \"$@\"\n"
         );
         program(&engine.program, &text);
-        // Podman wants more processes than it may have; a node needs few.
+        // Podman's default limits are higher than it may set here. A node needs much less.
         let limit = |of, most: u64| {
             let most = getrlimit(of).current.map_or(most, |own| own.min(most));
             format!("{most}:{most}")
@@ -95,7 +96,7 @@ impl Engine {
         engine.ready()
     }
 
-    /// Docker with a daemon of the case's own, without a network of its own.
+    /// Sets up docker with a private daemon and no bridge network.
     fn docker(dir: PathBuf) -> Result<Self, String> {
         let real = found("docker").ok_or("docker is not installed")?;
         let daemon = found("dockerd").ok_or("dockerd is not installed")?;
@@ -147,14 +148,15 @@ impl Engine {
         Some(program)
     }
 
-    /// What a reboot does of an engine: its daemon ends with all containers, and those that shall run start again.
+    /// Simulates a reboot: restarts the daemon, which stops all containers and starts those with a restart
+    /// policy.
     fn reboot(&mut self) {
         if let Some(program) = self.end_daemon() {
             self.start_daemon(&program).unwrap();
         }
     }
 
-    /// Its image, and whether a container can run at all.
+    /// Imports the image, and checks that a container can run.
     fn ready(self) -> Result<Self, String> {
         let tar = image(&self.dir);
         self.call(&["import", tar.to_str().unwrap(), IMAGE])?;
@@ -173,13 +175,13 @@ impl Engine {
         Err(format!("{args:?}: {}", error.lines().last().unwrap_or_default()))
     }
 
-    /// `create` or `run`, of the image.
+    /// Runs the engine's `create` or `run` with the test image.
     fn make(&self, verb: &str, more: &[&str], command: &[&str]) -> Result<String, String> {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         self.call(&[&[verb], flags.as_slice(), &["--volume=/usr:/usr:ro"], more, &[IMAGE], command].concat())
     }
 
-    /// A field of a container.
+    /// Returns a field of `inspect` for a container.
     fn field(&self, name: &str, format: &str) -> String {
         self.call(&["inspect", "--type", "container", "-f", format, name]).unwrap()
     }
@@ -188,17 +190,17 @@ impl Engine {
         self.field(name, "{{.State.Status}}")
     }
 
-    /// Its first process as the machine counts it.
+    /// Returns the pid of a container's first process, as seen outside of it.
     fn pid(&self, name: &str) -> u32 {
         self.field(name, "{{.State.Pid}}").parse().unwrap()
     }
 
-    /// A command line that enters a running container.
+    /// Returns an `exec_prefix` that runs commands in the running container.
     fn exec(&self) -> String {
         format!("[{:?}, \"exec\", \"-i\", {NAME:?}]", self.program)
     }
 
-    /// One that makes another of the same volumes each time.
+    /// Returns an `exec_prefix` that runs each command in a new container with the same volumes.
     fn beside(&self) -> String {
         let flags = self.flags.iter().map(|flag| format!("{flag:?}, ")).collect::<String>();
         format!(
@@ -217,7 +219,7 @@ impl Drop for Engine {
             }
         }
         if self.end_daemon().is_some() {
-            // Empty ones of ours; another daemon's containers keep theirs.
+            // Remove our daemon's cgroups. Those in use by another daemon are not empty, so they stay.
             for entry in fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten() {
                 let _ = fs::remove_dir(entry.path().join("docker"));
             }
@@ -226,7 +228,8 @@ impl Drop for Engine {
     }
 }
 
-/// The engine, if this machine can run one. In CI it must; elsewhere a line says why the case was not run.
+/// Returns the engine if this machine can run it. Otherwise panics in CI, and elsewhere prints why the case
+/// is skipped.
 fn possible(case: &str, make: impl FnOnce() -> Result<Engine, String>) -> Option<Engine> {
     let made = if rustix::process::geteuid().is_root() { make() } else { Err("it needs root".to_owned()) };
     match made {
@@ -239,7 +242,7 @@ fn possible(case: &str, make: impl FnOnce() -> Result<Engine, String>) -> Option
     }
 }
 
-/// One of the tables of hosts, without the lines of these keys and with others.
+/// Edits the table of `host` in a configuration: removes the keys `without`, and appends `with`.
 fn table(text: &str, host: &str, without: &[&str], with: &str) -> String {
     let begin = text.find(&format!("[[host]]\nname = \"{host}\"")).unwrap();
     let length = text[begin + 1..].find("[[host]]").map_or(text.len() - begin, |end| end + 1);
@@ -250,7 +253,7 @@ fn table(text: &str, host: &str, without: &[&str], with: &str) -> String {
     format!("{before}{}\n{with}\n{after}", lines.join("\n"))
 }
 
-/// The file of the lab with the new host's node in the container.
+/// Writes a configuration in which n5's node runs in the container `name`.
 fn described(lab: &TestLab<'_>, file: &str, engine: &str, name: &str, prefix: &str) -> String {
     let with = format!(
         "program = {PROGRAM:?}\nstores = [{STORE:?}]\nexec_prefix = {prefix}\nowner = \"container\"\nengine = {engine:?}\n\
@@ -260,7 +263,7 @@ fn described(lab: &TestLab<'_>, file: &str, engine: &str, name: &str, prefix: &s
     lab.edited(file, |text| table(&text, "n5", &without, &with))
 }
 
-/// Makes the container that the new node is to run in.
+/// Creates the container for the new node, without starting it.
 fn create(lab: &TestLab<'_>, engine: &Engine, extra_flags: &[&str]) {
     let text = fs::read_to_string(lab.cluster_file()).unwrap();
     let parsed: toml::Value = toml::from_str(&text).unwrap();
@@ -272,7 +275,7 @@ fn create(lab: &TestLab<'_>, engine: &Engine, extra_flags: &[&str]) {
     let kwscale = Path::new(env!("CARGO_BIN_EXE_kwscale")).canonicalize().unwrap();
     let kwscale = kwscale.display();
     let volumes = [
-        // The twin's program and what it asks the lab by.
+        // The simulated kwbase needs the `kwscale` executable, and the lab's files to reach the simulator.
         format!("--volume={lab_dir}:{lab_dir}"),
         format!("--volume={kwscale}:{kwscale}:ro"),
         format!("--volume={lab_dir}/bin:/kaiwudb/bin:ro"),
@@ -310,7 +313,7 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
         ["plan", "-o", plan.as_str(), "--wait-healthy", "90s"].into_iter().chain(change).collect::<Vec<_>>()
     };
 
-    // What is not there is refused before anything begins.
+    // A missing container or engine is refused when planning.
     let refused = ["plan", "scale-out", "n5"];
     lab.with(&beside, &refused).exit(3).says(&["host n5 has no container kwdb5", "create"]);
     let nothing = described(&lab, "nothing.toml", "/nonexistent/podman", NAME, &engine.beside());
@@ -324,7 +327,7 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
         lab.with(&beside, &refused).exit(3).says(&[&format!("host n5 would start with {offset}")]);
         engine.call(&["rm", NAME]).unwrap();
     }
-    // A container that does not run cannot be entered; what leads beside it can.
+    // `exec` cannot enter a stopped container, so that prefix is refused. The `--volumes-from` prefix works.
     create(&lab, &engine, &[]);
     lab.with(&entering, &refused).exit(3).says(&["host n5", "needs no running container", "--volumes-from"]);
     lab.with(&entering, &["hosts", "n5"]).exit(0).says(&["created, ", IMAGE]);
@@ -334,7 +337,7 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
     assert_eq!((lab.status().members(), engine.state(NAME)), (vec![1, 2, 3, 4, 5], "running".to_owned()));
     let pid = engine.pid(NAME);
 
-    // Inside it is another process of another machine's paths.
+    // The host's facts have the container's view: its own paths, and pid 1 for the node.
     let out = lab.with(&entering, &["hosts", "n5", "--format", "json"]).exit(0).json();
     case.note(&format!("process {pid} outside; {}", machine(&out)["processes"]));
     let facts = &out["hosts"]["n5"]["known"];
@@ -344,13 +347,13 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
     assert_eq!(machine(&out)["container"]["known"]["state"], "running");
     assert_eq!(machine(&out)["processes"]["known"][0]["pid"], 1);
 
-    // A name or a state by which the node cannot be in there.
+    // The scale-in is refused if the configured container does not exist.
     let other = described(&lab, "other.toml", &path, "kwdb6", &engine.exec());
     let leaves = ["plan", "scale-in", "n5"];
     lab.with(&other, &leaves).exit(3).says(&["host n5 has no container kwdb6"]);
 
-    // An engine that cannot take the restart policy away, and a service that goes by it: Debian's package enables that,
-    // and here it is as the case wants it.
+    // Old podman cannot remove a restart policy, so podman-restart.service would restart the node. Debian's
+    // package enables that service. A fake systemctl lets the test choose its state.
     let old = !engine.call(&["update", "--help"]).unwrap().contains("--restart");
     let systemctl = tempfile::tempdir().unwrap();
     let path = format!("{}:{}", systemctl.path().display(), std::env::var("PATH").unwrap());
@@ -371,12 +374,13 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert_eq!(engine.state(NAME), "exited");
-    // Its number may be another one's by now.
+    // Compare command lines, because the pid may have been reused.
     let now = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     assert_ne!(now, ran, "process {pid} is still there");
     let policy = engine.field(NAME, "{{.HostConfig.RestartPolicy.Name}}");
     assert_eq!(policy, if old { "always" } else { "no" });
-    // The installer's container is found by its name, with whatever engine is on the PATH. It shows what a reboot does.
+    // Start a container with the installer's name. It shows that a reboot restarts containers, but not the
+    // removed node's. `hosts` finds it with any engine on the PATH.
     engine
         .make("run", &["-d", "--name", "kaiwudb-container", "--restart", "always"], &["sleep", "600"])
         .unwrap();
@@ -388,7 +392,7 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
         assert_eq!(engine.state(NAME), "exited");
     }
     let search = format!("{}:{}", engine.dir.join("bin").display(), std::env::var("PATH").unwrap());
-    // A podman without storage of its user's, nor root's, is not asked.
+    // `kwscale` queries podman only if the user or root has a podman storage directory.
     let home = engine.dir.join("home");
     fs::create_dir_all(home.join(".local/share/containers/storage")).unwrap();
     let args = ["--cluster", &lab.cluster_file(), "hosts", "n1"];
@@ -398,7 +402,7 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
     if old {
         return;
     }
-    // The same container takes a new node, once the old one's data is out of the way.
+    // The same container can run a new node once the old data is moved aside.
     lab.with(&beside, &refused).exit(3).says(&["n5 holds a node's files"]);
     let again = ["plan", "-o", &plan, "--wait-healthy", "90s", "scale-out", "n5", "--wipe-old-data"];
     lab.with(&beside, &again).exit(0);

@@ -1,5 +1,4 @@
-//! The contract suites on what an operator's program is made of: kwbase through local processes, the admin RPC, facts over
-//! SQL.
+//! Runs the contract suites against the real ports: kwbase as a local process, the admin RPC, and SQL.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -34,7 +33,8 @@ pub(crate) fn control_of_single_replica(case: &Case) {
     run(single_replica(bench(3, true, false, case.real.as_ref())));
 }
 
-/// On the twin the crate's own tests have the insecure ones.
+/// On simulated nodes this runs only the secure variant, because the RPC crate's own tests cover the insecure
+/// one.
 pub(crate) fn control_lifecycle_ranges_over_rpc(case: &Case) {
     for secure in [true, false].into_iter().take(1 + usize::from(case.real.is_some())) {
         run(async {
@@ -68,7 +68,7 @@ fn bench(nodes: usize, single_replica: bool, secure: bool, kwbase: Option<&PathB
     let fresh = lab.add().unwrap();
     let info = lab.info();
     let mut hosts: Vec<KwbaseHost> = info.hosts.iter().map(|host| described(info, host)).collect();
-    // Where a node cannot start: the first node's port is taken.
+    // A host on which a node cannot start, because it has the first node's port.
     let mut broken = described(info, &fresh);
     broken.name = "broken".into();
     broken.listen_addr = Some(info.hosts[0].address.clone());
@@ -148,7 +148,7 @@ impl Bench {
 
 async fn everything(bench: Bench) {
     let hosts = &bench.lab.info().hosts;
-    // The node that is stopped stays marked, so this comes first.
+    // Run this suite first, because the lifecycle suite leaves a stopped node decommissioning.
     contract::decommission_control(&bench.control([NodeId(4), NodeId(5)])).await;
     contract::node_lifecycle(&bench.lifecycle(&bench.kwbase, &bench.kwbase)).await;
     let kill = |address: &Address| {
@@ -166,7 +166,7 @@ async fn everything(bench: Bench) {
     contract::fact_source(&facts).await;
 }
 
-/// The same ports over RPC. Gives what a poll of the status takes.
+/// Runs the control and lifecycle suites over RPC. Returns the median duration of a status poll.
 async fn over_rpc(bench: Bench) -> Duration {
     let rpc = match &bench.lab.info().certs_dir {
         None => AdminRpc::builder(),
@@ -177,7 +177,7 @@ async fn over_rpc(bench: Bench) -> Duration {
         certificates(&bench, &dir).await;
     }
     let poll = ranges(&bench, &rpc).await;
-    // The node that is stopped stays marked, so this comes first.
+    // Run this suite first, because the lifecycle suite leaves a stopped node decommissioning.
     contract::decommission_control(&ControlFixture {
         control: &rpc,
         ..bench.control([NodeId(4), NodeId(5)])
@@ -188,7 +188,8 @@ async fn over_rpc(bench: Bench) -> Duration {
     poll
 }
 
-/// Whose certificate is taken, and what is said of the others. Nothing is done by any of them.
+/// Checks which client certificates the RPC accepts, and the errors for the others. Changes nothing in the
+/// cluster.
 async fn certificates(bench: &Bench, ours: &Path) {
     let (via, deadline) = (bench.via(), Duration::from_secs(10));
     let theirs = tempfile::tempdir().unwrap();
@@ -223,7 +224,8 @@ async fn certificates(bench: &Bench, ours: &Path) {
     }
 }
 
-/// A range that is sent to its queue on every node: the one with its lease runs it, and all of them answer.
+/// Checks readiness and `enqueue_range`: every node replies, and only the leaseholder processes the range.
+/// Returns the median duration of a status poll.
 async fn ranges(bench: &Bench, rpc: &AdminRpc) -> Duration {
     let (via, deadline) = (bench.via(), Duration::from_secs(30));
     let ready = rpc.ready(&via.address, deadline).await.unwrap();
@@ -231,7 +233,7 @@ async fn ranges(bench: &Bench, rpc: &AdminRpc) -> Duration {
     let nobody = rpc.ready(&bench.nobody, deadline).await.unwrap();
     assert!(matches!(nobody, Readiness::Unreachable(_)), "{nobody:?}");
     let everywhere = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), RangeId(20)) };
-    // A lease that moves between two nodes' looks is on neither of them, so that it is asked again.
+    // Repeat, because a lease that moves during the request may be seen by neither node.
     let mut ran = false;
     for _ in 0..5 {
         let said = rpc.enqueue_range(&via, &everywhere, deadline).await.unwrap();

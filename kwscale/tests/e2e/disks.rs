@@ -1,4 +1,4 @@
-//! Time-series disks that are too full for a scale-in, in each way that a host may have one.
+//! Checks of time-series disks before a scale-in: mounted, linked, or set with `--ts-store`.
 
 use crate::netns::{on, possible, up};
 use crate::support::Case;
@@ -8,7 +8,7 @@ pub(crate) fn full_time_series_disks_refuse(case: &Case) {
         return;
     }
     let lab = up(case, &[]);
-    // KWDB's own figures leave out a disk that is mounted or linked below the store.
+    // KWDB's own capacity figures omit a disk that is mounted or linked below the store.
     let full = |at: &str| {
         format!("mkdir -p {at}; mount -t tmpfs -o size=1000k none {at}; head -c 940k /dev/zero >{at}/rows")
     };
@@ -27,7 +27,7 @@ pub(crate) fn full_time_series_disks_refuse(case: &Case) {
     for (node, directory) in [(1, default), (2, default), (3, "/tmp/ts")] {
         let store = &status.node(node).unwrap()["stores"][0];
         let disk = format!("disk of s{store} (host n{node}, {directory})");
-        // 94 % are used, and 92.5 % may be.
+        // The disk is 94 % full, and the limit is 92.5 %. The difference is 15360 bytes.
         assert!(
             refused.stdout.lines().any(|line| line.contains(&disk) && line.contains("15360 bytes")),
             "{disk}"

@@ -1,4 +1,4 @@
-//! `kwscale exec` over real sshds: outputs, exit codes, rounds, limits of sshd, and everything hostile.
+//! `kwscale exec` against real SSH servers: output, exit codes, rounds, sshd's limits, and malicious input.
 
 use std::fs;
 use std::net::TcpListener;
@@ -13,17 +13,18 @@ use serde_json::Value;
 use crate::sshd::{self, Sshd};
 use crate::support::{Case, Out, Running};
 
-/// More than a deadline of two seconds and the ends of everything need on a busy machine.
+/// An upper bound for a command with a deadline of two seconds, including cleanup on a busy machine.
 const SOON: Duration = Duration::from_secs(25);
 
-/// An sshd, and files of hosts and of keys for it.
+/// An sshd, with the hosts files and key files for it.
 struct Fleet<'a> {
     case: &'a Case,
     server: Sshd,
 }
 
 impl<'a> Fleet<'a> {
-    /// Listens at these loopback addresses besides 127.0.0.1; `extra` lines of configuration come first.
+    /// Starts an sshd that listens on 127.0.0.1 and on the loopback `addresses`. The `extra` lines come first
+    /// in its configuration.
     fn start(case: &'a Case, sshd: &Path, addresses: &[String], extra: &str) -> Self {
         let listen = addresses.iter().map(|a| format!("ListenAddress {a}\n")).collect::<String>();
         let server = Sshd::start(sshd, &format!("{extra}\n{listen}"));
@@ -70,7 +71,7 @@ impl<'a> Fleet<'a> {
         self.case.start(&args.iter().map(String::as_str).collect::<Vec<_>>(), &[])
     }
 
-    /// A file whose existence would mean that something was executed.
+    /// Returns the path of the file that an injected command would create.
     fn canary(&self) -> PathBuf {
         self.server.path("canary")
     }
@@ -82,7 +83,7 @@ fn lines(out: &Out) -> Vec<Value> {
 
 pub(crate) fn exec_runs_everywhere(case: &Case) {
     let Some(program) = sshd::installed() else { return };
-    // One session at a time is enough for it.
+    // `exec` must work with one session per connection.
     let fleet = Fleet::start(case, &program, &["127.0.0.2".to_owned()], "MaxSessions 1");
     let hosts = "# both\n127.0.0.1 # the first\n127.0.0.2\n";
     let script = fleet.file("script", "a='from a script'\necho \"out $a\"\necho err >&2\n");
@@ -107,7 +108,7 @@ pub(crate) fn exec_runs_everywhere(case: &Case) {
         assert_eq!((&line["stdout"], &line["end"]), (&"a b\n-x\n".into(), &"exit code 0".into()));
     }
 
-    // Bytes that are no text, and codes for a terminal.
+    // Invalid UTF-8 is replaced, and terminal control characters are escaped.
     let script =
         fleet.file("script", b"printf 'a\\377b\\n\\033[2Jc\\rd\\n'; printf '\xff\\n'; printf last\n");
     let out = fleet.exec("127.0.0.1\n", &["--script", &script]).exit(0);
@@ -115,7 +116,7 @@ pub(crate) fn exec_runs_everywhere(case: &Case) {
     let expected: String = expected.lines().map(|line| format!("127.0.0.1: {line}\n")).collect();
     assert_eq!(out.stdout, expected);
 
-    // A file, whole, with its bits, over what was there.
+    // `--put` replaces an existing file with the full content and the permission bits.
     let content: Vec<u8> = (0..300_000u32).flat_map(|n| n.to_le_bytes()).collect();
     let local = fleet.file("local", &content);
     fs::set_permissions(&local, fs::Permissions::from_mode(0o640)).unwrap();
@@ -132,9 +133,9 @@ pub(crate) fn exec_runs_everywhere(case: &Case) {
         .says(&["pipe", "not a regular file"]);
     assert!(!fs::metadata(&pipe).unwrap().is_file(), "what is no file stays");
 
-    // A script of the shell's.
+    // The script can come from a pipe, as with the shell's process substitution.
     let script = fleet.start_exec("127.0.0.1\n", &["--script", &pipe]);
-    // Waits for ever where nobody reads.
+    // Write on a separate thread, because opening the pipe blocks until it has a reader.
     std::thread::spawn(move || fs::write(&pipe, "echo piped\n"));
     assert_eq!(script.end(case).exit(0).stdout, "127.0.0.1: piped\n");
     assert!(!fleet.canary().exists());
@@ -144,7 +145,7 @@ pub(crate) fn exec_tells_what_failed(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let fleet = Fleet::start(case, &program, &[], "");
     let good = format!("127.0.0.1:{}", fleet.server.port);
-    // Nobody listens at the one, and nobody speaks at the other.
+    // One address refuses connections. The other accepts them but never replies.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let (_taken, free) = refusing_address().unwrap();
     let silent = silent.local_addr().map(|address| (silent, address.to_string())).unwrap();
@@ -161,7 +162,7 @@ pub(crate) fn exec_tells_what_failed(case: &Case) {
         assert!(told.len() == 1 && told[0].contains("cure: "), "{told:?}");
     }
 
-    // One whose command fails, ends by a signal, is not there, or does not end.
+    // Commands that fail, are killed by a signal, do not exist, or time out.
     let fails = |command: &[&str], words: &[&str]| {
         let args: Vec<&str> = ["--deadline", "2s", "--command"].iter().chain(command).copied().collect();
         let begun = Instant::now();
@@ -169,7 +170,7 @@ pub(crate) fn exec_tells_what_failed(case: &Case) {
         assert!(begun.elapsed() < SOON && out.stderr.contains("cure: "), "{}", out.stderr);
     };
     fails(&["sh", "-c", "echo why >&2; exit 7"], &["why", "exit code 7", "read what it printed above"]);
-    // One that printed nothing has nothing to be read.
+    // If the command printed nothing, the error does not advise reading its output.
     for command in [&["false"][..], &["sh", "-c", "kill -9 $$"]] {
         let args: Vec<&str> = ["--command"].iter().chain(command).copied().collect();
         let out = fleet.exec(&good, &args).exit(1);
@@ -177,7 +178,7 @@ pub(crate) fn exec_tells_what_failed(case: &Case) {
     }
     fails(&["no-such-program"], &["no-such-program"]);
     fails(&["sleep", "300"], &["2s", "terminated"]);
-    // Not all that it printed is here. Nobody reads what a daemon prints, and it is no failure.
+    // Output over the limit is a failure. Output that a background process keeps open is not.
     for (end, words) in [("", good.as_str()), ("; exit 7", "exit code 7")] {
         let flood = format!("yes {} | head -c 5000000{end}", "y".repeat(200));
         fleet.exec(&good, &["--command", "sh", "-c", &flood]).exit(1).says(&[
@@ -189,14 +190,14 @@ pub(crate) fn exec_tells_what_failed(case: &Case) {
     let left = ["--json", "--command", "sh", "-c", "echo ready; sleep 5 &"];
     let line = lines(&fleet.exec(&good, &left).exit(0)).remove(0);
     assert_eq!((&line["stdout"], &line["truncated"]), (&"ready\n".into(), &true.into()));
-    // Out of reach weighs more.
+    // Exit code 3 for an unreachable host takes precedence over 1 for a failed command.
     fleet.exec(&format!("{free}\n{good}\n"), &["--command", "false"]).exit(3);
     let out = fleet.exec(&format!("{free}\n{good}\n"), &["--json", "--command", "false"]).exit(3);
     let mut exits: Vec<i64> = lines(&out).iter().map(|l| l["exit"].as_i64().unwrap()).collect();
     exits.sort_unstable();
     assert_eq!(exits, [1, 3]);
 
-    // A login that is refused, and a key that cannot be used.
+    // A rejected login, and unusable keys.
     sshd::key(fleet.server.dir.path(), "stranger", "ed25519", "");
     let mut args = fleet.args(&good, &fleet.path("known"), &["--command", "true"]);
     let key = args.iter().position(|a| *a == fleet.path("id")).unwrap();
@@ -207,7 +208,7 @@ pub(crate) fn exec_tells_what_failed(case: &Case) {
     with_key(fleet.path("stranger")).exit(3).says(&["rejected the login", "stranger", "give a user"]);
     sshd::key(fleet.server.dir.path(), "locked", "ed25519", "secret");
     with_key(fleet.path("locked")).exit(2).says(&["encrypted", "KWSCALE_KEY_PASSPHRASE"]);
-    // By what is wrong with it, not by what it is called.
+    // The error depends on the file's content, not on words such as "passphrase" in its name.
     for name in ["no-key", "passphrase"] {
         let out = with_key(fleet.file(name, "words\n")).exit(2).says(&[name, "name a private key"]);
         assert!(!out.stderr.contains("cure: ") && !out.stderr.contains("known_hosts"), "{}", out.stderr);
@@ -234,7 +235,7 @@ pub(crate) fn exec_executes_nothing_else(case: &Case) {
     let touch = format!("touch {canary}");
     let script = fleet.file("script $(touch canary) 'x'", &touch);
 
-    // Host names: refused, and told by line; nobody is asked.
+    // Malicious host names are rejected with their line number, before any host is contacted.
     let names = [
         format!("$({touch})"),
         format!("`{touch}`"),
@@ -255,7 +256,7 @@ pub(crate) fn exec_executes_nothing_else(case: &Case) {
     case.kwscale(&["exec", "--hosts-file", &hosts, "--script", &script]).exit(2).says(&["UTF-8"]);
     assert_eq!(fleet.server.logins(), 0);
 
-    // A host whose key is another, or that nobody knows.
+    // A host whose key has changed or is unknown is refused.
     sshd::key(fleet.server.dir.path(), "other", "ed25519", "");
     let other = format!(
         "# a comment\n[127.0.0.1]:{} {}",
@@ -265,7 +266,7 @@ pub(crate) fn exec_executes_nothing_else(case: &Case) {
     let known = fleet.file("known-other", other);
     let out = fleet.exec_known("127.0.0.1\n", &known, &["--script", &script]).exit(3);
     assert!(out.stderr.contains(&format!("{known}:2")) && out.stdout.is_empty(), "{}", out.stderr);
-    // The cure for that is in its own words, and no other is.
+    // The error includes its own remedy, and no generic one is added.
     assert!(out.stderr.contains("correct that line") && !out.stderr.contains("cure: "), "{}", out.stderr);
     let known = fleet.file("known-none", "");
     fleet
@@ -275,7 +276,7 @@ pub(crate) fn exec_executes_nothing_else(case: &Case) {
     assert_eq!(fleet.server.logins(), 0);
     assert!(!fleet.canary().exists());
 
-    // Arguments and script bytes arrive as they are.
+    // Arguments and scripts reach the host unchanged.
     let hostile = [
         format!("$({touch})"),
         format!("`{touch}`"),
@@ -301,16 +302,16 @@ pub(crate) fn exec_executes_nothing_else(case: &Case) {
         fleet.exec("127.0.0.1\n", &["--put", &script, &format!("--to={path}")]).exit(2).says(&["--to"]);
     }
     assert!(!fleet.canary().exists(), "something was executed");
-    // The script whose name and place in a file proved harmless does work.
+    // Control: the script does create the canary when it is really run.
     fleet.exec("127.0.0.1\n", &["--script", &script]).exit(0);
     assert!(fleet.canary().exists());
 }
 
 pub(crate) fn exec_on_many_hosts(case: &Case) {
     let Some(program) = sshd::installed() else { return };
-    // As many as one sshd listens at, with the one that it has anyway.
+    // Together with 127.0.0.1, this is the most addresses that one sshd can listen on.
     let addresses: Vec<String> = (2..=16).map(|n| format!("127.0.0.{n}")).collect();
-    // Refuses whoever comes while four are logging in, where the default begins to at ten.
+    // sshd drops new connections while four are logging in. By default it starts dropping at ten.
     let fleet = Fleet::start(case, &program, &addresses, "MaxStartups 4:100:4");
     let hosts = addresses.join("\n");
     let out = fleet.exec(&hosts, &["--rounds", "2", "--command", "echo", "here"]).exit(0);
@@ -324,7 +325,7 @@ pub(crate) fn exec_on_many_hosts(case: &Case) {
 
 pub(crate) fn exec_ends_its_commands_before_it_exits(case: &Case) {
     let Some(program) = sshd::installed() else { return };
-    // The session that ends a command is as slow as on a busy host.
+    // Delay the session that kills the command, as a busy host would.
     let slow = "ForceCommand [ ! -e ~/slow ] || { rm -f ~/slow; sleep 3; }; eval \"$SSH_ORIGINAL_COMMAND\"";
     let fleet = Fleet::start(case, &program, &["127.0.0.2".to_owned()], slow);
     let pids = fleet.path("pids");
@@ -367,7 +368,7 @@ pub(crate) fn exec_on_the_hosts_of_a_cluster(case: &Case) {
     let script = fleet.file("script", "echo \"${SSH_CONNECTION:+over ssh}\"\n");
     let out = case.kwscale(&["--cluster", &cluster, "exec", "--script", &script]).exit(0);
     assert!(out.stdout.contains("far: over ssh\n") && out.stdout.contains("near: \n"), "{}", out.stdout);
-    // A host that cannot be reached as its ssh_config says fails by itself, and no other with it.
+    // A host with an unusable ssh_config entry fails without affecting the others.
     let text = fs::read_to_string(fleet.path("ssh_config")).unwrap();
     let more = "Host proxied\n  ProxyCommand nc %h %p\nHost keyless\n  IdentityFile /nonexistent/key\nHost wrong\n  \
                 ProxyJump wrong\nHost proxied keyless wrong\n  HostName 127.0.0.1\n  IdentityAgent none\n";
@@ -399,10 +400,10 @@ pub(crate) fn exec_on_the_hosts_of_a_cluster(case: &Case) {
         exits(&exec(&["--json"]).exit(3)),
         expected.map(|(name, exit)| (name.to_owned(), exit)).into()
     );
-    // So it does elsewhere.
+    // The same holds for `kwscale hosts`.
     let out = case.kwscale(&["--cluster", &cluster, "hosts"]).exit(3).says(&["ProxyJump", "IdentityFile"]);
     assert!(out.stderr.contains("could be inspected: keyless, proxied, wrong\n"), "{}", out.stderr);
-    // What is wrong for all of them is told once, and nothing runs.
+    // An error that affects all hosts is reported once, and nothing runs.
     fleet.file("ssh_config", format!("Host other\n  NoSuchKeyword x\n{more}"));
     let out = exec(&[]).exit(2).says(&["ssh_config: line 2", "configuration option"]);
     assert!(out.stdout.is_empty() && !out.stderr.contains("hosts"), "{} {}", out.stdout, out.stderr);

@@ -1,4 +1,4 @@
-//! A new node's `--max-offset` is compared with the members', however it is given.
+//! A new node's `--max-offset` is compared with the members', wherever it is configured.
 
 use std::fs;
 
@@ -49,7 +49,7 @@ pub(crate) async fn every_way_of_giving_max_offset() {
             edit(host, path, &with_flag, before);
         }
     }
-    // The table takes the offset only as `max_offset`.
+    // `cluster.toml` accepts the offset only as `max_offset`, not in `extra_flags`.
     for (flag, code) in [("--max-offset=1s", 2), ("--cluster-name=other", 3)] {
         let file = file(&bench, |_| format!("extra_flags = [{flag:?}]\n"));
         let output = kwscale(&file, &["check", "scale-out", "d3"]);

@@ -1,4 +1,4 @@
-//! Dead nodes whose machines will not come back.
+//! Removal of dead nodes with `--gone`.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -9,8 +9,9 @@ use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 20;
 
-/// A lab whose members have run for long enough to know each other's stores. Until then, and on a new member, the repair waits until
-/// stores that it does not know count as dead: two minutes here, half an hour by default.
+/// Starts a lab, and waits until its members know each other's stores. A member that does not know a store,
+/// such as a new one, delays the repair until that store counts as dead: two minutes here, half an hour by
+/// default.
 fn lab<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
     let lab = case.lab(4, SPEED, more);
     lab.sql(&["SET CLUSTER SETTING server.time_until_store_dead = '2m'"]);
@@ -18,20 +19,21 @@ fn lab<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
     lab
 }
 
-/// Its record has expired by every member.
+/// Kills a node, and waits until the cluster considers it dead.
 #[track_caller]
 fn dies(case: &Case, lab: &TestLab<'_>, host: &str, node: u64) {
     lab.lab("kill", &[host]);
-    // Where the dead one held leases, a real cluster says nothing until they have ended.
+    // If the dead node held leases, a real cluster cannot be read until they expire.
     case.until("it is dead", 60, || lab.try_status().is_some_and(|status| status.class(node) == "dead"));
 }
 
-/// Replaced first, by whatever control the file says; then another is removed by the command line.
+/// Replaces one dead node with the configured `control`, then removes another with `control =
+/// "command-line"`.
 pub(crate) fn replaced_then_removed(case: &Case) {
     let lab = lab(case, &["--ranges", "12"]);
     lab.lab("add", &[]);
     dies(case, &lab, "n4", 4);
-    // Without the statement it is refused, and the refusal names the command.
+    // Without `--gone` the plan is refused, and the refusal suggests commands with it.
     let refused = lab.kwscale(&["plan", "replace", "n4", "--with", "n5"]).exit(3);
     refused.says(&["kwscale plan replace n4 --with n5 --gone", "kwscale plan scale-in n4 --gone"]);
     printed_commands_work(case, &lab, &["scale-in", "n4"], 2);
@@ -46,7 +48,7 @@ pub(crate) fn replaced_then_removed(case: &Case) {
     let status = lab.status();
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3, 5], "removed"));
     assert!(status.good());
-    // It comes back all the same: everybody sees it, and it holds nothing.
+    // If the removed node is started again, `status` reports it as empty but running.
     lab.lab("restart", &["n4"]);
     case.until("it runs again", 60, || lab.status().class(4) == "leaving");
     lab.kwscale(&["status"]).exit(0).says(&["node 4 is decommissioned and empty, but still running"]);
@@ -61,7 +63,7 @@ pub(crate) fn replaced_then_removed(case: &Case) {
     assert!(status.good());
 }
 
-/// Pastes what a refusal prints.
+/// Asserts that the refusal of `change` suggests `count` commands, and that each succeeds.
 fn printed_commands_work(case: &Case, lab: &TestLab<'_>, change: &[&str], count: usize) {
     let args = [&["check", "--format", "json"], change].concat();
     let refused = lab.kwscale(&args).exit(3).json();
@@ -76,7 +78,7 @@ fn printed_commands_work(case: &Case, lab: &TestLab<'_>, change: &[&str], count:
 pub(crate) fn secure_killed_and_resumed(case: &Case) {
     let lab = lab(case, &["--secure", "--ranges", "40"]);
     dies(case, &lab, "n4", 4);
-    // No host is free to take its place.
+    // There is no spare host, so no replacement is suggested.
     printed_commands_work(case, &lab, &["scale-in", "n4"], 1);
     let plan = lab.plan(&["scale-in", "4", "--gone"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);

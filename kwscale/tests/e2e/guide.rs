@@ -1,7 +1,7 @@
-//! The guide, command by command: what `docs/ssh-guide.md` tells a person to type does what it says.
+//! Runs every command of `docs/ssh-guide.md`.
 //!
-//! A command must end with 0, or with the code that the guide itself says behind it (`# exit 3`). Only what a person does between
-//! commands is put in: directories of the case's own, the answer to a question, the token that a plan ended with.
+//! Each must exit with 0, or with the code in its comment (`# exit 3`). The test substitutes only what a
+//! reader would: a private directory, the answer to a prompt, and the consent token that a plan printed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,12 +16,12 @@ const GUIDE: &str = include_str!("../../../docs/ssh-guide.md");
 const EXIT: &str = "# exit ";
 const KILLED: &str = "timeout -s KILL 2 ";
 
-/// Sections 1 to 7, which begin with a lab and end with its end.
+/// Follows sections 1 to 7, from `lab up` to `lab down`.
 pub(crate) fn guide_of_the_kwbase_method(case: &Case) {
     follow(case, "\n## 1. ", "\n## 8. ", "/tmp/ssh-lab", 40);
 }
 
-/// Section 8, the same with `deploy.sh`.
+/// Follows section 8, which uses `deploy.sh`.
 pub(crate) fn guide_of_the_script(case: &Case) {
     follow(case, "\n## 8. ", "\u{0}", "/tmp/deploy-lab", 15);
 }
@@ -59,7 +59,8 @@ fn follow(case: &Case, from: &str, to: &str, written: &str, least: usize) {
         if line.starts_with("kwscale apply ") && !line.contains("--yes") {
             line += " --yes";
         }
-        // How far it comes in that time depends on the machine.
+        // Do not use the guide's fixed timeout, because progress depends on the machine. Kill at step 2
+        // instead.
         let killed = line.strip_prefix(KILLED).map(|rest| format!("exec {rest}"));
         let mut shell = Command::new("sh");
         shell

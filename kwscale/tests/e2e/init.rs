@@ -1,4 +1,4 @@
-//! From a running cluster to its file, and how fast a cluster is looked at.
+//! Tests of `init`, `completions`, and the response time of `status`.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ fn address(lab: &TestLab<'_>, index: usize) -> String {
     file["host"][index]["listen_addr"].as_str().unwrap().to_owned()
 }
 
-/// The file that `init` writes serves as it is.
+/// The file that `init` writes works without editing.
 pub(crate) fn a_running_cluster_is_described(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
     let (file, seed) = (lab.path("found.toml"), address(&lab, 1));
@@ -23,7 +23,7 @@ pub(crate) fn a_running_cluster_is_described(case: &Case) {
         "found.toml",
     ]);
     lab.with(&file, &["check", "scale-in", "n4"]).exit(0);
-    // What the lab's own file says of a host is said again.
+    // The generated file has the same host settings as the lab's own.
     let read = |path: &str| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
     let (own, found) = (read(&lab.cluster_file()), read(&file));
     let hosts = own["host"].as_array().unwrap().iter().zip(found["host"].as_array().unwrap());
@@ -55,7 +55,7 @@ pub(crate) fn a_secure_cluster_is_described(case: &Case) {
     lab.with(&file, &["check", "scale-in", "n4"]).exit(0);
 }
 
-/// With a quorum `status` is quick. Without, it says soon what each address answers.
+/// Without a quorum, `status` fails within seconds and names each address that failed.
 pub(crate) fn status_is_soon_there(case: &Case) {
     let lab = case.lab(5, SPEED, &[]);
     lab.kwscale(&["status"]).exit(0);
@@ -63,7 +63,7 @@ pub(crate) fn status_is_soon_there(case: &Case) {
     for name in ["n3", "n4", "n5"] {
         lab.lab("kill", &[name]);
     }
-    // The liveness of the dead ends.
+    // Wait until the killed nodes' liveness expires.
     case.until("nobody answers", 30, || lab.kwscale(&["status"]).code == Some(3));
     let begun = Instant::now();
     let said = lab.kwscale(&["status"]).exit(3).says(&["sent nothing", "more than half of its members"]);
@@ -73,7 +73,7 @@ pub(crate) fn status_is_soon_there(case: &Case) {
     assert!(took < Duration::from_secs(14), "{took:?}");
 }
 
-/// A script that a shell can read, for each of them.
+/// Every supported shell gets a completion script, and the one for bash works.
 pub(crate) fn completions(case: &Case) {
     let home = tempfile::tempdir().unwrap();
     for (shell, word) in [
@@ -86,7 +86,7 @@ pub(crate) fn completions(case: &Case) {
         let script = case.kwscale(&["completions", shell]).exit(0).says(&[word, "scale-in"]).stdout;
         fs::write(home.path().join(shell), script).unwrap();
     }
-    // What a person meets after the word `plan`.
+    // Complete `kwscale plan scale-` in bash.
     let bash = format!(
         "source {}/bash && COMP_WORDS=(kwscale plan scale-) COMP_CWORD=2 && _kwscale kwscale scale- plan && echo \"${{COMPREPLY[@]}}\"",
         home.path().display()

@@ -1,4 +1,5 @@
-//! Labs through the library, driven with the `kwbase` command line alone.
+//! Tests of labs and simulated nodes. They use the lab library and the `kwbase` command line, but not
+//! `kwscale`.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -9,7 +10,7 @@ use kwdb_scale_sim::lab::{Lab, LabError, LabHost, LabOptions, ScopedLab};
 
 use crate::support::Case;
 
-/// Model seconds in a real one.
+/// Simulated seconds per real second.
 const SPEED: f64 = 20.0;
 
 struct Bench {
@@ -35,7 +36,7 @@ impl Bench {
         &self.lab.info().hosts[index]
     }
 
-    /// Runs the twin's kwbase as a user would, security flags given by the caller.
+    /// Runs the lab's kwbase with exactly these arguments, adding no security flags.
     fn raw(&self, args: &[&str]) -> Ran {
         let output = Command::new(&self.lab.info().kwbase).args(args).stdin(Stdio::null()).output().unwrap();
         Ran {
@@ -50,7 +51,7 @@ impl Bench {
         self.raw(&[args, &["--insecure", &host]].concat())
     }
 
-    /// Rows of `node status --format=csv` by the first node, without the header.
+    /// Returns the rows of `node status --format=csv` through the first node, without the header.
     fn status(&self, flags: &[&str]) -> Vec<Vec<String>> {
         let host = format!("--host={}", self.host(0).address);
         let args = [&["node", "status", "--format=csv", &host], flags].concat();
@@ -74,7 +75,7 @@ impl Bench {
         args
     }
 
-    /// Starts a node as an operator does, the output to a file.
+    /// Runs `kwbase start` with its output in a file, and returns the exit code.
     fn start(&self, host: &LabHost) -> Option<i32> {
         let output = std::fs::File::create(&host.output_file).unwrap();
         Command::new(&self.lab.info().kwbase)
@@ -153,7 +154,7 @@ pub(crate) fn out_and_in(case: &Case) {
     assert!(finished.out.ends_with(
         "\nNo more data reported on target nodes. Please verify cluster health before removing the nodes.\n"
     ));
-    // It serves SQL on, until it quits.
+    // The empty node still serves SQL until it is told to quit.
     assert_eq!(bench.insecure(4, &["sql", "-e", "SELECT 1"]).code, Some(0));
 
     let quit = bench.insecure(4, &["quit"]);
@@ -166,7 +167,8 @@ pub(crate) fn out_and_in(case: &Case) {
     case.until("n5 left the status", 15, || bench.status(&[]).len() == 4);
     assert_eq!(bench.status(&["--decommission"]).len(), 5);
 
-    // Started again on its old store it is what it was; on a fresh one it is somebody new.
+    // On its old store, the node restarts with its id and is still decommissioning. On an empty store, it
+    // gets a new id.
     assert_eq!(bench.start(&host), Some(0));
     case.until("n5 is back", 15, || bench.status(&[]).len() == 5);
     assert_eq!(column(&bench.status(&["--decommission"]), 11)[4], "true");
@@ -190,7 +192,7 @@ pub(crate) fn kill_and_restart(case: &Case) {
     assert!(matches!(bench.lab.restart("n4"), Err(LabError::Running(_))));
     case.until("n4 is back", 15, || column(&bench.status(&[]), 9) == ["true"; 4]);
 
-    // SIGTERM drains.
+    // SIGTERM drains the node before it exits.
     let pid = std::fs::read_to_string(&bench.host(3).pid_file).unwrap();
     assert!(Command::new("kill").args(["-TERM", pid.trim()]).status().unwrap().success());
     case.until("n4 ended", 15, || !bench.lab.runs("n4").unwrap());
@@ -221,7 +223,7 @@ pub(crate) fn a_secure_cluster(case: &Case) {
     let wrong = bench.raw(&["node", "decommission", "3", "--wait=none", &certs_flag, &host]);
     assert_eq!(wrong.code, Some(1));
     assert!(wrong.err.starts_with("ERROR: SSL authentication error while connecting."), "{}", wrong.err);
-    // A node with their certificates comes up, and never joins.
+    // A node with another CA's certificates starts, but never joins.
     let host4 = bench.lab.add().unwrap();
     let args: Vec<String> = bench
         .start_args(&host4)
@@ -236,7 +238,7 @@ pub(crate) fn a_secure_cluster(case: &Case) {
     case.until("the node says that it waits", 15, || said().contains("INFO: initial startup completed."));
     thread::sleep(Duration::from_millis(500));
     assert_eq!(bench.status(&[]).len(), 3);
-    // Ours to know the server by, theirs to show: refused as well.
+    // A client that trusts the right CA but presents another CA's certificate is refused too.
     let mixed = bench.tmp.path().join("mixed");
     std::fs::create_dir(&mixed).unwrap();
     for (from, name) in [(&certs, "ca.crt"), (&other, "client.root.crt"), (&other, "client.root.key")] {
@@ -315,7 +317,7 @@ pub(crate) fn what_start_refuses(case: &Case) {
     );
     assert!(in_use.err.contains(&expected), "{}", in_use.err);
 
-    // As a real V3.2.1 says it.
+    // An address that this machine does not have. The message is that of a real V3.2.1.
     let foreign = with(&|a| {
         let is_listen = a.starts_with("--listen-addr");
         Some(if is_listen { "--listen-addr=203.0.113.77:26257".to_owned() } else { a.to_owned() })
@@ -323,7 +325,7 @@ pub(crate) fn what_start_refuses(case: &Case) {
     let expected = "consider changing the port via --listen-addr: listen tcp 203.0.113.77:26257: bind: cannot assign requested address\n";
     assert!(foreign.err.contains(expected), "{}", foreign.err);
 
-    // A name is resolved, as by the real one.
+    // Host names are resolved, as in a real kwbase.
     let named = |name: &str| {
         let listen = format!("--listen-addr={name}:{}", taken.rsplit_once(':').unwrap().1);
         with(&|a| Some(if a.starts_with("--listen-addr") { listen.clone() } else { a.to_owned() })).err
@@ -338,7 +340,7 @@ pub(crate) fn what_start_refuses(case: &Case) {
         with(&|a| Some(if a.starts_with("--store") { format!("--store={store}") } else { a.to_owned() }));
     assert!(locked.err.contains("Resource temporarily unavailable"), "{}", locked.err);
 
-    // Nobody to join.
+    // A node whose `--join` address has no node keeps waiting, and is not ready.
     let args_alone: Vec<String> = bench
         .start_args(&alone)
         .into_iter()
@@ -355,7 +357,7 @@ pub(crate) fn what_start_refuses(case: &Case) {
     let quit = bench.raw(&["quit", "--insecure", &format!("--host={}", alone.address)]);
     assert!(quit.err.contains("node cannot be drained before it has been initialized"), "{}", quit.err);
 
-    // The cluster's mode is found out after the ports are taken, in the middle of joining.
+    // A wrong start mode is detected only while joining, after the ports are bound.
     let other = with(&|a| (a != "--background").then(|| a.replace("start", "start-single-replica")));
     assert_eq!(other.code, Some(1));
     let expected =
@@ -375,7 +377,7 @@ pub(crate) fn a_lab_goes_down_without_a_quorum(case: &Case) {
     let host = format!("--host={}", lab.info().hosts[2].address);
     assert!(lab.kwbase(&["node", "status", &host], Duration::from_secs(20)).is_err());
     let pid = std::fs::read_to_string(&lab.info().hosts[2].pid_file).unwrap();
-    // Found by its directory alone, as another process of the operator's finds it.
+    // Open the lab by its directory alone, as a separate `kwscale` process does.
     Lab::open(&dir).unwrap().down().unwrap();
     case.until("the last node ended", 15, || !is_running(pid.trim()));
     assert!(!dir.exists());
@@ -397,7 +399,7 @@ pub(crate) fn a_lab_that_lost_its_directory_ends(case: &Case) {
     case.until("lab and node ended", 15, || !pids.iter().any(|pid| is_running(pid)));
 }
 
-/// As cargo and package managers replace files.
+/// The lab must still start nodes after its executable is replaced, as cargo and package managers do.
 pub(crate) fn a_lab_whose_executable_is_replaced_goes_on(case: &Case) {
     let place = tempfile::tempdir().unwrap();
     let (own, executable) = (std::env::current_exe().unwrap(), place.path().join("twin"));
@@ -445,7 +447,7 @@ pub(crate) fn secure_with_two_stores_a_node(case: &Case) {
         options.stores_per_node = 2;
     });
     assert_eq!(bench.status(&[]).len(), 3);
-    // The twin's command line has no SQL shell.
+    // The simulated `kwbase sql` does not support this query.
     if case.real.is_some() {
         let host = format!("--host={}", bench.host(0).address);
         let stores = "SELECT node_id, store_id FROM kwdb_internal.kv_store_status";
@@ -453,12 +455,12 @@ pub(crate) fn secure_with_two_stores_a_node(case: &Case) {
             bench.lab.kwbase(&["sql", "--format=csv", &host, "-e", stores], Duration::from_secs(20)).unwrap();
         assert_eq!(text.lines().count(), 1 + 6, "{text}");
     }
-    // Without a quorum nothing drains, and the lab is ended all the same when this goes out of scope.
+    // Lose the quorum, so that no node can drain. Dropping the lab must still stop it.
     bench.lab.kill("n1").unwrap();
     bench.lab.kill("n2").unwrap();
 }
 
-/// A zombie has no command line.
+/// Returns `true` if the process runs. A zombie does not count: its command line is empty.
 fn is_running(pid: &str) -> bool {
     std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty())
 }

@@ -1,4 +1,4 @@
-//! Things that happen in the middle of an operation.
+//! Signals, node failures and recommissions during a scale-in.
 
 use std::fs;
 
@@ -6,11 +6,11 @@ use rustix::process::Signal;
 
 use crate::support::{Case, Running, TestLab};
 
-/// Slow enough for something to happen while replicas move.
+/// Slow enough for the test to interfere while replicas move.
 const SPEED: u32 = 10;
 const RANGES: &[&str] = &["--ranges", "40"];
 
-/// Begins to scale node 5 in and comes back when it is marked and still holds replicas.
+/// Starts the scale-in of node 5, and returns while the node is decommissioning and still holds replicas.
 fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
     let plan = lab.plan(&["scale-in", "5"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
@@ -40,7 +40,7 @@ pub(crate) fn ctrl_c_then_resume(case: &Case) {
     lab.kwscale(&["status"])
         .exit(0)
         .says(&["on request; nothing was undone", "continue with kwscale resume"]);
-    // To begin another operation now is refused: a node is leaving. On a busy machine it may be empty by now.
+    // Another scale-in is refused while node 5 is leaving. On a busy machine, node 5 may already be empty.
     let other = lab.kwscale(&["plan", "scale-in", "4"]);
     let is_empty = other.code == Some(0) && other.stdout.contains("[drained-still-running]");
     assert!(is_empty || other.code == Some(3) && other.stdout.contains("[none-leaving]"), "{}", other.stdout);
@@ -52,7 +52,7 @@ pub(crate) fn ctrl_c_then_resume(case: &Case) {
 
 pub(crate) fn the_mark_is_taken_back(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
-    // By somebody else, behind the back of the operation.
+    // Someone else recommissions the node while the operation runs.
     let running = begin(case, &lab);
     let address = lab.status().node(1).unwrap()["address"].as_str().unwrap().to_owned();
     let host = format!("--host={address}");
@@ -61,9 +61,9 @@ pub(crate) fn the_mark_is_taken_back(case: &Case) {
     let status = lab.status();
     assert_eq!((status.class(5), status.marked(5)), ("member", false));
 
-    // By the operator, after a stop.
+    // The operator stops the operation, then recommissions the node.
     let running = begin(case, &lab);
-    // While it runs nobody else begins.
+    // While the operation runs, `recommission` and another `apply` are refused.
     lab.kwscale(&["recommission", "5"]).exit(3).says(&["another operation"]);
     let out = lab.kwscale(&["apply", &lab.path("plan.json"), "--yes"]).exit(3).says(&["another operation"]);
     assert!(!out.stderr.contains("has not ended"), "{}", out.stderr);
@@ -72,12 +72,12 @@ pub(crate) fn the_mark_is_taken_back(case: &Case) {
     lab.kwscale(&["recommission", "5"]).exit(0);
     let status = lab.status();
     assert!(!status.marked(5) && status.class(5) == "member");
-    // The operation that had set the mark has ended with it.
+    // The recommission also ended the stopped operation.
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
-    // A node whose mark is not set needs nothing.
+    // Recommissioning a node that is not decommissioning succeeds and does nothing.
     lab.kwscale(&["recommission", "5"]).exit(0).says(&["not marked"]);
     if case.real.is_none() {
-        // By somebody else after a stop: it cannot be gone on with behind the back of who took the mark back.
+        // Someone else recommissions the node after a stop. `resume` must not decommission it again.
         let running = begin(case, &lab);
         running.signal(Signal::INT);
         running.end(case).exit(4);
@@ -86,17 +86,18 @@ pub(crate) fn the_mark_is_taken_back(case: &Case) {
         assert!(!out.stdout.contains("stays marked"), "{}", out.stdout);
         assert_eq!(crate::printed::forms(&out), ["resume --undo"]);
         assert!(!lab.status().marked(5));
-        // Once another operation is done, the one that was left is overtaken. With the same plan it would count as finished.
+        // A newer operation supersedes the stopped one. It needs a different plan, or the stopped one would
+        // count as finished.
         lab.change(&["scale-in", "5", "--pace", "full"]);
         let out = lab
             .kwscale(&["resume", "--yes"])
             .exit(2)
             .says(&["no operation to resume", "an older one has not"]);
-        // Its undo ends it, and leaves the mark of the removed node.
+        // Undoing the older operation ends it, but does not recommission the removed node.
         let older = out.stderr.split("its journal is ").nth(1).unwrap().lines().next().unwrap().trim();
         lab.kwscale(&["resume", "--undo", "--yes", "--journal", older]).exit(0);
         assert_eq!(lab.status().class(5), "removed");
-        // Nobody comes back from the dead.
+        // A removed node cannot be recommissioned.
         lab.kwscale(&["recommission", "5"]).exit(3).says(&["removed", "cure", "join as a new node"]);
         assert_eq!(lab.status().class(5), "removed");
     }
@@ -109,7 +110,7 @@ pub(crate) fn sigkill_then_resume(case: &Case) {
     assert_eq!(running.end(case).code, None);
     lab.kwscale(&["resume", "--yes", "--format", "json"]).exit(0);
     scaled_in(&lab);
-    // An older one of the very same plan that was cut off has ended with it.
+    // An older, interrupted journal of the same plan counts as finished once that plan has succeeded.
     let dir = lab.inside("kwscale-journal");
     let files = fs::read_dir(&dir).unwrap().map(|e| e.unwrap().path());
     let whole = files.into_iter().find(|p| p.extension().is_some_and(|e| e == "jsonl")).unwrap();
@@ -123,10 +124,11 @@ pub(crate) fn sigkill_then_resume(case: &Case) {
     assert_eq!(lab.status().class(5), "removed");
 }
 
-/// The operator is killed while its mark is under way, which goes on all the same.
+/// `kwscale` is killed while its `kwbase node decommission` keeps running. The undo must wait for that
+/// command.
 pub(crate) fn undo_waits_for_a_mark_that_goes_on(case: &Case) {
     let lab = case.lab(4, SPEED, RANGES);
-    // A call ends with its connection; a command does not end with who began it.
+    // Use the command line: an RPC ends with its connection, but a command outlives its caller.
     lab.control("command-line");
     let (program, at_once) = (lab.inside("bin/kwbase"), lab.inside("bin/kwbase-at-once"));
     let (begun, over) = (lab.inside("mark.begun"), lab.inside("mark.over"));
@@ -160,15 +162,15 @@ pub(crate) fn a_node_killed_in_the_middle(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     let mut running = begin(case, &lab);
     lab.lab("kill", &["n2"]);
-    // Nothing is lost and nothing is stopped.
+    // The operation waits, and does not stop the leaving node.
     running.is_held_up(case, 2);
     assert_ne!(lab.status().class(5), "removed");
     if case.real.is_some() {
-        // It opens when the member is back, which may be while the operation still waits …
+        // On a real cluster, restart the member while the operation still waits. It then finishes.
         lab.lab("restart", &["n2"]);
         running.end(case).exit(0);
     } else {
-        // … or after it gave up.
+        // On simulated nodes, let the operation time out. Then restart the member and resume.
         running.end(case).exit(4).says(&["node 2", "kwscale resume"]);
         lab.lab("restart", &["n2"]);
         case.until("node 2 is back", 60, || lab.status().class(2) == "member");
@@ -181,7 +183,7 @@ pub(crate) fn the_leaving_node_killed_in_the_middle(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     let running = begin(case, &lab);
     lab.lab("kill", &["n5"]);
-    // Its replicas move off from their copies: the end is the same.
+    // Its replicas are rebuilt from other nodes, so the scale-in still succeeds.
     running.end(case).exit(0).says(&["removed"]);
     scaled_in(&lab);
 }

@@ -1,4 +1,4 @@
-//! Hosts that are machines of their own: the kwbase method over SSH, with an sshd, files and processes of each host.
+//! The kwbase method over SSH, on hosts in namespaces. Each host has its own sshd, files and processes.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,8 +16,8 @@ use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 20;
 const RANGES: &str = "20";
-/// Where something could be left behind: every directory that a host has to itself, and where programs put what they
-/// need for a while. The walk would take too long over all of the machine.
+/// Directories to search for leftover files: those that are private to a host, and the temporary ones.
+/// Searching the whole file system would take too long.
 pub(crate) const PLACES: &[&str] = &[
     "/etc",
     "/home",
@@ -31,10 +31,11 @@ pub(crate) const PLACES: &[&str] = &[
     "/var/tmp",
 ];
 
-/// What nobody may make: hostile words that were run would.
+/// The file that an injected shell command would create.
 const CANARY: &str = "/var/tmp/kwdb-scale-canary";
 
-/// Whether such labs can be made. They must be in CI; elsewhere a case says why it was not run.
+/// Returns `true` if this machine can create hosts in namespaces. Otherwise panics in CI, and elsewhere
+/// prints why the case is skipped.
 pub(crate) fn possible(case: &str) -> bool {
     let fit = lab::machines_can_be_made();
     if let Err(why) = &fit {
@@ -48,13 +49,14 @@ pub(crate) fn up<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
     case.lab(4, SPEED, &[&["--hosts", "netns", "--ranges", RANGES], more].concat())
 }
 
-/// The lines that a command prints on a host, which it is run on without SSH.
+/// Runs a command on a host without SSH, and returns its lines of output.
 pub(crate) fn on(lab: &TestLab<'_>, host: &str, command: &[&str]) -> Vec<String> {
     let out = lab.lab("run", &[&[host, "--"], command].concat());
     out.stdout.lines().map(|line| line.trim().to_owned()).collect()
 }
 
-/// Every file that came to a host since it was made; those of a store belong to its node.
+/// Returns the files that were created or changed on a host since the host was set up, except those in its
+/// store.
 pub(crate) fn files(lab: &TestLab<'_>, host: &str) -> BTreeSet<String> {
     let wanted = [
         "-path",
@@ -64,29 +66,29 @@ pub(crate) fn files(lab: &TestLab<'_>, host: &str) -> BTreeSet<String> {
         "!",
         "-type",
         "d",
-        // What comes out of an archive has the time of modification that it had elsewhere.
+        // Use ctime, because files extracted from an archive keep their old mtime.
         "-cnewer",
         "/etc/ssh/sshd_config",
         "-print",
     ];
     let made = lab.inside(&format!("hosts/{host}/root/etc/ssh/sshd_config"));
     let made = fs::metadata(made).unwrap().ctime();
-    // Where a host has no directory of its own it also sees what came to this machine, such as the key that a container
-    // engine makes when it runs for the first time.
+    // Outside its private directories, a host also sees this machine's new files, such as the key that a
+    // container engine creates on its first run. Ignore those.
     let of_this_machine = |path: &str| fs::symlink_metadata(path).is_ok_and(|file| file.ctime() >= made);
     let found = on(lab, host, &[&["find"], PLACES, &wanted].concat());
-    // Links to the lab's program: every lab that is made adds one, which changes the file everywhere.
+    // These are hard links to the lab's executable. Every new lab adds a link, which changes their ctime.
     let is_linked = |path: &str| ["/run/init", "/usr/local/kaiwudb/lib/kwbase"].contains(&path);
     found.into_iter().filter(|path| !of_this_machine(path) && !is_linked(path)).collect()
 }
 
-/// Waits until nothing runs on a host but its first process, sshd and, if there is to be one, a node.
+/// Waits until a host runs only init, sshd and, if `node` is set, a node.
 #[track_caller]
 pub(crate) fn only_sshd_and(case: &Case, lab: &TestLab<'_>, host: &str, node: bool) {
     let mut wanted = vec!["init", "sshd"];
     wanted.extend(node.then_some("kwbase"));
     wanted.sort_unstable();
-    // A session ends a moment after its connection.
+    // An SSH session's processes end shortly after its connection.
     case.until(&format!("only {wanted:?} run on {host}"), 20, || {
         let mut all = on(lab, host, &["ps", "-eo", "comm="]);
         let own = all.iter().position(|name| name == "ps").expect("ps sees itself");
@@ -96,7 +98,7 @@ pub(crate) fn only_sshd_and(case: &Case, lab: &TestLab<'_>, host: &str, node: bo
     });
 }
 
-/// What this machine has of a lab beside its directory: namespaces, interfaces, mounts, processes.
+/// Lists a lab's namespaces, network interfaces, mounts and processes on this machine.
 fn traces(id: &str, dir: &Path) -> Vec<String> {
     let dir = dir.display().to_string();
     let names = |of: &str| {
@@ -111,7 +113,7 @@ fn traces(id: &str, dir: &Path) -> Vec<String> {
     for entry in fs::read_dir("/proc").unwrap().flatten() {
         let Ok(command) = fs::read(entry.path().join("cmdline")) else { continue };
         let command = String::from_utf8_lossy(&command).replace('\0', " ");
-        // The marker of a host's processes, and of the twin's.
+        // These markers identify the processes of a host and of the simulator.
         if command.contains(&format!("kwdb-lab-host={id}")) || command.contains(&format!("lab-in={dir}")) {
             found.push(command);
         }
@@ -125,7 +127,7 @@ fn id(lab: &TestLab<'_>) -> String {
     info["net"]["id"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Ends the lab and looks that nothing is left of it.
+/// Runs `lab down`, and asserts that nothing of the lab is left.
 #[track_caller]
 pub(crate) fn down(lab: TestLab<'_>) {
     let (id, dir) = (id(&lab), lab.inside(""));
@@ -141,13 +143,14 @@ pub(crate) fn out_and_in_killed_in_every_act(case: &Case) {
     }
     let lab = up(case, &[]);
     lab.lab("add", &[]);
-    // A start that was cut off is waited for so long before another is tried.
+    // After an interrupted start, `resume` waits for `start_deadline` before it starts the node again.
+    // Shorten that.
     let file = lab.cluster_file();
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("[policy]\n", "[policy]\nstart_deadline = \"5s\"\n")).unwrap();
     let before: Vec<_> = (1..=5).map(|n| files(&lab, &format!("n{n}"))).collect();
 
-    // A description that leads to another machine than the one whose addresses it has.
+    // A host whose `ssh` setting leads to a machine without the host's addresses is refused.
     let other =
         lab.edited("other.toml", |text| text.replace("name = \"n5\"\n", "name = \"n5\"\nssh = \"n4\"\n"));
     lab.with(&other, &["check", "scale-out", "n5"]).exit(3).says(&[
@@ -157,7 +160,7 @@ pub(crate) fn out_and_in_killed_in_every_act(case: &Case) {
     ]);
     fs::remove_file(other).unwrap();
 
-    // In the middle of every act there is, each of which is a command on a host.
+    // Kill `kwscale` during each action, and resume. Each action is a command on a host.
     for (change, moments) in [
         (&["scale-out", "n5"][..], &["start a node on n5", "ranges on the new nodes"][..]),
         (&["scale-in", "n5", "--drain"], &["mark node 5", "drain node 5", "stop node 5"]),
@@ -166,7 +169,7 @@ pub(crate) fn out_and_in_killed_in_every_act(case: &Case) {
         let mut next = vec!["apply", &plan, "--yes"];
         let mut said = String::new();
         for moment in moments {
-            // The last kill came so late that it was this one.
+            // The previous kill came so late that it already hit this action.
             if said.contains(moment) {
                 continue;
             }
@@ -196,12 +199,12 @@ pub(crate) fn out_and_in_killed_in_every_act(case: &Case) {
         let host = format!("n{number}");
         only_sshd_and(case, &lab, &host, number != 5);
         let left: Vec<_> = files(&lab, &host).difference(&before[number - 1]).cloned().collect();
-        // What the start command printed is kept: it says why a node did not come up.
+        // The start command's log is kept on purpose: it explains why a node failed to start.
         let expected: &[&str] = if number == 5 { &["/var/lib/kaiwudb.start.log"] } else { &[] };
         assert_eq!(left, expected, "left on {host}");
     }
 
-    // A node whose cable is pulled is dead to the others, and comes back as itself.
+    // A disconnected node counts as dead, and returns with the same id.
     lab.lab("cut", &["n4"]);
     case.until("node 4 is dead", 30, || lab.status().class(4) == "dead");
     lab.lab("heal", &["n4"]);
@@ -210,8 +213,8 @@ pub(crate) fn out_and_in_killed_in_every_act(case: &Case) {
     down(lab);
 }
 
-/// A leaving node that is cut off is removed to the others. Another machine that has its address by then, where nothing
-/// listens, proves nothing.
+/// A disconnected leaving node looks removed to the other members, but only its host can prove that it has
+/// stopped. A refused connection is no proof, because another machine may have taken the address.
 fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
     lab.rewrite(|text| text.replace("stall_after = \"30s\"", "stall_after = \"5s\""));
     let plan = lab.plan(&["scale-in", "n4"]);
@@ -247,7 +250,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     }
     let lab = up(case, &["--secure", "--login", "kaiwudb"]);
     lab.lab("add", &[]);
-    // As an installation leaves it: the CA's key is on the first host alone, each has a certificate of its own.
+    // As after a real installation, only the first host has the CA key, and each host has its own node key.
     for (host, holds) in [("n1", true), ("n2", false), ("n5", false)] {
         let own = lab.inside(&format!("hosts/{host}/root/etc/kaiwudb/certs"));
         assert_eq!((own.join("ca.key").exists(), own.join("node.key").exists()), (holds, true), "{host}");
@@ -255,8 +258,8 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     assert!(!lab.inside("certs/ca.key").exists());
     assert_eq!(on(&lab, "n2", &["hostname"]), ["n2"]);
 
-    // sudo wants a password from here on: one that is not told or wrong is a refusal, and it appears nowhere. Nor is it run, and
-    // neither is the locality.
+    // From here on, sudo needs a password. A missing or wrong one is refused, and the password is never
+    // printed. Shell syntax in the password and in the locality must not be executed.
     let password = format!("cn4ry-5 it's \"$(touch {CANARY})\" `touch {CANARY}`; --help");
     for number in 1..=5 {
         let rule = "printf 'kaiwudb:%s\n' \"$1\" | chpasswd; echo 'kaiwudb ALL=(ALL:ALL) ALL' > /etc/sudoers.d/kwdb-lab";
@@ -275,12 +278,12 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     fs::write(lab.inside("sudo"), format!("{password}\n")).unwrap();
     lab.kwscale(&["check", "scale-out", "n5"]).exit(0);
 
-    // Without a way in nothing is guessed.
+    // If the host's sshd is down, the plan is refused.
     lab.lab("stop-sshd", &["n5"]);
     lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", "refused", "cure"]);
     lab.lab("start-sshd", &["n5"]);
 
-    // A key that changed may be another machine: refused, with the place where the old one stands.
+    // A changed host key may mean another machine. The refusal names the line of the old key in known_hosts.
     let known = lab.inside("known_hosts");
     let key = || fs::read_to_string(lab.inside("hosts/n5/root/etc/ssh/ssh_host_ed25519_key.pub")).unwrap();
     let word = |key: &str| key.split(' ').nth(1).unwrap().to_owned();
@@ -294,7 +297,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     lab.change(&["scale-out", "n5"]).says(&["joined as node 5"]);
     only_sshd_and(case, &lab, "n5", true);
     assert_eq!(lab.status().node(5).unwrap()["locality"], locality.as_str());
-    // By a signal, for once.
+    // Stop the node with a signal this time.
     lab.rewrite(|text| text.replace("name = \"n5\"\n", "name = \"n5\"\nowner = \"pid\"\n"));
     lab.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
     only_sshd_and(case, &lab, "n5", false);
@@ -314,7 +317,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
             path.display()
         );
     }
-    // A lab's directory goes only when nothing else lies in it.
+    // `lab down` removes the directory only if it has no foreign files.
     fs::remove_file(lab.inside("sudo")).unwrap();
     down(lab);
 }

@@ -1,4 +1,4 @@
-//! Certificates over SSH, with sudo, on hosts that are machines of their own; and the operator killed in every phase.
+//! Certificates over SSH with sudo, on hosts in namespaces, also with `kwscale` killed in every phase.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,18 +12,19 @@ use crate::support::{Case, Out, Running, TestLab};
 const SPEED: u32 = 40;
 const CERTS: &str = "/etc/kaiwudb/certs";
 const MADE: [&str; 5] = ["ca.crt", "client.root.crt", "client.root.key", "node.crt", "node.key"];
-/// A kwbase that waits with the last of the certificates for as long as it is told to, and a moment more.
+/// A kwbase wrapper that delays the last certificate while the file `be-slow` exists, and for two seconds
+/// more.
 const SLOW: &str = r#"#!/bin/sh
 bin=/usr/local/kaiwudb/bin
 [ "$2" != create-client ] || [ ! -e $bin/be-slow ] || { touch $bin/seen; while [ -e $bin/be-slow ]; do sleep 0.1; done; sleep 2; }
 exec $bin/kwbase-itself "$@"
 "#;
 
-/// A secure lab of such hosts, and what was on each of them before.
+/// A secure lab of hosts in namespaces, and the initial files of each host.
 struct Scene<'a> {
     case: &'a Case,
     lab: TestLab<'a>,
-    /// For everything temporary of `kwscale`.
+    /// The TMPDIR of `kwscale`.
     temp: PathBuf,
     before: Vec<(String, BTreeSet<String>)>,
 }
@@ -41,7 +42,7 @@ impl<'a> Scene<'a> {
         scene
     }
 
-    /// A machine with KWDB installed and no certificates.
+    /// Adds a host that has KWDB installed but no certificates.
     fn add(&mut self, name: &str) {
         assert_eq!(self.lab.lab("add", &["--without-certs"]).stdout.trim(), name);
         self.look(name);
@@ -52,22 +53,23 @@ impl<'a> Scene<'a> {
         self.before.push((host.to_owned(), now));
     }
 
-    /// Files that came to a host since it was made, and all its directories.
+    /// Returns a host's new files, and all its directories.
     fn all(&self, host: &str) -> BTreeSet<String> {
         let wanted = ["-path", "/var/lib/kaiwudb/*", "-prune", "-o", "-type", "d", "-print"];
         let directories = on(&self.lab, host, &[&["find"], PLACES, &wanted].concat());
         let all = files(&self.lab, host).into_iter().chain(directories);
-        // The lab's, not the host's.
+        // These belong to the lab itself.
         all.filter(|path| !path.starts_with("/run/kwdb-lab/")).collect()
     }
 
-    /// What came to a host and did not go again.
+    /// Returns the paths that were added to a host since `look` recorded it.
     fn came(&self, host: &str) -> Vec<String> {
         let (_, before) = self.before.iter().find(|(name, _)| name == host).unwrap();
         self.all(host).difference(before).cloned().collect()
     }
 
-    /// Nothing is on any host but what is named, no process but sshd and nodes, and on n1 alone the authority's key.
+    /// Asserts that the hosts have no new paths but `expected`, run only sshd and their nodes, and that only
+    /// n1 has the CA key.
     #[track_caller]
     fn is_left(&self, expected: &[(&str, &[String])], without_node: &[&str]) {
         assert_eq!(fs::read_dir(&self.temp).unwrap().count(), 0, "in kwscale's temporary directory");
@@ -99,7 +101,7 @@ impl<'a> Scene<'a> {
         self.kwscale(&["apply", &plan, "--yes"]).exit(0)
     }
 
-    /// Ends a command with SIGKILL as soon as it holds.
+    /// Runs `kwscale`, and kills it as soon as `holds` returns `true`.
     #[track_caller]
     fn killed_when(&self, args: &[&str], moment: &str, mut holds: impl FnMut(&Running) -> bool) {
         let mut running = self.start(args);
@@ -111,7 +113,8 @@ impl<'a> Scene<'a> {
         assert_eq!(running.end(self.case).code, None, "killed at '{moment}'");
     }
 
-    /// The same as soon as the operation's journal has that. If the last kill came so late that it has it already, as soon as it grows.
+    /// Runs `kwscale`, and kills it as soon as its journal contains `moment`. If a late previous kill already
+    /// let that happen, kills it at the next record.
     #[track_caller]
     fn killed(&self, args: &[&str], moment: &str) {
         let known = self.journal();
@@ -125,31 +128,31 @@ impl<'a> Scene<'a> {
         });
     }
 
-    /// Where a host's kwbase is.
+    /// Returns the directory of a host's kwbase.
     fn bin(&self, host: &str) -> PathBuf {
         self.lab.inside(&format!("hosts/{host}/root/usr/local/kaiwudb/bin"))
     }
 
-    /// Has a host's kwbase make certificates slowly when told so.
+    /// Replaces a host's kwbase with the `SLOW` wrapper.
     fn take_time(&self, host: &str) {
         let own = self.bin(host).join("kwbase");
         fs::rename(&own, self.bin(host).join("kwbase-itself")).unwrap();
         kwdb_scale_sim::programs::write_program(&own, SLOW, 0o755).unwrap();
     }
 
-    /// The lines of all journals but those that hold plans.
+    /// Returns the lines of all journals, except the records that contain a plan.
     fn journal(&self) -> Vec<String> {
         let entries = fs::read_dir(self.lab.inside("kwscale-journal")).into_iter().flatten().flatten();
         let mut paths: Vec<PathBuf> =
             entries.map(|e| e.path()).filter(|p| p.extension().is_some_and(|e| e == "jsonl")).collect();
-        // Their names begin with the time.
+        // Journal names begin with a timestamp, so this sorts them by age.
         paths.sort();
         let texts = paths.iter().map(|path| fs::read_to_string(path).unwrap());
         let lines = texts.flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>());
         lines.filter(|line| !line.contains("\"begun\"")).collect()
     }
 
-    /// Resumes, and it comes to its end.
+    /// Resumes the operation, and asserts that it ends.
     #[track_caller]
     fn finished(&self, more: &[&str]) {
         let known = self.journal().len();
@@ -158,7 +161,7 @@ impl<'a> Scene<'a> {
     }
 }
 
-/// Paths that installed certificates add.
+/// Returns the paths of the installed certificates together with `more`, sorted.
 fn installed(more: &[&str]) -> Vec<String> {
     let made = MADE.iter().map(|name| format!("{CERTS}/{name}"));
     let more = more.iter().map(|&path| path.to_owned());
@@ -166,7 +169,7 @@ fn installed(more: &[&str]) -> Vec<String> {
     all.into_iter().collect()
 }
 
-/// What the start command printed is kept: it says why a node did not come up.
+/// The start command's log. It is kept on purpose, because it explains why a node failed to start.
 const START_LOG: &str = "/var/lib/kaiwudb.start.log";
 
 pub(crate) fn issued_and_carried(case: &Case) {
@@ -176,7 +179,7 @@ pub(crate) fn issued_and_carried(case: &Case) {
     let mut scene = Scene::new(case);
     scene.add("n5");
 
-    // Refused as it is, with the way out; nothing is done by itself.
+    // A host without certificates is refused with a remedy, and nothing is issued unasked.
     let cure = ["host-certificates", "n5", "cure", "--certificates issue"];
     scene.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&cure);
     scene.is_left(&[], &["n5"]);
@@ -212,9 +215,10 @@ pub(crate) fn issued_and_carried(case: &Case) {
     scene.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
     assert_eq!((scene.lab.status().members(), scene.lab.status().class(5)), (vec![1, 2, 3, 4], "removed"));
 
-    // It does not come back with its old data, and that is moved only by the consent that the plan names.
+    // The host cannot rejoin with its old data. Moving that needs `--wipe-old-data` and the plan's consent
+    // token.
     scene.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["host-store-empty", "--wipe-old-data"]);
-    // What is mounted below is never cleared, and is named before anything is done.
+    // A store with a mount below it is never cleared. The refusal names the mount.
     let series = "/var/lib/kaiwudb/tsdb";
     let mount = format!("mkdir -p {series} && mount -t tmpfs none {series} && echo done");
     assert_eq!(on(&scene.lab, "n5", &["sh", "-c", &mount]), ["done"]);
@@ -230,7 +234,7 @@ pub(crate) fn issued_and_carried(case: &Case) {
         scene.kwscale(&["show", &plan]).exit(0).says(&["move /var/lib/kaiwudb to /var/lib/kaiwudb.node-5"]);
     let token = shown.stdout.split_whitespace().find(|word| word.starts_with("clear-")).unwrap();
     scene.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["nothing was done", token]);
-    // What came there since is known before anything is done.
+    // A file that was added after the plan is detected before anything changes.
     on(&scene.lab, "n5", &["touch", "/var/lib/kaiwudb/precious"]);
     scene.kwscale(&["apply", &plan, "--yes", "--consent", token]).exit(3).says(&[
         "nothing was done",
@@ -239,7 +243,7 @@ pub(crate) fn issued_and_carried(case: &Case) {
     on(&scene.lab, "n5", &["rm", "/var/lib/kaiwudb/precious"]);
     let old = ["/var/lib/kaiwudb.node-5".to_owned(), START_LOG.to_owned()];
     assert!(!scene.came("n5").contains(&old[0]));
-    // Ended while it is moved: the consent was given to the operation.
+    // Kill `kwscale` while it moves the data. The resume needs no new consent.
     scene.killed(&["apply", &plan, "--yes", "--consent", token], "{\"act\":{\"clear_data\"");
     scene.finished(&[]);
     let status = scene.lab.status();
@@ -247,7 +251,8 @@ pub(crate) fn issued_and_carried(case: &Case) {
     let store = |dir: &str| on(&scene.lab, "n5", &["ls", dir]);
     assert!(store(&old[0]).contains(&"CURRENT".to_owned()) && store("/var/lib/kaiwudb").len() > 3);
 
-    // The page's way. What it costs is said before; the key does not stay.
+    // `archive` is the method of KWDB's scaling page. The plan warns that the CA key is copied, and the copy
+    // is removed.
     scene.add("n6");
     let plan = scene.lab.plan(&["scale-out", "n6", "--certificates", "archive", "--no-await-balance"]);
     scene.kwscale(&["show", &plan]).exit(0).says(&[
@@ -259,19 +264,20 @@ pub(crate) fn issued_and_carried(case: &Case) {
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 6, 7]);
     let early = ["find", CERTS, "-not", "-newer", "/etc/ssh/sshd_config"];
     assert_eq!(on(&scene.lab, "n6", &early), Vec::<String>::new(), "older than the host itself");
-    // The old store is no more than was asked for, and its files are the test's to leave out.
+    // The old store was moved aside on request, so its files are not leftovers.
     let kept: Vec<String> = scene.came("n5").into_iter().filter(|path| path.starts_with(&old[0])).collect();
     let kept: Vec<&str> = kept.iter().map(String::as_str).chain([START_LOG]).collect();
     scene.is_left(&[("n5", &installed(&kept)), ("n6", &installed(&[START_LOG]))], &[]);
 
-    // Who holds the only key may not leave; once it lies elsewhere too, it may.
+    // The only host with the CA key cannot leave. It can once another host has a copy.
     scene.kwscale(&["plan", "scale-in", "n1"]).exit(3).says(&["ca-key-last", "n1", "ca.key", "cure"]);
     let key = |host: &str| scene.lab.inside(&format!("hosts/{host}/root{CERTS}/ca.key"));
     fs::copy(key("n1"), key("n2")).unwrap();
     let said = scene.kwscale(&["plan", "scale-in", "n1"]).exit(0);
     assert!(!format!("{}{}", said.stdout, said.stderr).contains("ca-key-last"));
 
-    // One that nobody can look at may hold it, where nobody says where the key lies and no host that stays is seen to have it.
+    // A host that cannot be inspected may have the only key, unless the key's location is configured or a
+    // remaining host has it.
     let text = fs::read_to_string(scene.lab.cluster_file()).unwrap();
     let silent: String = text
         .split_inclusive('\n')
@@ -281,7 +287,7 @@ pub(crate) fn issued_and_carried(case: &Case) {
     fs::write(&file, &silent).unwrap();
     let holder = fs::read(key("n1")).unwrap();
     scene.lab.lab("stop-sshd", &["n1"]);
-    // What would start it again after a stop cannot be seen either.
+    // Without SSH it is also unknown whether something would restart the node after its stop.
     scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&[
         "process-owner",
         "n1",
@@ -295,7 +301,8 @@ pub(crate) fn issued_and_carried(case: &Case) {
     let words = ["ca-key-last", "whether it has the only private key", "[certificates]"];
     scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&words);
 
-    // That it lies on the operator's machine is looked at, not believed.
+    // A key that is configured to be on the operator's machine is verified: it must exist and be the
+    // cluster's.
     let safe = scene.lab.inside("safe");
     let named = format!("{silent}\n[certificates]\nca_key = \"{}/ca.key\"\n", safe.display());
     fs::write(&file, named).unwrap();
@@ -327,7 +334,8 @@ pub(crate) fn killed_in_every_phase(case: &Case) {
     let mut scene = Scene::new(case);
     let file = scene.lab.cluster_file();
     let text = fs::read_to_string(&file).unwrap();
-    // A start that was cut off is waited for so long before another is tried.
+    // After an interrupted start, `resume` waits for `start_deadline` before it starts the node again.
+    // Shorten that.
     let policy = "[policy]\nstart_deadline = \"5s\"\n";
     let text = text.replace("[policy]\n", policy).replace("stays_down = \"500ms\"", "stays_down = \"3s\"");
     fs::write(&file, text).unwrap();
@@ -339,7 +347,8 @@ pub(crate) fn killed_in_every_phase(case: &Case) {
 
     let plan =
         |method: &str| scene.lab.plan(&["scale-out", "n5", "--certificates", method, "--no-await-balance"]);
-    // In the middle of the making of certificates, while temporary files are there. Gives the authority's keys on n5.
+    // Kills `kwscale` while host `at` issues certificates and has temporary files. Returns the CA keys found
+    // on n5.
     let killed_making = |args: &[&str], at: &str| {
         let (told, seen) = (scene.bin(at).join("be-slow"), scene.bin(at).join("seen"));
         fs::write(&told, "").unwrap();
@@ -351,7 +360,7 @@ pub(crate) fn killed_in_every_phase(case: &Case) {
         keys
     };
 
-    // Before anything is done, and while certificates are made here or there: taken back.
+    // Undo after a kill before the first action, and after a kill while n1 or n5 issues certificates.
     scene.killed(&["apply", &plan("issue"), "--yes"], "\"admitted\"");
     scene.finished(&["--undo"]);
     scene.is_left(&[], &["n5"]);
@@ -362,7 +371,7 @@ pub(crate) fn killed_in_every_phase(case: &Case) {
         scene.is_left(&[], &["n5"]);
     }
 
-    // Gone on with, whenever it ends.
+    // Resume after a kill in each phase.
     killed_making(&["apply", &plan("archive"), "--yes"], "n5");
     scene.killed(&["resume", "--yes"], "{\"act\":{\"start\"");
     scene.killed(&["resume", "--yes"], "{\"joined\"");
@@ -372,10 +381,10 @@ pub(crate) fn killed_in_every_phase(case: &Case) {
 
     let plan = scene.lab.plan(&["scale-in", "n5"]);
     scene.killed(&["apply", &plan, "--yes"], "{\"act\":{\"mark\"");
-    // Replicas are waited for.
+    // Kill it while it waits for the replicas to move.
     scene.killed(&["resume", "--yes"], "marked (confirmed by");
     scene.killed(&["resume", "--yes"], "{\"act\":{\"stop\"");
-    // The proof of the end has to wait for a member that cannot be reached.
+    // Kill it during the final verification, which is kept waiting by a disconnected member.
     let mut cut = false;
     scene.killed_when(&["resume", "--yes"], "verify waits", |running| {
         let said = running.stderr();

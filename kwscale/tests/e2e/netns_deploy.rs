@@ -1,4 +1,4 @@
-//! The deploy.sh method over SSH: on hosts that are machines of their own, as the script installs them.
+//! The deploy.sh method over SSH, on hosts in namespaces that are set up as `deploy.sh` installs them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,8 +9,8 @@ use rustix::process::Signal;
 use crate::netns::{PLACES, down, files, on, only_sshd_and, possible, up};
 use crate::support::{Case, TestLab};
 
-/// What the stand-in of systemd keeps of a unit, and what the script itself changes and leaves: the number that its loop
-/// wrote. The log of the day, which every run of it makes, also one that only tells the status, is [`LOG`].
+/// Files that the fake systemd and `deploy.sh` itself write or leave, so they are not leftovers of `kwscale`.
+/// Every run of the script, even for the status, also writes a daily log in [`LOG`].
 const OF_OTHERS: &[&str] = &[
     "/etc/kaiwudb/info/MODE",
     "/etc/systemd/system/kaiwudb.service",
@@ -22,8 +22,8 @@ const OF_OTHERS: &[&str] = &[
 
 const LOG: &str = "/opt/kwdb_install/log/";
 
-/// The real script, where `KWDB_SCALE_DEPLOY_SH` names its directory (`kaiwudb_install` of KWDB's source): it takes the place of the
-/// stand-in on every host.
+/// Replaces the fake `deploy.sh` on every host with the real one, if `KWDB_SCALE_DEPLOY_SH` names its
+/// directory (`kaiwudb_install` in KWDB's source).
 fn real_script(lab: &TestLab<'_>) {
     let Some(source) = std::env::var_os("KWDB_SCALE_DEPLOY_SH").filter(|path| !path.is_empty()) else {
         return;
@@ -41,7 +41,7 @@ fn all_files(lab: &TestLab<'_>) -> Vec<BTreeSet<String>> {
     (1..=5).map(|n| files(lab, &format!("n{n}"))).collect()
 }
 
-/// Node 5 is removed, its unit stopped and disabled, and nothing is left on any host.
+/// Asserts that node 5 is removed, that its unit is stopped and disabled, and that no host has leftovers.
 #[track_caller]
 fn gone(case: &Case, lab: &TestLab<'_>, before: &[BTreeSet<String>]) {
     let status = lab.status();
@@ -58,7 +58,7 @@ fn gone(case: &Case, lab: &TestLab<'_>, before: &[BTreeSet<String>]) {
     }
 }
 
-/// Begins or goes on with an operation and ends it as a crash would, once that runs on n5.
+/// Runs `kwscale`, and kills it as soon as a command line on n5 contains `when`.
 fn killed(case: &Case, lab: &TestLab<'_>, args: &[&str], when: &str) {
     let mut running = lab.start(args);
     case.until(when, 90, || {
@@ -77,7 +77,7 @@ pub(crate) fn out_and_in_killed(case: &Case) {
     lab.lab("add", &[]);
     real_script(&lab);
     let before = all_files(&lab);
-    // Installed, and not started.
+    // KWDB is installed on n5, but not started.
     let installed = |path: &str| fs::read_to_string(lab.inside(&format!("hosts/n5/root{path}"))).unwrap();
     let unit = || installed("/etc/systemd/system/kaiwudb.service");
     let own = installed("/etc/kaiwudb/info/MODE").lines().last().unwrap().to_owned();
@@ -90,7 +90,7 @@ pub(crate) fn out_and_in_killed(case: &Case) {
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["joined as node 5"]);
     let status = lab.status();
     assert_eq!((status.members(), status.good()), (vec![1, 2, 3, 4, 5], true));
-    // By the script, and by nothing else: the unit runs it, as its user, with one member to join.
+    // `deploy.sh` started the node: it runs in the unit, as the unit's user, with one member in `--join`.
     only_sshd_and(case, &lab, "n5", true);
     assert_eq!(unit().matches("--join").count(), 1, "{}", unit());
     assert!(!unit().contains(&format!("--join {own}:26257")), "{}", unit());
@@ -103,7 +103,8 @@ pub(crate) fn out_and_in_killed(case: &Case) {
         "decommission_progress",
     ]);
 
-    // Described without the unit that runs it: stopped past that, the node would come back at the next boot.
+    // A configuration that omits the node's unit is refused, because the unit would start the node at the
+    // next boot.
     let file = lab.edited("unowned.toml", |text| {
         let of_script = |line: &&str| !line.starts_with("install_dir") && !line.starts_with("ca_dir");
         text.replace("method = \"deploy.sh\"", "").lines().filter(of_script).collect::<Vec<_>>().join("\n")
@@ -115,7 +116,7 @@ pub(crate) fn out_and_in_killed(case: &Case) {
     ]);
     fs::remove_file(file).unwrap();
 
-    // Taken back while the script's mark may be under way: it is waited for, and nothing of it is left.
+    // Undo while `deploy.sh decommission` may still be running. The undo waits for it, and leaves no files.
     let plan = lab.plan(&["scale-in", "n5"]);
     killed(case, &lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0);
@@ -127,7 +128,7 @@ pub(crate) fn out_and_in_killed(case: &Case) {
 
     let plan = lab.plan(&["scale-in", "n5"]);
     killed(case, &lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
-    // In the stop, once the unit is down: that it stays so at a boot is seen to all the same.
+    // Kill `kwscale` just after the unit has stopped. The resume must still disable the unit.
     let mut running = lab.start(&["resume", "--yes"]);
     case.until("the unit is stopped", 90, || {
         running.goes_on();
@@ -141,7 +142,7 @@ pub(crate) fn out_and_in_killed(case: &Case) {
     down(lab);
 }
 
-/// Files on a host that hold the authority's private key or may hold it.
+/// Returns the files on a host that contain the CA key, or whose names suggest that they may.
 fn keys(lab: &TestLab<'_>, host: &str) -> Vec<String> {
     let key = fs::read_to_string(lab.inside("hosts/n1/root/etc/kaiwudb/certs/ca.key")).unwrap();
     let line = key.lines().nth(1).unwrap();
@@ -158,7 +159,7 @@ fn keys(lab: &TestLab<'_>, host: &str) -> Vec<String> {
     found
 }
 
-/// The authority's key is on its holder, and nowhere else: neither on a host nor with the operator.
+/// Asserts that only n1 has the CA key: no other host, and not the operator's machine.
 #[track_caller]
 fn only_its_holder_has_the_key(lab: &TestLab<'_>) {
     const KEY: &str = "/etc/kaiwudb/certs/ca.key";
@@ -172,7 +173,7 @@ fn only_its_holder_has_the_key(lab: &TestLab<'_>) {
     assert_eq!((found.status.code(), found.stdout), (Some(1), Vec::new()), "with the operator");
 }
 
-/// Holds a join where the authority's key is extracted and nothing is made with it yet.
+/// Makes a join pause after it has extracted the CA key, and before it issues any certificate.
 const HOLD_A_JOIN: &str = r#"
 set -e
 program=/usr/local/kaiwudb/bin/kwbase
@@ -182,20 +183,21 @@ printf '#!/bin/sh\n[ "$1" != cert ] || kill -STOP $$\nexec /run/own "$@"\n' >/ru
 chmod 755 /run/holds
 mount --bind /run/holds $program"#;
 
-/// Sends a signal to the processes on n5 whose command lines hold one of the words.
+/// Sends a signal to the processes on n5 whose command lines contain one of `words`.
 fn signal(lab: &TestLab<'_>, signal: &str, words: &[&str]) {
     let all = on(lab, "n5", &["ps", "-wweo", "pid=,args="]);
     let named = all.iter().filter(|line| words.iter().any(|word| line.contains(word)));
     let pids: Vec<&str> = named.filter_map(|line| line.split(' ').next()).collect();
-    // A subshell may have ended since.
+    // Ignore failures: a subshell may have exited since it was listed.
     on(lab, "n5", &[&["sh", "-c", r#"kill -"$0" "$@" || true"#, signal], &pids[..]].concat());
 }
 
-/// Applies a plan, and ends `kwscale` and the whole join while the authority's key lies on n5, as when the host goes down.
+/// Simulates a crash of n5 during a join: applies a plan, then kills `kwscale` and the join while the CA key
+/// is on n5.
 fn cut_off(case: &Case, lab: &TestLab<'_>, plan: &str) {
     on(lab, "n5", &["sh", "-c", HOLD_A_JOIN]);
     let mut running = lab.start(&["apply", plan, "--yes"]);
-    // Until then the join starts processes, which a list would miss.
+    // Wait for the pause. Until then the join starts new processes, which the kill would miss.
     case.until("the join is held", 90, || {
         running.goes_on();
         let all = on(lab, "n5", &["ps", "-eo", "state=,comm="]);
@@ -203,7 +205,7 @@ fn cut_off(case: &Case, lab: &TestLab<'_>, plan: &str) {
     });
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None);
-    // All are stopped first, so that none tidies up after another.
+    // Stop all processes before killing them, so that none can clean up after another.
     for name in ["STOP", "KILL"] {
         signal(lab, name, &["deploy.sh", "kwbase cert"]);
     }
@@ -224,7 +226,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     on(&lab, "n5", &["systemctl", "enable", "kaiwudb"]);
     only_its_holder_has_the_key(&lab);
 
-    // The script makes the certificates itself: there is one way.
+    // `deploy.sh` issues the certificates itself, so only `--certificates archive` is accepted.
     lab.kwscale(&["plan", "--certificates", "issue", "scale-out", "n5"]).exit(3).says(&[
         "certificates-authority",
         "deploy.sh join makes them itself",
@@ -238,14 +240,14 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
         file
     };
 
-    // The script does not make the directory in which it opens the archive.
+    // A missing certificate directory is refused, because `deploy.sh` does not create it.
     on(&lab, "n5", &["mv", "/etc/kaiwudb/certs", "/etc/kaiwudb/moved"]);
     lab.kwscale(&["plan", "--certificates", "archive", "scale-out", "n5"])
         .exit(3)
         .says(&["script-join", "install -d -o kaiwudb -g kaiwudb /etc/kaiwudb/certs"]);
     on(&lab, "n5", &["mv", "/etc/kaiwudb/moved", "/etc/kaiwudb/certs"]);
 
-    // A join that fails leaves the host as it was, but for the archive for another try, which an undo removes.
+    // A failed join restores the host, but keeps the archive for a retry. An undo removes the archive.
     let environment = lab.inside("hosts/n5/root/etc/kaiwudb/script/kaiwudb_env");
     let good = fs::read_to_string(&environment).unwrap();
     fs::write(&environment, good.replace("--cache", "--no-such-flag=1 --cache")).unwrap();
@@ -253,7 +255,8 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     lab.kwscale(&["apply", &plan, "--yes"]).exit(5).says(&["may be on host n5", "--undo"]);
     assert_eq!(keys(&lab, "n5"), [ARCHIVE]);
     assert_eq!(on(&lab, "n5", &["stat", "-c", "%a %U", ARCHIVE]), ["600 root"]);
-    // The next one takes the archive that lies there for somebody's. Its undo names it, with the command that removes it.
+    // A second operation treats the existing archive as foreign. Its undo keeps it, and prints the command
+    // that removes it.
     let plan = lab.path("second.json");
     lab.kwscale(&["plan", "-o", &plan, "--certificates", "archive", "scale-out", "n5"]).exit(0);
     lab.kwscale(&["apply", &plan, "--yes"]).exit(5);
@@ -279,7 +282,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     assert_eq!(on(&lab, "n5", &["ls", "/etc/kaiwudb/certs"]), [""; 0]);
     fs::write(&environment, good).unwrap();
 
-    // Ended with everything that the join runs, as when the host goes down: the undo cleans up after it.
+    // After a simulated crash of the host during the join, the undo cleans up.
     on(&lab, "n5", &["sh", "-c", "echo old >/etc/kaiwudb/certs/old.txt"]);
     cut_off(case, &lab, &planned("cut.json"));
     assert_eq!(
@@ -292,17 +295,17 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     assert_eq!(on(&lab, "n5", &["ls", "/etc/kaiwudb/certs"]), ["old.txt"]);
     assert_eq!(on(&lab, "n5", &["find", "/etc/kaiwudb", "-name", "before-join"]), [""; 0]);
     assert!(!lab.status().members().contains(&5));
-    // What the script deletes that is none of what it makes comes back.
+    // The script deletes certificates that it does not recreate, such as this one. They must be restored.
     on(&lab, "n5", &["sh", "-c", "cd /etc/kaiwudb/certs && mv old.txt client.alice.key"]);
 
-    // The next join puts back what one that was cut off had kept aside, also where only the script's own sudo sees that. Ended
-    // while it joins, which removes the key by itself.
+    // The next join restores the backup of an interrupted one, even if only the script's own sudo can read
+    // it. Then `kwscale` is killed during that join, which must remove the CA key by itself.
     let by_sudo = fs::read_to_string(lab.cluster_file()).unwrap();
     lab.rewrite(|text| {
         let (others, own) = text.split_once("name = \"n5\"").unwrap();
         format!("{others}name = \"n5\"{}", own.replacen("sudo = true\n", "", 1))
     });
-    // The join writes there as who logs in.
+    // Without sudo, the join writes to this directory as the login user.
     on(&lab, "n5", &["sh", "-c", "cd /opt/kwdb_install && chown kaiwudb: . log log/*"]);
     cut_off(case, &lab, &planned("out.json"));
     killed(case, &lab, &["resume", "--yes"], "deploy.sh join");
@@ -318,7 +321,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
 
     lab.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
     only_its_holder_has_the_key(&lab);
-    // Its certificates stay.
+    // The removed node's certificates stay on its host.
     let mut had = before;
     had[4].extend(listed.into_iter().map(|name| format!("/etc/kaiwudb/certs/{name}")));
     gone(case, &lab, &had);
@@ -327,7 +330,8 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     down(lab);
 }
 
-/// The archive that lies on n5, which has the data of a removed node, is looked into by a plan; nothing is changed by it.
+/// A bad archive on n5, which has a removed node's data, is refused when planning. Nothing on the host
+/// changes.
 fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
     const ARCHIVE: &str = "/opt/kwdb_install/kaiwudb_certs.tar.gz";
     const SUMS: &str = "find /opt/kwdb_install /etc/kaiwudb /etc/systemd /var/lib/kaiwudb -printf '%p %m %u %s\\n' \
@@ -349,7 +353,7 @@ fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
         let before = on(lab, "n5", &["sh", "-c", SUMS]);
         assert!(before.iter().any(|line| line.contains("/var/lib/kaiwudb/")), "{before:?}");
         let wipe = ["scale-out", "n5", "--wipe-old-data"];
-        // Whoever is to have put the archive there.
+        // The archive is checked whether `kwscale` or the operator is to provide it.
         for asked in [&["--certificates", "archive"][..], &[]] {
             let args = [&["plan"], asked, &wipe].concat();
             lab.kwscale(&args).exit(3).says(&["script-join", "the archive", words]);
@@ -362,12 +366,13 @@ fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
     lab.kwscale(&args.concat()).exit(0).says(&["old data"]);
 }
 
-/// The node has joined, and what runs the script has not tidied up yet: an undo leaves that to it, and waits.
+/// The node has joined, but the wrapper around `deploy.sh` has not cleaned up yet. An undo must wait for that
+/// cleanup.
 fn undone_while_the_script_goes_on(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.path("again.json");
     let made: serde_json::Value = serde_json::from_str(&fs::read_to_string(&plan).unwrap()).unwrap();
     let consent = format!("clear-{}", made["id"].as_str().unwrap());
-    // Its own process: what runs it has its name, too.
+    // Match the script's own process. The wrapper's command line also contains "deploy.sh join".
     killed(case, lab, &["apply", &plan, "--yes", "--consent", &consent], "/deploy.sh join --addr");
     let signal_the_runner = |name| signal(lab, name, &["kwdb-scale.join.out"]);
     signal_the_runner("STOP");
@@ -378,7 +383,7 @@ fn undone_while_the_script_goes_on(case: &Case, lab: &TestLab<'_>) {
         assert!(undo.runs() && kept.exists(), "it was not waited for:\n{}", undo.stderr());
         undo.stderr().contains("deploy.sh join on host n5")
     });
-    // sudo stops when its command was stopped, and may learn of that late.
+    // Send SIGCONT repeatedly: sudo stops itself when its command is stopped, and may do so late.
     case.until("the undo has ended", 60, || {
         signal_the_runner("CONT");
         !undo.runs()

@@ -1,4 +1,4 @@
-//! New hardware for a whole cluster, with one spare machine at a time.
+//! `--one-by-one`: replaces all nodes of a cluster, one at a time.
 
 use rustix::process::Signal;
 
@@ -6,14 +6,15 @@ use crate::support::Case;
 
 const SPEED: u32 = 20;
 
-/// The operator's machine dies when the first node has left. At the end every seed of the file is gone.
+/// `kwscale` is killed after the first node has left, and resumed. In the end, all configured seeds have been
+/// removed.
 pub(crate) fn all_of_three(case: &Case) {
     let lab = case.lab(3, SPEED, &["--ranges", "12"]);
     for _ in 0..3 {
         lab.lab("add", &[]);
     }
     let all = ["replace", "n1", "n2", "n3", "--with", "n4", "n5", "n6"];
-    // Without it nobody would be left to be asked.
+    // Without `--one-by-one` the plan is refused, because no old member would remain as a gateway.
     lab.kwscale(&[&["plan"], &all[..]].concat()).exit(3).says(&["two are needed", "n4 n5 n6 --one-by-one"]);
     lab.kwscale(&["plan", "scale-in", "n1", "n2"]).exit(3).says(&["replace n1 n2 --with n4 n5 --one-by-one"]);
     lab.kwscale(&["plan", "replace", "n1", "--with", "n4", "--one-by-one", "--gone"]).exit(2);

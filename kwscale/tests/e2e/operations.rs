@@ -1,4 +1,4 @@
-//! What `status`, `watch` and `history` say of an operation: while it runs, and after each way in which it can end.
+//! The output of `status`, `watch` and `history` while an operation runs, and after each kind of ending.
 
 use std::fs;
 use std::process::Command;
@@ -10,18 +10,18 @@ use serde_json::Value;
 
 use crate::support::{Case, KWSCALE, Running, TestLab};
 
-/// Slow enough for something to happen while replicas move.
+/// Slow enough for the test to interfere while replicas move.
 const SPEED: u32 = 10;
 
-/// Waits until the operation that runs moves replicas.
+/// Waits until the running operation moves replicas.
 fn moving(case: &Case, lab: &TestLab<'_>) {
     case.until("replicas move", 60, || lab.status().0["running"]["replicas"].is_array());
 }
 
-/// `kwscale` on a terminal of its own, which is closed when `script` ends.
+/// Starts `kwscale` on its own terminal. Killing the returned `script` process closes the terminal.
 fn on_terminal(case: &Case, lab: &TestLab<'_>, words: &str) -> Running {
     let line = format!("'{KWSCALE}' --cluster '{}' {words}", lab.cluster_file());
-    // Tests that run under nohup ignore SIGHUP, and so would this.
+    // Restore the default for SIGHUP. Under nohup, `kwscale` would inherit that it is ignored.
     let mut script = Command::new("env");
     case.start_command(
         script.args(["--default-signal=HUP", "script", "-qec", &format!("{line}; exit $?"), "/dev/null"]),
@@ -29,7 +29,7 @@ fn on_terminal(case: &Case, lab: &TestLab<'_>, words: &str) -> Running {
     )
 }
 
-/// What `status` begins with.
+/// Asserts that the first paragraph of `status` contains all `words`.
 #[track_caller]
 fn begins(lab: &TestLab<'_>, words: &[&str]) {
     let out = lab.kwscale(&["status"]).exit(0);
@@ -50,10 +50,10 @@ pub(crate) fn seen_from_everywhere(case: &Case) {
     lab.kwscale(&["history"]).exit(0).says(&["no operation is recorded"]);
     let plan = lab.plan(&["scale-in", "5"]);
 
-    // Without a terminal nobody can answer, and nothing is begun.
+    // Without a terminal or `--yes`, the operation cannot be confirmed and does not start.
     lab.kwscale(&["apply", &plan, "--detach"]).exit(2).says(&["--yes"]);
 
-    // Its terminal is closed: it stops as on request.
+    // Closing the terminal stops the operation, as Ctrl-C does.
     let terminal = on_terminal(case, &lab, &format!("apply '{plan}' --yes"));
     moving(case, &lab);
     begins(&lab, &["scale-in of ", "step 2 of 4", "replicas left", "@", " since "]);
@@ -83,7 +83,8 @@ pub(crate) fn seen_from_everywhere(case: &Case) {
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0);
     begins(&lab, &["undone "]);
 
-    // With SIGHUP ignored, as by nohup, it goes on. Killed, it is no longer alive for anybody.
+    // With SIGHUP ignored, as under nohup, the operation continues. After SIGKILL, no command reports it as
+    // running.
     let plan = lab.plan(&["scale-in", "5"]);
     let line =
         format!("trap '' HUP; exec '{KWSCALE}' --cluster '{}' apply '{plan}' --yes", lab.cluster_file());
@@ -102,12 +103,12 @@ pub(crate) fn seen_from_everywhere(case: &Case) {
     assert!(stands().is_null(), "nothing looks alive");
     begins(&lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
     lab.kwscale(&["watch"]).exit(4).says(&["no operation is running", "cut off"]);
-    // The same plan does not fit any more, and its refusal hides nothing.
+    // Applying the plan again is refused, and `status` still shows the interrupted operation first.
     let again = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
     again.says(&["has not ended, and comes first", "kwscale resume"]);
     begins(&lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
 
-    // One that outlives its terminal, to its end.
+    // With `--detach`, the operation outlives its terminal and finishes.
     let begun = on_terminal(case, &lab, "resume --yes --detach").end(case).exit(0);
     begun.says(&["has started", "kwscale watch", "operation.log"]);
     lab.kwscale(&["watch", "--format", "json"]).exit(0).says(&["\"result\": \"done\""]);
@@ -115,12 +116,12 @@ pub(crate) fn seen_from_everywhere(case: &Case) {
     begins(&lab, &["done ", " after "]);
     lab.kwscale(&["watch"]).exit(0).says(&["no operation is running", "done"]);
 
-    // Refused, and detached no less.
+    // A refusal is also reported with `--detach`.
     let refused = lab.kwscale(&["apply", &plan, "--yes", "--detach", "--format", "json"]).exit(3);
     assert_eq!(refused.json()["kind"], "refused");
     begins(&lab, &["refused ", "nothing was done", "was member"]);
 
-    // All of them, and one with its steps.
+    // `history` lists all operations, and shows the steps of one.
     let history = lab.kwscale(&["history", "--format", "json"]).exit(0).json();
     let results: Vec<&str> =
         history["operations"].as_array().unwrap().iter().map(|o| o["result"].as_str().unwrap()).collect();
@@ -136,7 +137,7 @@ pub(crate) fn seen_from_everywhere(case: &Case) {
     the_next_day(&lab);
 }
 
-/// As if everything had happened two days earlier.
+/// Moves all journal records two days back, and asserts that `status` then shows the date.
 fn the_next_day(lab: &TestLab<'_>) {
     let earlier = SignedDuration::from_hours(-48);
     for file in fs::read_dir(lab.inside("kwscale-journal")).unwrap().map(|entry| entry.unwrap().path()) {

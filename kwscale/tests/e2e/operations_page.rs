@@ -1,7 +1,9 @@
-//! `docs/operations.md`, command by command: on one lab, each ends as the page says and prints what the page shows.
+//! Runs every command of `docs/operations.md` on one lab, and compares its exit code and output with the
+//! page.
 //!
-//! Comments in the page's source say what happens to the lab in between. Only what a person does is put in: the answer to a question,
-//! the token that a plan ended with, and another try while the cluster recovers from what came before.
+//! HTML comments in the page give the commands that change the lab in between. The test adds only what a
+//! reader would: the answer to a prompt, the consent token that a plan printed, and a retry while the cluster
+//! recovers.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +13,16 @@ const PAGE: &str = include_str!("../../../docs/operations.md");
 const BETWEEN: &str = "<!-- on the lab: ";
 const EXIT: &str = "# exit ";
 
-/// What stands in the page, in its order.
+/// An element of the page that the test acts on.
 #[derive(Debug)]
 enum Item {
-    /// A block of commands.
+    /// The start of a block of commands.
     Block,
-    /// For a person to type.
+    /// A command for the reader to type.
     Command(&'static str),
-    /// What happens to the lab.
+    /// A command in an HTML comment, which changes the lab.
     Between(&'static str),
-    /// A line that the last block has printed.
+    /// A line of expected output of the last block.
     Output(&'static str),
 }
 
@@ -70,12 +72,12 @@ fn items() -> Vec<Item> {
     items
 }
 
-/// Somebody who follows the page.
+/// The state of a simulated reader who follows the page.
 struct Reader<'a> {
     case: &'a Case,
     place: TestLab<'a>,
     env: BTreeMap<String, String>,
-    /// What the last block of commands printed.
+    /// The output of the last block of commands.
     said: String,
     token: Option<String>,
 }
@@ -120,7 +122,7 @@ impl<'a> Reader<'a> {
         self.case.start_command(&mut shell, line.to_owned()).end(self.case)
     }
 
-    /// Each part of the line, between the `…` that stand for what is left out, was printed.
+    /// Asserts that a line of the page was printed. `…` in the line matches any text.
     fn compares(&self, shown: &str) {
         let said = words(&self.said);
         for part in shown.split('…') {
@@ -129,8 +131,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The words that are the same in every run, with spaces around them. Numbers, names and times are not. Nor are "node" and "host":
-/// on a terminal nodes are called by their hosts' names.
+/// Reduces text to the words that are the same in every run, separated by spaces. Drops numbers, names and
+/// times. Also drops "node" and "host", because a terminal shows nodes by their host names.
 fn words(text: &str) -> String {
     let parts = text.split(|c: char| c.is_whitespace() || c == '"').filter(|word| !word.contains('@'));
     let parts = parts.flat_map(|word| word.split(|c: char| !c.is_ascii_alphanumeric()));

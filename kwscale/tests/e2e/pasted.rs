@@ -1,4 +1,5 @@
-//! An operator who types wrong commands, stops operations, and otherwise only pastes what `kwscale` prints into a terminal.
+//! Simulates an operator who mistypes commands, stops operations, and otherwise only pastes the commands that
+//! `kwscale` suggests.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::printed::{commands, form, forms};
 use crate::support::{Case, Out, TestLab};
 
-/// The forms of printed commands that change something or wait. The cases here paste each; `printed.rs` lets no message have another.
+/// The forms of suggested commands that change something or wait. These cases paste each of them, and
+/// `printed.rs` fails if a message suggests any other.
 pub(crate) const CARRIED_OUT: &[&str] = &[
     "apply",
     "apply --consent",
@@ -26,7 +28,7 @@ pub(crate) const CARRIED_OUT: &[&str] = &[
     INIT,
     INIT_SECURE,
 ];
-/// The step after the mark begins.
+/// Printed when the step after the mark begins, so the node is decommissioning.
 const MARKED: &str = "[2/4]";
 const INIT: &str = "init --seed";
 const INIT_SECURE: &str = "init --certs --seed";
@@ -49,7 +51,7 @@ pub(crate) fn with_deploy_sh(case: &Case) {
     assert!(operator.pasted.contains("plan scale-out --certificates -o"));
 }
 
-/// A removal is stopped, and its node gets empty. The operator plans it anew.
+/// A scale-in is stopped, and its node becomes empty. The operator then plans the scale-in again.
 pub(crate) fn beside_a_stopped_operation(case: &Case) {
     let mut operator = Operator { case, lab: case.lab(4, 40, &[]), pasted: BTreeSet::new() };
     operator.lab.slow_the_stop();
@@ -76,7 +78,7 @@ pub(crate) fn beside_a_stopped_operation(case: &Case) {
     operator.pastes(&planned, "apply");
     operator.pastes(&operator.lab.kwscale(&["history", "2"]).exit(0), "resume");
 
-    // An earlier try of the last plan was cut off at once.
+    // Create the journal of an earlier attempt at the last plan, interrupted after its first record.
     let last = operator.lab.kwscale(&["history", "3", "--format", "json"]).exit(0).json();
     let (journal, id) = (last["journal"].as_str().unwrap(), last["id"].as_str().unwrap());
     let begun = fs::read_to_string(journal).unwrap().lines().next().unwrap().to_owned();
@@ -90,7 +92,7 @@ pub(crate) fn beside_a_stopped_operation(case: &Case) {
     operator.lab.kwscale(&["plan", "scale-in", "9", "-o", &pipe]).exit(3);
 }
 
-/// An undo fails, and a scale-out is stopped and applied again.
+/// An undo fails and is resumed. Then a scale-out is stopped, and its plan is applied again.
 pub(crate) fn after_a_second_stop(case: &Case) {
     let mut operator = Operator { case, lab: case.lab(4, 40, &["--ranges", "10"]), pasted: BTreeSet::new() };
     operator.lab.slow_the_stop();
@@ -115,7 +117,8 @@ pub(crate) fn after_a_second_stop(case: &Case) {
     operator.pastes(&refused, "resume --undo").says(&["stays a member"]);
 }
 
-/// Goes through every situation on a lab with these options. Returns the forms that did not come up.
+/// Runs every scenario on a lab with these options. Returns the forms in `CARRIED_OUT` that were never
+/// pasted.
 fn left_unpasted(case: &Case, options: &[&str]) -> Vec<&'static str> {
     let (lab, up) = case.lab_up(3, 40, options);
     let mut operator = Operator { case, lab, pasted: BTreeSet::new() };
@@ -139,7 +142,8 @@ struct Operator<'a> {
 }
 
 impl Operator<'_> {
-    /// Pastes the last command in `out` that begins so and is no undo, unless `begins` is one. It must succeed.
+    /// Pastes the last suggested command in `out` that starts with `begins`, and asserts success. A command
+    /// with `--undo` matches only if `begins` ends with it.
     #[track_caller]
     fn pastes(&mut self, out: &Out, begins: &str) -> Out {
         let verb = begins.trim_end_matches(" --undo");
@@ -149,7 +153,8 @@ impl Operator<'_> {
         self.runs("", command.unwrap_or_else(|| panic!("`{}` printed no `{begins}`", out.line)))
     }
 
-    /// Runs a command after the shell text `before`. A plan is tried again while the cluster recovers from the last change.
+    /// Runs a command, prefixed with the shell text `before`. Retries `plan` and `check` while the cluster
+    /// recovers from the last change.
     #[track_caller]
     fn runs(&mut self, before: &str, command: &str) -> Out {
         self.pasted.insert(form(command));
@@ -163,7 +168,7 @@ impl Operator<'_> {
         last.unwrap().exit(0)
     }
 
-    /// Follows `status` from an empty node 3 that runs to a plan.
+    /// Waits until node 3 is empty but running, then pastes the `plan` command that `check` suggests.
     fn plans_the_stop_of_n3(&mut self) -> Out {
         self.case.until("it is empty", 120, || self.lab.status().0["removed_running"][0] == 3);
         let status = self.lab.kwscale(&["status"]).exit(0).says(&["continue with"]);
@@ -175,13 +180,13 @@ impl Operator<'_> {
         self.pastes(&checked, "plan")
     }
 
-    /// Types a command that is wrong.
+    /// Runs an invalid command, and asserts a usage error.
     #[track_caller]
     fn slips(&self, words: &[&str], journal: &[&str]) -> Out {
         self.lab.kwscale(&[words, journal].concat()).exit(2)
     }
 
-    /// Names a node as `kwbase` wants it.
+    /// Passes `kwbase`'s connection flags to `status`, then pastes the suggested `init` and `status`.
     fn describes_the_cluster(&mut self) {
         let host = format!("--host={}", self.lab.status().0["gateway"].as_str().unwrap());
         let certs = self.lab.inside("certs");
@@ -192,7 +197,7 @@ impl Operator<'_> {
         self.pastes(&written, "status").says(&["member"]);
     }
 
-    /// Follows what `lab up` proposes, but for the end of the lab.
+    /// Runs the commands that `lab up` suggests, except `lab down`.
     fn tries_the_lab(&mut self, up: &Out) {
         let export = up.stderr.lines().find(|line| line.contains("export ")).unwrap();
         for command in commands(up).split_last().unwrap().1 {
@@ -201,7 +206,8 @@ impl Operator<'_> {
         assert_eq!(self.lab.status().members(), [1, 2, 4]);
     }
 
-    /// Lets n3 join again, takes its removal back in both ways, and then removes it. `journal` goes with every command that is typed.
+    /// Adds n3 again, undoes its removal with `recommission` and with `resume --undo`, and finally removes
+    /// it. `journal` is appended to every typed command.
     fn stops_and_goes_on(&mut self, journal: &[&str]) {
         let members = self.adds_n3_again();
         let stopped = self.stops_a_removal(journal);
@@ -229,7 +235,8 @@ impl Operator<'_> {
         self.pastes(&self.slips(&["history", "nonsense"], journal), "history").says(&["undone"]);
     }
 
-    /// The node of a stopped removal gets empty and dies: there is no way back.
+    /// The node of a stopped scale-in becomes empty and dies. The operation can then be resumed, but not
+    /// undone.
     fn loses_the_emptied_node(&mut self) {
         let node = *self.adds_n3_again().last().unwrap();
         self.stops_a_removal(&[]);
@@ -245,7 +252,8 @@ impl Operator<'_> {
         self.pastes(&status, "resume").says(&["done in"]);
     }
 
-    /// A colleague with other journals takes back the mark of a stopped removal: there is no way on.
+    /// A colleague with another journal directory recommissions the node of a stopped scale-in. The operation
+    /// can then be undone, but not resumed.
     fn loses_the_mark(&mut self) {
         let node = self.adds_n3_again().last().unwrap().to_string();
         self.stops_a_removal(&[]);
@@ -261,7 +269,8 @@ impl Operator<'_> {
         assert_eq!(self.lab.status().members(), [1, 2, 4]);
     }
 
-    /// Each command that tells of the stopped operation offers this form alone.
+    /// Asserts that `status`, `watch` and `history` suggest only this form of command for the stopped
+    /// operation.
     #[track_caller]
     fn journals_offer(&self, only: &str) {
         for words in [&["status"][..], &["watch"], &["history", "--format", "json"]] {
@@ -270,7 +279,8 @@ impl Operator<'_> {
         }
     }
 
-    /// Too few members would remain, and the only spare host has old data.
+    /// A scale-in would leave too few members, so the refusal suggests a replacement with the spare host,
+    /// which has old data.
     fn is_offered_the_spare(&mut self) {
         let plan = self.lab.path("swap.json");
         let remove = ["plan", "scale-in", "n4", "--drain", "-o", &plan];
@@ -285,7 +295,7 @@ impl Operator<'_> {
         self.pastes(&self.lab.kwscale(&["check", "scale-out", "n3"]).exit(3), "plan scale-out");
     }
 
-    /// Returns the members afterwards.
+    /// Adds n3 again with its old data moved aside. Returns the ids of the members.
     fn adds_n3_again(&mut self) -> Vec<u64> {
         let planned = self.pastes(&self.slips(&["add", "n3", "--wipe-old-data"], &[]), "plan");
         self.pastes(&planned, "apply");

@@ -15,7 +15,7 @@ fn observe(lab: &TestLab<'_>) -> Value {
     lab.kwscale(&["observe"]).exit(0).json()
 }
 
-/// Returns each range with each store that has or receives a replica of it.
+/// Returns a pair of range id and store id for each replica, including learners.
 fn replicas(lab: &TestLab<'_>) -> BTreeSet<(u64, u64)> {
     let observation = observe(lab);
     let of = |range: &Value| {
@@ -85,7 +85,7 @@ pub(crate) fn a_repeated_signal_counts_once(case: &Case) {
     let lab = case.lab(4, 2, &["--ranges", "60"]);
     let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
     let running = start_moving(case, &lab, &["apply", &plan, "--yes"]);
-    // Two kinds, because pending signals of one kind are merged.
+    // Send two different signals, because the kernel merges pending signals of one kind.
     [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT]
         .into_iter()
         .for_each(|signal| running.signal(signal));

@@ -1,7 +1,8 @@
-//! Collects the commands that messages print, from the output of every case.
+//! Checks the commands that `kwscale`'s messages suggest, in the output of every case.
 //!
-//! A command that only reads is run at once: each form of `plan` and `check` in every case, and each other form on an insecure and on a
-//! secure cluster. A command that changes something would disturb its case: it must have a form that `pasted.rs` carries out.
+//! Read-only commands are run at once: each form of `plan` and `check` once per case, and each other form
+//! once on an insecure and once on a secure cluster. A command that changes something would disturb its case,
+//! so it must have a form that `pasted.rs` runs.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,10 +15,11 @@ const READING: [&str; 8] =
     ["check", "history", "hosts", "ok-to-stop", "plan", "safe-to-wipe", "show", "status"];
 const OTHERS: [&str; 8] = ["apply", "bench", "exec", "init", "lab", "recommission", "resume", "watch"];
 
-/// The forms that were run, and where.
+/// The forms that were already run, each with its configuration file or its kind of cluster.
 static TRIED: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
 
-/// The commands in both streams, each to the end of its line or its JSON string, as a person copies it. Lines of usage and comments of files advise none.
+/// Extracts the suggested commands from both streams. Each extends to the end of its line or JSON string, as
+/// a user would copy it. Usage lines and comments are skipped.
 pub(crate) fn commands(out: &Out) -> Vec<&str> {
     let ends = ["\\n", "\u{1b}", "\""];
     let lines = out
@@ -44,7 +46,7 @@ fn verb(command: &str) -> &str {
     command.split(' ').nth(1).unwrap_or_default()
 }
 
-/// The sub-command and its sorted options, without names, values and `--cluster`.
+/// Returns a command's form: the subcommand and its sorted options, without names, values and `--cluster`.
 pub(crate) fn form(command: &str) -> String {
     let words = || command.split(' ').skip(1);
     let depth = if ["check", "lab", "plan"].contains(&verb(command)) { 2 } else { 1 };
@@ -53,18 +55,19 @@ pub(crate) fn form(command: &str) -> String {
     words().take(depth).chain(options).collect::<Vec<_>>().join(" ")
 }
 
-/// The form of each printed command.
+/// Returns the form of each suggested command.
 pub(crate) fn forms(out: &Out) -> Vec<String> {
     commands(out).into_iter().map(form).collect()
 }
 
-/// Tries what a command has printed.
+/// Checks the commands that are suggested in `out`, and runs the read-only ones.
 pub(crate) fn work(case: &Case, out: &Out) {
-    // These describe commands, and advise none.
+    // Help texts and completion scripts mention commands, but do not suggest them.
     if out.line.split(' ').any(|word| ["--help", "completions"].contains(&word)) {
         return;
     }
-    // `kwscale` has its own command for each of kwbase that a person needs. Its log and a host's processes show those that it runs.
+    // Messages must suggest `kwscale` commands, never kwbase ones. The debug log and the output of hosts are
+    // exempt.
     let is_of_a_host = out.line.split(' ').any(|word| ["run", "exec", "ssh"].contains(&word));
     for line in
         out.stdout.lines().chain(out.stderr.lines()).filter(|line| !is_of_a_host && !line.contains(" DEBUG "))
@@ -78,7 +81,7 @@ pub(crate) fn work(case: &Case, out: &Out) {
         let reads = READING.contains(&verb(command));
         let is_tried = reads || CARRIED_OUT.contains(&form.as_str());
         assert!(is_tried, "a message printed `{command}`, and no case pastes `{form}`: add it to pasted.rs");
-        // A relative path holds only in the directory of its case.
+        // Skip relative paths: they are valid only in the case's working directory.
         let file = command.split(' ').skip_while(|word| *word != "--cluster").nth(1);
         let Some(file) = file.filter(|file| reads && file.starts_with('/')) else { continue };
         let is_insecure = fs::read_to_string(file).is_ok_and(|text| text.contains("secure = false"));
@@ -90,7 +93,8 @@ pub(crate) fn work(case: &Case, out: &Out) {
     }
 }
 
-/// `true` if a line has a client command of `kwbase` with a node id or a flag. Without them it only names the command.
+/// Returns `true` if a line has a client command of `kwbase` with a node id or a flag. Without those, it is
+/// only a mention.
 fn advises_kwbase(line: &str) -> bool {
     let is_argument = |word: &str| word.starts_with(|c: char| c == '-' || c.is_ascii_digit());
     line.split("kwbase ").skip(1).any(|rest| match rest.split(' ').collect::<Vec<_>>()[..] {
@@ -100,13 +104,13 @@ fn advises_kwbase(line: &str) -> bool {
 }
 
 fn works(case: &Case, command: &str, is_change: bool) -> bool {
-    // The case needs its own plan.
+    // Do not overwrite the case's own plan file.
     let output = command.split(' ').skip_while(|word| *word != "-o").nth(1);
     let command = command.replace(&format!(" -o {} ", output.unwrap_or_default()), " -o /dev/null ");
     match case.paste(&command).code {
-        // Replicas may have begun to move since it was printed.
+        // Replicas may have begun to move since the command was suggested.
         Some(3) if is_change => case.paste(&format!("{command} --wait-healthy 2m")).code == Some(0),
-        // It is advised where a host does not answer, and shows why.
+        // `hosts` is suggested for an unreachable host, so exit code 3 is expected.
         Some(3) => verb(&command) == "hosts",
         code => code == Some(0),
     }

@@ -1,4 +1,4 @@
-//! Everything that is refused, each with its reason and cure.
+//! Refusals, each with its reason and remedy.
 
 use std::fs;
 use std::net::TcpListener;
@@ -13,7 +13,7 @@ const SPEED: u32 = 40;
 pub(crate) fn three_nodes_and_wrong_names(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     let refused = lab.kwscale(&["plan", "scale-in", "3"]).exit(3).says(&["3", "cure"]);
-    // What refuses stands first, and notes that always apply are only counted.
+    // Refusals come first, and the notes that always apply are only counted.
     assert!(refused.stdout.starts_with("refused: scale-in of n3 (node 3)\nrefused ["), "{}", refused.stdout);
     assert!(
         refused.stdout.contains("--verbose") && !refused.stdout.contains("off-peak"),
@@ -30,7 +30,7 @@ pub(crate) fn three_nodes_and_wrong_names(case: &Case) {
     lab.kwscale(&["plan", "scale-in", "n9"]).exit(3).says(&["n9", "cure"]);
     lab.kwscale(&["plan", "scale-out", "n9"]).exit(3).says(&["n9", "cure"]);
     lab.kwscale(&["recommission", "99"]).exit(3).says(&["99"]);
-    // A host whose node is a member already: the request is true, or it is refused; never a second node.
+    // Adding a host that is already a member is refused or does nothing. It never starts a second node.
     let out = lab.kwscale(&["plan", "scale-out", "n3"]);
     assert!(out.code == Some(3) || out.stdout.contains("nothing to do"), "{}", out.stdout);
 }
@@ -44,19 +44,19 @@ pub(crate) fn a_dead_node_and_drift(case: &Case) {
     lab.kwscale(&["plan", "scale-in", "2"]).exit(3).says(&["2", "cure"]);
     let unknown = lab.kwscale(&["check", "scale-in", "9", "--format", "json"]).exit(3).json();
     assert_eq!(unknown["commands"], serde_json::json!([]), "to remove node 2 does not make node 9 known");
-    // The plan was made before: what differs is listed, and nothing is done.
+    // The plan was made before node 2 died. `apply` lists the difference and does nothing.
     lab.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["node 2", "was member", "is dead"]);
     assert!(!lab.status().marked(5));
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
     lab.lab("restart", &["n2"]);
-    // A node that gossip has lost refuses the plan, even before its liveness has expired. Gossip takes 4 s for that; `middle.rs` has
-    // the node whose death shows only after the mark.
+    // `apply` also refuses once gossip has lost a node, which takes 4 s, before its liveness expires.
+    // `middle.rs` covers a death that is noticed only after the decommission has begun.
     let plan = lab.plan(&["scale-in", "5"]);
     lab.lab("kill", &["n3"]);
     case.until("gossip has lost node 3", 60, || {
         lab.try_status().is_some_and(|status| status.node(3).unwrap()["live"] == false)
     });
-    // Where it held leases, a real cluster says nothing until they have ended.
+    // If the dead node held leases, a real cluster cannot be read until they expire.
     let mut refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
     case.until("the others answer", 60, || {
         let silent = refused.stderr.contains("cannot be read");
@@ -71,7 +71,7 @@ pub(crate) fn a_dead_node_and_drift(case: &Case) {
 
 pub(crate) fn two_clusters_are_kept_apart(case: &Case) {
     let (one, other) = (case.lab(4, SPEED, &[]), case.lab(4, SPEED, &[]));
-    // Both keep their journals in one place, as files that lie side by side do.
+    // Both clusters share a journal directory, as they do if their configuration files are in one directory.
     let shared = one.path("journals");
     let plan = one.plan(&["scale-in", "4"]);
     other
@@ -120,7 +120,7 @@ pub(crate) fn what_was_left_is_not_forgotten(case: &Case) {
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&["undone"]);
     assert!(!off(&lab) && lab.status().members() == [1, 2, 3, 4, 5]);
 
-    // A journal that is damaged does not bar the way back.
+    // A damaged journal does not prevent a recommission.
     begin("5");
     let dir = lab.inside("kwscale-journal");
     let newest = fs::read_dir(&dir)
@@ -147,7 +147,7 @@ pub(crate) fn a_constraint_names_the_leaving_node(case: &Case) {
     ]);
     let out = lab.kwscale(&["plan", "scale-in", "4"]).exit(3);
     out.says(&["NODE4", "north", "ALTER PARTITION", "cure"]);
-    // Another node may leave.
+    // Without the constraint, the node may leave.
     lab.sql(&["ALTER PARTITION north OF TABLE shop.orders CONFIGURE ZONE DISCARD"]);
     lab.kwscale(&["plan", "scale-in", "4", "--wait-healthy", "60s"]).exit(0);
 }
@@ -155,13 +155,13 @@ pub(crate) fn a_constraint_names_the_leaving_node(case: &Case) {
 pub(crate) fn a_host_that_is_not_fit(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     lab.lab("add", &[]);
-    // A store that was used before.
+    // A store that contains old data.
     let store = lab.inside("nodes/n4/store");
     fs::create_dir_all(&store).unwrap();
     fs::write(store.join("kwbase.start_mode"), "start").unwrap();
     lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", "kwbase.start_mode", "cure"]);
     fs::remove_dir_all(&store).unwrap();
-    // Another release: a program that says so and is otherwise the same.
+    // A kwbase that reports another version.
     let (kwbase, other) = (lab.kwbase(), lab.inside("other-kwbase"));
     let script = format!(
         "#!/bin/sh\nif [ \"$1\" = version ]; then '{}' \"$@\" | sed 's/V3.2.1/V3.1.0/'; else exec '{}' \"$@\"; fi\n",
@@ -178,11 +178,11 @@ pub(crate) fn a_host_that_is_not_fit(case: &Case) {
     };
     let file = with_program(other.display().to_string());
     lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["n4", "V3.1.0", "cure"]);
-    // No program at all.
+    // A missing kwbase.
     let file = with_program("/nonexistent/kwbase".to_owned());
     lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["n4", "/nonexistent/kwbase"]);
     let address = lab.listen_addr("n4");
-    // What the description alone makes impossible.
+    // Host settings that cannot work.
     let with_line = |key: &str, value: &str| {
         lab.edited("edited.toml", |text| {
             let at = text.rfind("[[host]]").unwrap();
@@ -203,11 +203,12 @@ pub(crate) fn a_host_that_is_not_fit(case: &Case) {
         .says(&["host-writable", "/nonexistent is not there"]);
     let file = with_line("listen_addr", &format!("0.0.0.0:{}", address.rsplit_once(':').unwrap().1));
     lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["host-advertised", "advertise_addr ="]);
-    // Somebody else at the address.
+    // Another process listens at the address.
     let listener = TcpListener::bind(&address).unwrap();
     lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", &address]);
     drop(listener);
-    // A node that has its store, though it does not listen yet: a shell under that name, which reads the file `start`.
+    // A node that uses the store but does not listen yet. It is faked by a shell named kwbase that runs the
+    // script `start`.
     fs::write(lab.inside("start"), "read -r line\n").unwrap();
     let mut node = Command::new("sh")
         .arg0("kwbase")
@@ -223,7 +224,7 @@ pub(crate) fn a_host_that_is_not_fit(case: &Case) {
     node.wait().unwrap();
     lab.kwscale(&["plan", "scale-out", "n4"]).exit(0);
 
-    // What each host is.
+    // `hosts` reports the facts of each host.
     lab.kwscale(&["hosts"]).exit(0).says(&["n1", "n4", "V3.2.1", "GiB free"]);
     let hosts = lab.kwscale(&["hosts", "n1", "n4", "--format", "json"]).exit(0).json();
     let machine = |name: &str| hosts["hosts"][name]["known"]["machine"].clone();
@@ -243,7 +244,7 @@ pub(crate) fn who_may_not_read(case: &Case) {
         let out = lab.with(&file, command).exit(3).says(&["alice", "admin"]);
         assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
     }
-    // Nobody listens, and no host of the file is left to be asked.
+    // No seed accepts connections, and there are no configured hosts to fall back on.
     let dead = |t: String| {
         let at = t.find("seeds = ").unwrap();
         let end = at + t[at..].find('\n').unwrap();
@@ -257,7 +258,7 @@ pub(crate) fn who_may_not_read(case: &Case) {
     assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
     let error = lab.with(&file, &["status", "--format", "json"]).exit(3).json();
     assert_eq!((error["exit"].as_u64(), error["kind"].as_str()), (Some(3), Some("refused")));
-    // Somebody listens and never says a word.
+    // The seed accepts connections but never replies.
     let mute = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = mute.local_addr().unwrap();
     let file = lab.edited("mute.toml", |t| {
@@ -282,7 +283,7 @@ pub(crate) fn secure_keys_and_authorities(case: &Case) {
     let file = lab.edited("other.toml", |t| t.replacen("certs = \"certs\"", "certs = \"other-certs\"", 1));
     let out = lab.with(&file, &["status"]).exit(3).says(&["CA"]);
     assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
-    // A key that is missing, and one that is none.
+    // A missing client key, and a malformed one.
     let broken = lab.inside("broken-certs");
     fs::create_dir_all(&broken).unwrap();
     for name in ["ca.crt", "client.root.crt"] {
@@ -295,7 +296,7 @@ pub(crate) fn secure_keys_and_authorities(case: &Case) {
     }
     fs::write(broken.join("client.root.key"), "no key\n").unwrap();
     lab.with(&file, &["status"]).exit(2).says(&["client.root.key"]);
-    // An insecure client at a secure cluster gives no password away and is told what is the matter.
+    // An insecure configuration for a secure cluster gets an error that says so.
     let file = lab.edited("insecure.toml", |t| {
         t.replacen("secure = true", "secure = false", 1).replacen("certs = \"certs\"\n", "", 1)
     });
@@ -309,7 +310,7 @@ pub(crate) fn a_running_job(case: &Case) {
     use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
     use kwdb_scale_sim::process::{Listeners, Pace, free_addresses};
 
-    // The model itself, with ports but without processes: jobs can be put into it.
+    // Run the simulator in this process, listening on real ports, so that the test can add a job to it.
     let addresses = free_addresses(4).unwrap();
     let mut cluster = Cluster::new(Config::default());
     for address in &addresses {

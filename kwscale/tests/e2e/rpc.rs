@@ -1,5 +1,5 @@
-//! Over the admin RPC: without a kwbase anywhere, with certificates that are not taken, and when something happens in the
-//! middle.
+//! Scale-ins over the admin RPC: without any kwbase, with rejected certificates, and with failures during the
+//! operation.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,14 +12,14 @@ const SPEED: u32 = 10;
 const RANGES: &[&str] = &["--ranges", "40"];
 const SECURE: &[&str] = &["--ranges", "40", "--secure"];
 
-/// Node 5 left, and nothing else changed.
+/// Asserts that node 5 is removed, the others are members, and all ranges are healthy.
 fn scaled_in(lab: &TestLab<'_>) {
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.good());
 }
 
-/// Begins to scale node 5 in at the servers' own pace, and comes back when replicas move.
+/// Starts the scale-in of node 5 with `--pace server`, and returns once replicas move.
 fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
     let plan = lab.plan(&["--pace", "server", "scale-in", "5"]);
     let mut running = lab.start(&["apply", &plan, "--yes", "--verbose"]);
@@ -31,8 +31,8 @@ fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
     running
 }
 
-/// Everything that a scale-in has, where no host has a kwbase that can be run: the nodes are asked, and nobody else. At
-/// the servers' own pace with stops on the way, and at full speed on a secure cluster: the same end.
+/// A scale-in needs only the RPC, even if no host has a working kwbase. Two labs must reach the same final
+/// state: one with `--pace server` and interruptions, and a secure one with `--pace full`.
 pub(crate) fn scale_in_without_kwbase(case: &Case) {
     let ends = std::thread::scope(|scope| {
         let labs = [false, true].map(|quick| {
@@ -60,7 +60,7 @@ pub(crate) fn scale_in_without_kwbase(case: &Case) {
     assert_eq!(ends[0], ends[1]);
 }
 
-/// Programs that are not there, and some that cannot be run.
+/// Points every host's `program` at a missing or non-executable file.
 fn without_kwbase(lab: &TestLab<'_>) {
     let program = lab.inside("not-executable");
     fs::write(&program, "#!/bin/sh\necho 'KaiwuDB Version:  V3.2.1'\n").unwrap();
@@ -99,7 +99,7 @@ fn stopped_on_the_way(case: &Case, lab: &TestLab<'_>) {
 
 fn at_full_speed(lab: &TestLab<'_>) {
     lab.control("rpc");
-    // A file that knows of no host at all: nodes have ids.
+    // Remove all hosts from the configuration. Nodes can still be named by id.
     lab.rewrite(|text| text[..text.find("[[host]]").unwrap()].to_owned());
     let plan = lab.path("in.json");
     lab.kwscale(&["plan", "--verbose", "--pace", "full", "-o", &plan, "scale-in", "5"]).exit(0).says(&[
@@ -113,13 +113,13 @@ fn at_full_speed(lab: &TestLab<'_>) {
     ]);
 }
 
-/// The command must be refused with one line that holds the words.
+/// Asserts that the command exits with 3 and prints one line that contains `words`.
 fn refused(lab: &TestLab<'_>, file: &str, command: &[&str], words: &[&str]) {
     let out = lab.with(file, command).exit(3).says(words);
     assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
 }
 
-/// Certificates with which SQL can be asked and the admin RPC cannot; then what both refuse, at the same port.
+/// Tests certificates that SQL accepts but the admin RPC rejects, then TLS settings that both reject.
 pub(crate) fn certificates(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure"]);
     let (certs, theirs, mixed) = (lab.inside("certs"), lab.inside("theirs"), lab.inside("mixed"));
@@ -129,7 +129,7 @@ pub(crate) fn certificates(case: &Case) {
     lab.control("rpc");
     let plan = lab.plan(&["scale-in", "4"]);
     let commands = [&["plan", "scale-in", "4"][..], &["apply", &plan, "--yes"]];
-    // SQL as alice, whose certificate is good.
+    // Connect to SQL as alice, whose certificate is valid.
     fs::create_dir_all(&mixed).unwrap();
     for name in ["ca.crt", "client.alice.crt", "client.alice.key"] {
         fs::copy(certs.join(name), mixed.join(name)).unwrap();
@@ -180,12 +180,12 @@ pub(crate) fn certificates(case: &Case) {
     assert!(!lab.status().marked(4));
 }
 
-/// Somebody else takes the mark back, which is noticed and told of, and nothing is stopped. Then the member dies through
-/// which everything is asked: another one is, and the node is stopped when all are back.
+/// First someone else recommissions the node: the operation reports that and stops no node. Then the gateway
+/// dies: the operation switches to another, and stops the node once all members are back.
 pub(crate) fn in_the_middle(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     lab.control("rpc");
-    // TLS to a node without it.
+    // A TLS connection to an insecure node is refused.
     kwdb_scale_sim::certs::create(&lab.inside("theirs"), &["127.0.0.1"], &["root"]).unwrap();
     let tls =
         lab.edited("tls.toml", |t| t.replacen("secure = false", "secure = true\ncerts = \"theirs\"", 1));

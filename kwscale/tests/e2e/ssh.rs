@@ -1,4 +1,4 @@
-//! The commands of every host over SSH, through an sshd of OpenSSH that the case starts.
+//! Runs the commands of all hosts over SSH, through an OpenSSH server that the case starts.
 
 use std::fs;
 
@@ -12,7 +12,7 @@ pub(crate) fn over_ssh(case: &Case) {
     let server = Sshd::start(&program, "");
     let lab = case.lab(4, SPEED, &["--ranges", "6"]);
     lab.lab("add", &[]);
-    // Every host is this machine, each under its own name, as a person's ssh_config may have it.
+    // In this ssh_config, every host name is an alias for this machine.
     let text = format!(
         "Host n*\n  HostName 127.0.0.1\n  HostKeyAlias lab\n  Port {}\n  User {}\n  IdentityFile {}\n  IdentitiesOnly yes\n  \
          UserKnownHostsFile {}\n  GlobalKnownHostsFile /dev/null\n",
@@ -34,7 +34,7 @@ pub(crate) fn over_ssh(case: &Case) {
         lab.with(&file, &["apply", &plan, "--yes"]).exit(0)
     };
 
-    // A host whose key nobody knows is not trusted, nor is one whose key is another.
+    // A host with an unknown or changed key is refused.
     lab.with(&file, &["plan", "scale-out", "n5"]).exit(3).says(&["n5", "fingerprint", "known_hosts"]);
     sshd::key(&lab.inside(""), "other", "ed25519", "");
     let known = |key: &str| fs::write(lab.inside("known_hosts"), format!("lab {key}")).unwrap();
@@ -49,7 +49,7 @@ pub(crate) fn over_ssh(case: &Case) {
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.good() && server.logins() > 0);
-    // One that needs a ProxyCommand keeps nobody from a look at the cluster, nor does an encrypted key.
+    // A host that needs a ProxyCommand or an encrypted key does not prevent `status` or `check`.
     let text = fs::read_to_string(lab.inside("ssh_config")).unwrap();
     sshd::key(&lab.inside(""), "locked", "ed25519", "secret");
     let locked = lab.inside("locked").display().to_string();
@@ -63,7 +63,7 @@ pub(crate) fn over_ssh(case: &Case) {
     fs::write(lab.inside("ssh_config"), more + &text.replace("IdentityFile", "#")).unwrap();
     lab.with(&file, &["hosts", "n2"]).exit(3).says(&[&format!("ssh-add {locked}")]);
     fs::write(lab.inside("ssh_config"), text).unwrap();
-    // A login that is not let in is told, and is no reason to think that a host is free.
+    // A rejected login is reported, and the host is not assumed to be empty.
     lab.with(&file, &["hosts", "n5"]).exit(0).says(&["n5", "holds data", sshd::user().as_str()]);
     fs::write(server.path("authorized_keys"), "").unwrap();
     lab.with(&file, &["hosts", "n5"]).exit(3).says(&["n5", "could be inspected"]);

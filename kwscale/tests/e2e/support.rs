@@ -1,4 +1,4 @@
-//! Running `kwscale` and labs, and looking at what they leave.
+//! Helpers that run `kwscale` and labs, and check their results.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -19,11 +19,12 @@ use serde_json::Value;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 pub(crate) const KWSCALE: &str = env!("CARGO_BIN_EXE_kwscale");
-/// The variable that names a `cluster.toml`; whoever runs the tests may have one.
+/// The variable that names a `cluster.toml`. It is unset for commands, because the developer may have set it.
 const CLUSTER: &str = "KWSCALE_CLUSTER";
-/// How much longer than an idle machine a busy one may take. What is waited for is the same; a wait ends as soon as it holds.
+/// Factor for all timeouts, to allow for a busy machine. It costs no time, because a wait ends as soon as its
+/// condition holds.
 const BUSY: u32 = 5;
-/// The transcript of a command keeps so much of each stream.
+/// Number of characters of each stream that the transcript keeps.
 const SHOWN: usize = 6000;
 
 /// Runs an asynchronous case to its end.
@@ -31,7 +32,7 @@ pub(crate) fn run(case: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(case);
 }
 
-/// A program that finds `kwscale` on its path.
+/// Returns a command for `program` with `kwscale` on its PATH.
 pub(crate) fn with_kwscale(program: &str) -> Command {
     let bin = Path::new(KWSCALE).parent().unwrap().display();
     let mut command = Command::new(program);
@@ -39,7 +40,7 @@ pub(crate) fn with_kwscale(program: &str) -> Command {
     command
 }
 
-/// The first member of a lab that this process has made.
+/// Returns the first node of a lab as a gateway.
 pub(crate) fn first_member(info: &LabInfo) -> Gateway {
     let host = &info.hosts[0];
     Gateway {
@@ -50,16 +51,16 @@ pub(crate) fn first_member(info: &LabInfo) -> Gateway {
     }
 }
 
-/// One case: which KWDB it runs on, and a record of what was run.
+/// The context of one test case: the real kwbase, if any, and a transcript of its commands.
 pub(crate) struct Case {
     pub(crate) real: Option<PathBuf>,
-    /// `control` of every lab's `cluster.toml`; the default where it is `None`.
+    /// The value of `control` in every lab's `cluster.toml`. `None` leaves the default.
     control: Option<String>,
     name: &'static str,
     transcript: Mutex<String>,
     /// Print the transcript even if the case passes.
     show: bool,
-    /// While printed commands are tried: what these print is not.
+    /// Set while `printed.rs` runs suggested commands, so that their own output is not checked in turn.
     tries: AtomicBool,
 }
 
@@ -71,7 +72,7 @@ impl Drop for Case {
     }
 }
 
-/// What a command left.
+/// The exit code and output of a finished command.
 pub(crate) struct Out {
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
@@ -80,14 +81,14 @@ pub(crate) struct Out {
 }
 
 impl Out {
-    /// The same, if it ended with that exit code.
+    /// Asserts the exit code.
     #[track_caller]
     pub(crate) fn exit(self, code: i32) -> Self {
         assert_eq!(self.code, Some(code), "exit code of `{}`", self.line);
         self
     }
 
-    /// The same, if each word is in one of the streams.
+    /// Asserts that the output contains each of `words`, in either stream and ignoring case.
     #[track_caller]
     pub(crate) fn says(self, words: &[&str]) -> Self {
         let all = format!("{}\n{}", self.stdout, self.stderr).to_lowercase();
@@ -97,7 +98,7 @@ impl Out {
         self
     }
 
-    /// Standard output as JSON.
+    /// Parses standard output as JSON.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|e| panic!("`{}` printed no JSON: {e}", self.line))
@@ -128,7 +129,7 @@ impl Case {
         self.start(args, &[]).end(self)
     }
 
-    /// Starts `kwscale`, output into files.
+    /// Starts `kwscale` without waiting for it. Its output goes to files.
     pub(crate) fn start(&self, args: &[&str], env: &[(&str, &str)]) -> Running {
         self.start_command(
             Command::new(KWSCALE).args(args).env_remove(CLUSTER).envs(env.iter().copied()),
@@ -136,7 +137,7 @@ impl Case {
         )
     }
 
-    /// Runs a command that `kwscale` printed, as somebody who pastes it into a shell.
+    /// Runs a command line in a shell, as if the user had pasted it.
     pub(crate) fn paste(&self, line: &str) -> Out {
         self.start_command(with_kwscale("sh").args(["-c", line]), line.to_owned()).end(self)
     }
@@ -168,21 +169,22 @@ impl Case {
         Running::start(command.stdin(Stdio::null()), line)
     }
 
-    /// Where a lab may come up; it is ended if it does.
+    /// Returns a temporary directory for a lab, without starting one. A lab that is started there is stopped
+    /// on drop.
     pub(crate) fn place(&self) -> TestLab<'_> {
         let home = tempfile::Builder::new().prefix("kwscale-e2e-").tempdir().unwrap();
         let dir = home.path().join("lab").display().to_string();
         TestLab { case: self, home, dir }
     }
 
-    /// A lab; on the twin at that speed.
+    /// Starts a lab. `speed` applies only to simulated nodes.
     pub(crate) fn lab(&self, nodes: u32, speed: u32, more: &[&str]) -> TestLab<'_> {
         self.lab_up(nodes, speed, more).0
     }
 
-    /// The same, with what `lab up` printed.
+    /// Like [`lab`](Self::lab), but also returns the output of `lab up`.
     pub(crate) fn lab_up(&self, nodes: u32, speed: u32, more: &[&str]) -> (TestLab<'_>, Out) {
-        // Before it comes up, so that it is ended whatever happens.
+        // Create the guard first, so that the lab is stopped even if its start fails.
         let lab = self.place();
         let (nodes, speed) = (nodes.to_string(), speed.to_string());
         let mut args = vec!["lab", "up", "--dir", &lab.dir, "--nodes", &nodes];
@@ -199,7 +201,8 @@ impl Case {
         (lab, out)
     }
 
-    /// Waits until that holds, which takes less than `secs` on an idle machine.
+    /// Polls until `holds` returns `true`. `secs` is the timeout for an idle machine, and is multiplied by
+    /// `BUSY`.
     #[track_caller]
     pub(crate) fn until(&self, what: &str, secs: u64, mut holds: impl FnMut() -> bool) {
         let limit = BUSY * Duration::from_secs(secs);
@@ -207,14 +210,15 @@ impl Case {
         let mut asked = Instant::now();
         while !holds() {
             assert!(Instant::now() < end, "{}: not within {limit:?}: {what}", self.name);
-            // A file is read often, because some moments are short. A command leaves the processors to other cases.
+            // Poll cheap conditions often, because some states are brief. Poll expensive ones rarely, to
+            // leave CPU time for other cases.
             sleep((20 * asked.elapsed()).clamp(Duration::from_millis(10), Duration::from_millis(300)));
             asked = Instant::now();
         }
     }
 }
 
-/// A command under way; ended when it is dropped.
+/// A running command, which is killed on drop.
 pub(crate) struct Running {
     child: Child,
     dir: tempfile::TempDir,
@@ -231,7 +235,7 @@ impl Running {
         Self { child, dir, line, begun: Instant::now() }
     }
 
-    /// Sends a signal to it, and to nothing else.
+    /// Sends a signal to the process, but not to its group.
     pub(crate) fn signal(&self, signal: rustix::process::Signal) {
         let pid = rustix::process::Pid::from_raw(i32::try_from(self.child.id()).unwrap()).unwrap();
         rustix::process::kill_process(pid, signal).unwrap();
@@ -241,15 +245,15 @@ impl Running {
         self.child.try_wait().unwrap().is_none()
     }
 
-    /// Fails with all that it said if it has ended.
+    /// Asserts that the command is still running, and shows its output if it is not.
     #[track_caller]
     pub(crate) fn goes_on(&mut self) {
         let runs = self.runs();
         assert!(runs, "`{}` ended too early:\n{}{}", self.line, self.said("out"), self.stderr());
     }
 
-    /// Waits until a scale-in of node 5 goes no further without this member, which was killed. While ranges still give up replicas,
-    /// the mark is taken back. Later the mark stays, and nothing is stopped.
+    /// Waits until the scale-in of node 5 is blocked by the killed member `without`. While ranges still
+    /// shrink, the operation recommissions node 5. Later it only waits, and stops no node.
     #[track_caller]
     pub(crate) fn is_held_up(&mut self, case: &Case, without: u64) {
         let later = format!("held up: n{without} (node {without}) is down");
@@ -261,7 +265,7 @@ impl Running {
         });
     }
 
-    /// What it has said on standard error so far.
+    /// Returns the standard error so far.
     pub(crate) fn stderr(&self) -> String {
         self.said("err")
     }
@@ -270,7 +274,8 @@ impl Running {
         fs::read_to_string(self.dir.path().join(stream)).unwrap_or_default()
     }
 
-    /// Waits for its end, which comes within a minute on an idle machine; on a real KWDB within three.
+    /// Waits for the command to exit. The timeout is one minute, or three on a real KWDB, multiplied by
+    /// `BUSY`.
     #[track_caller]
     pub(crate) fn end(mut self, case: &Case) -> Out {
         let limit = BUSY * Duration::from_secs(if case.real.is_some() { 180 } else { 60 });
@@ -318,7 +323,7 @@ impl Drop for Running {
     }
 }
 
-/// A lab that is ended when it is dropped, also when its case fails.
+/// A lab that is stopped on drop, even if its case fails.
 pub(crate) struct TestLab<'a> {
     case: &'a Case,
     home: tempfile::TempDir,
@@ -351,7 +356,7 @@ impl TestLab<'_> {
         self.inside("cluster.toml").display().to_string()
     }
 
-    /// `kwscale lab VERB --dir DIR …`, which must succeed.
+    /// Runs `kwscale lab VERB --dir DIR …`, and asserts success.
     #[track_caller]
     pub(crate) fn lab(&self, verb: &str, more: &[&str]) -> Out {
         let mut args = vec!["lab", verb, "--dir", &self.dir];
@@ -359,19 +364,19 @@ impl TestLab<'_> {
         self.case.kwscale(&args).exit(0)
     }
 
-    /// `kwscale --cluster FILE …`.
+    /// Runs `kwscale` with the lab's `cluster.toml`.
     pub(crate) fn kwscale(&self, args: &[&str]) -> Out {
         self.with(&self.cluster_file(), args)
     }
 
-    /// The same with another file.
+    /// Runs `kwscale` with another configuration file.
     pub(crate) fn with(&self, file: &str, args: &[&str]) -> Out {
         let mut all = vec!["--cluster", file];
         all.extend(args);
         self.case.kwscale(&all)
     }
 
-    /// The same, not waited for.
+    /// Starts `kwscale` with the lab's `cluster.toml`, without waiting for it.
     pub(crate) fn start(&self, args: &[&str]) -> Running {
         let file = self.cluster_file();
         let mut all = vec!["--cluster", file.as_str()];
@@ -379,11 +384,12 @@ impl TestLab<'_> {
         self.case.start(&all, &[])
     }
 
-    /// Makes a plan, which must not be refused, in a file.
+    /// Writes a plan to a file, and returns the path. Panics if the plan is refused.
     #[track_caller]
     pub(crate) fn plan(&self, args: &[&str]) -> String {
         let file = self.path("plan.json");
-        // A real one whose node was marked and taken back needs its time to replicate again what had shrunk.
+        // After a recommission, a real cluster needs minutes to restore the replicas of ranges that had
+        // shrunk.
         let wait = if self.case.real.is_some() { "5m" } else { "90s" };
         let mut all = vec!["plan", "-o", file.as_str(), "--wait-healthy", wait];
         all.extend(args);
@@ -403,13 +409,13 @@ impl TestLab<'_> {
         Status(self.kwscale(&["status", "--format", "json"]).exit(0).json())
     }
 
-    /// `None` while the cluster cannot be read.
+    /// Returns the status, or `None` while the cluster cannot be read.
     pub(crate) fn try_status(&self) -> Option<Status> {
         let out = self.kwscale(&["status", "--format", "json"]);
         (out.code == Some(0)).then(|| Status(out.json()))
     }
 
-    /// The address of a host, as the file has it.
+    /// Returns a host's `listen_addr` from `cluster.toml`.
     pub(crate) fn listen_addr(&self, name: &str) -> String {
         self.host_key(name, "listen_addr")
     }
@@ -429,7 +435,7 @@ impl TestLab<'_> {
         }
     }
 
-    /// The file with something changed, beside the original.
+    /// Writes an edited copy of `cluster.toml` beside it, and returns the copy's path.
     pub(crate) fn edited(&self, name: &str, edit: impl FnOnce(String) -> String) -> String {
         let path = self.inside(name);
         let text = fs::read_to_string(self.cluster_file()).unwrap();
@@ -439,7 +445,7 @@ impl TestLab<'_> {
         path.display().to_string()
     }
 
-    /// Changes the file itself.
+    /// Edits `cluster.toml` in place.
     #[track_caller]
     pub(crate) fn rewrite(&self, edit: impl FnOnce(String) -> String) {
         let text = fs::read_to_string(self.cluster_file()).unwrap();
@@ -448,14 +454,15 @@ impl TestLab<'_> {
         fs::write(self.cluster_file(), changed).unwrap();
     }
 
-    /// Lets an empty node of a lab at speed 40 wait for 3 s of our clock before its stop, so that a signal comes in time.
+    /// Delays the stop of an empty simulated node by 3 s of real time at speed 40, so that the test can send
+    /// a signal first.
     pub(crate) fn slow_the_stop(&self) {
         if self.case.real.is_none() {
             self.rewrite(|text| text.replace("sample_spacing = \"2s\"", "sample_spacing = \"60s\""));
         }
     }
 
-    /// Says in the file how nodes are marked and stopped, whatever it said.
+    /// Sets `control` in `cluster.toml`, replacing any previous value.
     pub(crate) fn control(&self, control: &str) {
         let text = fs::read_to_string(self.cluster_file()).unwrap();
         let others: Vec<&str> = text.lines().filter(|line| !line.starts_with("control = ")).collect();
@@ -472,7 +479,7 @@ impl TestLab<'_> {
         let ssl = if certs.exists() { "require" } else { "disable" };
         let config = format!("host={host} port={port} user=root dbname=system sslmode={ssl}");
         run(async {
-            // An insecure one is never asked for TLS.
+            // With `sslmode=disable`, this connector is not used.
             let tls = MakeRustlsConnect::new(tls(&certs));
             let (client, connection) = tokio_postgres::connect(&config, tls).await.unwrap();
             let connection = tokio::spawn(connection);
@@ -491,7 +498,7 @@ impl TestLab<'_> {
     }
 }
 
-/// Root's side of TLS, as far as there are certificates.
+/// Returns a TLS configuration with root's client certificate, or an empty one if `certs` does not exist.
 fn tls(certs: &Path) -> rustls::ClientConfig {
     let provider = kwdb_scale_tls::provider();
     let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -506,21 +513,20 @@ fn tls(certs: &Path) -> rustls::ClientConfig {
     builder.with_client_auth_cert(vec![read("client.root.crt")], key).unwrap()
 }
 
-/// What `status --format json` said.
+/// The output of `status --format json`.
 pub(crate) struct Status(pub(crate) Value);
 
 impl Status {
-    /// The node with that id.
     pub(crate) fn node(&self, id: u64) -> Option<&Value> {
         self.0["nodes"].as_array().unwrap().iter().find(|n| n["id"] == id)
     }
 
-    /// Its class, or `none`.
+    /// Returns the node's class, or `none` if there is no such node.
     pub(crate) fn class(&self, id: u64) -> &str {
         self.node(id).map_or("none", |n| n["class"].as_str().unwrap())
     }
 
-    /// Its decommissioning bit.
+    /// Returns `true` if the node is decommissioning.
     pub(crate) fn marked(&self, id: u64) -> bool {
         self.node(id).is_some_and(|n| n["decommissioning"] == true)
     }
@@ -531,7 +537,7 @@ impl Status {
         nodes.filter(|n| n["class"] == "member").map(|n| n["id"].as_u64().unwrap()).collect()
     }
 
-    /// Nothing unavailable or under-replicated, and that is known.
+    /// Returns `true` if all ranges are known to be available and fully replicated.
     pub(crate) fn good(&self) -> bool {
         self.0["ranges"]["good"] == true
     }

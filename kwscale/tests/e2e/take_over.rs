@@ -5,7 +5,7 @@ use crate::support::Case;
 
 pub(crate) fn a_mark_set_by_hand_is_finished_under_the_guard(case: &Case) {
     let lab = case.lab(5, 2, &["--ranges", "40"]);
-    // Ranges then shrink at the pace of KWDB's scanner, so that a member can die meanwhile.
+    // Without the RPC, ranges shrink only as fast as KWDB's scanner runs, which leaves time to kill a member.
     lab.control("command-line");
     let host = format!("--host={}", lab.listen_addr("n1"));
     lab.plan(&["scale-in", "n5"]);

@@ -15,7 +15,7 @@ pub(crate) fn usage(case: &Case) {
     fs::write(path("bad.toml"), "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\nsedes = 1\n").unwrap();
     case.kwscale(&["--cluster", &path("bad.toml"), "status"]).exit(2).says(&["line 4", "sedes"]);
 
-    // Plans that are none.
+    // Plan files that are missing or invalid.
     fs::write(path("c.toml"), "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\n").unwrap();
     let cluster = path("c.toml");
     case.kwscale(&["show", &path("none.json")]).exit(2).says(&["none.json"]);
@@ -26,7 +26,7 @@ pub(crate) fn usage(case: &Case) {
     fs::write(path("y.json"), "{\"schema\": \"kwdb-scale.plan/v9\"}").unwrap();
     case.kwscale(&["--cluster", &cluster, "show", &path("y.json")]).exit(2).says(&["v9"]);
 
-    // Options that would do nothing: told before anybody is asked.
+    // Options without effect are rejected before the cluster is contacted.
     for command in ["plan", "check"] {
         case.kwscale(&["--cluster", &cluster, command, "scale-in", "n4", "--certificates", "issue"])
             .exit(2)
@@ -60,7 +60,7 @@ pub(crate) fn usage(case: &Case) {
             .says(&["no-kwbase", "no such program"]);
     }
 
-    // Labs.
+    // Invalid arguments of `lab`.
     case.kwscale(&["lab", "down", "--dir", &path("no-lab")]).exit(2).says(&["no lab"]);
     case.kwscale(&["lab", "up", "--dir", &home.path().display().to_string(), "--nodes", "3"])
         .exit(2)
@@ -69,14 +69,14 @@ pub(crate) fn usage(case: &Case) {
         .exit(2)
         .says(&["no-kwbase"]);
 
-    // At once, not after a wait for what cannot come.
+    // These fail at once, without waiting for a cluster that cannot start.
     let begun = std::time::Instant::now();
     let other = case.kwscale(&["lab", "up", "--dir", &path("l"), "--nodes", "3", "--kwbase", "/bin/true"]);
     other.exit(2).says(&["/true is no kwbase"]);
     case.kwscale(&["lab", "up", "--dir", &path("l"), "--nodes", "2"]).exit(2).says(&["2 nodes", "3 or more"]);
     assert!(begun.elapsed().as_secs() < 30 && !std::path::Path::new(&path("l")).exists());
 
-    // A file that was made by a lab, and what a lab refuses.
+    // Usage errors that need a running lab.
     let lab = case.lab(3, 40, &[]);
     case.kwscale(&["lab", "kill", "--dir", &lab.inside("").display().to_string(), "n9"])
         .exit(2)
@@ -89,14 +89,14 @@ pub(crate) fn usage(case: &Case) {
     lab.kwscale(&["apply", &plan, "--yes", "--consent", "clear-1"])
         .exit(2)
         .says(&["--consent has no effect"]);
-    // Nobody is there to ask.
+    // Without a terminal, `apply` needs `--yes`.
     lab.kwscale(&["apply", &plan]).exit(2).says(&["--yes"]);
     // A plan that was edited by hand.
     let text =
         fs::read_to_string(&plan).unwrap().replace("\"await_balance\":true", "\"await_balance\":false");
     fs::write(path("edited.json"), text).unwrap();
     lab.kwscale(&["apply", &path("edited.json"), "--yes"]).exit(2).says(&["changed"]);
-    // One that was edited with care, so that it stops nothing but proves nothing either.
+    // An edited plan with a recomputed id is still refused, because it lacks the verify step.
     let mut careful: kwdb_scale_core::plan::Plan =
         serde_json::from_str(&fs::read_to_string(&plan).unwrap()).unwrap();
     careful.steps.pop();

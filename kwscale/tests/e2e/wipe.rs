@@ -1,4 +1,5 @@
-//! A node is known by its store, by whatever path it was started with: the store is never cleared, and a stop finds the process.
+//! A node is identified by its store, whatever path it was started with. A store in use is never cleared, and
+//! a stop finds its process.
 
 use std::fs;
 use std::net::TcpListener;
@@ -9,7 +10,8 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use crate::support::{Case, TestLab};
 
-/// A removed machine is joined again by hand, so that no member is at the address of its host.
+/// A node is started manually in a removed host's directories, at another address, so only its store reveals
+/// it.
 pub(crate) fn a_live_store_is_never_cleared(case: &Case) {
     let lab = case.lab(4, 40, &["--ranges", "4"]);
     lab.change(&["scale-in", "n4"]);
@@ -19,13 +21,13 @@ pub(crate) fn a_live_store_is_never_cleared(case: &Case) {
 
     let relative = by_hand(case, &lab, "cd \"$1\"; shift; exec \"$@\" --store=store", &home);
     is_refused(&lab, &lab.cluster_file(), relative);
-    // The file may name a link to it as well.
+    // The store is also recognized if the configuration names a symbolic link to it.
     std::os::unix::fs::symlink(home.join("store"), home.join("link")).unwrap();
     let linked = lab.edited("linked.toml", |text| text.replace("/nodes/n4/store\"", "/nodes/n4/link\""));
     is_refused(&lab, &linked, relative);
     end(case, relative);
 
-    // No lock tells of time-series data.
+    // A time-series directory has no lock file, but its use is still detected.
     fs::create_dir(home.join("ts")).unwrap();
     fs::write(home.join("ts/meta"), "").unwrap();
     let series = lab.edited("series.toml", |text| {
@@ -80,7 +82,7 @@ pub(crate) fn exports_are_not_wiped(case: &Case) {
     lab.with(&external, &["safe-to-wipe", "n4"]).exit(3).says(&[&holds(&outside)]);
 }
 
-/// The host's `owner = "pid"` has the node stopped by a signal.
+/// With `owner = "pid"`, the node is stopped by a signal, so its process must be found by its store.
 pub(crate) fn a_node_with_a_relative_store_is_stopped(case: &Case) {
     let lab = case.lab(3, 40, &["--ranges", "4"]);
     lab.lab("add", &[]);
@@ -97,11 +99,12 @@ pub(crate) fn a_node_with_a_relative_store_is_stopped(case: &Case) {
     lab.with(&astray, &["check", "scale-in", "n4"]).exit(3).says(&["the process of node 4 is not found"]);
     lab.change(&["scale-in", "n4"]);
     case.until("the node has ended", 20, || test_kill_process(pid).is_err());
-    // `safe-to-wipe` tells a node that was stopped from one that died by this.
+    // `safe-to-wipe` uses this flag to distinguish a stopped node from one that died.
     assert_eq!(lab.status().node(4).unwrap()["draining"], true);
 }
 
-/// Starts a node as the shell text has it, which gets its home and the command line. Gives its process.
+/// Starts a node with the script `shell`, whose arguments are `home` and the kwbase command line. Returns the
+/// node's pid.
 fn by_hand(case: &Case, lab: &TestLab<'_>, shell: &str, home: &Path) -> Pid {
     let file = home.join("by-hand.pid");
     let _ = fs::remove_file(&file);

@@ -26,7 +26,8 @@ pub(crate) fn plans_keep_every_field_and_their_id(_: &Case) {
     }
 }
 
-/// The records are checked when they are read, and their plan is the whole of what a resumed operation knows.
+/// Reading verifies the records. The plan's id must also stay, because a resumed operation relies on that
+/// plan alone.
 pub(crate) fn journals_keep_every_field(_: &Case) {
     for (path, records) in journals() {
         let lines: String = records.iter().map(|r| encode(r).unwrap()).collect();
@@ -36,7 +37,7 @@ pub(crate) fn journals_keep_every_field(_: &Case) {
     }
 }
 
-/// A later version may write more.
+/// Newer versions may add fields, but must keep the old ones.
 pub(crate) fn observations_keep_every_field(_: &Case) {
     for (path, text) in samples("observation") {
         let seen = Observation::from_json(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
@@ -45,7 +46,7 @@ pub(crate) fn observations_keep_every_field(_: &Case) {
     }
 }
 
-/// Everything of `was` is in `is`.
+/// Asserts that `is` contains every field and value of `was`.
 fn assert_kept(was: &Value, is: &Value, at: &str) {
     match (was, is) {
         (Value::Object(was), Value::Object(is)) => {
@@ -63,7 +64,7 @@ fn assert_kept(was: &Value, is: &Value, at: &str) {
     }
 }
 
-/// A plan that was made before an upgrade is carried out after it: the same facts must give the same fingerprint.
+/// A plan from before an upgrade must still apply after it, so the same facts must give the same fingerprint.
 pub(crate) fn the_same_cluster_has_the_same_fingerprint(_: &Case) {
     for (path, text) in samples("observation-") {
         let plan = path.to_string_lossy().replace("observation-", "plan-");
@@ -78,8 +79,8 @@ pub(crate) fn a_consent_that_was_given_stays_valid(_: &Case) {
     assert_eq!(plan.consent().as_deref(), Some("clear-532bdaaf04fc81f5"));
 }
 
-/// What is at its default is left out of some files. It must mean what it meant when they were written. There is no `..` in
-/// these literals, so that this does not compile with a new field: it would break programs.
+/// Some files omit values that are at their default, so the defaults must never change. The literals have no
+/// `..` on purpose: a new field would break users' code, and must fail to compile here too.
 pub(crate) fn what_is_left_out_means_what_it_meant(_: &Case) {
     let plan = Plan::from_json(&sample("c5fa08c/memory/plan-replace.json")).unwrap();
     let secs = SignedDuration::from_secs;

@@ -1,8 +1,8 @@
-//! Files that older versions wrote: this one reads them, shows them and goes on with them.
+//! Checks that this version can read, show and resume the files that older versions wrote.
 //!
-//! `tests/data/compat` has one folder for each commit that brought a new form of a file, named after it. Its files are
-//! never edited. A test that fails here says that an operator's plan, journal or `cluster.toml` stops working with the next
-//! release: change the code, not the file.
+//! `tests/data/compat` has a folder for each commit that changed a file format, named after the commit. Its
+//! files are never edited. A failure here means that a user's plan, journal or `cluster.toml` would stop
+//! working with the next release: change the code, not the file.
 
 pub(crate) mod files;
 pub(crate) mod resume;
@@ -15,7 +15,6 @@ use kwdb_scale_core::execute::journal::decode;
 use kwdb_scale_core::execute::{JournalRecord, Record};
 use kwdb_scale_core::plan::Plan;
 
-/// Where the samples are.
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/compat");
 
 /// Returns the path and text of each sample whose name contains `kind`. There is at least one.
@@ -38,12 +37,12 @@ fn samples(kind: &str) -> Vec<(PathBuf, String)> {
     found
 }
 
-/// One sample.
+/// Returns the text of one sample.
 fn sample(name: &str) -> String {
     fs::read_to_string(Path::new(SAMPLES).join(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
 }
 
-/// Every journal with its records.
+/// Returns the path and records of each sample journal.
 fn journals() -> Vec<(PathBuf, Vec<JournalRecord>)> {
     let read = |(path, text): (PathBuf, String)| match decode(&text) {
         Ok(records) => (path, records),
@@ -52,7 +51,7 @@ fn journals() -> Vec<(PathBuf, Vec<JournalRecord>)> {
     samples(".jsonl").into_iter().map(read).collect()
 }
 
-/// The plan with which a journal begins.
+/// Returns the plan in a journal's first record.
 fn plan_of(records: &[JournalRecord]) -> &Plan {
     match records.first().map(|r| &r.record) {
         Some(Record::Begun { plan }) => plan,

@@ -1,6 +1,6 @@
-//! Every journal, cut after each of its records, is taken up to its proven end on a cluster in the state that the records tell of.
+//! Truncates every sample journal after each record, and resumes it on a cluster in the matching state.
 //!
-//! The clusters are the twin's, in memory.
+//! The clusters are simulated in memory.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -22,7 +22,7 @@ use kwdb_scale_core::topology::{Address, HostName, NodeClass, NodeId};
 use kwdb_scale_sim::memory::{MemJournal, SimHost, World};
 use kwdb_scale_sim::model::{Config, Security, TableSpec, Timings};
 
-/// From the start of a process until it is a node.
+/// The time that a simulated process needs to become a node.
 const BOOT: Duration = Duration::from_millis(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -41,7 +41,7 @@ pub(crate) async fn every_journal_is_resumed_from_every_record() {
                 assert!(matches!(again, ExecuteError::Ended(_)), "{name}: {again}");
                 continue;
             }
-            // An act that was begun last may have been done or not.
+            // If the last record is an intent, its action may or may not have happened. Test both.
             for done in [true, false] {
                 if done || matches!(last, Record::Intent { .. }) {
                     let at = format!("{name}, after record {cut} ({last:?}), done: {done}");
@@ -86,7 +86,7 @@ async fn resume(world: &World, before: &World, records: &[JournalRecord], at: &s
         operation.run().await
     };
     let mut end = run().await;
-    // A pause that was cut off may be completed first.
+    // An interrupted pause may be completed first, so resume once more.
     if matches!(&end, End::Stopped(stopped) if stopped.reason == StopReason::Suspended) {
         end = run().await;
     }
@@ -117,7 +117,7 @@ fn is_over(records: &[JournalRecord]) -> bool {
     ledger.ended.is_some_and(|end| !matches!(end, End::Stopped(stopped) if !stopped.reason.is_final()))
 }
 
-/// Ports whose journal holds these records.
+/// Returns the world's ports, with a journal that contains `records`.
 async fn on(world: &World, records: &[JournalRecord]) -> Ports {
     let journal = MemJournal::default();
     for record in records {
@@ -126,8 +126,8 @@ async fn on(world: &World, records: &[JournalRecord]) -> Ports {
     Ports { journal: Arc::new(journal), ..world.ports() }
 }
 
-/// The cluster for which a plan was made: the same id, nodes, stores, addresses, start times and settings; removed nodes, and
-/// the hosts that join.
+/// Rebuilds the cluster that a plan was made for: its id, nodes, stores, addresses, start times, settings,
+/// removed nodes and joining hosts.
 fn before(plan: &Plan) -> World {
     let secure = plan.steps.iter().any(|s| matches!(s, Step::Certify { .. }));
     let security = if secure { Security::Ca("lab".to_owned()) } else { Security::Insecure };
@@ -158,7 +158,8 @@ fn before(plan: &Plan) -> World {
             host.address = Address::new(address.clone());
             host.name = inventory.host_at(&host.address).unwrap().clone();
         } else {
-            // It left before the plan was made: from a host that joins now with its data cleared, or from elsewhere.
+            // This node was removed before the plan. Its host may be one that now rejoins with its data
+            // cleared.
             let old = plan.steps.iter().find_map(|step| match step {
                 Step::ClearData { host, nodes, .. } if nodes.contains(&node) => Some(host.clone()),
                 _ => None,
@@ -222,7 +223,7 @@ fn before(plan: &Plan) -> World {
     world
 }
 
-/// The directories that the plan clears there, or one.
+/// Returns the store directories of a host: those that the plan clears, or else a default one.
 fn stores(plan: &Plan, host: &HostName) -> Vec<String> {
     let cleared = plan.steps.iter().find_map(|step| match step {
         Step::ClearData { host: there, directories, .. } if there == host => Some(directories),
@@ -231,7 +232,7 @@ fn stores(plan: &Plan, host: &HostName) -> Vec<String> {
     cleared.map_or(vec![format!("/data/{host}")], |list| list.iter().map(|d| d.path.clone()).collect())
 }
 
-/// Does what the records tell of. The last one's act is done only if `last_done`.
+/// Replays the records on the cluster. The action of the last record is performed only if `last_done` is set.
 async fn go_through(world: &World, plan: &Plan, records: &[JournalRecord], last_done: bool) {
     for (i, record) in records.iter().enumerate() {
         match &record.record {
@@ -252,7 +253,7 @@ async fn go_through(world: &World, plan: &Plan, records: &[JournalRecord], last_
                 Step::Stop { .. } => world.advance(MINUTE),
                 _ => {}
             },
-            // These two are the work of another operator, which a journal shows only by its result.
+            // These two records are the result of another operator's action, so perform that action.
             Record::Yielded { to } => act_on(world, plan, &Act::Mark { nodes: to.clone() }).await,
             Record::Ended { end: End::Stopped(stopped) } if stopped.reason == StopReason::Recommissioned => {
                 act_on(world, plan, &Act::Recommission { nodes: plan.change.remove.clone() }).await;
@@ -315,7 +316,7 @@ fn certify(job: &Certification, now: Timestamp) -> CertifyHost {
     }
 }
 
-/// Lets time go by until that holds, for two hours at most.
+/// Advances simulated time until `holds` returns `true`, for at most two hours.
 fn until(world: &World, holds: impl Fn(&World) -> bool) {
     for _ in 0..7200 {
         if holds(world) {
@@ -326,7 +327,7 @@ fn until(world: &World, holds: impl Fn(&World) -> bool) {
     panic!("it never came to that");
 }
 
-/// The end is the one that the journal was on the way to, and the cluster is as it says.
+/// Asserts that the operation ended as its journal implies, and that the cluster is in the matching state.
 fn assert_ended(world: &World, plan: &Plan, records: &[JournalRecord], end: &End, at: &str) {
     let ledger = Ledger::replay(records.iter().map(|r| &r.record)).unwrap();
     let was_recommissioned =

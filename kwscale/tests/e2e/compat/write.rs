@@ -1,5 +1,5 @@
-//! Writes the samples of `memory`: operations on the twin in memory, with the code at hand.
-//! `tests/data/compat/README.md` says how.
+//! Writes the `memory` samples by running the current code on clusters that are simulated in memory. See
+//! `tests/data/compat/README.md` for how to run it.
 
 #![allow(deprecated, reason = "released functions must keep working")]
 
@@ -22,7 +22,7 @@ use kwdb_scale_sim::model::{Config, Security, TableSpec};
 pub(crate) async fn samples(dir: PathBuf) {
     fs::create_dir(&dir).unwrap();
 
-    // Every choice at its default.
+    // All options at their defaults.
     let world = settled(5, Security::Insecure);
     operate(&dir, "replace", &world, replace(5, "n6"), Options::default()).await;
 
@@ -30,7 +30,7 @@ pub(crate) async fn samples(dir: PathBuf) {
     let options = Options { redistribution: Redistribution::OffDuring, ..Options::default() };
     operate(&dir, "scale-out", &world, Goal::ScaleOut { hosts: vec!["n6".into()] }, options).await;
 
-    // One after the other, each drained first.
+    // Remove two nodes in turn, and drain each before its stop.
     let world = settled(6, Security::Insecure);
     let options = Options { drain: true, batch: NonZeroU32::new(1), pace: Pace::Full, ..Options::default() };
     operate(&dir, "scale-in", &world, scale_in(&[5, 6]), options).await;
@@ -50,7 +50,7 @@ pub(crate) async fn samples(dir: PathBuf) {
     };
     operate(&dir, "certificates", &world, replace(4, "n6"), options).await;
 
-    // Stopped when the nodes are marked, taken up again, and undone.
+    // Stop the operation once the node is marked, then resume it to undo it.
     let world = settled(5, Security::Insecure);
     let options = Options { redistribution: Redistribution::OffDuring, ..Options::default() };
     let ports = world.ports();
@@ -114,7 +114,7 @@ async fn interfere(
     write_journal(dir, name, &ports).await;
 }
 
-/// A settled cluster, and a host n6 beside it that has neither node nor certificates.
+/// Returns a settled cluster. With fewer than six nodes, it has a spare host n6 without certificates.
 fn settled(nodes: u16, security: Security) -> World {
     let config = Config { security: security.clone(), ..Config::default() };
     let world = World::started_with(config, StartMode::MultiReplica, nodes);
@@ -148,8 +148,8 @@ async fn run(world: &World, ports: Ports, operation: Goal, options: Options) {
     assert!(matches!(end, End::Done(_)), "{end:?}");
 }
 
-/// Runs an operation to its end and writes its journal and its plan; and the observation of which the plan was made, where that
-/// holds more than the cluster.
+/// Runs an operation, and writes its journal and plan. If the plan depends on old data or certificates, also
+/// writes its observation.
 async fn operate(dir: &Path, name: &str, world: &World, operation: Goal, options: Options) {
     let ports = world.ports();
     if options.old_data != OldData::Refuse || !options.certificates.is_present() {

@@ -1,4 +1,4 @@
-//! A lab with hosts of the script's beside it.
+//! A lab with additional hosts that have a fake `deploy.sh` installation.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,18 +27,18 @@ pub(crate) struct Bench {
     pub(crate) tmp: tempfile::TempDir,
 }
 
-/// `KWDB_SCALE_KWBASE`.
+/// Returns the real kwbase in `KWDB_SCALE_KWBASE`, if set.
 pub(crate) fn real() -> Option<PathBuf> {
     std::env::var_os("KWDB_SCALE_KWBASE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// [`secure_bench`], insecure.
+/// Like [`secure_bench`], but insecure.
 pub(crate) fn bench(hosts: usize, change: impl Fn(usize, &mut Standin, &LabInfo)) -> Bench {
     make(false, hosts, change)
 }
 
-/// A lab of three nodes, and hosts `d1`, `d2` … at 127.0.0.11, 127.0.0.12 …; `change` may change each before it is
-/// installed.
+/// Starts a secure lab of three nodes, and installs hosts `d1`, `d2` … at 127.0.0.11, 127.0.0.12 …. `change`
+/// can adjust each host before its installation.
 pub(crate) fn secure_bench(hosts: usize, change: impl Fn(usize, &mut Standin, &LabInfo)) -> Bench {
     make(true, hosts, change)
 }
@@ -69,7 +69,7 @@ fn make(secure: bool, hosts: usize, change: impl Fn(usize, &mut Standin, &LabInf
             &info.kwbase,
             format!("127.0.0.{}", 10 + index),
         );
-        // Ports of the lab's own block, which no other lab takes.
+        // Use ports that are reserved for this lab, so that concurrent labs do not collide.
         let ports = &spare[index - 1];
         standin.port = ports.address.port().unwrap();
         standin.http_port = ports.http_address.port().unwrap();
@@ -128,7 +128,7 @@ pub(crate) fn kwbase_host(name: &str, standin: &Standin) -> KwbaseHost {
         stores: vec![StoreSpec::new(text(standin.data_root()))],
         listen_addr: at(standin.port),
         http_addr: at(standin.http_port),
-        // The twin takes this port on 127.0.0.1 alone.
+        // A simulated node binds this port only on 127.0.0.1.
         brpc_addr: Some(Address::new(format!("127.0.0.1:{}", standin.brpc_port))),
         env: [("PATH".to_owned(), format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", text(standin.at("/usr/bin"))))]
             .into(),
@@ -136,7 +136,7 @@ pub(crate) fn kwbase_host(name: &str, standin: &Standin) -> KwbaseHost {
     }
 }
 
-/// The program, where the prefix leads.
+/// Returns the path of kwbase as seen through the host's `exec_prefix`.
 pub(crate) fn program(standin: &Standin) -> String {
     if standin.container { PROGRAM_IN_CONTAINER.to_owned() } else { text(standin.program()) }
 }
@@ -174,7 +174,7 @@ impl Bench {
         }
     }
 
-    /// Starts a node with the script.
+    /// Starts a node with `deploy.sh join`.
     pub(crate) async fn join(&self, name: &str) {
         let outcome = self.deploy.start(&self.start(name)).await.unwrap();
         assert_eq!(outcome, StartOutcome::Started, "{name}");
@@ -190,7 +190,7 @@ impl Bench {
         }
     }
 
-    /// Command lines of the processes that name a path of this bench and `word`.
+    /// Returns the command lines of the processes that contain both this bench's directory and `word`.
     pub(crate) fn processes(&self, word: &str) -> Vec<String> {
         let home = text(self.tmp.path());
         let of = |entry: std::fs::DirEntry| {
@@ -202,7 +202,7 @@ impl Bench {
     }
 }
 
-/// Ends what the stand-in units run: they are nobody's children.
+/// Stops the nodes of the fake units. They are not child processes, so nothing else would stop them.
 impl Drop for Bench {
     fn drop(&mut self) {
         for standin in self.standins.values() {

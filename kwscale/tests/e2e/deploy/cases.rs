@@ -1,4 +1,4 @@
-//! The cases.
+//! Tests of the `DeployScript` and `Kwbase` ports on hosts with a fake `deploy.sh` installation.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -18,9 +18,9 @@ use kwdb_scale_sim::process::refusing_address;
 
 use super::bench::{Bench, DEADLINE, bench, deploy_host, kwbase_host};
 
-/// For a node to be emptied; a real one is slow on a busy machine.
+/// Deadline for a node to become empty. A real node is slow on a busy machine.
 const EMPTY: Duration = Duration::from_secs(400);
-/// Ids that no host of a test has.
+/// A node id that no test uses.
 const NOBODY: u32 = 999;
 
 pub(crate) async fn contract_of_lifecycle_and_control() {
@@ -42,7 +42,7 @@ pub(crate) async fn contract_of_lifecycle_and_control() {
         nobody,
     })
     .await;
-    // The node of this one stays marked.
+    // Run this suite last, because it leaves its node decommissioning.
     contract::node_lifecycle(&LifecycleFixture {
         lifecycle: &bench.deploy,
         facts: &bench.source,
@@ -60,7 +60,7 @@ pub(crate) async fn contract_of_lifecycle_and_control() {
     }
 }
 
-/// No output, no copy that was kept aside, no backup of `sed -iq`.
+/// Asserts that a host has no leftover output files, backups of a join, or backups made by `sed -iq`.
 pub(crate) fn nothing_left(bench: &Bench, name: &str) {
     let mut files: Vec<String> = fs::read_dir(&bench.standins[name].install_dir)
         .unwrap()
@@ -84,7 +84,7 @@ async fn bits(bench: &Bench) -> Vec<u32> {
 }
 
 pub(crate) async fn the_script_and_its_traps() {
-    // d2 has the address of the lab's nodes, d3 a script that asks for a password.
+    // d2 shares its IP address with the lab's nodes. The script on d3 asks for a password.
     let bench = bench(3, |index, standin, _| match index {
         2 => standin.address = "127.0.0.1".to_owned(),
         3 => standin.password = Some("secret".to_owned()),
@@ -97,12 +97,12 @@ pub(crate) async fn the_script_and_its_traps() {
     assert!(unit.contains(&format!("--join {first}")), "{unit}");
     assert_eq!(unit.matches("--join").count(), 1, "its own address is out, one member is in: {unit}");
 
-    // What the script says is shown.
+    // `show` returns the status that the script reports.
     let shown = bench.deploy.show(&"d1".into()).await.unwrap();
     assert_eq!(shown.running, Some(true));
     assert_eq!((shown.cluster.len(), shown.kw_status.len(), shown.progress), (5, 5, None), "{shown:?}");
 
-    // Its own errors, with exit codes of all kinds.
+    // Starts that fail: a node already runs, the seed is not an IPv4 address, or the script needs a password.
     let error = bench.deploy.start(&bench.start("d1")).await.unwrap_err();
     assert!(error.to_string().contains("runs there already"), "{error}");
     let named = StartNode { join: vec![Address::new("localhost:26257")], ..bench.start("d3") };
@@ -114,13 +114,14 @@ pub(crate) async fn the_script_and_its_traps() {
     }
     nothing_left(&bench, "d3");
 
-    // Several nodes at one address: all would go.
+    // The script decommissions by IP address, so it would mark every node at d2's address. That is refused.
     let error = bench.deploy.mark(&bench.via(), &[NodeId(5)], DEADLINE).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
     assert!(error.to_string().contains("also mark node 1, node 2, node 3"), "{error}");
     assert_eq!(bits(&bench).await, Vec::<u32>::new());
 
-    // A stale zero of an earlier run is not shown, and the loop neither blocks nor dies.
+    // A stale progress of 0 from an earlier run is ignored. The script's polling loop neither blocks the
+    // caller nor dies.
     let progress = bench.standins["d1"].install_dir.join("decommission_progress");
     fs::write(&progress, "0\n").unwrap();
     let begun = Instant::now();
@@ -139,7 +140,7 @@ pub(crate) async fn the_script_and_its_traps() {
     assert_eq!(error.kind(), PortErrorKind::UnknownNode, "{error}");
 }
 
-/// A stop asks a survivor first, on the leaving host itself.
+/// Before a stop, the leaving host asks a remaining member whether the node is decommissioning and empty.
 async fn guarded(bench: &Bench) {
     let wants = bench.file("d1", "/etc/systemd/system/multi-user.target.wants/kaiwudb.service");
     let systemctl = bench.file("d1", "/usr/bin/systemctl");
@@ -196,7 +197,7 @@ pub(crate) async fn a_join_that_fails() {
         assert_eq!(bench.processes("deploy.sh"), Vec::<String>::new(), "the script does not go on");
     }
 
-    // What a join that was cut off kept aside is put back by the next one.
+    // The next join restores the backup that an interrupted join left.
     let kept = bench.file("d1", "/etc/kaiwudb/before-join");
     fs::create_dir_all(kept.join("certs")).unwrap();
     fs::write(kept.join("certs/ca.crt"), "older").unwrap();
@@ -208,7 +209,8 @@ pub(crate) async fn a_join_that_fails() {
     assert_eq!((read(unit), read("/etc/kaiwudb/certs/ca.crt")), (before.0.clone(), "older".to_owned()));
     nothing_left(&bench, "d1");
 
-    // A unit that does not even begin; and an error that the script cannot log, which it does not print then.
+    // The unit fails before it starts kwbase. In the second round the script cannot write its log, and then
+    // prints no error.
     let log = bench.standins["d1"].install_dir.join("log");
     fs::write(bench.file("d1", unit), before.0.replace("[Service]\n", "[Service]\nExecStartPre=false\n"))
         .unwrap();
@@ -220,7 +222,7 @@ pub(crate) async fn a_join_that_fails() {
             other => panic!("a unit that cannot begin was started: {other:?}"),
         }
         nothing_left(&bench, "d1");
-        // Root may write into every file.
+        // Replace the log files with directories, because permissions do not stop root.
         for day in fs::read_dir(&log).unwrap().map(|entry| entry.unwrap().path()).filter(|day| day.is_file())
         {
             fs::remove_file(&day).unwrap();
@@ -229,7 +231,7 @@ pub(crate) async fn a_join_that_fails() {
     }
     fs::write(bench.file("d1", unit), &before.0).unwrap();
 
-    // Installed for something else: refused before anything runs.
+    // An installation for another mode, security or address is refused before anything starts.
     for (from, to, words) in [
         ("multi-replication", "single-replication", "start-single-replica"),
         ("insecure", "tls", "installed secure"),
@@ -249,7 +251,8 @@ pub(crate) async fn joins_that_return_early() {
         standin.release = Version::new(3, 0, 1);
         standin.waits = (0.0, 0.0);
     });
-    // The script looks once, right after the start, and mostly says that the join failed. The cluster decides.
+    // This release's script checks only once, right after the start, and usually reports failure. The join
+    // must succeed anyway.
     bench.join("d1").await;
     let answer = bench.source.fetch(&bench.via().sql_address, &Query::Nodes).await.unwrap();
     let Rows::Nodes(rows) = answer.rows else { panic!("nodes") };
@@ -259,7 +262,7 @@ pub(crate) async fn joins_that_return_early() {
     nothing_left(&bench, "d1");
 }
 
-/// The kwbase method on hosts whose nodes a unit owns.
+/// The kwbase method on a host whose node runs in a systemd unit.
 pub(crate) async fn units_of_the_kwbase_method() {
     let bench = bench(1, |_, _, _| {});
     let standin = &bench.standins["d1"];
@@ -275,7 +278,8 @@ pub(crate) async fn units_of_the_kwbase_method() {
     };
     let kwbase = on_store(&standin.data_root());
 
-    // The installer's unit joins only itself; a unit without any --join would found a cluster.
+    // Two units are refused: the installer's, which joins only itself, and one without `--join`, which would
+    // found a new cluster.
     let unit = bench.file("d1", "/etc/systemd/system/kaiwudb.service");
     let text = fs::read_to_string(&unit).unwrap();
     let own = format!("--join {}", bench.address("d1"));
@@ -294,7 +298,7 @@ pub(crate) async fn units_of_the_kwbase_method() {
     while !matches!(kwbase.mark(&bench.via(), &[NodeId(4)], DEADLINE).await, Ok(s) if s[0].replicas == 0) {
         assert!(Instant::now() < end, "node 4 is not emptied");
     }
-    // The unit runs another node than the one on the described store.
+    // The stop is refused if the unit does not run the node of the configured store.
     for (store, words) in [
         (&bench.lab.info().hosts[1].stores[0], "does not run it"),
         (&bench.file("d1", "/etc"), "holds no store"),
@@ -308,7 +312,7 @@ pub(crate) async fn units_of_the_kwbase_method() {
     let error = kwbase.stop(&StopNode { host: Some("d1".into()), ..stop.clone() }).await;
     assert!(error.is_ok(), "a unit that is down is stopped: {error:?}");
 
-    // A host of the script's cannot be owned by another unit.
+    // A `deploy.sh` host cannot be configured with a unit other than kaiwudb.
     let mut other = kwbase_host("d1", standin);
     other.owner = Owner::Systemd { unit: "other".to_owned() };
     let transport = std::sync::Arc::new(LocalTransport::any_host());

@@ -1,4 +1,4 @@
-//! A host on which the script installed KWDB in a container, in a secure cluster.
+//! A secure cluster with a host on which `deploy.sh` installed KWDB in a container.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,7 @@ use super::kwscale::{change, file, kwscale, said, scripted};
 
 const COMPOSE: &str = "/etc/kaiwudb/script/docker-compose.yml";
 
-/// Every file of the host's below `/etc`, with what is in it.
+/// Returns the path and content of every file below d1's `/etc`.
 fn settings(bench: &Bench) -> BTreeMap<String, Vec<u8>> {
     fn walk(dir: &Path, found: &mut BTreeMap<String, Vec<u8>>) {
         for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
@@ -26,7 +26,7 @@ fn settings(bench: &Bench) -> BTreeMap<String, Vec<u8>> {
     found
 }
 
-/// Nothing runs there, and docker has no container.
+/// Asserts that d1 has no running process.
 #[track_caller]
 fn at_rest(bench: &Bench) {
     assert_eq!(bench.processes("/d1/"), Vec::<String>::new(), "a process is left on the host");
@@ -42,7 +42,7 @@ pub(crate) async fn out_and_in() {
     let compose = bench.file("d1", COMPOSE);
     let good = fs::read_to_string(&compose).unwrap();
 
-    // Its file is held against the description, as a unit is.
+    // The compose file is compared with `cluster.toml`, as a unit is.
     let store = bench.standins["d1"].data_root().display().to_string();
     for (from, to, told) in [
         (format!("- {store}:"), "- /other:".to_owned(), "mounts /other as its store"),
@@ -56,7 +56,8 @@ pub(crate) async fn out_and_in() {
         assert!(words.contains("script-join") && words.contains(told), "{told}: {words}");
     }
 
-    // docker starts a node that fails again and again. Everything is put back, and the container is gone.
+    // docker keeps restarting a node that fails. The failed join restores the host's files and removes the
+    // container.
     fs::write(&compose, good.replace("$KAIWUDB_START_ARG", "--no-such-flag=1")).unwrap();
     let before = settings(&bench);
     let failed = change(&bench, &cluster, &out);
@@ -90,7 +91,7 @@ pub(crate) async fn out_and_in() {
     assert!(applied.status.success(), "{}", said(&applied));
     at_rest(&bench);
     nothing_left(&bench, "d1");
-    // Its old data is found, where no container runs.
+    // The old data is detected although no container runs.
     let refused = kwscale(&cluster, &[&["check"], &out[..]].concat());
     assert!(said(&refused).contains("holds a node's files"), "{}", said(&refused));
 }

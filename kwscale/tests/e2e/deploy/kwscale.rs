@@ -1,4 +1,4 @@
-//! Scaling with `kwscale` on hosts of the script's.
+//! Runs `kwscale` on hosts with a fake `deploy.sh` installation.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -7,12 +7,12 @@ use std::process::{Command, Output};
 use super::bench::{Bench, bench, prefix, program};
 use super::cases::nothing_left;
 
-/// Waits that fit a lab; on the twin twenty times as fast as life.
+/// Deadlines and intervals for a lab. Simulated nodes run at twenty times real speed.
 const POLICY: &str = "[policy]\npoll = \"200ms\"\nsample_spacing = \"2s\"\nstall_after = \"2m\"\njoin_deadline = \"3m\"\n\
                       removed_deadline = \"1m\"\nsettled_after = \"3s\"\nstays_down = \"1s\"\nmax_clock_skew = \"8s\"\n";
 
-/// The file of a bench: its members by the kwbase method, each further host with `keys`. Its scripts have a terminal on which a
-/// prompt is followed by escapes and no new line, whatever the tests have.
+/// Writes the bench's `cluster.toml`. Members use the kwbase method, and each other host gets the lines that
+/// `keys` returns. `TERM` is always xterm, so that the scripts' prompts end with escape codes and no newline.
 pub(crate) fn file(bench: &Bench, keys: impl Fn(&str) -> String) -> String {
     let info = bench.lab.info();
     let seeds: Vec<String> = info.seeds().iter().map(|s| format!("\"{s}\"")).collect();
@@ -95,7 +95,7 @@ pub(crate) fn change(bench: &Bench, file: &str, args: &[&str]) -> Output {
 pub(crate) async fn out_and_in() {
     let bench = bench(2, |_, _, _| {});
     let file = file(&bench, |name| scripted(&bench, name));
-    // What the script would stumble over is told before anything is done.
+    // An installation on which `deploy.sh join` would fail is refused beforehand.
     let mode = bench.file("d2", "/etc/kaiwudb/info/MODE");
     let text = fs::read_to_string(&mode).unwrap();
     fs::write(&mode, text.replace("127.0.0.1", "127.0.0.9")).unwrap();
@@ -105,7 +105,7 @@ pub(crate) async fn out_and_in() {
     assert!(words.contains("deploy.sh join cannot add a node on host d2"), "{words}");
     assert!(words.contains("it is installed for the address 127.0.0.92:"), "{words}");
     fs::write(&mode, text).unwrap();
-    // So is a unit that was edited, and the file of its flags.
+    // So is an edited unit or environment file that contradicts the configuration.
     for (path, from, to, told) in [
         (
             "/etc/systemd/system/kaiwudb.service",
@@ -145,7 +145,8 @@ pub(crate) async fn out_and_in() {
     assert_eq!(left, Vec::<String>::new(), "no process is left on the hosts");
 }
 
-/// The unit of d1 starts its process again, and nobody told kwscale of the unit. What the refusal says to do is enough.
+/// d1's unit has `Restart=always`, but `cluster.toml` does not mention the unit. The refusal's remedy makes
+/// the scale-in work.
 pub(crate) async fn a_unit_that_is_started_again() {
     let bench = bench(1, |_, standin, _| standin.service = vec!["Restart=always".to_owned()]);
     bench.join("d1").await;

@@ -1,5 +1,7 @@
-//! `deploy.sh` as a way to scale: the contract suites, and each trap of the script, on stand-ins of the documented scripts
-//! and nodes of the twin or of a real KWDB. All on this machine: each host is a directory and an address of the loopback network.
+//! Tests of the deploy.sh method: the contract suites, and each known pitfall of the script.
+//!
+//! They use fakes of the documented scripts, with simulated or real nodes. Each host is a directory and a
+//! loopback address on this machine.
 
 pub(crate) mod bench;
 pub(crate) mod cases;
