@@ -13,7 +13,7 @@ fn with_seeds(text: &str, seeds: &[&str]) -> String {
 
 /// If no remaining member is a seed, one is found through a leaving seed, a configured host, or the plan in
 /// the journal.
-pub(crate) fn seeds_that_are_gone(case: &Case) {
+pub(crate) fn finds_a_member_although_the_seeds_are_gone(case: &Case) {
     const GONE: &str = "127.0.0.1:1";
     const NAMED: &str = "no member runs at seed 127.0.0.1:1";
     let lab = case.lab(4, 40, &["--ranges", "10"]);
@@ -48,7 +48,7 @@ pub(crate) fn seeds_that_are_gone(case: &Case) {
     lab.with(&named, &["status"]).exit(0).says(&[&format!("no member runs at seed {removed} (host n4)")]);
 }
 
-pub(crate) fn other_spellings(case: &Case) {
+pub(crate) fn addresses_match_in_any_letter_case_but_aliases_are_refused(case: &Case) {
     let lab = case.lab(3, 40, &["--ranges", "4"]);
     lab.lab("add", &[]);
     let with_line = |text: String, host: &str, line: &str| {

@@ -93,7 +93,7 @@ impl<'a> Scene<'a> {
         let args = ["--cluster", &file, "apply", plan, "--yes"];
         let mut running = self.case.start(&args, &[("TMPDIR", self.temp.to_str().unwrap())]);
         self.case.until("certificates are made", 60, || {
-            running.goes_on();
+            running.assert_running();
             Path::new(&seen).exists()
         });
         running.signal(Signal::KILL);
@@ -129,7 +129,7 @@ impl<'a> Scene<'a> {
     }
 }
 
-pub(crate) fn certificates_are_made(case: &Case) {
+pub(crate) fn scale_out_issues_certificates_and_leaves_no_temporary_files(case: &Case) {
     let scene = Scene::new(case);
     let n4 = scene.add();
 
@@ -318,7 +318,7 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
 }
 
 /// After reloading their certificates, the members trust both the old and the new CA, and a scale-out works.
-pub(crate) fn the_authority_is_rotated(case: &Case) {
+pub(crate) fn scale_out_works_after_the_ca_is_rotated(case: &Case) {
     let lab = case.lab(3, SPEED, &["--secure", "--ranges", "4"]);
     lab.lab("add", &[]);
     let certs = lab.inside("certs");

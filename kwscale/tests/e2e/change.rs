@@ -6,7 +6,7 @@ use crate::support::Case;
 
 const SPEED: u32 = 40;
 
-pub(crate) fn out_in_out_in(case: &Case) {
+pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case) {
     let lab = case.lab(4, SPEED, &["--ranges", "12"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
     lab.kwscale(&["status"]).exit(0).says(&["n1", "member", "replicas", "region=NODE1", "0 unavailable"]);
@@ -89,7 +89,7 @@ pub(crate) fn out_in_out_in(case: &Case) {
     assert!(status.good());
 }
 
-pub(crate) fn secure_out_and_in(case: &Case) {
+pub(crate) fn scales_a_secure_cluster_out_and_in(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure", "--ranges", "6"]);
     lab.lab("add", &[]);
     lab.change(&["scale-out", "n5"]);
@@ -100,7 +100,7 @@ pub(crate) fn secure_out_and_in(case: &Case) {
     assert!(status.good());
 }
 
-pub(crate) fn two_of_six_at_once(case: &Case) {
+pub(crate) fn scale_in_removes_two_of_six_nodes_at_once(case: &Case) {
     let lab = case.lab(6, SPEED, &["--ranges", "10"]);
     let plan = lab.plan(&["scale-in", "5", "n6"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["mark n5 (node 5) and n6 (node 6)"]);
@@ -115,7 +115,7 @@ pub(crate) fn two_of_six_at_once(case: &Case) {
 
 /// With `--batch 1`, the second node is marked only after the first has stopped. The plan mentions the extra
 /// moves.
-pub(crate) fn two_of_five_one_at_a_time(case: &Case) {
+pub(crate) fn batch_of_one_removes_two_nodes_in_turn(case: &Case) {
     let lab = case.lab(5, SPEED, &["--ranges", "10"]);
     let plan = lab.plan(&["--batch", "1", "scale-in", "4", "5"]);
     let shown = lab.kwscale(&["show", &plan]).exit(0);
@@ -132,7 +132,7 @@ pub(crate) fn two_of_five_one_at_a_time(case: &Case) {
     assert!(status.good());
 }
 
-pub(crate) fn out_by_two_then_factor_five_shrinks(case: &Case) {
+pub(crate) fn scale_in_from_five_nodes_reports_fewer_system_replicas(case: &Case) {
     let lab = case.lab(3, SPEED, &["--ranges", "6"]);
     lab.lab("add", &[]);
     lab.lab("add", &[]);
@@ -149,7 +149,7 @@ pub(crate) fn out_by_two_then_factor_five_shrinks(case: &Case) {
     assert!(status.good());
 }
 
-pub(crate) fn replace(case: &Case) {
+pub(crate) fn replace_adds_one_node_and_removes_another(case: &Case) {
     let lab = case.lab(4, SPEED, &["--ranges", "6"]);
     lab.lab("add", &[]);
     lab.change(&["replace", "3", "--no-await-balance", "--with", "n5"]);
@@ -158,7 +158,7 @@ pub(crate) fn replace(case: &Case) {
     assert!(status.good());
 }
 
-pub(crate) fn two_stores_a_node(case: &Case) {
+pub(crate) fn scale_in_removes_a_node_with_two_stores(case: &Case) {
     let lab = case.lab(4, SPEED, &["--stores-per-node", "2", "--ranges", "6"]);
     let status = lab.status();
     assert_eq!(status.node(4).unwrap()["stores"].as_array().unwrap().len(), 2);
@@ -168,7 +168,7 @@ pub(crate) fn two_stores_a_node(case: &Case) {
     assert!(status.good());
 }
 
-pub(crate) fn single_replica_out_but_never_in(case: &Case) {
+pub(crate) fn single_replica_cluster_scales_out_but_refuses_scale_in(case: &Case) {
     let lab = case.lab(4, SPEED, &["--single-replica", "--secure", "--ranges", "4"]);
     assert_eq!(lab.status().0["start_mode"], "start-single-replica");
     let refused = lab.kwscale(&["plan", "scale-in", "4", "--format", "json"]).exit(3).json();
@@ -180,7 +180,7 @@ pub(crate) fn single_replica_out_but_never_in(case: &Case) {
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
 }
 
-pub(crate) fn leave_drained_and_settings(case: &Case) {
+pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
     const SETTING: &str = "kv.allocator.ts_consider_rebalance.enabled";
     let lab = case.lab(4, SPEED, &[]);
     let before = lab.status().0["settings"][SETTING].clone();

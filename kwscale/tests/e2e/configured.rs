@@ -69,7 +69,7 @@ fn add(lab: &TestLab<'_>) -> String {
     lab.lab("add", &[]).stdout.trim().to_owned()
 }
 
-pub(crate) fn nothing_is_default(case: &Case) {
+pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
     let lab = configured(case);
     init(&lab);
     for (control, owner) in
@@ -97,7 +97,7 @@ pub(crate) fn nothing_is_default(case: &Case) {
     assert!(status.members() == [1, 8, 9] && status.good());
 }
 
-pub(crate) fn flags_that_the_lab_needs_are_refused(case: &Case) {
+pub(crate) fn lab_up_rejects_reserved_or_malformed_flags(case: &Case) {
     let dir = case.place().path("lab");
     for (flag, cure) in [
         ("--join=db1", "set by the lab"),

@@ -412,10 +412,10 @@ fn out_and_in(case: &Case, name: &str, make: fn(PathBuf) -> Result<Engine, Strin
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 6]);
 }
 
-pub(crate) fn in_podman(case: &Case) {
-    out_and_in(case, "container_in_podman", Engine::podman);
+pub(crate) fn adds_and_removes_a_node_in_a_podman_container(case: &Case) {
+    out_and_in(case, "adds_and_removes_a_node_in_a_podman_container", Engine::podman);
 }
 
-pub(crate) fn in_docker(case: &Case) {
-    out_and_in(case, "container_in_docker", Engine::docker);
+pub(crate) fn adds_and_removes_a_node_in_a_docker_container(case: &Case) {
+    out_and_in(case, "adds_and_removes_a_node_in_a_docker_container", Engine::docker);
 }

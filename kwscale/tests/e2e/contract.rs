@@ -25,17 +25,17 @@ fn run(suite: impl Future<Output = ()>) {
     runtime.block_on(suite);
 }
 
-pub(crate) fn facts_settings_control_lifecycle(case: &Case) {
+pub(crate) fn kwbase_and_sql_ports_pass_their_contracts(case: &Case) {
     run(everything(bench(5, false, false, case.real.as_ref())));
 }
 
-pub(crate) fn control_of_single_replica(case: &Case) {
+pub(crate) fn control_ports_pass_the_single_replica_contract(case: &Case) {
     run(single_replica(bench(3, true, false, case.real.as_ref())));
 }
 
 /// On simulated nodes this runs only the secure variant, because the RPC crate's own tests cover the insecure
 /// one.
-pub(crate) fn control_lifecycle_ranges_over_rpc(case: &Case) {
+pub(crate) fn rpc_ports_pass_their_contracts(case: &Case) {
     for secure in [true, false].into_iter().take(1 + usize::from(case.real.is_some())) {
         run(async {
             let poll = over_rpc(bench(5, false, secure, case.real.as_ref())).await;

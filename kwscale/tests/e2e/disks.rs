@@ -3,8 +3,8 @@
 use crate::netns::{on, possible, up};
 use crate::support::Case;
 
-pub(crate) fn full_time_series_disks_refuse(case: &Case) {
-    if !possible("full_time_series_disks_refuse") {
+pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
+    if !possible("scale_in_is_refused_if_time_series_disks_are_full") {
         return;
     }
     let lab = up(case, &[]);
@@ -39,7 +39,7 @@ pub(crate) fn full_time_series_disks_refuse(case: &Case) {
     lab.plan(&["scale-in", "n4"]);
 }
 
-pub(crate) fn an_undescribed_time_series_disk_is_unknown(case: &Case) {
+pub(crate) fn check_reports_store_flags_that_differ_from_the_configuration(case: &Case) {
     let lab = case.lab(3, 40, &["--ranges", "4"]);
     lab.lab("add", &[]);
     let series = lab.path("ts");

@@ -81,7 +81,7 @@ fn lines(out: &Out) -> Vec<Value> {
     out.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-pub(crate) fn exec_runs_everywhere(case: &Case) {
+pub(crate) fn exec_runs_scripts_and_copies_files_on_every_host(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     // `exec` must work with one session per connection.
     let fleet = Fleet::start(case, &program, &["127.0.0.2".to_owned()], "MaxSessions 1");
@@ -141,7 +141,7 @@ pub(crate) fn exec_runs_everywhere(case: &Case) {
     assert!(!fleet.canary().exists());
 }
 
-pub(crate) fn exec_tells_what_failed(case: &Case) {
+pub(crate) fn exec_reports_each_failure_with_its_exit_code(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let fleet = Fleet::start(case, &program, &[], "");
     let good = format!("127.0.0.1:{}", fleet.server.port);
@@ -228,7 +228,7 @@ pub(crate) fn exec_tells_what_failed(case: &Case) {
     fleet.exec("# nobody\n", &["--script", &script]).exit(2).says(&["names no host"]);
 }
 
-pub(crate) fn exec_executes_nothing_else(case: &Case) {
+pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let fleet = Fleet::start(case, &program, &[], "");
     let canary = fleet.canary().display().to_string();
@@ -307,7 +307,7 @@ pub(crate) fn exec_executes_nothing_else(case: &Case) {
     assert!(fleet.canary().exists());
 }
 
-pub(crate) fn exec_on_many_hosts(case: &Case) {
+pub(crate) fn exec_reaches_all_hosts_although_sshd_drops_connections(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     // Together with 127.0.0.1, this is the most addresses that one sshd can listen on.
     let addresses: Vec<String> = (2..=16).map(|n| format!("127.0.0.{n}")).collect();
@@ -323,7 +323,7 @@ pub(crate) fn exec_on_many_hosts(case: &Case) {
     assert!(log.contains("drop connection"), "nobody was turned away: {log}");
 }
 
-pub(crate) fn exec_ends_its_commands_before_it_exits(case: &Case) {
+pub(crate) fn interrupted_exec_ends_its_commands_before_it_exits(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     // Delay the session that kills the command, as a busy host would.
     let slow = "ForceCommand [ ! -e ~/slow ] || { rm -f ~/slow; sleep 3; }; eval \"$SSH_ORIGINAL_COMMAND\"";
@@ -345,7 +345,7 @@ pub(crate) fn exec_ends_its_commands_before_it_exits(case: &Case) {
     }
 }
 
-pub(crate) fn exec_on_the_hosts_of_a_cluster(case: &Case) {
+pub(crate) fn exec_uses_the_hosts_in_cluster_toml(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let fleet = Fleet::start(case, &program, &[], "");
     let config = format!(

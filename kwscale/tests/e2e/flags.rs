@@ -10,7 +10,7 @@ const ENVIRONMENT: &str = "/etc/kaiwudb/script/kaiwudb_env";
 const COMPOSE: &str = "/etc/kaiwudb/script/docker-compose.yml";
 
 /// The members run with the default of 500 ms. Host d1 has a unit, d2 has a container, and d3 is started as a plain process.
-pub(crate) async fn every_way_of_giving_max_offset() {
+pub(crate) async fn different_max_offset_is_refused_wherever_it_is_set() {
     let bench = bench(3, |index, standin, _| standin.container = index == 2);
     let check = |keys: &str, host: &str, offset: Option<&str>| {
         let file = file(&bench, |name| if name == host { keys.to_owned() } else { scripted(&bench, name) });

@@ -29,7 +29,7 @@ fn dies(case: &Case, lab: &TestLab<'_>, host: &str, node: u64) {
 
 /// Replaces one dead node with the configured `control`, then removes another with `control =
 /// "command-line"`.
-pub(crate) fn replaced_then_removed(case: &Case) {
+pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
     let lab = lab(case, &["--ranges", "12"]);
     lab.lab("add", &[]);
     dies(case, &lab, "n4", 4);
@@ -75,7 +75,7 @@ fn printed_commands_work(case: &Case, lab: &TestLab<'_>, change: &[&str], count:
     }
 }
 
-pub(crate) fn secure_killed_and_resumed(case: &Case) {
+pub(crate) fn removal_resumes_after_a_kill_on_a_secure_cluster(case: &Case) {
     let lab = lab(case, &["--secure", "--ranges", "40"]);
     dies(case, &lab, "n4", 4);
     // There is no spare host, so no replacement is suggested.

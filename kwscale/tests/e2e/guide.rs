@@ -17,12 +17,12 @@ const EXIT: &str = "# exit ";
 const KILLED: &str = "timeout -s KILL 2 ";
 
 /// Follows sections 1 to 7, from `lab up` to `lab down`.
-pub(crate) fn guide_of_the_kwbase_method(case: &Case) {
+pub(crate) fn commands_work_with_the_kwbase_method(case: &Case) {
     follow(case, "\n## 1. ", "\n## 8. ", "/tmp/ssh-lab", 40);
 }
 
 /// Follows section 8, which uses `deploy.sh`.
-pub(crate) fn guide_of_the_script(case: &Case) {
+pub(crate) fn commands_work_with_deploy_sh(case: &Case) {
     follow(case, "\n## 8. ", "\u{0}", "/tmp/deploy-lab", 15);
 }
 

@@ -30,7 +30,7 @@ fn script(path: &Path, text: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-pub(crate) fn commands_fail_and_are_interrupted(case: &Case) {
+pub(crate) fn hooks_run_again_after_failure_timeout_or_kill(case: &Case) {
     let lab = case.lab(4, 40, &["--secure"]);
     let plain = lab.edited("plain.toml", |text| text + "\n");
     let (log, mode) = (lab.inside("hooks.log"), lab.inside("mode"));
@@ -99,7 +99,7 @@ async fn query(port: u16) -> Result<(), tokio_postgres::Error> {
     answer.map(drop)
 }
 
-pub(crate) fn haproxy_clients_see_no_error(case: &Case) {
+pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
     let is_installed = |program| Command::new(program).arg("-v").output().is_ok();
     if !crate::sshd::can_run(
         is_installed("haproxy") && is_installed("socat"),
@@ -129,7 +129,7 @@ pub(crate) fn haproxy_clients_see_no_error(case: &Case) {
     let mut haproxy =
         case.start_command(Command::new("haproxy").args(["-db", "-f", &config]), "haproxy".to_owned());
     case.until("HAProxy listens", 10, || {
-        haproxy.goes_on();
+        haproxy.assert_running();
         Path::new(&socket).exists()
     });
 

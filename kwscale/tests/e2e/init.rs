@@ -14,7 +14,7 @@ fn address(lab: &TestLab<'_>, index: usize) -> String {
 }
 
 /// The file that `init` writes works without editing.
-pub(crate) fn a_running_cluster_is_described(case: &Case) {
+pub(crate) fn writes_a_working_configuration(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
     let (file, seed) = (lab.path("found.toml"), address(&lab, 1));
     lab.with(&file, &["init", "--seed", &seed]).exit(0).says(&[
@@ -46,7 +46,7 @@ pub(crate) fn a_running_cluster_is_described(case: &Case) {
     assert!(!std::path::Path::new(&other).exists());
 }
 
-pub(crate) fn a_secure_cluster_is_described(case: &Case) {
+pub(crate) fn needs_certs_for_a_secure_cluster(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure"]);
     let (file, seed) = (lab.path("found.toml"), address(&lab, 0));
     let certs = lab.inside("certs").display().to_string();
@@ -56,7 +56,7 @@ pub(crate) fn a_secure_cluster_is_described(case: &Case) {
 }
 
 /// Without a quorum, `status` fails within seconds and names each address that failed.
-pub(crate) fn status_is_soon_there(case: &Case) {
+pub(crate) fn status_fails_quickly_without_a_quorum(case: &Case) {
     let lab = case.lab(5, SPEED, &[]);
     lab.kwscale(&["status"]).exit(0);
     let gone = [2, 3, 4].map(|index| address(&lab, index));
@@ -74,7 +74,7 @@ pub(crate) fn status_is_soon_there(case: &Case) {
 }
 
 /// Every supported shell gets a completion script, and the one for bash works.
-pub(crate) fn completions(case: &Case) {
+pub(crate) fn completions_are_generated_for_every_shell(case: &Case) {
     let home = tempfile::tempdir().unwrap();
     for (shell, word) in [
         ("bash", "complete -F"),

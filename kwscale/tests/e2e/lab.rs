@@ -102,7 +102,7 @@ fn curl(address: &str, target: &str) -> String {
     answer
 }
 
-pub(crate) fn a_cluster_comes_up_and_every_command_answers(_: &Case) {
+pub(crate) fn cluster_starts_and_answers_kwbase_commands(_: &Case) {
     let bench = bench(|_| {});
     let rows = bench.status(&[]);
     assert_eq!(column(&rows, 0), ["1", "2", "3", "4"]);
@@ -133,7 +133,7 @@ pub(crate) fn a_cluster_comes_up_and_every_command_answers(_: &Case) {
     }
 }
 
-pub(crate) fn out_and_in(case: &Case) {
+pub(crate) fn node_joins_and_is_decommissioned_with_kwbase(case: &Case) {
     let mut bench = bench(|_| {});
     let host = bench.lab.add().unwrap();
     assert_eq!(host.name.as_str(), "n5");
@@ -178,7 +178,7 @@ pub(crate) fn out_and_in(case: &Case) {
     case.until("n6 joined", 15, || column(&bench.status(&[]), 0).contains(&"6"));
 }
 
-pub(crate) fn kill_and_restart(case: &Case) {
+pub(crate) fn killed_node_is_not_live_until_restarted(case: &Case) {
     let bench = bench(|_| {});
     let pid = std::fs::read_to_string(&bench.host(3).pid_file).unwrap();
     assert!(Path::new(&format!("/proc/{}", pid.trim())).exists());
@@ -201,7 +201,7 @@ pub(crate) fn kill_and_restart(case: &Case) {
     assert!(log.ends_with("server drained and shutdown completed\n"), "{log}");
 }
 
-pub(crate) fn a_secure_cluster(case: &Case) {
+pub(crate) fn secure_cluster_rejects_wrong_certificates(case: &Case) {
     let mut bench = bench(|options| {
         options.secure = true;
         options.nodes = 3;
@@ -267,7 +267,7 @@ pub(crate) fn a_secure_cluster(case: &Case) {
     }
 }
 
-pub(crate) fn single_replica(_: &Case) {
+pub(crate) fn single_replica_cluster_refuses_decommission(_: &Case) {
     let bench = bench(|options| {
         options.single_replica = true;
         options.nodes = 3;
@@ -278,7 +278,7 @@ pub(crate) fn single_replica(_: &Case) {
     assert!(refused.err.contains("node cannot be decommissioned in mpp mode"), "{}", refused.err);
 }
 
-pub(crate) fn what_start_refuses(case: &Case) {
+pub(crate) fn start_fails_with_the_errors_of_a_real_kwbase(case: &Case) {
     let mut bench = bench(|options| options.nodes = 3);
     let (host, alone) = (bench.lab.add().unwrap(), bench.lab.add().unwrap());
     let args = bench.start_args(&host);
@@ -366,7 +366,7 @@ pub(crate) fn what_start_refuses(case: &Case) {
     assert_eq!(bench.status(&["--all"]).len(), 3);
 }
 
-pub(crate) fn a_lab_goes_down_without_a_quorum(case: &Case) {
+pub(crate) fn down_works_without_a_quorum(case: &Case) {
     let tmp = tempfile::tempdir().unwrap();
     let dir = tmp.path().join("lab");
     let options = || LabOptions { speed: SPEED, nodes: 3, ..LabOptions::new(&dir) };
@@ -384,7 +384,7 @@ pub(crate) fn a_lab_goes_down_without_a_quorum(case: &Case) {
     assert!(matches!(Lab::open(&dir), Err(LabError::NoLab(_))));
 }
 
-pub(crate) fn a_lab_that_lost_its_directory_ends(case: &Case) {
+pub(crate) fn processes_exit_when_the_directory_is_deleted(case: &Case) {
     let tmp = tempfile::tempdir().unwrap();
     let dir = tmp.path().join("lab");
     let lab = Lab::up(LabOptions { speed: SPEED, nodes: 1, single_replica: true, ..LabOptions::new(&dir) })
@@ -400,7 +400,7 @@ pub(crate) fn a_lab_that_lost_its_directory_ends(case: &Case) {
 }
 
 /// The lab must still start nodes after its executable is replaced, as cargo and package managers do.
-pub(crate) fn a_lab_whose_executable_is_replaced_goes_on(case: &Case) {
+pub(crate) fn starts_nodes_after_its_executable_is_replaced(case: &Case) {
     let place = tempfile::tempdir().unwrap();
     let (own, executable) = (std::env::current_exe().unwrap(), place.path().join("twin"));
     if std::fs::hard_link(&own, &executable).is_err() {
@@ -438,7 +438,7 @@ pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
     case.until("n5 is back", 15, || column(&bench.status(&[]), 9) == ["true"; 5]);
 }
 
-pub(crate) fn secure_with_two_stores_a_node(case: &Case) {
+pub(crate) fn starts_a_secure_cluster_with_two_stores_per_node(case: &Case) {
     let bench = bench(|options| {
         options.kwbase = case.real.clone();
         options.ranges = 0;

@@ -68,11 +68,13 @@ struct Entry {
     run: fn(&Case),
 }
 
+/// Declares a case that runs on simulated nodes and on a real KWDB.
 const fn both(name: &'static str, run: fn(&Case)) -> Entry {
     Entry { name, not_real: None, run }
 }
 
-const fn twin(name: &'static str, run: fn(&Case), why: &'static str) -> Entry {
+/// Declares a case that is left out on a real KWDB, for the reason `why`.
+const fn sim_only(name: &'static str, run: fn(&Case), why: &'static str) -> Entry {
     Entry { name, not_real: Some(why), run }
 }
 
@@ -84,218 +86,399 @@ const NO_CLUSTER: &str = "no cluster has a part in it";
 
 /// The quick tier: one lab each for scale-out, scale-in and replace, and the cases that need no lab and no sshd.
 const QUICK: &[Entry] = &[
-    both("replace", change::replace),
-    both("out_by_two_then_factor_five_shrinks", change::out_by_two_then_factor_five_shrinks),
-    both("two_of_six_at_once", change::two_of_six_at_once),
-    twin(
-        "flags_that_the_lab_needs_are_refused",
-        configured::flags_that_the_lab_needs_are_refused,
+    both("replace_adds_one_node_and_removes_another", change::replace_adds_one_node_and_removes_another),
+    both(
+        "scale_in_from_five_nodes_reports_fewer_system_replicas",
+        change::scale_in_from_five_nodes_reports_fewer_system_replicas,
+    ),
+    both("scale_in_removes_two_of_six_nodes_at_once", change::scale_in_removes_two_of_six_nodes_at_once),
+    sim_only(
+        "lab_up_rejects_reserved_or_malformed_flags",
+        configured::lab_up_rejects_reserved_or_malformed_flags,
         NO_CLUSTER,
     ),
-    twin(
+    sim_only(
         "compat_plans_keep_every_field_and_their_id",
         compat::files::plans_keep_every_field_and_their_id,
         NO_CLUSTER,
     ),
-    twin("compat_journals_keep_every_field", compat::files::journals_keep_every_field, NO_CLUSTER),
-    twin("compat_observations_keep_every_field", compat::files::observations_keep_every_field, NO_CLUSTER),
-    twin(
-        "compat_the_same_cluster_has_the_same_fingerprint",
-        compat::files::the_same_cluster_has_the_same_fingerprint,
+    sim_only("compat_journals_keep_every_field", compat::files::journals_keep_every_field, NO_CLUSTER),
+    sim_only(
+        "compat_observations_keep_every_field",
+        compat::files::observations_keep_every_field,
         NO_CLUSTER,
     ),
-    twin(
-        "compat_a_consent_that_was_given_stays_valid",
-        compat::files::a_consent_that_was_given_stays_valid,
+    sim_only(
+        "compat_old_observations_give_the_same_fingerprint",
+        compat::files::old_observations_give_the_same_fingerprint,
         NO_CLUSTER,
     ),
-    twin(
-        "compat_what_is_left_out_means_what_it_meant",
-        compat::files::what_is_left_out_means_what_it_meant,
+    sim_only(
+        "compat_old_plan_keeps_its_consent_token",
+        compat::files::old_plan_keeps_its_consent_token,
         NO_CLUSTER,
     ),
-    twin("compat_kwscale_shows_every_plan", compat::files::kwscale_shows_every_plan, NO_CLUSTER),
-    twin(
-        "compat_every_journal_is_resumed_from_every_record",
-        |_| run(compat::resume::every_journal_is_resumed_from_every_record()),
+    sim_only(
+        "compat_omitted_fields_keep_their_defaults",
+        compat::files::omitted_fields_keep_their_defaults,
         NO_CLUSTER,
     ),
-    twin("completions", init::completions, NO_CLUSTER),
-    twin(
+    sim_only("compat_kwscale_shows_every_plan", compat::files::kwscale_shows_every_plan, NO_CLUSTER),
+    sim_only(
+        "compat_old_journals_resume_after_any_record",
+        |_| run(compat::resume::old_journals_resume_after_any_record()),
+        NO_CLUSTER,
+    ),
+    sim_only(
+        "completions_are_generated_for_every_shell",
+        init::completions_are_generated_for_every_shell,
+        NO_CLUSTER,
+    ),
+    sim_only(
         "compat_the_event_log_keeps_every_field",
         compat::files::the_event_log_keeps_every_field,
         NO_CLUSTER,
     ),
-    twin(
+    sim_only(
         "compat_kwscale_lists_a_journal_directory",
         compat::files::kwscale_lists_a_journal_directory,
         NO_CLUSTER,
     ),
-    twin("compat_a_take_over_is_resumed", |_| run(compat::resume::a_take_over_is_resumed()), NO_CLUSTER),
-    twin("compat_every_check_keeps_its_name", compat::files::every_check_keeps_its_name, NO_CLUSTER),
+    sim_only("compat_a_take_over_is_resumed", |_| run(compat::resume::a_take_over_is_resumed()), NO_CLUSTER),
+    sim_only("compat_every_check_keeps_its_name", compat::files::every_check_keeps_its_name, NO_CLUSTER),
 ];
 
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
-    twin("operations_page", operations_page::every_situation, TWIN_GUIDE),
-    both("nothing_is_default", configured::nothing_is_default),
+    sim_only(
+        "operations_page_commands_work_as_documented",
+        operations_page::operations_page_commands_work_as_documented,
+        TWIN_GUIDE,
+    ),
+    both(
+        "every_change_works_with_non_default_configuration",
+        configured::every_change_works_with_non_default_configuration,
+    ),
     both("systemd_containers", fleet::containers::a_host_with_docker_becomes_a_member),
     both("systemd_copy_of_a_copy", fleet::cases::a_copy_of_a_copy_equals_the_first),
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
-    both("pause", pause::nothing_moves_during_a_pause),
-    both("signal_repeated", pause::a_repeated_signal_counts_once),
-    both("signal_before_until", pause::a_closed_terminal_brings_the_pause_forward),
-    both("pause_of_an_older_operation", pause::an_older_operation_is_listed_and_paused),
-    both("take_over", take_over::a_mark_set_by_hand_is_finished_under_the_guard),
-    both("take_over_refused", take_over::a_member_that_is_down_comes_first),
-    both("exports_are_not_wiped", wipe::exports_are_not_wiped),
-    both("haproxy", hooks::haproxy_clients_see_no_error),
-    both("hooks", hooks::commands_fail_and_are_interrupted),
+    both("no_replica_moves_during_a_pause", pause::no_replica_moves_during_a_pause),
+    both("signals_in_quick_succession_count_as_one", pause::signals_in_quick_succession_count_as_one),
+    both(
+        "closing_the_terminal_before_until_pauses_at_once",
+        pause::closing_the_terminal_before_until_pauses_at_once,
+    ),
+    both(
+        "pause_finds_an_older_operation_that_is_running",
+        pause::pause_finds_an_older_operation_that_is_running,
+    ),
+    both(
+        "take_over_finishes_a_manual_decommission_despite_a_member_failure",
+        take_over::finishes_a_manual_decommission_despite_a_member_failure,
+    ),
+    both("take_over_is_refused_while_a_member_is_down", take_over::is_refused_while_a_member_is_down),
+    both("refuses_to_wipe_a_host_that_holds_exports", wipe::refuses_to_wipe_a_host_that_holds_exports),
+    both(
+        "haproxy_clients_see_no_error_during_a_replace",
+        hooks::haproxy_clients_see_no_error_during_a_replace,
+    ),
+    both(
+        "hooks_run_again_after_failure_timeout_or_kill",
+        hooks::hooks_run_again_after_failure_timeout_or_kill,
+    ),
     both("systemd_logout", fleet::cases::a_node_without_a_unit_outlives_the_login),
-    both("pasted_on_a_secure_cluster", pasted::secure),
-    both("pasted_on_an_insecure_cluster", pasted::insecure),
-    both("gone_replaced_then_removed", gone::replaced_then_removed),
-    both("certificates_are_made", certificates::certificates_are_made),
-    twin("guide_of_the_kwbase_method", guide::guide_of_the_kwbase_method, TWIN_GUIDE),
-    twin("netns_deploy_secure_out_and_in_by_sudo", netns_deploy::secure_out_and_in_by_sudo, REAL_FILES),
-    twin(
-        "netns_out_and_in_killed_in_every_act",
-        netns::out_and_in_killed_in_every_act,
+    both("pasted_suggestions_work_on_a_secure_cluster", pasted::suggestions_work_on_a_secure_cluster),
+    both("pasted_suggestions_work_on_an_insecure_cluster", pasted::suggestions_work_on_an_insecure_cluster),
+    both("gone_replaces_one_dead_node_and_removes_another", gone::replaces_one_dead_node_and_removes_another),
+    both(
+        "scale_out_issues_certificates_and_leaves_no_temporary_files",
+        certificates::scale_out_issues_certificates_and_leaves_no_temporary_files,
+    ),
+    sim_only(
+        "guide_commands_work_with_the_kwbase_method",
+        guide::commands_work_with_the_kwbase_method,
+        TWIN_GUIDE,
+    ),
+    sim_only(
+        "netns_deploy_secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key",
+        netns_deploy::secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key,
+        REAL_FILES,
+    ),
+    sim_only(
+        "netns_scaling_resumes_after_a_kill_in_every_action",
+        netns::scaling_resumes_after_a_kill_in_every_action,
         "a real node leaves logs and sockets of its own behind, and the other case does the same with one",
     ),
-    both("a_node_killed_in_the_middle", middle::a_node_killed_in_the_middle),
-    both("a_container_out_and_in", |_| run(deploy::container::out_and_in())),
-    both("every_way_of_giving_max_offset", |_| run(flags::every_way_of_giving_max_offset())),
-    twin("zones_of_a_lab", zones::plans_show_the_zones_of_a_lab, "it only plans"),
-    twin("streams_refused_then_ignored", streams::refused_then_ignored, "its stream has no tables"),
-    both("kwscale_with_deploy_sh", |_| run(deploy::kwscale::out_and_in())),
-    twin(
-        "netns_certificates_killed_in_every_phase",
-        netns_certificates::killed_in_every_phase,
+    both(
+        "scale_in_waits_for_a_killed_member_to_return",
+        middle::scale_in_waits_for_a_killed_member_to_return,
+    ),
+    both("deploy_sh_adds_and_removes_a_container_node", |_| {
+        run(deploy::container::adds_and_removes_a_container_node())
+    }),
+    both("different_max_offset_is_refused_wherever_it_is_set", |_| {
+        run(flags::different_max_offset_is_refused_wherever_it_is_set())
+    }),
+    sim_only(
+        "check_shows_the_node_count_of_each_zone",
+        zones::check_shows_the_node_count_of_each_zone,
+        "it only plans",
+    ),
+    sim_only(
+        "enabled_stream_blocks_scale_in_unless_ignored",
+        streams::enabled_stream_blocks_scale_in_unless_ignored,
+        "its stream has no tables",
+    ),
+    both("deploy_sh_adds_and_removes_two_nodes", |_| run(deploy::kwscale::adds_and_removes_two_nodes())),
+    sim_only(
+        "netns_certificates_kill_in_any_phase_leaves_no_files_after_resume_or_undo",
+        netns_certificates::kill_in_any_phase_leaves_no_files_after_resume_or_undo,
         "it counts on how fast the twin is, and a real node leaves logs and sockets of its own behind",
     ),
-    twin(
-        "netns_certificates_issued_and_carried",
-        netns_certificates::issued_and_carried,
+    sim_only(
+        "netns_certificates_issue_and_archive_keep_the_ca_key_on_its_host",
+        netns_certificates::issue_and_archive_keep_the_ca_key_on_its_host,
         "a real node leaves logs and sockets of its own behind, and another case issues certificates for one",
     ),
-    both("pasted_beside_a_stopped_operation", pasted::beside_a_stopped_operation),
-    both("pasted_after_a_second_stop", pasted::after_a_second_stop),
-    both("pasted_with_deploy_sh", pasted::with_deploy_sh),
-    both("the_mark_is_taken_back", middle::the_mark_is_taken_back),
-    both("out_in_out_in", change::out_in_out_in),
-    twin("container_in_docker", container::in_docker, OWN_PROGRAM),
-    twin("container_in_podman", container::in_podman, OWN_PROGRAM),
-    twin("guide_of_the_script", guide::guide_of_the_script, TWIN_GUIDE),
-    both("contract_of_lifecycle_and_control_by_deploy_sh", |_| {
-        run(deploy::cases::contract_of_lifecycle_and_control());
+    both(
+        "pasted_suggestions_work_while_an_operation_is_stopped",
+        pasted::suggestions_work_while_an_operation_is_stopped,
+    ),
+    both(
+        "pasted_suggestions_work_after_a_failed_undo_or_repeated_apply",
+        pasted::suggestions_work_after_a_failed_undo_or_repeated_apply,
+    ),
+    both("pasted_suggestions_work_with_deploy_sh", pasted::suggestions_work_with_deploy_sh),
+    both("recommissioning_the_node_ends_its_scale_in", middle::recommissioning_the_node_ends_its_scale_in),
+    both(
+        "removed_host_rejoins_only_after_its_old_data_is_moved",
+        change::removed_host_rejoins_only_after_its_old_data_is_moved,
+    ),
+    sim_only(
+        "adds_and_removes_a_node_in_a_docker_container",
+        container::adds_and_removes_a_node_in_a_docker_container,
+        OWN_PROGRAM,
+    ),
+    sim_only(
+        "adds_and_removes_a_node_in_a_podman_container",
+        container::adds_and_removes_a_node_in_a_podman_container,
+        OWN_PROGRAM,
+    ),
+    sim_only("guide_commands_work_with_deploy_sh", guide::commands_work_with_deploy_sh, TWIN_GUIDE),
+    both("deploy_sh_passes_the_lifecycle_and_control_contracts", |_| {
+        run(deploy::cases::passes_the_lifecycle_and_control_contracts());
     }),
-    twin(
-        "operations_are_seen_from_everywhere",
-        operations::seen_from_everywhere,
+    sim_only(
+        "status_watch_and_history_report_every_operation_state",
+        operations::status_watch_and_history_report_every_operation_state,
         "it is about processes of kwscale, and stops one operation four times",
     ),
-    both("secure_out_and_in", change::secure_out_and_in),
-    both("the_authority_is_rotated", certificates::the_authority_is_rotated),
-    both("one_by_one_all_of_three", one_by_one::all_of_three),
-    both("two_of_five_one_at_a_time", change::two_of_five_one_at_a_time),
-    both("netns_secure_out_and_in_by_sudo", netns::secure_out_and_in_by_sudo),
-    twin("netns_deploy_out_and_in_killed", netns_deploy::out_and_in_killed, REAL_FILES),
-    twin(
-        "netns_a_lab_killed_while_it_is_made",
-        netns::a_lab_killed_while_it_is_made,
+    both("scales_a_secure_cluster_out_and_in", change::scales_a_secure_cluster_out_and_in),
+    both("scale_out_works_after_the_ca_is_rotated", certificates::scale_out_works_after_the_ca_is_rotated),
+    both(
+        "one_by_one_replaces_all_three_nodes_despite_a_kill",
+        one_by_one::replaces_all_three_nodes_despite_a_kill,
+    ),
+    both("batch_of_one_removes_two_nodes_in_turn", change::batch_of_one_removes_two_nodes_in_turn),
+    both(
+        "netns_secure_scaling_with_sudo_never_prints_the_password",
+        netns::secure_scaling_with_sudo_never_prints_the_password,
+    ),
+    sim_only(
+        "netns_deploy_scaling_resumes_after_kwscale_is_killed",
+        netns_deploy::scaling_resumes_after_kwscale_is_killed,
+        REAL_FILES,
+    ),
+    sim_only(
+        "netns_lab_down_cleans_up_after_a_killed_lab_up",
+        netns::lab_down_cleans_up_after_a_killed_lab_up,
         "it is about what the lab makes beside nodes",
     ),
-    both("the_script_and_its_traps", |_| run(deploy::cases::the_script_and_its_traps())),
-    both("a_join_that_fails_leaves_everything_as_it_was", |_| run(deploy::cases::a_join_that_fails())),
-    both("joins_of_older_releases_return_early", |_| run(deploy::cases::joins_that_return_early())),
-    both("a_unit_that_is_started_again", |_| run(deploy::kwscale::a_unit_that_is_started_again())),
-    both("a_oneshot_unit_is_stopped", |_| run(deploy::kwscale::a_oneshot_unit_is_stopped())),
+    both("deploy_sh_known_pitfalls_of_the_script_are_handled", |_| {
+        run(deploy::cases::known_pitfalls_of_the_script_are_handled())
+    }),
+    both("deploy_sh_failed_join_restores_the_hosts_files", |_| {
+        run(deploy::cases::failed_join_restores_the_hosts_files())
+    }),
+    both("deploy_sh_join_succeeds_although_an_old_script_returns_early", |_| {
+        run(deploy::cases::join_succeeds_although_an_old_script_returns_early())
+    }),
+    both("scale_in_is_refused_until_the_nodes_unit_is_configured", |_| {
+        run(deploy::kwscale::scale_in_is_refused_until_the_nodes_unit_is_configured())
+    }),
+    both("scale_in_stops_a_oneshot_unit", |_| run(deploy::kwscale::scale_in_stops_a_oneshot_unit())),
+    both("scale_in_is_refused_if_the_hosts_kwbase_cannot_stop_the_node", |_| {
+        run(deploy::kwscale::scale_in_is_refused_if_the_hosts_kwbase_cannot_stop_the_node())
+    }),
+    both("kwbase_method_checks_a_unit_before_starting_or_stopping_it", |_| {
+        run(deploy::cases::kwbase_method_checks_a_unit_before_starting_or_stopping_it())
+    }),
+    both("kwbase_and_sql_ports_pass_their_contracts", contract::kwbase_and_sql_ports_pass_their_contracts),
+    both("rpc_ports_pass_their_contracts", contract::rpc_ports_pass_their_contracts),
     both(
-        "a_stop_that_cannot_work_is_refused",
-        |_| run(deploy::kwscale::a_stop_that_cannot_work_is_refused()),
+        "control_ports_pass_the_single_replica_contract",
+        contract::control_ports_pass_the_single_replica_contract,
     ),
-    both("units_of_the_kwbase_method", |_| run(deploy::cases::units_of_the_kwbase_method())),
-    both("contract_of_facts_settings_control_lifecycle", contract::facts_settings_control_lifecycle),
-    both("contract_of_control_lifecycle_ranges_over_rpc", contract::control_lifecycle_ranges_over_rpc),
-    both("contract_of_control_of_single_replica", contract::control_of_single_replica),
-    both("gone_secure_killed_and_resumed", gone::secure_killed_and_resumed),
-    both("rpc_scale_in_without_kwbase", rpc::scale_in_without_kwbase),
-    both("rpc_in_the_middle", rpc::in_the_middle),
-    both("rpc_certificates", rpc::certificates),
-    twin(
-        "full_time_series_disks_refuse",
-        disks::full_time_series_disks_refuse,
+    both(
+        "gone_removal_resumes_after_a_kill_on_a_secure_cluster",
+        gone::removal_resumes_after_a_kill_on_a_secure_cluster,
+    ),
+    both("rpc_scale_in_works_without_kwbase", rpc::scale_in_works_without_kwbase),
+    both(
+        "rpc_scale_in_detects_a_recommission_and_survives_a_dead_gateway",
+        rpc::scale_in_detects_a_recommission_and_survives_a_dead_gateway,
+    ),
+    both(
+        "rpc_rejected_certificates_are_reported_with_the_reason",
+        rpc::rejected_certificates_are_reported_with_the_reason,
+    ),
+    sim_only(
+        "scale_in_is_refused_if_time_series_disks_are_full",
+        disks::scale_in_is_refused_if_time_series_disks_are_full,
         "it swaps the disks of running nodes",
     ),
-    both("an_undescribed_time_series_disk_is_unknown", disks::an_undescribed_time_series_disk_is_unknown),
-    both("a_live_store_is_never_cleared", wipe::a_live_store_is_never_cleared),
-    both("a_node_with_a_relative_store_is_stopped", wipe::a_node_with_a_relative_store_is_stopped),
-    both("over_ssh", ssh::over_ssh),
-    both("two_stores_a_node", change::two_stores_a_node),
-    both("single_replica_out_but_never_in", change::single_replica_out_but_never_in),
-    both("leave_drained_and_settings", change::leave_drained_and_settings),
-    both("ctrl_c_then_resume", middle::ctrl_c_then_resume),
-    both("sigkill_then_resume", middle::sigkill_then_resume),
-    twin(
-        "undo_waits_for_a_mark_that_goes_on",
-        middle::undo_waits_for_a_mark_that_goes_on,
+    both(
+        "check_reports_store_flags_that_differ_from_the_configuration",
+        disks::check_reports_store_flags_that_differ_from_the_configuration,
+    ),
+    both("refuses_to_wipe_a_store_that_a_node_uses", wipe::refuses_to_wipe_a_store_that_a_node_uses),
+    both(
+        "stops_a_node_started_with_a_relative_store_path",
+        wipe::stops_a_node_started_with_a_relative_store_path,
+    ),
+    both("scales_out_and_in_over_ssh", ssh::scales_out_and_in_over_ssh),
+    both("scale_in_removes_a_node_with_two_stores", change::scale_in_removes_a_node_with_two_stores),
+    both(
+        "single_replica_cluster_scales_out_but_refuses_scale_in",
+        change::single_replica_cluster_scales_out_but_refuses_scale_in,
+    ),
+    both(
+        "scale_in_honours_leave_drained_and_redistribution",
+        change::scale_in_honours_leave_drained_and_redistribution,
+    ),
+    both("scale_in_resumes_after_ctrl_c", middle::scale_in_resumes_after_ctrl_c),
+    both("scale_in_resumes_after_sigkill", middle::scale_in_resumes_after_sigkill),
+    sim_only(
+        "undo_waits_for_a_decommission_command_that_still_runs",
+        middle::undo_waits_for_a_decommission_command_that_still_runs,
         "it puts a slow program in the place of the twin's",
     ),
-    both("the_leaving_node_killed_in_the_middle", middle::the_leaving_node_killed_in_the_middle),
-    both("three_nodes_and_wrong_names", refuse::three_nodes_and_wrong_names),
-    both("addresses_of_seeds_that_are_gone", addresses::seeds_that_are_gone),
-    both("addresses_in_other_spellings", addresses::other_spellings),
-    both("a_dead_node_and_drift", refuse::a_dead_node_and_drift),
-    both("a_constraint_names_the_leaving_node", refuse::a_constraint_names_the_leaving_node),
-    both("a_host_that_is_not_fit", refuse::a_host_that_is_not_fit),
-    both("who_may_not_read", refuse::who_may_not_read),
-    both("secure_keys_and_authorities", refuse::secure_keys_and_authorities),
-    twin(
-        "a_running_job",
-        refuse::a_running_job,
+    both(
+        "scale_in_finishes_if_the_leaving_node_is_killed",
+        middle::scale_in_finishes_if_the_leaving_node_is_killed,
+    ),
+    both("refuses_too_few_members_and_unknown_names", refuse::refuses_too_few_members_and_unknown_names),
+    both("finds_a_member_although_the_seeds_are_gone", addresses::finds_a_member_although_the_seeds_are_gone),
+    both(
+        "addresses_match_in_any_letter_case_but_aliases_are_refused",
+        addresses::addresses_match_in_any_letter_case_but_aliases_are_refused,
+    ),
+    both(
+        "plan_and_apply_are_refused_after_a_node_dies",
+        refuse::plan_and_apply_are_refused_after_a_node_dies,
+    ),
+    both(
+        "refuses_to_remove_a_node_that_a_zone_constraint_requires",
+        refuse::refuses_to_remove_a_node_that_a_zone_constraint_requires,
+    ),
+    both("refuses_to_add_an_unsuitable_host", refuse::refuses_to_add_an_unsuitable_host),
+    both(
+        "reports_missing_privileges_and_unreachable_seeds",
+        refuse::reports_missing_privileges_and_unreachable_seeds,
+    ),
+    both("reports_a_wrong_ca_and_bad_client_keys", refuse::reports_a_wrong_ca_and_bad_client_keys),
+    sim_only(
+        "refuses_scale_in_while_a_job_runs",
+        refuse::refuses_scale_in_while_a_job_runs,
         "a job that runs long enough to be seen needs more data than a suite can load",
     ),
-    twin(
-        "two_clusters_are_kept_apart",
-        refuse::two_clusters_are_kept_apart,
+    sim_only(
+        "two_clusters_can_share_a_journal_directory",
+        refuse::two_clusters_can_share_a_journal_directory,
         "it is about files of kwscale, and two labs at once take the time of two",
     ),
-    twin(
-        "what_was_left_is_not_forgotten",
-        refuse::what_was_left_is_not_forgotten,
+    sim_only(
+        "undo_restores_the_settings_of_a_killed_operation",
+        refuse::undo_restores_the_settings_of_a_killed_operation,
         "it is about journals, and costs four drains",
     ),
-    twin("exec_runs_everywhere", exec::exec_runs_everywhere, NO_CLUSTER),
-    twin("exec_tells_what_failed", exec::exec_tells_what_failed, NO_CLUSTER),
-    twin("exec_executes_nothing_else", exec::exec_executes_nothing_else, NO_CLUSTER),
-    twin("exec_on_many_hosts", exec::exec_on_many_hosts, NO_CLUSTER),
-    twin("exec_ends_its_commands_before_it_exits", exec::exec_ends_its_commands_before_it_exits, NO_CLUSTER),
-    twin("exec_on_the_hosts_of_a_cluster", exec::exec_on_the_hosts_of_a_cluster, NO_CLUSTER),
-    both("init_describes_a_running_cluster", init::a_running_cluster_is_described),
-    both("init_describes_a_secure_cluster", init::a_secure_cluster_is_described),
-    both("status_is_soon_there", init::status_is_soon_there),
-    twin(
-        "lab_a_cluster_comes_up_and_every_command_answers",
-        lab::a_cluster_comes_up_and_every_command_answers,
+    sim_only(
+        "exec_runs_scripts_and_copies_files_on_every_host",
+        exec::exec_runs_scripts_and_copies_files_on_every_host,
+        NO_CLUSTER,
+    ),
+    sim_only(
+        "exec_reports_each_failure_with_its_exit_code",
+        exec::exec_reports_each_failure_with_its_exit_code,
+        NO_CLUSTER,
+    ),
+    sim_only(
+        "exec_does_not_execute_injected_shell_syntax",
+        exec::exec_does_not_execute_injected_shell_syntax,
+        NO_CLUSTER,
+    ),
+    sim_only(
+        "exec_reaches_all_hosts_although_sshd_drops_connections",
+        exec::exec_reaches_all_hosts_although_sshd_drops_connections,
+        NO_CLUSTER,
+    ),
+    sim_only(
+        "interrupted_exec_ends_its_commands_before_it_exits",
+        exec::interrupted_exec_ends_its_commands_before_it_exits,
+        NO_CLUSTER,
+    ),
+    sim_only("exec_uses_the_hosts_in_cluster_toml", exec::exec_uses_the_hosts_in_cluster_toml, NO_CLUSTER),
+    both("init_writes_a_working_configuration", init::writes_a_working_configuration),
+    both("init_needs_certs_for_a_secure_cluster", init::needs_certs_for_a_secure_cluster),
+    both("status_fails_quickly_without_a_quorum", init::status_fails_quickly_without_a_quorum),
+    sim_only(
+        "lab_cluster_starts_and_answers_kwbase_commands",
+        lab::cluster_starts_and_answers_kwbase_commands,
         OF_THE_TWIN,
     ),
-    twin("lab_out_and_in", lab::out_and_in, OF_THE_TWIN),
-    twin("lab_kill_and_restart", lab::kill_and_restart, OF_THE_TWIN),
-    twin("lab_a_secure_cluster", lab::a_secure_cluster, OF_THE_TWIN),
-    twin("lab_single_replica", lab::single_replica, OF_THE_TWIN),
-    twin("lab_what_start_refuses", lab::what_start_refuses, OF_THE_TWIN),
-    twin("lab_goes_down_without_a_quorum", lab::a_lab_goes_down_without_a_quorum, OF_THE_TWIN),
-    twin("lab_that_lost_its_directory_ends", lab::a_lab_that_lost_its_directory_ends, OF_THE_TWIN),
-    twin(
-        "lab_whose_executable_is_replaced_goes_on",
-        lab::a_lab_whose_executable_is_replaced_goes_on,
+    sim_only(
+        "lab_node_joins_and_is_decommissioned_with_kwbase",
+        lab::node_joins_and_is_decommissioned_with_kwbase,
+        OF_THE_TWIN,
+    ),
+    sim_only(
+        "lab_killed_node_is_not_live_until_restarted",
+        lab::killed_node_is_not_live_until_restarted,
+        OF_THE_TWIN,
+    ),
+    sim_only(
+        "lab_secure_cluster_rejects_wrong_certificates",
+        lab::secure_cluster_rejects_wrong_certificates,
+        OF_THE_TWIN,
+    ),
+    sim_only(
+        "lab_single_replica_cluster_refuses_decommission",
+        lab::single_replica_cluster_refuses_decommission,
+        OF_THE_TWIN,
+    ),
+    sim_only(
+        "lab_start_fails_with_the_errors_of_a_real_kwbase",
+        lab::start_fails_with_the_errors_of_a_real_kwbase,
+        OF_THE_TWIN,
+    ),
+    sim_only("lab_down_works_without_a_quorum", lab::down_works_without_a_quorum, OF_THE_TWIN),
+    sim_only(
+        "lab_processes_exit_when_the_directory_is_deleted",
+        lab::processes_exit_when_the_directory_is_deleted,
+        OF_THE_TWIN,
+    ),
+    sim_only(
+        "lab_starts_nodes_after_its_executable_is_replaced",
+        lab::starts_nodes_after_its_executable_is_replaced,
         OF_THE_TWIN,
     ),
     both("lab_a_node_joins_dies_and_comes_back", lab::a_node_joins_dies_and_comes_back),
-    both("lab_secure_with_two_stores_a_node", lab::secure_with_two_stores_a_node),
-    both("usage", usage::usage),
+    both(
+        "lab_starts_a_secure_cluster_with_two_stores_per_node",
+        lab::starts_a_secure_cluster_with_two_stores_per_node,
+    ),
+    both("usage_errors_exit_with_2_and_name_the_cause", usage::usage_errors_exit_with_2_and_name_the_cause),
 ];
 
 fn main() -> ExitCode {

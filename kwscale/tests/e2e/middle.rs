@@ -15,7 +15,7 @@ fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
     let plan = lab.plan(&["scale-in", "5"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("replicas move", 60, || {
-        running.goes_on();
+        running.assert_running();
         running.stderr().contains("replicas left")
     });
     let status = lab.status();
@@ -30,7 +30,7 @@ fn scaled_in(lab: &TestLab<'_>) {
     assert!(status.good());
 }
 
-pub(crate) fn ctrl_c_then_resume(case: &Case) {
+pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     let running = begin(case, &lab);
     running.signal(Signal::INT);
@@ -50,7 +50,7 @@ pub(crate) fn ctrl_c_then_resume(case: &Case) {
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
 }
 
-pub(crate) fn the_mark_is_taken_back(case: &Case) {
+pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     // Someone else recommissions the node while the operation runs.
     let running = begin(case, &lab);
@@ -103,7 +103,7 @@ pub(crate) fn the_mark_is_taken_back(case: &Case) {
     }
 }
 
-pub(crate) fn sigkill_then_resume(case: &Case) {
+pub(crate) fn scale_in_resumes_after_sigkill(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     let running = begin(case, &lab);
     running.signal(Signal::KILL);
@@ -126,7 +126,7 @@ pub(crate) fn sigkill_then_resume(case: &Case) {
 
 /// `kwscale` is killed while its `kwbase node decommission` keeps running. The undo must wait for that
 /// command.
-pub(crate) fn undo_waits_for_a_mark_that_goes_on(case: &Case) {
+pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case) {
     let lab = case.lab(4, SPEED, RANGES);
     // Use the command line: an RPC ends with its connection, but a command outlives its caller.
     lab.control("command-line");
@@ -148,7 +148,7 @@ pub(crate) fn undo_waits_for_a_mark_that_goes_on(case: &Case) {
     assert!(!lab.status().marked(4));
     let mut undo = lab.start(&["resume", "--undo", "--yes"]);
     case.until("the undo waits", 60, || {
-        undo.goes_on();
+        undo.assert_running();
         ["to end", "kwbase node decommission"].iter().all(|words| undo.stderr().contains(words))
     });
     fs::remove_file(&begun).unwrap();
@@ -158,7 +158,7 @@ pub(crate) fn undo_waits_for_a_mark_that_goes_on(case: &Case) {
     assert_eq!((status.class(4), status.marked(4)), ("member", false));
 }
 
-pub(crate) fn a_node_killed_in_the_middle(case: &Case) {
+pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     let mut running = begin(case, &lab);
     lab.lab("kill", &["n2"]);
@@ -179,7 +179,7 @@ pub(crate) fn a_node_killed_in_the_middle(case: &Case) {
     scaled_in(&lab);
 }
 
-pub(crate) fn the_leaving_node_killed_in_the_middle(case: &Case) {
+pub(crate) fn scale_in_finishes_if_the_leaving_node_is_killed(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     let running = begin(case, &lab);
     lab.lab("kill", &["n5"]);

@@ -137,8 +137,8 @@ pub(crate) fn down(lab: TestLab<'_>) {
     assert!(!dir.exists(), "{} is left", dir.display());
 }
 
-pub(crate) fn out_and_in_killed_in_every_act(case: &Case) {
-    if !possible("out_and_in_killed_in_every_act") {
+pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
+    if !possible("netns_scaling_resumes_after_a_kill_in_every_action") {
         return;
     }
     let lab = up(case, &[]);
@@ -175,7 +175,7 @@ pub(crate) fn out_and_in_killed_in_every_act(case: &Case) {
             }
             let mut running = lab.start(&next);
             case.until(moment, 90, || {
-                running.goes_on();
+                running.assert_running();
                 running.stderr().contains(moment)
             });
             running.signal(Signal::KILL);
@@ -244,8 +244,8 @@ fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(0).says(&["node 4 is not running on host n4"]);
 }
 
-pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
-    if !possible("secure_out_and_in_by_sudo") {
+pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
+    if !possible("netns_secure_scaling_with_sudo_never_prints_the_password") {
         return;
     }
     let lab = up(case, &["--secure", "--login", "kaiwudb"]);
@@ -322,8 +322,8 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     down(lab);
 }
 
-pub(crate) fn a_lab_killed_while_it_is_made(case: &Case) {
-    if !possible("a_lab_killed_while_it_is_made") {
+pub(crate) fn lab_down_cleans_up_after_a_killed_lab_up(case: &Case) {
+    if !possible("netns_lab_down_cleans_up_after_a_killed_lab_up") {
         return;
     }
     let home = tempfile::tempdir().unwrap();
@@ -336,7 +336,7 @@ pub(crate) fn a_lab_killed_while_it_is_made(case: &Case) {
         info["net"]["id"].as_str().map(str::to_owned)
     };
     case.until("the second host is there", 60, || {
-        running.goes_on();
+        running.assert_running();
         id().is_some_and(|id| Path::new("/run/netns").join(format!("{id}-n2")).exists())
     });
     running.signal(Signal::KILL);

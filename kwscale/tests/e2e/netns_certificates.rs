@@ -106,7 +106,7 @@ impl<'a> Scene<'a> {
     fn killed_when(&self, args: &[&str], moment: &str, mut holds: impl FnMut(&Running) -> bool) {
         let mut running = self.start(args);
         self.case.until(moment, 60, || {
-            running.goes_on();
+            running.assert_running();
             holds(&running)
         });
         running.signal(Signal::KILL);
@@ -172,8 +172,8 @@ fn installed(more: &[&str]) -> Vec<String> {
 /// The start command's log. It is kept on purpose, because it explains why a node failed to start.
 const START_LOG: &str = "/var/lib/kaiwudb.start.log";
 
-pub(crate) fn issued_and_carried(case: &Case) {
-    if !possible("issued_and_carried") {
+pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
+    if !possible("netns_certificates_issue_and_archive_keep_the_ca_key_on_its_host") {
         return;
     }
     let mut scene = Scene::new(case);
@@ -327,8 +327,8 @@ pub(crate) fn issued_and_carried(case: &Case) {
     down(scene.lab);
 }
 
-pub(crate) fn killed_in_every_phase(case: &Case) {
-    if !possible("killed_in_every_phase") {
+pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case) {
+    if !possible("netns_certificates_kill_in_any_phase_leaves_no_files_after_resume_or_undo") {
         return;
     }
     let mut scene = Scene::new(case);

@@ -62,15 +62,15 @@ fn gone(case: &Case, lab: &TestLab<'_>, before: &[BTreeSet<String>]) {
 fn killed(case: &Case, lab: &TestLab<'_>, args: &[&str], when: &str) {
     let mut running = lab.start(args);
     case.until(when, 90, || {
-        running.goes_on();
+        running.assert_running();
         on(lab, "n5", &["ps", "-eo", "args="]).iter().any(|line| line.contains(when))
     });
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None);
 }
 
-pub(crate) fn out_and_in_killed(case: &Case) {
-    if !possible("netns_deploy_out_and_in_killed") {
+pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
+    if !possible("netns_deploy_scaling_resumes_after_kwscale_is_killed") {
         return;
     }
     let lab = up(case, &["--method", "deploy.sh"]);
@@ -131,7 +131,7 @@ pub(crate) fn out_and_in_killed(case: &Case) {
     // Kill `kwscale` just after the unit has stopped. The resume must still disable the unit.
     let mut running = lab.start(&["resume", "--yes"]);
     case.until("the unit is stopped", 90, || {
-        running.goes_on();
+        running.assert_running();
         running.stderr().contains("stop node 5")
             && !on(&lab, "n5", &["ps", "-eo", "comm="]).contains(&"kwbase".into())
     });
@@ -199,7 +199,7 @@ fn cut_off(case: &Case, lab: &TestLab<'_>, plan: &str) {
     let mut running = lab.start(&["apply", plan, "--yes"]);
     // Wait for the pause. Until then the join starts new processes, which the kill would miss.
     case.until("the join is held", 90, || {
-        running.goes_on();
+        running.assert_running();
         let all = on(lab, "n5", &["ps", "-eo", "state=,comm="]);
         all.iter().any(|line| line == "T kwbase")
     });
@@ -214,9 +214,9 @@ fn cut_off(case: &Case, lab: &TestLab<'_>, plan: &str) {
     on(lab, "n5", &["sh", "-c", "umount /usr/local/kaiwudb/bin/kwbase /run/own && rm /run/own /run/holds"]);
 }
 
-pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
+pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case) {
     const ARCHIVE: &str = "/opt/kwdb_install/kaiwudb_certs.tar.gz";
-    if !possible("netns_deploy_secure_out_and_in_by_sudo") {
+    if !possible("netns_deploy_secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key") {
         return;
     }
     let lab = up(case, &["--method", "deploy.sh", "--secure", "--login", "kaiwudb"]);
@@ -326,7 +326,7 @@ pub(crate) fn secure_out_and_in_by_sudo(case: &Case) {
     had[4].extend(listed.into_iter().map(|name| format!("/etc/kaiwudb/certs/{name}")));
     gone(case, &lab, &had);
     archives_are_known_before_old_data_goes(&lab);
-    undone_while_the_script_goes_on(case, &lab);
+    undo_waits_for_the_scripts_cleanup(case, &lab);
     down(lab);
 }
 
@@ -368,7 +368,7 @@ fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
 
 /// The node has joined, but the wrapper around `deploy.sh` has not cleaned up yet. An undo must wait for that
 /// cleanup.
-fn undone_while_the_script_goes_on(case: &Case, lab: &TestLab<'_>) {
+fn undo_waits_for_the_scripts_cleanup(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.path("again.json");
     let made: serde_json::Value = serde_json::from_str(&fs::read_to_string(&plan).unwrap()).unwrap();
     let consent = format!("clear-{}", made["id"].as_str().unwrap());

@@ -8,7 +8,7 @@ const SPEED: u32 = 20;
 
 /// `kwscale` is killed after the first node has left, and resumed. In the end, all configured seeds have been
 /// removed.
-pub(crate) fn all_of_three(case: &Case) {
+pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
     let lab = case.lab(3, SPEED, &["--ranges", "12"]);
     for _ in 0..3 {
         lab.lab("add", &[]);

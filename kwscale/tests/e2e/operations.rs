@@ -43,7 +43,7 @@ fn last_line(text: &str) -> Value {
     serde_json::from_str(text.lines().last().unwrap()).unwrap()
 }
 
-pub(crate) fn seen_from_everywhere(case: &Case) {
+pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case) {
     let lab = case.lab(5, SPEED, &["--ranges", "80"]);
     begins(&lab, &["no operation is recorded"]);
     lab.kwscale(&["watch"]).exit(2).says(&["no operation is running"]);
@@ -94,7 +94,7 @@ pub(crate) fn seen_from_everywhere(case: &Case) {
     ignoring.signal(Signal::HUP);
     let before = stands();
     case.until("it goes on", 60, || stands() != before);
-    ignoring.goes_on();
+    ignoring.assert_running();
     assert!(!ignoring.stderr().contains("stopping: "), "{}", ignoring.stderr());
     let watch = lab.start(&["watch"]);
     case.until("watch tells what was before it", 20, || watch.stderr().contains("[1/4]"));

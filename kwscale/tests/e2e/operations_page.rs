@@ -26,7 +26,7 @@ enum Item {
     Output(&'static str),
 }
 
-pub(crate) fn every_situation(case: &Case) {
+pub(crate) fn operations_page_commands_work_as_documented(case: &Case) {
     let items = items();
     let count = |is: fn(&Item) -> bool| items.iter().filter(|item| is(item)).count();
     let (commands, outputs) =

@@ -33,16 +33,16 @@ const MARKED: &str = "[2/4]";
 const INIT: &str = "init --seed";
 const INIT_SECURE: &str = "init --certs --seed";
 
-pub(crate) fn insecure(case: &Case) {
+pub(crate) fn suggestions_work_on_an_insecure_cluster(case: &Case) {
     assert_eq!(left_unpasted(case, &[]), [INIT_SECURE]);
 }
 
-pub(crate) fn secure(case: &Case) {
+pub(crate) fn suggestions_work_on_a_secure_cluster(case: &Case) {
     assert_eq!(left_unpasted(case, &["--secure"]), [INIT]);
 }
 
-pub(crate) fn with_deploy_sh(case: &Case) {
-    if !crate::netns::possible("pasted_with_deploy_sh") {
+pub(crate) fn suggestions_work_with_deploy_sh(case: &Case) {
+    if !crate::netns::possible("pasted_suggestions_work_with_deploy_sh") {
         return;
     }
     let (lab, up) = case.lab_up(3, 20, &["--secure", "--hosts", "netns", "--method", "deploy.sh"]);
@@ -52,7 +52,7 @@ pub(crate) fn with_deploy_sh(case: &Case) {
 }
 
 /// A scale-in is stopped, and its node becomes empty. The operator then plans the scale-in again.
-pub(crate) fn beside_a_stopped_operation(case: &Case) {
+pub(crate) fn suggestions_work_while_an_operation_is_stopped(case: &Case) {
     let mut operator = Operator { case, lab: case.lab(4, 40, &[]), pasted: BTreeSet::new() };
     operator.lab.slow_the_stop();
     let plan = operator.lab.plan(&["scale-in", "n3", "--redistribution", "off-during"]);
@@ -93,7 +93,7 @@ pub(crate) fn beside_a_stopped_operation(case: &Case) {
 }
 
 /// An undo fails and is resumed. Then a scale-out is stopped, and its plan is applied again.
-pub(crate) fn after_a_second_stop(case: &Case) {
+pub(crate) fn suggestions_work_after_a_failed_undo_or_repeated_apply(case: &Case) {
     let mut operator = Operator { case, lab: case.lab(4, 40, &["--ranges", "10"]), pasted: BTreeSet::new() };
     operator.lab.slow_the_stop();
     operator.stops_a_removal(&[]);
@@ -125,8 +125,8 @@ fn left_unpasted(case: &Case, options: &[&str]) -> Vec<&'static str> {
     operator.describes_the_cluster();
     operator.tries_the_lab(&up);
     operator.lab.slow_the_stop();
-    operator.stops_and_goes_on(&[]);
-    operator.stops_and_goes_on(&["--journal", &operator.lab.path("other journals")]);
+    operator.undoes_twice_then_resumes(&[]);
+    operator.undoes_twice_then_resumes(&["--journal", &operator.lab.path("other journals")]);
     operator.loses_the_emptied_node();
     operator.loses_the_mark();
     operator.is_offered_the_spare();
@@ -208,7 +208,7 @@ impl Operator<'_> {
 
     /// Adds n3 again, undoes its removal with `recommission` and with `resume --undo`, and finally removes
     /// it. `journal` is appended to every typed command.
-    fn stops_and_goes_on(&mut self, journal: &[&str]) {
+    fn undoes_twice_then_resumes(&mut self, journal: &[&str]) {
         let members = self.adds_n3_again();
         let stopped = self.stops_a_removal(journal);
         self.pastes(&stopped, "recommission").says(&["the stopped operation was undone"]);

@@ -26,7 +26,7 @@ fn replicas(lab: &TestLab<'_>) -> BTreeSet<(u64, u64)> {
     observation["ranges"]["known"].as_array().unwrap().iter().flat_map(of).collect()
 }
 
-pub(crate) fn nothing_moves_during_a_pause(case: &Case) {
+pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
     let lab = case.lab(6, SPEED, &["--ranges", "60"]);
     if case.real.is_some() {
         lab.sql(&[
@@ -39,7 +39,7 @@ pub(crate) fn nothing_moves_during_a_pause(case: &Case) {
     let plan = lab.plan(&["scale-in", "6", "--rate", "1GiB", "--pace", "server"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("replicas move", 60, || {
-        running.goes_on();
+        running.assert_running();
         running.stderr().matches("replicas left").count() > usize::from(case.real.is_some())
     });
     lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
@@ -59,7 +59,7 @@ pub(crate) fn nothing_moves_during_a_pause(case: &Case) {
     lab.kwscale(&["resume", "--yes", "--until", "2s"]).exit(4).says(&["pauses at", "paused"]);
     let mut running = lab.start(&["resume", "--yes"]);
     case.until("replicas move", 60, || {
-        running.goes_on();
+        running.assert_running();
         running.stderr().contains("replicas left")
     });
     running.signal(Signal::INT);
@@ -75,13 +75,13 @@ pub(crate) fn nothing_moves_during_a_pause(case: &Case) {
 fn start_moving(case: &Case, lab: &TestLab<'_>, args: &[&str]) -> Running {
     let mut running = lab.start(args);
     case.until("replicas move", 60, || {
-        running.goes_on();
+        running.assert_running();
         running.stderr().contains("replicas left")
     });
     running
 }
 
-pub(crate) fn a_repeated_signal_counts_once(case: &Case) {
+pub(crate) fn signals_in_quick_succession_count_as_one(case: &Case) {
     let lab = case.lab(4, 2, &["--ranges", "60"]);
     let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
     let running = start_moving(case, &lab, &["apply", &plan, "--yes"]);
@@ -92,7 +92,7 @@ pub(crate) fn a_repeated_signal_counts_once(case: &Case) {
     running.end(case).exit(4).says(&["continue with"]);
 }
 
-pub(crate) fn a_closed_terminal_brings_the_pause_forward(case: &Case) {
+pub(crate) fn closing_the_terminal_before_until_pauses_at_once(case: &Case) {
     let lab = case.lab(4, 2, &["--ranges", "120"]);
     let before = observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"].clone();
     let plan = lab.plan(&["scale-in", "4", "--rate", "128MiB", "--pace", "server"]);
@@ -109,7 +109,7 @@ pub(crate) fn a_closed_terminal_brings_the_pause_forward(case: &Case) {
     assert_eq!(observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"], before);
 }
 
-pub(crate) fn an_older_operation_is_listed_and_paused(case: &Case) {
+pub(crate) fn pause_finds_an_older_operation_that_is_running(case: &Case) {
     let lab = case.lab(3, 40, &["--ranges", "4"]);
     let (fail, block) = (lab.inside("fail"), lab.inside("block"));
     let hook = format!(
@@ -129,7 +129,7 @@ pub(crate) fn an_older_operation_is_listed_and_paused(case: &Case) {
     std::fs::rename(&fail, &block).unwrap();
     let mut older = lab.start(&["resume", "--yes", "--journal", journal(1)]);
     case.until("the older operation runs", 60, || {
-        older.goes_on();
+        older.assert_running();
         lab.status().0["running"]["doing"].is_string()
     });
     let status = lab.kwscale(&["status"]).exit(0).says(&["scale-out by n4", journal(0)]);

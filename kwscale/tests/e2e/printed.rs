@@ -75,8 +75,8 @@ pub(crate) fn work(case: &Case, out: &Out) {
         assert!(!advises_kwbase(line), "a message printed a command of kwbase, which no case pastes: {line}");
     }
     for command in commands(out) {
-        let goes_on = [",", ";", " and ", " or "].iter().any(|word| command.contains(word));
-        assert!(!goes_on, "a sentence goes on behind a command: {command}");
+        let has_trailing_text = [",", ";", " and ", " or "].iter().any(|word| command.contains(word));
+        assert!(!has_trailing_text, "a sentence goes on behind a command: {command}");
         let form = form(command);
         let reads = READING.contains(&verb(command));
         let is_tried = reads || CARRIED_OUT.contains(&form.as_str());

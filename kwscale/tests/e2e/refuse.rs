@@ -10,7 +10,7 @@ use crate::support::Case;
 
 const SPEED: u32 = 40;
 
-pub(crate) fn three_nodes_and_wrong_names(case: &Case) {
+pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     let refused = lab.kwscale(&["plan", "scale-in", "3"]).exit(3).says(&["3", "cure"]);
     // Refusals come first, and the notes that always apply are only counted.
@@ -35,7 +35,7 @@ pub(crate) fn three_nodes_and_wrong_names(case: &Case) {
     assert!(out.code == Some(3) || out.stdout.contains("nothing to do"), "{}", out.stdout);
 }
 
-pub(crate) fn a_dead_node_and_drift(case: &Case) {
+pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
     let lab = case.lab(5, SPEED, &[]);
     let plan = lab.plan(&["scale-in", "5"]);
     lab.lab("kill", &["n2"]);
@@ -69,7 +69,7 @@ pub(crate) fn a_dead_node_and_drift(case: &Case) {
     assert!(!lab.status().marked(5));
 }
 
-pub(crate) fn two_clusters_are_kept_apart(case: &Case) {
+pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
     let (one, other) = (case.lab(4, SPEED, &[]), case.lab(4, SPEED, &[]));
     // Both clusters share a journal directory, as they do if their configuration files are in one directory.
     let shared = one.path("journals");
@@ -81,7 +81,7 @@ pub(crate) fn two_clusters_are_kept_apart(case: &Case) {
     assert!(!one.status().marked(4) && !other.status().marked(4));
     let mut running = one.start(&["apply", &plan, "--yes", "--journal", &shared]);
     case.until("node 4 is marked", 60, || {
-        running.goes_on();
+        running.assert_running();
         one.status().marked(4)
     });
     running.signal(rustix::process::Signal::KILL);
@@ -93,7 +93,7 @@ pub(crate) fn two_clusters_are_kept_apart(case: &Case) {
     assert_eq!((one.status().class(4), other.status().class(4)), ("removed", "member"));
 }
 
-pub(crate) fn what_was_left_is_not_forgotten(case: &Case) {
+pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
     const SETTING: &str = "kv.allocator.ts_consider_rebalance.enabled";
     let lab = case.lab(5, SPEED, &["--ranges", "10"]);
     let off = |lab: &crate::support::TestLab<'_>| lab.status().0["settings"][SETTING] == "false";
@@ -101,7 +101,7 @@ pub(crate) fn what_was_left_is_not_forgotten(case: &Case) {
         let plan = lab.plan(&["scale-in", node, "--redistribution", "off-during"]);
         let mut running = lab.start(&["apply", &plan, "--yes"]);
         case.until("the setting is off", 60, || {
-            running.goes_on();
+            running.assert_running();
             off(&lab)
         });
         running.signal(rustix::process::Signal::KILL);
@@ -137,7 +137,7 @@ pub(crate) fn what_was_left_is_not_forgotten(case: &Case) {
     assert!(!lab.status().marked(5));
 }
 
-pub(crate) fn a_constraint_names_the_leaving_node(case: &Case) {
+pub(crate) fn refuses_to_remove_a_node_that_a_zone_constraint_requires(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
     lab.sql(&[
         "CREATE DATABASE shop",
@@ -152,7 +152,7 @@ pub(crate) fn a_constraint_names_the_leaving_node(case: &Case) {
     lab.kwscale(&["plan", "scale-in", "4", "--wait-healthy", "60s"]).exit(0);
 }
 
-pub(crate) fn a_host_that_is_not_fit(case: &Case) {
+pub(crate) fn refuses_to_add_an_unsuitable_host(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     lab.lab("add", &[]);
     // A store that contains old data.
@@ -236,7 +236,7 @@ pub(crate) fn a_host_that_is_not_fit(case: &Case) {
     lab.kwscale(&["hosts", "n4", "n9"]).exit(2).says(&["n9", "n1"]);
 }
 
-pub(crate) fn who_may_not_read(case: &Case) {
+pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     lab.sql(&["CREATE USER alice"]);
     let file = lab.edited("alice.toml", |t| t.replace("user = \"root\"", "user = \"alice\""));
@@ -274,7 +274,7 @@ pub(crate) fn who_may_not_read(case: &Case) {
     assert!(begun.elapsed().as_secs() < 15, "it took {:?}", begun.elapsed());
 }
 
-pub(crate) fn secure_keys_and_authorities(case: &Case) {
+pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     let lab = case.lab(3, SPEED, &["--secure"]);
     lab.kwscale(&["status"]).exit(0);
     // A CA of another cluster, with client certificates to match.
@@ -303,7 +303,7 @@ pub(crate) fn secure_keys_and_authorities(case: &Case) {
     lab.with(&file, &["status"]).exit(3).says(&["secure"]);
 }
 
-pub(crate) fn a_running_job(case: &Case) {
+pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
     use std::sync::{Arc, Mutex};
     use std::time::Duration;
 

@@ -24,7 +24,7 @@ fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
     let plan = lab.plan(&["--pace", "server", "scale-in", "5"]);
     let mut running = lab.start(&["apply", &plan, "--yes", "--verbose"]);
     case.until("replicas move", 60, || {
-        running.goes_on();
+        running.assert_running();
         running.stderr().contains("replicas left")
     });
     assert!(running.stderr().contains("by the admin RPC"), "{}", running.stderr());
@@ -33,7 +33,7 @@ fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
 
 /// A scale-in needs only the RPC, even if no host has a working kwbase. Two labs must reach the same final
 /// state: one with `--pace server` and interruptions, and a secure one with `--pace full`.
-pub(crate) fn scale_in_without_kwbase(case: &Case) {
+pub(crate) fn scale_in_works_without_kwbase(case: &Case) {
     let ends = std::thread::scope(|scope| {
         let labs = [false, true].map(|quick| {
             scope.spawn(move || {
@@ -120,7 +120,7 @@ fn refused(lab: &TestLab<'_>, file: &str, command: &[&str], words: &[&str]) {
 }
 
 /// Tests certificates that SQL accepts but the admin RPC rejects, then TLS settings that both reject.
-pub(crate) fn certificates(case: &Case) {
+pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure"]);
     let (certs, theirs, mixed) = (lab.inside("certs"), lab.inside("theirs"), lab.inside("mixed"));
     kwdb_scale_sim::certs::create(&theirs, &["127.0.0.1"], &["root"]).unwrap();
@@ -182,7 +182,7 @@ pub(crate) fn certificates(case: &Case) {
 
 /// First someone else recommissions the node: the operation reports that and stops no node. Then the gateway
 /// dies: the operation switches to another, and stops the node once all members are back.
-pub(crate) fn in_the_middle(case: &Case) {
+pub(crate) fn scale_in_detects_a_recommission_and_survives_a_dead_gateway(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     lab.control("rpc");
     // A TLS connection to an insecure node is refused.

@@ -7,7 +7,7 @@ use crate::support::Case;
 
 const SPEED: u32 = 40;
 
-pub(crate) fn over_ssh(case: &Case) {
+pub(crate) fn scales_out_and_in_over_ssh(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let server = Sshd::start(&program, "");
     let lab = case.lab(4, SPEED, &["--ranges", "6"]);

@@ -4,7 +4,7 @@ use rustix::process::Signal;
 
 use crate::support::Case;
 
-pub(crate) fn refused_then_ignored(case: &Case) {
+pub(crate) fn enabled_stream_blocks_scale_in_unless_ignored(case: &Case) {
     let lab = case.lab(4, 20, &["--ranges", "12"]);
     lab.sql(&["CREATE STREAM s INTO ts.dst AS SELECT ts, v, dev FROM ts.src"]);
     lab.kwscale(&["plan", "scale-in", "n4"]).exit(3).says(&["stream s is enabled", "--streams ignore"]);

@@ -247,7 +247,7 @@ impl Running {
 
     /// Asserts that the command is still running, and shows its output if it is not.
     #[track_caller]
-    pub(crate) fn goes_on(&mut self) {
+    pub(crate) fn assert_running(&mut self) {
         let runs = self.runs();
         assert!(runs, "`{}` ended too early:\n{}{}", self.line, self.said("out"), self.stderr());
     }
@@ -259,7 +259,7 @@ impl Running {
         let later = format!("held up: n{without} (node {without}) is down");
         let [withdrawn, cause] = ["to mark n5 (node 5) again", &format!("(node {without}) is")];
         case.until("nothing goes on", 240, || {
-            self.goes_on();
+            self.assert_running();
             let said = self.stderr();
             said.contains(&later) || said.lines().any(|line| line.contains(withdrawn) && line.contains(cause))
         });

@@ -3,7 +3,7 @@
 use crate::printed::commands;
 use crate::support::Case;
 
-pub(crate) fn a_mark_set_by_hand_is_finished_under_the_guard(case: &Case) {
+pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Case) {
     let lab = case.lab(5, 2, &["--ranges", "40"]);
     // Without the RPC, ranges shrink only as fast as KWDB's scanner runs, which leaves time to kill a member.
     lab.control("command-line");
@@ -14,12 +14,12 @@ pub(crate) fn a_mark_set_by_hand_is_finished_under_the_guard(case: &Case) {
     let plan = lab.plan(&["scale-in", "n5", "--take-over"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("the guard runs", 60, || {
-        running.goes_on();
+        running.assert_running();
         running.stderr().contains("[2/4]")
     });
     lab.lab("kill", &["n2"]);
     case.until("the guard has recommissioned the node", 60, || {
-        running.goes_on();
+        running.assert_running();
         running.stderr().contains("to mark n5 (node 5) again")
     });
     assert!(!lab.status().marked(5));
@@ -28,7 +28,7 @@ pub(crate) fn a_mark_set_by_hand_is_finished_under_the_guard(case: &Case) {
     assert_eq!((lab.status().class(5), lab.status().good()), ("removed", true));
 }
 
-pub(crate) fn a_member_that_is_down_comes_first(case: &Case) {
+pub(crate) fn is_refused_while_a_member_is_down(case: &Case) {
     let lab = case.lab(4, 10, &["--ranges", "40"]);
     let host = format!("--host={}", lab.listen_addr("n1"));
     lab.lab("kill", &["n2"]);

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::support::Case;
 
-pub(crate) fn usage(case: &Case) {
+pub(crate) fn usage_errors_exit_with_2_and_name_the_cause(case: &Case) {
     let home = tempfile::tempdir().unwrap();
     let path = |name: &str| home.path().join(name).display().to_string();
     case.kwscale(&["--help"]).exit(0).says(&["scale", "exit codes", "resume"]);

@@ -12,7 +12,7 @@ use crate::support::{Case, TestLab};
 
 /// A node is started manually in a removed host's directories, at another address, so only its store reveals
 /// it.
-pub(crate) fn a_live_store_is_never_cleared(case: &Case) {
+pub(crate) fn refuses_to_wipe_a_store_that_a_node_uses(case: &Case) {
     let lab = case.lab(4, 40, &["--ranges", "4"]);
     lab.change(&["scale-in", "n4"]);
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(0).says(&["no process uses the directories of host n4"]);
@@ -60,7 +60,7 @@ pub(crate) fn a_live_store_is_never_cleared(case: &Case) {
     end(case, mounted);
 }
 
-pub(crate) fn exports_are_not_wiped(case: &Case) {
+pub(crate) fn refuses_to_wipe_a_host_that_holds_exports(case: &Case) {
     let lab = case.lab(4, 40, &["--ranges", "4"]);
     let (inside, outside) = (lab.inside("nodes/n4/store/extern"), lab.inside("nodes/n4/backups"));
     for directory in [&inside, &outside] {
@@ -83,7 +83,7 @@ pub(crate) fn exports_are_not_wiped(case: &Case) {
 }
 
 /// With `owner = "pid"`, the node is stopped by a signal, so its process must be found by its store.
-pub(crate) fn a_node_with_a_relative_store_is_stopped(case: &Case) {
+pub(crate) fn stops_a_node_started_with_a_relative_store_path(case: &Case) {
     let lab = case.lab(3, 40, &["--ranges", "4"]);
     lab.lab("add", &[]);
     let home = lab.inside("nodes/n4");

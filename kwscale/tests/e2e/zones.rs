@@ -2,7 +2,7 @@
 
 use crate::support::Case;
 
-pub(crate) fn plans_show_the_zones_of_a_lab(case: &Case) {
+pub(crate) fn check_shows_the_node_count_of_each_zone(case: &Case) {
     let lab = case.lab(4, 20, &["--zones", "3"]);
     lab.lab("add", &[]);
     lab.kwscale(&["check", "replace", "n3", "--with", "n5", "--wait-healthy", "90s"])

@@ -65,7 +65,7 @@ fn assert_kept(was: &Value, is: &Value, at: &str) {
 }
 
 /// A plan from before an upgrade must still apply after it, so the same facts must give the same fingerprint.
-pub(crate) fn the_same_cluster_has_the_same_fingerprint(_: &Case) {
+pub(crate) fn old_observations_give_the_same_fingerprint(_: &Case) {
     for (path, text) in samples("observation-") {
         let plan = path.to_string_lossy().replace("observation-", "plan-");
         let plan = Plan::from_json(&fs::read_to_string(&plan).unwrap()).unwrap();
@@ -74,14 +74,14 @@ pub(crate) fn the_same_cluster_has_the_same_fingerprint(_: &Case) {
     }
 }
 
-pub(crate) fn a_consent_that_was_given_stays_valid(_: &Case) {
+pub(crate) fn old_plan_keeps_its_consent_token(_: &Case) {
     let plan = Plan::from_json(&sample("c5fa08c/memory/plan-clear-data.json")).unwrap();
     assert_eq!(plan.consent().as_deref(), Some("clear-532bdaaf04fc81f5"));
 }
 
 /// Some files omit values that are at their default, so the defaults must never change. The literals have no
 /// `..` on purpose: a new field would break users' code, and must fail to compile here too.
-pub(crate) fn what_is_left_out_means_what_it_meant(_: &Case) {
+pub(crate) fn omitted_fields_keep_their_defaults(_: &Case) {
     let plan = Plan::from_json(&sample("c5fa08c/memory/plan-replace.json")).unwrap();
     let secs = SignedDuration::from_secs;
     let policy = Policy {

@@ -26,7 +26,7 @@ use kwdb_scale_sim::model::{Config, Security, TableSpec, Timings};
 const BOOT: Duration = Duration::from_millis(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-pub(crate) async fn every_journal_is_resumed_from_every_record() {
+pub(crate) async fn old_journals_resume_after_any_record() {
     for (path, records) in super::journals() {
         let name = path.display();
         let plan = super::plan_of(&records);

@@ -23,7 +23,7 @@ const EMPTY: Duration = Duration::from_secs(400);
 /// A node id that no test uses.
 const NOBODY: u32 = 999;
 
-pub(crate) async fn contract_of_lifecycle_and_control() {
+pub(crate) async fn passes_the_lifecycle_and_control_contracts() {
     // The port of d4 is taken by the first node of the lab, so that a start there fails.
     let bench = bench(4, |index, standin, info| {
         if index == 4 {
@@ -83,7 +83,7 @@ async fn bits(bench: &Bench) -> Vec<u32> {
     rows.iter().filter(|r| r.decommissioning == Some(true)).map(|r| r.node_id.0).collect()
 }
 
-pub(crate) async fn the_script_and_its_traps() {
+pub(crate) async fn known_pitfalls_of_the_script_are_handled() {
     // d2 shares its IP address with the lab's nodes. The script on d3 asks for a password.
     let bench = bench(3, |index, standin, _| match index {
         2 => standin.address = "127.0.0.1".to_owned(),
@@ -180,7 +180,7 @@ async fn guarded(bench: &Bench) {
     bench.deploy.stop(&stop).await.unwrap();
 }
 
-pub(crate) async fn a_join_that_fails() {
+pub(crate) async fn failed_join_restores_the_hosts_files() {
     let bench = bench(1, |_, standin, info| standin.port = info.hosts[0].address.port().unwrap());
     let read = |path: &str| fs::read_to_string(bench.file("d1", path)).unwrap();
     let (unit, mode) = ("/etc/systemd/system/kaiwudb.service", "/etc/kaiwudb/info/MODE");
@@ -246,7 +246,7 @@ pub(crate) async fn a_join_that_fails() {
     }
 }
 
-pub(crate) async fn joins_that_return_early() {
+pub(crate) async fn join_succeeds_although_an_old_script_returns_early() {
     let bench = bench(1, |_, standin, _| {
         standin.release = Version::new(3, 0, 1);
         standin.waits = (0.0, 0.0);
@@ -263,7 +263,7 @@ pub(crate) async fn joins_that_return_early() {
 }
 
 /// The kwbase method on a host whose node runs in a systemd unit.
-pub(crate) async fn units_of_the_kwbase_method() {
+pub(crate) async fn kwbase_method_checks_a_unit_before_starting_or_stopping_it() {
     let bench = bench(1, |_, _, _| {});
     let standin = &bench.standins["d1"];
     let mut host = kwbase_host("d1", standin);

@@ -32,7 +32,7 @@ fn at_rest(bench: &Bench) {
     assert_eq!(bench.processes("/d1/"), Vec::<String>::new(), "a process is left on the host");
 }
 
-pub(crate) async fn out_and_in() {
+pub(crate) async fn adds_and_removes_a_container_node() {
     let bench = secure_bench(1, |_, standin, _| standin.container = true);
     let cluster = file(&bench, |name| scripted(&bench, name) + "all_seeds = true\n");
     let archive = ["--certificates", "archive"];

@@ -92,7 +92,7 @@ pub(crate) fn change(bench: &Bench, file: &str, args: &[&str]) -> Output {
     kwscale(file, &["apply", plan, "--yes"])
 }
 
-pub(crate) async fn out_and_in() {
+pub(crate) async fn adds_and_removes_two_nodes() {
     let bench = bench(2, |_, _, _| {});
     let file = file(&bench, |name| scripted(&bench, name));
     // An installation on which `deploy.sh join` would fail is refused beforehand.
@@ -147,7 +147,7 @@ pub(crate) async fn out_and_in() {
 
 /// d1's unit has `Restart=always`, but `cluster.toml` does not mention the unit. The refusal's remedy makes
 /// the scale-in work.
-pub(crate) async fn a_unit_that_is_started_again() {
+pub(crate) async fn scale_in_is_refused_until_the_nodes_unit_is_configured() {
     let bench = bench(1, |_, standin, _| standin.service = vec!["Restart=always".to_owned()]);
     bench.join("d1").await;
     let nobody = file(&bench, |_| String::new());
@@ -164,7 +164,7 @@ pub(crate) async fn a_unit_that_is_started_again() {
 }
 
 /// systemd reports no main process for such a unit, and keeps it active after its node has ended.
-pub(crate) async fn a_oneshot_unit_is_stopped() {
+pub(crate) async fn scale_in_stops_a_oneshot_unit() {
     let bench = bench(1, |_, _, _| {});
     let unit = bench.file("d1", "/etc/systemd/system/kaiwudb.service");
     let oneshot = fs::read_to_string(&unit)
@@ -185,7 +185,7 @@ pub(crate) async fn a_oneshot_unit_is_stopped() {
 }
 
 /// The host's kwbase reports its version, but cannot query the cluster.
-pub(crate) async fn a_stop_that_cannot_work_is_refused() {
+pub(crate) async fn scale_in_is_refused_if_the_hosts_kwbase_cannot_stop_the_node() {
     let bench = bench(1, |_, _, _| {});
     bench.join("d1").await;
     let works = file(&bench, |_| "owner = \"systemd\"\n".to_owned());
