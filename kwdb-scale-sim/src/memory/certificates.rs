@@ -1,4 +1,4 @@
-//! Certificates of the simulated machines: who has some, and what an installation did to them.
+//! Certificates of the simulated hosts, and the state of their installation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,26 +15,26 @@ use kwdb_scale_core::topology::HostName;
 use super::{SimHost, World};
 use crate::model::Security;
 
-/// What a call costs.
+/// Virtual time that a call takes.
 const CALL: Duration = Duration::from_millis(60);
 const FILES: [&str; 5] = ["ca.crt", "node.crt", "node.key", "client.root.crt", "client.root.key"];
 
-/// What installations did on a machine.
+/// State of the installation of certificates on one host.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Installed {
-    /// Whether the node and root had certificates before.
+    /// True for each of the node's and root's certificate that existed before the installation.
     before: Option<(bool, bool)>,
-    /// Interrupted after it was committed.
+    /// The installation was interrupted after its commit point.
     half: bool,
-    /// Something temporary is left.
+    /// Temporary files are left behind.
     left: bool,
-    /// The next installation is interrupted.
+    /// The next installation will be interrupted.
     cut: bool,
-    /// It made the directory.
+    /// An installation created the certificate directory.
     made: bool,
 }
 
-/// Certificates on known hosts, issued by the cluster's authority.
+/// A `CertificateControl` that issues certificates of the cluster's CA to the simulated hosts.
 #[derive(Clone, Debug)]
 pub struct SimCertificates(World);
 
@@ -49,7 +49,7 @@ impl SimCertificates {
     }
 }
 
-/// A stand-in for the SHA-256 of an authority's certificate.
+/// Returns a fake SHA-256 fingerprint of the CA's certificate.
 fn fingerprint(security: &Security) -> Fact<String> {
     let Security::Ca(ca) = security else { return Fact::unknown("it is insecure") };
     let digits = hex(ca.as_bytes());
@@ -159,17 +159,18 @@ impl CertificateControl for SimCertificates {
 }
 
 impl World {
-    /// The next installation of certificates on this host is interrupted, half done and with something temporary left.
+    /// Interrupts the next installation of certificates on this host, leaving it half done and with temporary
+    /// files.
     pub fn cut_certificates(&self, host: &HostName) {
         self.installed(host, |i| i.cut = true);
     }
 
-    /// Whether an installation made a directory of certificates there in which none is.
+    /// Returns `true` if an installation created the host's certificate directory and it is now empty.
     pub fn certificates_left_empty(&self, host: &SimHost) -> bool {
         self.installed(&host.name, |i| i.made) && !host.node_certificate && !host.root_certificate
     }
 
-    /// Whether something temporary of an installation of certificates is left, or half of one.
+    /// Returns `true` if any host has a half-done installation of certificates, or temporary files of one.
     pub fn certificates_unfinished(&self) -> bool {
         self.hosts().iter().any(|h| self.installed(&h.name, |i| i.half || i.left))
     }

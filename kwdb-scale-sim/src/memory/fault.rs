@@ -1,4 +1,4 @@
-//! Calls that fail, come late, happen twice, or are answered falsely.
+//! Fault injection: calls that fail, are delayed, run twice, or return wrong answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -49,32 +49,32 @@ pub enum Call {
     Probe,
 }
 
-/// Which calls of a method are hit; the first is number 1.
+/// Selects the calls of a method that a fault applies to. Calls are numbered from 1.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Which {
-    /// Only that one.
+    /// Only the call with this number.
     Nth(u32),
-    /// That one and all after it.
+    /// The call with this number and all later ones.
     From(u32),
-    /// Every one.
+    /// Every call.
     All,
 }
 
-/// Changes an answer before it is given.
+/// A function that modifies the answer to a query before it is returned.
 pub type Edit = Arc<dyn Fn(&Query, &mut Answer) + Send + Sync>;
 
-/// What happens to a call.
+/// A fault to inject into a call.
 #[derive(Clone)]
 pub enum Fault {
-    /// It fails and nothing was done.
+    /// The call fails without any effect.
     Fail(PortErrorKind),
-    /// It is done, and the answer is lost.
+    /// The call takes effect, but returns an error.
     LoseAnswer(PortErrorKind),
-    /// It comes late.
+    /// The call is delayed.
     Delay(Duration),
-    /// It is done twice; the second answer is given.
+    /// The call runs twice, and the second result is returned.
     Twice,
-    /// The answer to a query is changed before it is given.
+    /// The answer to a query is modified before it is returned.
     Falsify(Edit),
 }
 
@@ -90,7 +90,7 @@ impl fmt::Debug for Fault {
     }
 }
 
-/// A port with faults before it. Clones share the count of calls.
+/// A wrapper that injects faults into a port. Clones share the count of calls.
 #[derive(Debug)]
 pub struct Faulty<T: ?Sized> {
     inner: Arc<T>,
@@ -100,24 +100,24 @@ pub struct Faulty<T: ?Sized> {
 }
 
 impl<T: ?Sized> Faulty<T> {
-    /// The port without faults.
+    /// Wraps a port, with no faults yet.
     pub fn new(world: &World, inner: Arc<T>) -> Self {
         Self { inner, world: world.clone(), rules: Vec::new(), counts: Arc::default() }
     }
 
-    /// The same with one more fault.
+    /// Adds a fault.
     #[must_use]
     pub fn with(mut self, call: Call, which: Which, fault: Fault) -> Self {
         self.rules.push((call, which, fault));
         self
     }
 
-    /// How often a method was called.
+    /// Returns the number of calls of a method so far.
     pub fn count(&self, call: Call) -> u32 {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).get(&call).copied().unwrap_or(0)
     }
 
-    /// Counts the call, lets delays go by, and says what else is to happen to it.
+    /// Counts the call, applies delays and failures, and returns the faults that are still to be applied.
     fn enter(&self, call: Call) -> Result<Entered, PortError> {
         let n = {
             let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
@@ -167,7 +167,7 @@ impl Entered {
     }
 }
 
-/// Enters, does the call once or twice, leaves.
+/// Runs `$act` with the faults that are configured for `$call`.
 macro_rules! through {
     ($self:ident, $call:ident, $act:expr) => {{
         let entered = $self.enter(Call::$call)?;
@@ -253,7 +253,8 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
 #[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
-    /// Every method is forwarded here, and the lint reports one that is not.
+    /// Returns `None` because this impl forwards every method itself. The lint above reports any that it
+    /// misses.
     fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
         None
     }

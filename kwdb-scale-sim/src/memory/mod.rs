@@ -1,8 +1,9 @@
-//! The ports of core over a [`Cluster`](crate::model::Cluster), on its virtual clock: a whole scale-in in milliseconds.
+//! Core's ports, implemented over a [`Cluster`](crate::model::Cluster) on a virtual clock. A whole scale-in
+//! takes milliseconds.
 //!
-//! A [`World`] is a cluster, the machines it may run on, and a script of what goes wrong when. Its ports share one
-//! clock: `sleep_until` lets the model's time go by and returns at once, and every call costs the time that it
-//! costs on real machines. Drive it from one task.
+//! A [`World`] holds a cluster, its hosts and a script of scheduled faults. Its ports share one clock:
+//! `sleep_until` advances the model's time and returns immediately, and every call advances it by about what
+//! the real call takes. Drive a world from one task.
 //!
 //! On a tokio runtime, the clock stands still while an operation awaits a port of your own. It jumps to the deadline of the call when
 //! that much time has really passed, or after 10 s if that is sooner.
@@ -20,9 +21,9 @@
 //! # drop(ports);
 //! ```
 //!
-//! [`World::ports`] is everything that an operation needs. [`World::transport`] runs `kwbase …` command lines
-//! through [`cli`](crate::cli) instead, for what is built on a `HostTransport`. [`Faulty`] stands before any port
-//! and fails, delays, repeats or falsifies calls.
+//! [`World::ports`] returns everything that an operation needs. For code built on a `HostTransport`,
+//! [`World::transport`] runs `kwbase …` command lines through [`cli`](crate::cli) instead. [`Faulty`] wraps
+//! any port and fails, delays, repeats or falsifies its calls.
 
 mod certificates;
 mod fault;

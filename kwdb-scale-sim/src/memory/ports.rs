@@ -1,4 +1,4 @@
-//! Facts, settings, decommissioning, processes and time.
+//! In-memory ports for facts, settings, decommissioning, node lifecycle and time.
 
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;
@@ -21,27 +21,27 @@ use kwdb_scale_rpc::EnqueueError;
 use super::World;
 use crate::model::{Enqueue, EnqueueRun, Phase, QueryError, RpcError};
 
-/// What a query costs.
+/// Virtual time that a query takes.
 const QUERY: Duration = Duration::from_millis(8);
-/// What a call of the admin service costs.
+/// Virtual time that a call of the admin service takes.
 const CALL: Duration = Duration::from_millis(20);
 
-/// Time passes in these steps while requests are open.
+/// Step by which time advances while requests to replicate queues are pending.
 const STEP: Duration = Duration::from_millis(50);
 
 /// A call to a caller's own port that takes this much real time has missed its deadline, however far away that is.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
 
-/// The process id of a process of the model.
+/// Returns a fake process id for the model's process `number`.
 fn pid(number: u64) -> u32 {
     1000 + number as u32
 }
 
-/// Time as the model has it.
+/// A `Clock` that reads and advances the model's virtual time.
 #[derive(Clone, Debug)]
 pub struct SimClock(World);
 
-/// Rows of the model.
+/// A `FactSource` that queries the model.
 #[derive(Clone, Debug)]
 pub struct SimFacts {
     world: World,
@@ -49,19 +49,19 @@ pub struct SimFacts {
     deadline: Duration,
 }
 
-/// Settings of the model.
+/// A `SettingsControl` over the model's cluster settings.
 #[derive(Clone, Debug)]
 pub struct SimSettings(World);
 
-/// Marks and unmarks in the model; can ask without marking, as the admin RPC can, unless that is
-/// [taken away](Self::without_status).
+/// A `DecommissionControl` over the model. Like the admin RPC, it can read the status without marking, unless
+/// that is [disabled](Self::without_status).
 #[derive(Clone, Debug)]
 pub struct SimControl {
     world: World,
     has_status: bool,
 }
 
-/// Starts and stops nodes of the model on known hosts.
+/// A `NodeLifecycle` that starts and stops the model's nodes on the world's hosts.
 #[derive(Clone, Debug)]
 pub struct SimLifecycle(World);
 
@@ -78,7 +78,7 @@ impl Clock for SimClock {
     }
 
     async fn sleep_until(&self, until: Timestamp) {
-        // Requests end while the caller sleeps, and may wake it.
+        // Advance in small steps, since a pending request may finish and wake the caller.
         while self.0.requests().load(Ordering::Relaxed) > 0 && self.0.now() + STEP < until {
             self.0.advance(STEP);
             give_way().await;
@@ -89,7 +89,7 @@ impl Clock for SimClock {
     async fn await_deadline(&self, deadline: Timestamp) {
         if tokio::runtime::Handle::try_current().is_ok() {
             let mut left = Duration::try_from(deadline.duration_since(self.now())).unwrap_or_default();
-            // The two differ while tokio's time is paused.
+            // Measure real time too: it differs from tokio's while tokio's time is paused.
             let began = std::time::Instant::now();
             while !left.is_zero() && began.elapsed() < HANGS_AFTER {
                 let step = left.min(Duration::from_secs(1));
@@ -102,7 +102,7 @@ impl Clock for SimClock {
 }
 
 impl SimFacts {
-    /// Facts through these seeds.
+    /// Creates a source with the given seed addresses.
     pub fn new(world: &World, seeds: Vec<Address>) -> Self {
         Self { world: world.clone(), seeds, deadline: Duration::from_secs(10) }
     }
@@ -158,7 +158,7 @@ impl SimControl {
         Self { world: world.clone(), has_status: true }
     }
 
-    /// The same without a status, as the command line is: whoever wants the count marks again.
+    /// Disables `status`. As with the command line, the caller must then mark again to get replica counts.
     #[must_use]
     pub fn without_status(self) -> Self {
         Self { has_status: false, ..self }
@@ -214,7 +214,7 @@ impl DecommissionControl for SimControl {
         done.map(Some).map_err(|e| rpc_error(&self.world, &via.address, &e, deadline))
     }
 
-    /// Every call is over when it comes back.
+    /// Returns `None`: a simulated call never outlives its caller.
     async fn mark_under_way(&self, _begun: &BegunMark) -> Result<Option<String>, PortError> {
         self.world.advance(CALL);
         Ok(None)
@@ -242,7 +242,7 @@ impl ReplicateQueue for SimControl {
         self.world.requests().fetch_add(1, Ordering::Relaxed);
         let mut request = Request { world: &self.world, runs };
         loop {
-            // Time passes when others sleep or read. If nobody does, this call is the only one.
+            // Other futures normally advance the time as they sleep or query. If none does, advance it here.
             let before = self.world.now();
             for _ in 0..3 {
                 if self.world.now() == before {
@@ -431,7 +431,7 @@ impl NodeLifecycle for SimLifecycle {
         Ok(if running { ProcessState::Running } else { ProcessState::Stopped })
     }
 
-    /// Every call is over when it comes back, but for a node that was started and runs.
+    /// Reports only a started node that is still running. No other simulated work outlives its call.
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
         self.0.advance(CALL);
         let BegunWork::Start(name) = begun else { return Ok(None) };

@@ -8,12 +8,12 @@ use jiff::Timestamp;
 use kwdb_scale_core::execute::JournalRecord;
 use kwdb_scale_core::ports::{Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind};
 
-/// A journal that its clones share: a clone is what a resumed operation finds.
+/// An in-memory journal. Clones share their records, so pass a clone to a resumed operation.
 #[derive(Clone, Debug, Default)]
 pub struct MemJournal(Arc<Mutex<Vec<JournalRecord>>>);
 
 impl MemJournal {
-    /// A copy with the first `n` records only: what a crash after the n-th leaves.
+    /// Returns an independent copy with only the first `n` records, as a crash after the n-th would leave it.
     pub fn cut(&self, n: usize) -> Self {
         let records = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         Self(Arc::new(Mutex::new(records.iter().take(n).cloned().collect())))
@@ -32,7 +32,7 @@ impl Journal for MemJournal {
     }
 }
 
-/// Journals in memory, which the clones share.
+/// A set of in-memory journals, shared between clones.
 #[derive(Clone, Debug, Default)]
 pub struct MemJournals(Arc<Mutex<BTreeMap<String, MemJournal>>>);
 
@@ -48,7 +48,7 @@ impl Journals for MemJournals {
     }
 }
 
-/// A lock that its clones share.
+/// An in-memory operation lock, shared between clones.
 #[derive(Clone, Debug, Default)]
 pub struct MemLock(Arc<Mutex<Option<String>>>);
 
@@ -63,7 +63,7 @@ impl OperationLock for MemLock {
             let text = format!("the lock is held by: {holder}");
             return Err(PortError::new(PortErrorKind::Denied, text));
         }
-        // The label stands in errors, which are one line.
+        // The label appears in error messages, which must be a single line.
         *holder = Some(label.chars().map(|c| if c.is_control() { ' ' } else { c }).collect());
         Ok(Box::new(Guard(self.clone())))
     }

@@ -1,4 +1,4 @@
-//! `kwbase …` command lines on the known hosts, without any process.
+//! Runs `kwbase …` command lines on simulated hosts, without starting a process.
 
 use std::time::Duration;
 
@@ -13,8 +13,9 @@ use super::{SimHost, World};
 use crate::cli::{Next, Session};
 use crate::model::Security;
 
-/// Runs command lines whose program is called `kwbase`, and two shell scripts of core's: the look at a host, and the quit that
-/// first asks a survivor. What stands before the program (such as `docker exec`) is left out.
+/// A `HostTransport` that simulates `kwbase` commands and two of core's shell scripts: the host inspection,
+/// and the quit that first checks with a remaining node. Any prefix before the program, such as `docker
+/// exec`, is ignored.
 #[derive(Clone, Debug)]
 pub struct SimTransport(World);
 
@@ -23,7 +24,7 @@ impl SimTransport {
         Self(world.clone())
     }
 
-    /// Runs until the end or `until`; what was printed, and how it ended.
+    /// Runs a command until it exits or until `until`. Returns stdout, stderr and the exit code, if any.
     fn session(&self, host: &SimHost, argv: &[String], until: Timestamp) -> (String, String, Option<i32>) {
         let env = host.client_env();
         let mut session = Session::new(&mut self.0.cluster(), argv, &env);
@@ -44,7 +45,8 @@ impl SimTransport {
         }
     }
 
-    /// What core's script does before `kwbase quit`, and that. `words`: from the node's id on.
+    /// Simulates core's quit script: the safety checks, then `kwbase quit`. `words` are its arguments,
+    /// starting with the node id.
     fn quit(
         &self,
         host: &SimHost,
@@ -52,7 +54,7 @@ impl SimTransport {
         until: Timestamp,
     ) -> Result<(String, String, Option<i32>), PortError> {
         let run = |at: usize| {
-            // No word of a simulated host's wants quotes.
+            // Arguments on simulated hosts never need quoting, so splitting at whitespace is enough.
             let line = words.get(at).map_or("", String::as_str);
             let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
             match program(&argv)? {
@@ -70,7 +72,7 @@ impl SimTransport {
                 None => return Ok((stdout, stderr, None)),
                 Some(_) => return against(format!("unasked {}", stderr.replace('\n', " "))),
             }
-            // Without a command that counts, the script is a trial.
+            // Without a command that counts replicas, this is a dry run of the script.
             if words.get(3).is_some_and(String::is_empty) {
                 return Ok(("kwdb-scale end\n".to_owned(), String::new(), Some(0)));
             }
@@ -84,7 +86,7 @@ impl SimTransport {
         run(4)
     }
 
-    /// The answer to core's look at a host: of what it asks, that which a simulated host has.
+    /// Returns the output of core's inspection script, limited to the facts that a simulated host has.
     fn inspect(&self, host: &SimHost, words: &[String]) -> String {
         let time = self.0.now();
         let cluster = self.0.cluster();
@@ -133,14 +135,15 @@ fn cap(text: String, limit: usize, truncated: &mut bool) -> String {
     text.get(..end).unwrap_or_default().to_owned()
 }
 
-/// A field of a node's row in a table of `--format=csv`, counted from the right: a locality may hold commas.
+/// Returns a field of a node's row in `--format=csv` output. Columns are counted from the right, since a
+/// locality may contain commas.
 fn field<'a>(table: &'a str, id: &str, name: &str) -> Option<&'a str> {
     let mut lines = table.lines();
     let at = lines.next()?.rsplit(',').position(|column| column == name)?;
     lines.find(|line| line.split(',').next() == Some(id))?.rsplit(',').nth(at)
 }
 
-/// What is run: everything from the program on.
+/// A supported program with its arguments.
 enum Program<'a> {
     Kwbase(&'a [String]),
     Look(&'a [String]),

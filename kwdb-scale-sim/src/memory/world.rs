@@ -1,4 +1,4 @@
-//! A cluster with its machines and a script of what happens to it.
+//! A simulated cluster with its hosts and a script of events.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +29,7 @@ struct Scripted {
     act: Act,
 }
 
-/// How often conditions of the script are looked at.
+/// Interval at which the script's conditions are evaluated.
 const LOOK: Duration = Duration::from_millis(500);
 
 /// A machine on which a node may run.
@@ -39,7 +39,7 @@ pub struct SimHost {
     pub name: HostName,
     /// Advertised RPC address of its node.
     pub address: Address,
-    /// SQL address, when it is another one.
+    /// SQL address, if it differs from the RPC address.
     pub sql_address: Option<Address>,
     /// HTTP address.
     pub http_address: Option<Address>,
@@ -49,19 +49,19 @@ pub struct SimHost {
     pub stores: Vec<String>,
     /// Security of the node and of commands run here.
     pub security: Security,
-    /// Where the certificates lie, when secure.
+    /// Certificate directory of a secure host.
     pub certs_dir: String,
-    /// Whether root's client certificate lies there.
+    /// True if root's client certificate is in that directory.
     pub root_certificate: bool,
-    /// Whether a node's certificate lies there.
+    /// True if a node certificate is in that directory.
     pub node_certificate: bool,
-    /// Build tag; the configuration's when `None`.
+    /// Build tag. `None` means that of the cluster's configuration.
     pub build: Option<String>,
 }
 
 impl SimHost {
-    /// A host with one store under `/data`, at `127.0.0.1` and a port of its own by `n`: 26256 + n for RPC and
-    /// SQL, 8079 + n for HTTP.
+    /// Creates host number `n` at `127.0.0.1`, with one store under `/data`. Its ports are 26256 + n for RPC
+    /// and SQL, and 8079 + n for HTTP.
     pub fn numbered(n: u16) -> Self {
         Self {
             name: HostName::new(format!("n{n}")),
@@ -83,12 +83,12 @@ impl SimHost {
         self.sql_address.as_ref().unwrap_or(&self.address)
     }
 
-    /// The model's key of a store path on this host.
+    /// Returns the key under which the model knows a store path of this host.
     pub fn store_key(&self, path: &str) -> String {
         crate::cli::store_key(self.name.as_str(), path)
     }
 
-    /// The model's start of a node here.
+    /// Returns the parameters for starting this host's node in the model.
     pub fn node_start(&self, mode: StartMode, join: Vec<Address>) -> NodeStart {
         NodeStart {
             address: self.address.clone(),
@@ -103,7 +103,7 @@ impl SimHost {
         }
     }
 
-    /// How core runs kwbase here, through [`World::transport`].
+    /// Returns core's configuration for running `kwbase` on this host through [`World::transport`].
     pub fn kwbase(&self) -> KwbaseHost {
         let security = match self.security {
             Security::Insecure => kwbase::Security::Insecure,
@@ -114,7 +114,7 @@ impl SimHost {
         host.listen_addr = Some(self.address.clone());
         host.sql_addr = self.sql_address.clone();
         host.http_addr = self.http_address.clone();
-        // A port that no simulated node uses otherwise: the model has no brpc.
+        // The model has no brpc, so any port that no simulated node uses will do.
         let port = self.address.port().unwrap_or_default().saturating_add(1000);
         host.brpc_addr = Some(Address::new(format!("{}:{port}", self.address.host())));
         host.locality = self.locality.clone();
@@ -168,12 +168,12 @@ fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl World {
-    /// A world without machines and nodes.
+    /// Creates a world without hosts or nodes.
     pub fn new(config: Config) -> Self {
         Self::over(Arc::new(Mutex::new(Cluster::new(config))))
     }
 
-    /// A world over a cluster that others use too.
+    /// Creates a world over a shared cluster.
     pub fn over(cluster: Shared) -> Self {
         Self {
             inner: Arc::new(Inner {
@@ -189,7 +189,8 @@ impl World {
         }
     }
 
-    /// A world that is the same up to now and goes its own way from here; without the script.
+    /// Returns an independent copy of the cluster and its hosts. The script, the journals and the lock are
+    /// not copied.
     #[must_use]
     pub fn fork(&self) -> Self {
         let copy = Self::over(Arc::new(Mutex::new(self.cluster().clone())));
@@ -199,13 +200,13 @@ impl World {
         copy
     }
 
-    /// A multi-replica cluster of `nodes` numbered hosts, initialised, fully replicated, node ids in the order of
-    /// the hosts.
+    /// Creates an initialised, fully replicated multi-replica cluster of `nodes` numbered hosts. Node ids
+    /// follow the order of the hosts.
     pub fn started(nodes: u16) -> Self {
         Self::started_with(Config::default(), StartMode::MultiReplica, nodes)
     }
 
-    /// The same with a configuration and a start mode of one's own.
+    /// Like [`started`](Self::started), with a custom configuration and start mode.
     pub fn started_with(config: Config, mode: StartMode, nodes: u16) -> Self {
         let security = config.security.clone();
         let world = Self::new(config);
@@ -233,7 +234,7 @@ impl World {
                 }
             }
             if i == 0 {
-                // A node that names nobody to join has initialised itself already.
+                // This fails if the node had no join list, since it has then initialised itself.
                 let _ = self.cluster().init(&address);
                 self.advance(Duration::from_millis(100));
             }
@@ -245,7 +246,7 @@ impl World {
                 break;
             }
         }
-        // Long enough for every gateway to have heard and every status to be written.
+        // Wait until gossip has reached every gateway and every node has written its status.
         self.advance(Duration::from_secs(15));
     }
 
@@ -254,7 +255,7 @@ impl World {
         lock(&self.inner.cluster)
     }
 
-    /// The cluster, to share with other faces.
+    /// Returns a handle on the cluster, for example to serve it on network ports too.
     pub fn shared(&self) -> Shared {
         Arc::clone(&self.inner.cluster)
     }
@@ -263,17 +264,17 @@ impl World {
         &self.inner.requests
     }
 
-    /// The virtual clock.
+    /// Returns the current virtual time.
     pub fn now(&self) -> Timestamp {
         self.cluster().now()
     }
 
-    /// Lets `span` go by.
+    /// Advances virtual time by `span`.
     pub fn advance(&self, span: Duration) {
         self.advance_to(self.now() + span);
     }
 
-    /// Lets time go by until `until`; what the script demands happens on the way.
+    /// Advances virtual time to `until`, running scripted events as they become due.
     pub fn advance_to(&self, until: Timestamp) {
         loop {
             let now = self.now();
@@ -303,7 +304,7 @@ impl World {
         }
     }
 
-    /// The journals of operations on this world.
+    /// Returns the journals of the operations on this world.
     pub fn journals(&self) -> MemJournals {
         self.inner.journals.clone()
     }
@@ -328,12 +329,13 @@ impl World {
         start.is_some_and(|start| self.cluster().start_node(start).is_ok())
     }
 
-    /// At that time, this happens.
+    /// Schedules `act` to run at `time`.
     pub fn at(&self, time: Timestamp, act: impl FnOnce(&mut Cluster) + Send + 'static) {
         lock(&self.inner.script).push(Scripted { at: Some(time), when: None, act: Box::new(act) });
     }
 
-    /// As soon as that holds, this happens, once. Looked at every half second of virtual time.
+    /// Runs `act` once, as soon as `condition` holds. The condition is checked every half second of virtual
+    /// time.
     pub fn when(
         &self,
         condition: impl Fn(&Cluster) -> bool + Send + 'static,
@@ -343,12 +345,12 @@ impl World {
         lock(&self.inner.script).push(scripted);
     }
 
-    /// Makes a machine known. Nothing is started on it.
+    /// Adds a host without starting a node on it.
     pub fn add_host(&self, host: SimHost) {
         lock(&self.inner.hosts).insert(host.name.clone(), host);
     }
 
-    /// A known machine.
+    /// Returns the host with this name.
     pub fn host(&self, name: &HostName) -> Result<SimHost, PortError> {
         lock(&self.inner.hosts)
             .get(name)
@@ -356,12 +358,12 @@ impl World {
             .ok_or_else(|| PortError::new(PortErrorKind::Config, format!("host {name} is not known")))
     }
 
-    /// Every known machine, by name.
+    /// Returns all hosts, sorted by name.
     pub fn hosts(&self) -> Vec<SimHost> {
         lock(&self.inner.hosts).values().cloned().collect()
     }
 
-    /// The inventory of every known machine.
+    /// Returns an inventory of all hosts.
     pub fn inventory(&self) -> Inventory {
         let host = |h: SimHost| {
             (h.name, InventoryHost { address: h.address, sql_address: h.sql_address, brpc_address: None })
@@ -369,7 +371,7 @@ impl World {
         Inventory { hosts: self.hosts().into_iter().map(host).collect(), ..Inventory::default() }
     }
 
-    /// The node that runs (or last ran) on a machine.
+    /// Returns the id of the node that runs, or last ran, on a host.
     pub fn node_on(&self, name: &str) -> Option<NodeId> {
         let host = self.host(&HostName::new(name)).ok()?;
         self.cluster().process(&host.address)?.node
@@ -389,8 +391,8 @@ impl World {
         lock(&self.inner.files)
     }
 
-    /// Every port of an operation. Facts come from the known hosts as seeds, in order of their names; journal and
-    /// lock are new ones in memory.
+    /// Returns all the ports that an operation needs. The hosts, in order of their names, are the seeds for
+    /// facts. Each call creates a new in-memory journal and lock.
     pub fn ports(&self) -> Ports {
         Ports {
             facts: Arc::new(self.facts()),
@@ -405,24 +407,24 @@ impl World {
         }
     }
 
-    /// Marking and unmarking.
+    /// Returns a port that decommissions and recommissions nodes.
     pub fn control(&self) -> SimControl {
         SimControl::new(self)
     }
 
-    /// The clock.
+    /// Returns the virtual clock.
     pub fn clock(&self) -> SimClock {
         SimClock::new(self)
     }
 
-    /// Facts, with every known host as a seed.
+    /// Returns a fact source with every host as a seed.
     pub fn facts(&self) -> SimFacts {
         let mut hosts = self.hosts();
         hosts.sort_by_key(|h| (h.name.as_str().len(), h.name.clone()));
         SimFacts::new(self, hosts.iter().map(|h| h.sql().clone()).collect())
     }
 
-    /// Command lines on the known hosts.
+    /// Returns a transport that runs command lines on the hosts.
     pub fn transport(&self) -> SimTransport {
         SimTransport::new(self)
     }
