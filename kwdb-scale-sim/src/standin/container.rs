@@ -1,4 +1,4 @@
-//! What the installer writes where KWDB runs in a container, and the stand-ins of docker's programs.
+//! The files of a container installation, and stand-ins for `docker` and `docker-compose`.
 
 use std::path::PathBuf;
 
@@ -6,16 +6,16 @@ use super::Standin;
 
 const DOCKER: &str = include_str!("docker.sh");
 
-/// Where the stand-in of docker has the program of the image.
+/// Path at which the docker stand-in keeps the image's `kwbase`.
 pub(super) const PROGRAM: &str = "/var/lib/docker/kwdb/bin/kwbase";
 
 impl Standin {
-    /// Line 3 of MODE.
+    /// Returns the name of the image, which is line 3 of MODE.
     pub(super) fn image(&self) -> String {
         format!("kwdb/kwdb:{}", self.release)
     }
 
-    /// The security flag within the container.
+    /// Returns the security flag for commands inside the container.
     fn inside(&self) -> &'static str {
         if self.secure { "--certs-dir=/kaiwudb/certs" } else { "--insecure" }
     }
@@ -47,8 +47,8 @@ impl Standin {
         )
     }
 
-    /// The port of brpc is the same inside, as V3.0.0 has it: later ones publish 27257 under another number, where no other
-    /// node looks for it.
+    /// Returns the compose file. As in V3.0.0, the brpc port is the same inside and outside. Later releases
+    /// publish 27257 under another number, which the other nodes do not dial.
     fn compose(&self) -> String {
         let Self { address, port, http_port, brpc_port, .. } = self;
         format!(

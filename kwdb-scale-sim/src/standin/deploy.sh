@@ -1,9 +1,9 @@
 #! /bin/bash
-# A stand-in for KWDB's deploy.sh, for tests: it behaves as the documented one does, its faults included. What it has of
-# the real one is its words, its files, its order and its exit codes. It installs nothing.
-# Made for @RELEASE@. The tree of the host lies under '@ROOT@'.
+# A stand-in for KWDB's deploy.sh, for tests. It reproduces the messages, files, order of steps and exit codes
+# of the real script, and also its bugs, which are marked "Fault". It installs nothing.
+# Generated for @RELEASE@. The host's files are under '@ROOT@'.
 
-# Fault: a directory with a blank in its name breaks here.
+# Fault: this breaks if the directory's name contains a space.
 here=$(cd $(dirname $0);pwd)
 top='@ROOT@'
 info=$top/etc/kaiwudb/info
@@ -24,8 +24,8 @@ line() { sed -n "$1p" "$info/MODE"; }
 security() { if [ "$(line 8)" = tls ]; then echo "--certs-dir=$certs"; else echo --insecure; fi; }
 kwbase() { cd "$top/usr/local/kaiwudb/bin" && as_user ./kwbase "$@"; }
 
-# Errors go to standard output, in red, behind a line of blanks that a carriage return takes back. Fault: one that cannot be
-# written into the log is not printed either.
+# Prints an error in red on standard output, after a line of spaces and a carriage return. Fault: if the log
+# cannot be written, the error is not printed either.
 error() {
   local text="[ERROR] $(date '+%Y-%m-%d %H:%M:%S') $*"
   printf '%100s\r' ''
@@ -48,15 +48,16 @@ Commands:
 Options:
   -h, --help
 "
-  # Fault: what is not understood is a success.
+  # Fault: invalid arguments exit with success.
   exit 0
 }
 
-# The prompt is shown only on a terminal; the answer is read from standard input in any case.
+# Checks for sudo rights. The password prompt appears only on a terminal, but standard input is read either
+# way.
 may_sudo() {
   local password
   if [ -n "$top" ]; then
-    # Fault: with a terminal sudo hands on to its command what can be read there.
+    # Fault: on a terminal, sudo consumes the pending input and passes it to its command.
     if [ -t 0 ]; then while read -r -t 0.2 password; do :; done; fi
     [ -n '@PASSWORD@' ] || return 0
     read -s -t60 -p "Please input $(whoami)'s password: " password
@@ -64,7 +65,7 @@ may_sudo() {
     [ "$password" = '@PASSWORD@' ] && return 0
   else
     if [ "$(whoami)" = root ] || timeout --foreground -k 1 1s sudo -s -p "" exit >/dev/null 2>&1; then
-      # root too goes through sudo.
+      # Even root uses sudo.
       sudo bash -c "exit" >/dev/null 2>&1 && return 0
       echo -e "\033[31m[ERROR]\033[0m Can not use command: 'sudo bash'." >&2
       exit 1
@@ -94,7 +95,7 @@ node_status() {
     kwbase node status "$@" --host=127.0.0.1:$(line 5) $(security)
   fi
 }
-# What is asked for its numbers is asked without a terminal.
+# Like node_status, but without a terminal, for output that is parsed.
 numbers() {
   if [ "$(line 1)" = container ]; then
     docker exec kaiwudb-container bash -c "./kwbase node status $* $(inside)"
@@ -115,7 +116,7 @@ make_certs() {
   local dir
   read -t60 -p "Please input directory where the CA is stored :" -e dir
   [ -e $dir/kaiwudb_certs.tar.gz ] || { echo "$dir/kaiwudb_certs.tar.gz: No such file."; return 1; }
-  # Fault: whatever lies there is gone, the key of an encrypted store too.
+  # Fault: this deletes everything in the directory, including the key of an encrypted store.
   as rm -rf "$certs"/*
   as tar -xzf $dir/kaiwudb_certs.tar.gz -C "$certs" 2>&1 || return 1
   if [ "$(line 1)" = container ]; then
@@ -136,7 +137,7 @@ start() {
   sleep @GRACE@
   local count=0
   until [ $count -gt 300 ]; do
-    # Fault, before V3.1.0: the first try counts as a success, whatever it says.
+    # Fault, before V3.1.0: the first attempt counts as a success, whatever its result.
     if node_status >/dev/null 2>&1 || [ '@WAITS@' = no ]; then return 0; fi
     ((count++))
     sleep @PAUSE@
@@ -164,8 +165,8 @@ join() {
   if [ $mode = tls ]; then
     why=$(make_certs "$addr") || { error "Join failed: $why"; exit 1; }
   fi
-  # Fault: -q is taken for a suffix, and the list grows at every run. What was chosen at the installation (secure or
-  # not) stays.
+  # Fault: sed takes the q of -iq for a backup suffix, and the join list grows with every run. The security
+  # mode chosen at installation is not changed.
   if [ "$(line 1)" = container ]; then
     as sed -iq "s/--join $(line '$'):$(line 5)//" "$compose"
     as sed -iq "s/.*\/kaiwudb\/bin\/kwbase.*/& --join $addr /" "$compose"
@@ -186,7 +187,8 @@ join() {
   exit 0
 }
 
-# Fault: any failure, and any text that is no number, writes 0 and ends. Fault: it holds the caller's descriptors.
+# Fault: any failure or non-numeric output writes 0 and ends the loop. Fault: the loop keeps the caller's file
+# descriptors open.
 watch_decommission() {
   local left
   while true; do
@@ -201,8 +203,8 @@ watch_decommission() {
   done
 }
 
-# Every node at this address, whatever its port (a fault). Fault: where the cluster does not tell, its error is taken for
-# the numbers.
+# Prints the ids of the nodes at this IP address. Fault: the port is ignored. Fault: if the query fails, its
+# error message is printed in place of the ids.
 node_ids() {
   local text
   text=$(numbers 2>&1) || { echo "$text"; return; }
@@ -218,7 +220,7 @@ decommission() {
   if [ "$(line 1)" = container ]; then
     why=$(docker exec -it kaiwudb-container bash -c "./kwbase node decommission $ids $(inside) --wait=none" 2>&1)
   else
-    # Fault: whatever stands in the numbers is part of a shell text.
+    # Fault: the ids are pasted unquoted into a shell command.
     why=$(cd "$top/usr/local/kaiwudb/bin" &&
       as_user bash -c "./kwbase node decommission $ids $(security) --wait=none --host=127.0.0.1:$(line 5)" 2>&1)
   fi
@@ -231,8 +233,8 @@ decommission() {
   exit 0
 }
 
-# sudo, and the log of the day, which is the user's who runs the script as the day's first. Fault, before V3.1.0: it is
-# made without sudo.
+# Checks for sudo rights and creates today's log, which belongs to the first user to run the script that day.
+# Fault, before V3.1.0: the log is created without sudo.
 prepare() {
   local me=$(whoami) by=as
   may_sudo
@@ -261,7 +263,7 @@ case $command in
     installed
     running || { error "KaiwuDB is not running."; exit 1; }
     node_status
-    # Fault: whatever that came to.
+    # Fault: exits with success even if the status command failed.
     exit 0
     ;;
   status)

@@ -1,7 +1,7 @@
 #!/bin/sh
-# A stand-in for docker and docker-compose on a host whose one container is KWDB's, for tests. What runs in it runs on the
-# machine itself: what is mounted and published is honoured by changing its command lines.
-# The tree of the host lies under '@ROOT@'.
+# A stand-in for docker and docker-compose, for tests, on a host whose only container is KWDB's. Commands run
+# directly on the machine. Mounts and published ports are emulated by rewriting their command lines.
+# The host's files are under '@ROOT@'.
 top='@ROOT@'
 box=$top/run/kwdb-scale-standin/container
 image=$top/var/lib/docker/kwdb
@@ -15,8 +15,8 @@ lives() {
 }
 up() { lives "$(told pid)"; }
 
-# What leads into a container with the mounts and ports `OUTSIDE:INSIDE` of $1, as a program for sed. A path that is not
-# mounted is the container's own.
+# Prints a sed program that maps paths and ports inside the container to those outside. $1 lists the mounts
+# and ports as `OUTSIDE:INSIDE`. Unmounted paths map to a private directory of the container.
 border() {
   for pair in $1; do
     outside=${pair%%:*} inside=${pair#*:}
@@ -28,11 +28,11 @@ border() {
   say "s,\(^\|[ =]\)/kaiwudb/bin/,\1$image/bin/,g"
   say "s,\(^\|[ =]\)/kaiwudb/,\1$box/own/,g"
 }
-# What a compose file mounts and publishes.
+# Prints the mounts and published ports of a compose file.
 pairs() { sed -n 's/^ *- \([^ :]*:[^ :]*\)$/\1/p' "$1" | grep -v ^/dev:; }
 quoted() { printf "'%s' " "$(printf '%s' "$1" | sed "s/'/'\\\\''/g")"; }
 
-# Runs a command in a container: $1 as for `border`, $2 whether it is given a terminal.
+# Runs a command in a container. $1 is as for `border`, and $2 is non-empty if the command gets a terminal.
 enter() {
   program=$(border "$1") terminal=$2 port=26257 line=
   for pair in $1; do case $pair in *[!0-9]:*) ;; *:26257) port=${pair%:*} ;; esac; done
@@ -103,12 +103,12 @@ docker() {
   esac
 }
 
-# Goes on for as long as the container does, which is started again when it fails.
+# Runs the container in the foreground, and restarts it when it fails.
 attached() {
   while :; do
     (
       cd "$image/bin" || exit 1
-      # The container's shell has what the file of its environment says.
+      # Export the variables of the environment file to the container's shell.
       set -a
       . "$top/etc/kaiwudb/script/kaiwudb_env"
       exec setsid bash -c "exec $(told line)"
@@ -129,27 +129,28 @@ compose() {
   case $1 in
   up)
     [ -f $file ] || die "Can't find a suitable configuration file in this directory or any parent."
-    # Made anew where the file is another one than it was made by.
+    # Recreate the container if the compose file has changed.
     if ! cmp -s $file "$box/file"; then
       rm -rf "$box"
       mkdir -p "$box"
       cp $file "$box/file"
-      # Before its id: a container that is there tells how often it was restarted.
+      # Write this before the id, so that an existing container always has a restart count.
       echo 0 >"$box/restarts"
       date +%s%N >"$box/id"
     fi
     echo 0 >"$box/restarts"
     rm -f "$box/stopped"
-    # A variable is replaced by that of docker-compose's own environment; of two dollars one is left.
+    # Compose expands variables from its own environment, and turns two dollar signs into one.
     grep /kaiwudb/bin/kwbase $file | sed 's/\$\$/\a/g; s/\$KAIWUDB_START_ARG//g; s/\a/$/g' | sed "$(border "$(pairs $file)")" >"$box/line"
-    # Its command line names the address: by that a stop knows the process where all hosts have the loopback addresses.
+    # Put the address on the command line. A stop identifies the process by it when all hosts share the
+    # loopback addresses.
     exec "$0" attached "$(sed -n 's/.*--advertise-addr=\([^ ]*\).*/\1/p' $file)"
     ;;
   attached) attached ;;
   stop)
     [ -e "$box/id" ] || exit 0
     : >"$box/stopped"
-    # Fault: what has not ended after 10 s is killed.
+    # Fault: a node that has not exited after 10 s is killed.
     kill "$(told pid)" 2>/dev/null
     tries=0
     while up && [ $tries -lt 200 ]; do tries=$((tries + 1)); sleep 0.05; done

@@ -1,14 +1,15 @@
-//! Stand-ins for what an installed KWDB host has besides kwbase: `deploy.sh`, `systemctl`, `kw-status`, the unit and the
-//! files of the installer. For tests of the documented procedures on hosts that have none of it.
+//! Stand-ins for what KWDB's installer puts on a host besides `kwbase`: `deploy.sh`, `systemctl`,
+//! `kw-status`, the unit and the installer's files. Use them to test the documented procedures without a real
+//! installation.
 //!
-//! They were written for this library, after the documented scripts: the same words on the same streams, the same files,
-//! exit codes and order of events, and the same faults. `kwdb_scale_core::deploy` lists them. What
-//! they cannot do ends as an unknown command does in the real ones. The unit lacks the real one's `ExecStartPre`, which
-//! sets `vm.max_map_count` of the whole machine.
+//! They were written for this library, modelled on the documented scripts. They print the same messages on
+//! the same streams, and have the same files, exit codes, order of events and bugs. `kwdb_scale_core::deploy`
+//! lists those bugs. An unsupported command behaves like an unknown command of the real scripts. The unit
+//! omits the real one's `ExecStartPre`, which sets `vm.max_map_count` for the whole machine.
 //!
-//! A host's tree lies under a root directory, so that several hosts fit on one machine; an empty root is the real one, for
-//! hosts that have namespaces of their own. A container installation has stand-ins of `docker` and `docker-compose` besides, which
-//! run everything on the machine itself.
+//! Each host's files are under a root directory, so that several hosts fit on one machine. An empty root
+//! means the real root, for hosts that have their own namespaces. A container installation also has stand-ins
+//! for `docker` and `docker-compose`, which run everything directly on the machine.
 
 mod container;
 
@@ -27,20 +28,20 @@ const DEPLOY: &str = include_str!("deploy.sh");
 const SYSTEMCTL: &str = include_str!("systemctl.sh");
 const KW_STATUS: &str = include_str!("kw-status.sh");
 
-/// An installation to be made.
+/// Configuration of a stand-in installation.
 #[derive(Clone, Debug)]
 pub struct Standin {
-    /// Under which the tree of the host lies; empty for the real root.
+    /// Root directory of the host's files. Empty means the real root.
     pub root: PathBuf,
     /// The directory of `deploy.sh`, as the host sees it; not under `root`.
     pub install_dir: PathBuf,
-    /// The program that is to run as `/usr/local/kaiwudb/bin/kwbase`: the twin's wrapper or a real kwbase.
+    /// The program to install as `/usr/local/kaiwudb/bin/kwbase`: the simulator's wrapper or a real kwbase.
     pub kwbase: PathBuf,
-    /// Whether KWDB is installed in a container.
+    /// True if KWDB is installed in a container.
     pub container: bool,
-    /// The release whose scripts are stood in for.
+    /// The release whose scripts are imitated.
     pub release: Version,
-    /// Line 2 of MODE.
+    /// The start mode, which is line 2 of MODE.
     pub mode: StartMode,
     /// Line 8 of MODE: `tls`, or `insecure`.
     pub secure: bool,
@@ -52,23 +53,23 @@ pub struct Standin {
     pub http_port: u16,
     /// Port of brpc.
     pub brpc_port: u16,
-    /// `--join` of the unit; this node's own address when `None`, as the installer leaves it.
+    /// `--join` of the unit. `None` means this node's own address, as the installer leaves it.
     pub join: Option<String>,
     /// The user of the unit.
     pub user: String,
-    /// The password that the script asks for, where the user may not run sudo without one. With an empty root the real
+    /// The password that the script asks for, if the user needs one for sudo. With an empty root, the real
     /// sudo decides.
     pub password: Option<String>,
-    /// `KAIWUDB_START_ARG`: more flags of the start.
+    /// `KAIWUDB_START_ARG`: extra flags of the start command.
     pub start_arg: String,
-    /// Seconds for which the script waits after the start, and between two looks.
+    /// Seconds that the script waits after starting the node, and between two status checks.
     pub waits: (f32, f32),
-    /// More lines of the unit's section `[Service]`, such as `Restart=always`.
+    /// Extra lines for the unit's `[Service]` section, such as `Restart=always`.
     pub service: Vec<String>,
 }
 
 impl Standin {
-    /// A bare-metal installation of V3.2.1 for three replicas, insecure, at the usual ports.
+    /// Configures an insecure, multi-replica, bare-metal installation of V3.2.1 on the default ports.
     pub fn new(
         root: impl Into<PathBuf>,
         install_dir: impl Into<PathBuf>,
@@ -100,7 +101,7 @@ impl Standin {
         Capabilities::of(Some(self.release))
     }
 
-    /// A path of the host's tree.
+    /// Returns the location of a host's path under the root directory.
     pub fn at(&self, path: &str) -> PathBuf {
         if self.root.as_os_str().is_empty() {
             PathBuf::from(path)
@@ -109,15 +110,16 @@ impl Standin {
         }
     }
 
-    /// Where the node's data lies.
+    /// Returns the node's data directory.
     pub fn data_root(&self) -> PathBuf {
         self.at("/var/lib/kaiwudb")
     }
 
-    /// Writes everything.
+    /// Writes all files of the installation.
     ///
     /// # Errors
-    /// The files cannot be written; the root has a character that the scripts would not survive.
+    /// Fails if a file cannot be written, or if a directory's path has a character that would break the
+    /// scripts.
     pub fn install(&self) -> io::Result<()> {
         for path in [&self.root, &self.install_dir] {
             let text = path.to_string_lossy();
@@ -144,19 +146,19 @@ impl Standin {
         Ok(())
     }
 
-    /// Where kwbase is.
+    /// Returns the path of the installed `kwbase`.
     pub fn program(&self) -> PathBuf {
         self.at(if self.container { container::PROGRAM } else { "/usr/local/kaiwudb/bin/kwbase" })
     }
 
-    /// Every file but kwbase: path, content and mode.
+    /// Returns the path, content and mode of every file except `kwbase`.
     pub(crate) fn files(&self) -> Vec<(PathBuf, String, u32)> {
         let start_arg = format!("KAIWUDB_START_ARG=\"{}\"\n", self.start_arg);
         let mut files = vec![
             (self.install_dir.join("deploy.sh"), self.script(DEPLOY), 0o755),
             (self.at("/usr/bin/systemctl"), self.script(SYSTEMCTL), 0o755),
             (self.at(MODE_FILE), self.mode_file(), 0o644),
-            // Of an installation of this host alone.
+            // NODE has only empty lines when the host was installed on its own.
             (self.at(NODE_FILE), "\n\n\n".to_owned(), 0o644),
             (self.at("/etc/kaiwudb/script/kaiwudb_env"), start_arg, 0o644),
         ];
@@ -173,7 +175,7 @@ impl Standin {
         files
     }
 
-    /// What `kw-status` is and the link by which it is called, where the release has it.
+    /// Returns the path of the `kw-status` script and of its symlink, if the release has them.
     pub(crate) fn link(&self) -> Option<(PathBuf, PathBuf)> {
         let dir = if self.container { "/etc/kaiwudb/script" } else { "/usr/local/kaiwudb/bin" };
         let target = || self.at(dir).join("kw-status.sh");

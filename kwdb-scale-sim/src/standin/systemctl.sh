@@ -1,6 +1,6 @@
 #!/bin/sh
 # A stand-in for systemctl on a host without systemd, for tests: one service, started as a process group of its own.
-# The tree of the host lies under '@ROOT@'.
+# The host's files are under '@ROOT@'.
 top='@ROOT@'
 run=$top/run/kwdb-scale-standin
 wants=$top/etc/systemd/system/multi-user.target.wants
@@ -27,7 +27,7 @@ setting() { sed -n "s/^$1=//p" "$unit" 2>/dev/null | tail -n 1; }
 exists() { [ -f "$unit" ]; }
 must_exist() { exists || die 5 "Failed to $verb $name.service: Unit $name.service not found."; }
 
-# A process that is dead and was not reaped by anybody is gone.
+# Succeeds if the process exists and is not a zombie.
 lives() {
   [ -n "$1" ] && [ "$1" != 0 ] && [ -d "/proc/$1" ] || return 1
   case $(sed -n 's/^State:[^A-Z]*\([A-Z]\).*/\1/p' "/proc/$1/status" 2>/dev/null) in '' | Z | X) return 1 ;; esac
@@ -43,7 +43,7 @@ active() {
   else echo inactive; fi
 }
 
-# Runs what the unit says, once. Its own user where there are users.
+# Runs the unit's commands once. On a host with its own root, ExecStart runs as the unit's user.
 launch() {
   environment=$(setting EnvironmentFile)
   [ -z "$environment" ] || { [ -r "$environment" ] && . "$environment"; }
@@ -59,11 +59,11 @@ launch() {
     as="setpriv --reuid=$user --regid=$(id -g "$user") --init-groups"
   fi
   rm -f "$state.pid"
-  # The group's number is the main process's, which is written down by root before the unit's user takes over.
+  # The process group's id is the main process's. Root records it before switching to the unit's user.
   eval "exec setsid sh -c 'echo \$\$ >\"\$0\"; exec \"\$@\"' '$state.pid' $as $(setting ExecStart)" </dev/null >>"$state.log" 2>&1 &
   child=$!
   while [ ! -s "$state.pid" ] && lives "$child"; do sleep 0.02; done
-  # After the process: nobody must see that it was started and take it for one that ended.
+  # Write the start time after the pid. Otherwise a reader could conclude that the process has already exited.
   date +%s%N | cut -c 1-16 >"$state.started"
 }
 
@@ -74,7 +74,7 @@ start() {
   case $(setting Restart) in
   '' | no) launch ;;
   *)
-    # Started again as often as it ends, until it is stopped.
+    # Restart the service whenever it exits, until it is stopped.
     (
       while [ ! -e "$state.stopping" ]; do
         launch
@@ -115,7 +115,7 @@ property() {
   ActiveState) active ;;
   SubState) if [ "$(main_pid)" != 0 ]; then echo running; else echo dead; fi ;;
   UnitFileState) if [ -e "$wants/$name.service" ]; then echo enabled; elif exists; then echo disabled; fi ;;
-  # As whom `launch` starts it.
+  # The user that `launch` runs the service as.
   User) if [ -z "$top" ]; then setting User; fi ;;
   EnvironmentFiles) [ -z "$(setting EnvironmentFile)" ] || echo "$(setting EnvironmentFile) (ignore_errors=no)" ;;
   ExecMainStartTimestampMonotonic) cat "$state.started" 2>/dev/null || echo 0 ;;
@@ -148,7 +148,7 @@ status)
   [ "$(active)" = active ] || exit 3
   ;;
 show)
-  # Also of a unit that does not exist, with exit code 0.
+  # Like the real one, this succeeds even for a unit that does not exist.
   for p in $props; do
     if [ -n "$value" ]; then property "$p"; else echo "$p=$(property "$p")"; fi
   done
