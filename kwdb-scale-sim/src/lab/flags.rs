@@ -1,4 +1,4 @@
-//! Further start flags for every node of a lab.
+//! Extra start flags for every node of a lab.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use kwdb_scale_core::topology::Address;
 
 use super::{Hosts, LabError, LabHost, LabOptions};
 
-/// Flags by which the lab finds and reaches its nodes.
+/// Flags that the lab sets itself, because it needs them to find and reach its nodes.
 const RESERVED: [&str; 10] = [
     "--listen-addr",
     "--advertise-addr",
@@ -77,7 +77,7 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// Replaces `{n%K}` by the host's number, counted from 1 to K and then from 1 again.
+/// Replaces `{n%K}` with the host's number, wrapped around to the range 1 to K.
 fn with_zone(flag: &str, number: &str) -> String {
     let replaced = || {
         let (before, rest) = flag.split_once("{n%")?;

@@ -1,4 +1,5 @@
-//! Labs whose hosts are machines of their own: what is made and ended beside the nodes, and what may befall a host.
+//! Labs whose hosts have their own namespaces: creating and removing the hosts, and injecting faults into
+//! them.
 
 use std::fs;
 use std::io::Write;
@@ -21,34 +22,35 @@ use crate::process::lab::{Hub, LabAddress, SOCKET};
 use crate::process::wire::{Control, ControlReply};
 use crate::standin::Standin;
 
-/// The client certificate of root, and what shows whom to trust.
+/// Root's client certificate and key, and the CA's certificate, with their modes.
 const CLIENT: [(&str, u32); 3] = [("ca.crt", 0o644), ("client.root.crt", 0o644), ("client.root.key", 0o600)];
-/// The longest path of a socket that Linux takes.
+/// Maximum length of a Unix socket's path on Linux.
 const LONGEST_SOCKET: usize = 107;
 
-/// A start command comes back two seconds after the start at the latest, on an idle machine.
+/// Timeout of a start command. On an idle machine it returns within two seconds.
 pub(super) const START: Duration = Duration::from_secs(60);
 
-/// What a host that is a machine of its own is made for.
+/// The purpose of a new namespaced host.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Role {
-    /// To run a node from the beginning.
+    /// Runs a node from the beginning.
     Member,
-    /// To join later.
+    /// Joins later.
     Spare,
-    /// To join later, with no certificates on it yet.
+    /// Joins later, and has no certificates yet.
     WithoutCertificates,
 }
 
-/// Whether this machine has what [`Hosts::Netns`](super::Hosts::Netns) needs, as far as that shows beforehand.
+/// Checks that this machine has what [`Hosts::Netns`](super::Hosts::Netns) needs, as far as that can be known
+/// in advance.
 ///
 /// # Errors
-/// [`LabError::Unfit`] with what is missing and the cure.
+/// Returns [`LabError::Unfit`] with what is missing and how to fix it.
 pub fn machines_can_be_made() -> Result<(), LabError> {
     Tools::find().map(drop)
 }
 
-/// That this machine can make such hosts in a lab's directory, before anything is made.
+/// Checks, before anything is created, that this machine can create the requested hosts in `dir`.
 pub(super) fn must_be_fit(options: &LabOptions, dir: &Path) -> Result<(), LabError> {
     if matches!(options.hosts, Hosts::Processes) {
         return Ok(());
@@ -90,7 +92,7 @@ impl Lab {
         if how.deploy {
             self.prepare_programs()?;
         }
-        // Known before it is made: `down` removes it whatever happens now.
+        // Record the network before creating it, so that `down` removes it even if a later step fails.
         self.info.net = Some(net.clone());
         self.save()?;
         net.make(&tools)?;
@@ -101,10 +103,11 @@ impl Lab {
         Ok(())
     }
 
-    /// Prepares one more host without certificates, as a machine is on which KWDB was only installed.
+    /// Prepares another host without certificates, like a machine on which KWDB has only been installed.
     ///
     /// # Errors
-    /// As [`add`](Self::add); hosts that are directories, which share the certificates.
+    /// Fails like [`add`](Self::add). Also fails if the lab's hosts are plain directories, which share their
+    /// certificates.
     pub fn add_without_certs(&mut self) -> Result<LabHost, LabError> {
         let net = self.info.net.clone().ok_or(LabError::NoMachines)?;
         self.add_machine(&net, Role::WithoutCertificates)
@@ -157,7 +160,8 @@ impl Lab {
             machine.start_sshd(&tools, address)
         };
         if let Err(error) = made() {
-            // Another attempt finds nothing of this one. What cannot be removed now is removed with the lab.
+            // Clean up, so that a retry starts afresh. Whatever cannot be removed now is removed with the
+            // lab.
             if machine.remove(&tools).is_ok() && fs::remove_dir_all(machine.home()).is_ok() {
                 self.info.hosts.pop();
                 self.save()?;
@@ -167,7 +171,7 @@ impl Lab {
         Ok(host)
     }
 
-    /// Programs that are the same on all hosts and lie beside the machine's own ones.
+    /// Writes the stand-in programs under `/usr/bin`, which are the same on all hosts.
     fn prepare_programs(&self) -> Result<(), LabError> {
         let files = self.info.dir.join("files");
         let standin = self.standin(std::net::Ipv4Addr::UNSPECIFIED, Role::Spare);
@@ -179,13 +183,13 @@ impl Lab {
             }
             let Some((target, link)) = standin.link() else { return Ok(()) };
             let link = files.join(link.strip_prefix("/").map_err(std::io::Error::other)?);
-            // One that the lab was given comes first.
+            // A file that the caller supplied takes precedence.
             if link.symlink_metadata().is_ok() { Ok(()) } else { std::os::unix::fs::symlink(target, link) }
         };
         make().map_err(io_error("the hosts' programs"))
     }
 
-    /// What the installer leaves on a host.
+    /// Writes the files that the installer leaves on a host.
     fn prepare_installation(
         &self,
         machine: &Machine<'_>,
@@ -197,7 +201,7 @@ impl Lab {
             for (path, text, mode) in files.into_iter().filter(|(path, ..)| !path.starts_with("/usr/bin")) {
                 write_into(&machine.own("/"), &HostFile::new(path, text, mode)?)?;
             }
-            // The unit's user has to pass, and the directory is as the installer makes it.
+            // Create the directory as the installer does, so that the unit's user can enter it.
             fs::create_dir_all(machine.own(CERTS))
         };
         write().map_err(io_error(format!("installation of {}", machine.name())))
@@ -215,13 +219,13 @@ impl Lab {
         }
     }
 
-    /// Starts a host's node from its unit, and comes back when something answers at its port.
+    /// Starts a host's node from its unit, and waits until its port accepts connections.
     pub(super) fn start_unit(&self, host: &LabHost) -> Result<(), LabError> {
         let what = || format!("systemctl start {UNIT} on {}", host.name);
         let output = proc::run(self.enter(host)?.args(["systemctl", "start", UNIT]), START)
             .map_err(io_error(what()))?;
         let deadline = Instant::now() + START;
-        // A unit is active before its process is the node: `setpriv` comes first.
+        // The unit is active before a node process exists, because `setpriv` runs first.
         let active = || -> Result<bool, LabError> {
             let mut ask = self.enter(host)?;
             let asked =
@@ -248,7 +252,8 @@ impl Lab {
         })
     }
 
-    /// The first host holds the CA's key, as the one from which a cluster was installed does.
+    /// Creates a host's certificates. The first host holds the CA's key, like the host from which a real
+    /// cluster was installed.
     fn prepare_certs(&self, machine: &Machine<'_>, index: usize, names: &[&str]) -> Result<(), LabError> {
         let Some(mine) = &self.info.certs_dir else { return Ok(()) };
         let Some(net) = &self.info.net else { return Ok(()) };
@@ -278,12 +283,12 @@ impl Lab {
         make().map_err(io_error(format!("certificates of {}", machine.name())))
     }
 
-    /// What the twin's process needs to be reached from hosts.
+    /// Returns the directory through which namespaced hosts reach the simulator's process.
     pub(super) fn hub(&self) -> Option<Hub> {
         self.info.net.as_ref().map(|_| Hub { dir: self.info.dir.join("hub"), seen_as: HUB.into() })
     }
 
-    /// Ends every process on every host, and removes the hosts and their network.
+    /// Kills every process on every host, and removes the hosts and their network.
     pub(super) fn remove_machines(&self) -> Result<(), LabError> {
         let Some(net) = &self.info.net else { return Ok(()) };
         let tools = Tools::find()?;
@@ -293,7 +298,7 @@ impl Lab {
         net.remove(&tools)
     }
 
-    /// A host that is a machine of its own.
+    /// Looks up a namespaced host.
     fn machine(&self, name: &str) -> Result<(Machine<'_>, &LabNet, Tools), LabError> {
         let host = self.host(name)?;
         let net = self.info.net.as_ref().ok_or(LabError::NoMachines)?;
@@ -305,46 +310,48 @@ impl Lab {
         machine.enter(&tools)
     }
 
-    /// The beginning of a command line that runs on a host as root, in all of its namespaces, without SSH: the
-    /// program and its arguments are to be added.
+    /// Returns a command that runs a program on a host as root, in all of its namespaces, without SSH. Append
+    /// the program and its arguments.
     ///
     /// # Errors
-    /// No such host; hosts that are directories.
+    /// Fails if the host is unknown, or if the lab's hosts are plain directories.
     pub fn command_on(&self, name: &str) -> Result<Command, LabError> {
         let host = self.host(name)?;
         self.enter(host)
     }
 
-    /// Puts a file on a host, in place of one of that name.
+    /// Writes a file on a host, replacing any file of that name.
     ///
     /// # Errors
-    /// No such host; hosts that are directories; the file cannot be written there.
+    /// Fails if the host is unknown, the lab's hosts are plain directories, or the file cannot be written.
     pub fn put(&self, name: &str, file: &HostFile) -> Result<(), LabError> {
         let (machine, _, tools) = self.machine(name)?;
         machine.put(&tools, file)
     }
 
-    /// Cuts a host off: nothing reaches it and it reaches nobody, while all on it runs on. To be [healed](Self::heal).
+    /// Disconnects a host from the network while its processes keep running. [`heal`](Self::heal) reconnects
+    /// it.
     ///
     /// # Errors
-    /// No such host; hosts that are directories.
+    /// Fails if the host is unknown, or if the lab's hosts are plain directories.
     pub fn cut(&self, name: &str) -> Result<(), LabError> {
         let (_, net, tools) = self.machine(name)?;
         net.connect(&tools, name, false)?;
         self.freeze(name, true)
     }
 
-    /// Connects a host again that was cut off.
+    /// Reconnects a host that was disconnected.
     ///
     /// # Errors
-    /// No such host; hosts that are directories.
+    /// Fails if the host is unknown, or if the lab's hosts are plain directories.
     pub fn heal(&self, name: &str) -> Result<(), LabError> {
         let (_, net, tools) = self.machine(name)?;
         net.connect(&tools, name, true)?;
         self.freeze(name, false)
     }
 
-    /// The twin's nodes meet in the model, where no cable is.
+    /// Freezes or thaws a simulated node. Simulated nodes communicate inside the model, so cutting the
+    /// network alone would not isolate one.
     fn freeze(&self, name: &str, frozen: bool) -> Result<(), LabError> {
         if self.info.real || !self.runs(name)? {
             return Ok(());
@@ -361,10 +368,10 @@ impl Lab {
         }
     }
 
-    /// Ends a host's sshd with every session. What sessions started may go on.
+    /// Kills a host's sshd and all its sessions. Processes that the sessions started may keep running.
     ///
     /// # Errors
-    /// No such host; hosts that are directories; it does not run.
+    /// Fails if the host is unknown, the lab's hosts are plain directories, or sshd is not running.
     pub fn stop_sshd(&self, name: &str) -> Result<(), LabError> {
         self.machine(name)?.0.stop_sshd()
     }
@@ -372,16 +379,17 @@ impl Lab {
     /// Starts a host's sshd.
     ///
     /// # Errors
-    /// No such host; hosts that are directories; it runs; it does not come up.
+    /// Fails if the host is unknown, the lab's hosts are plain directories, or sshd is already running or
+    /// does not start.
     pub fn start_sshd(&self, name: &str) -> Result<(), LabError> {
         let (machine, net, tools) = self.machine(name)?;
         machine.start_sshd(&tools, self.ip(net, name)?)
     }
 
-    /// Gives a host another key, of which the operator's known_hosts is not told, and starts its sshd again.
+    /// Gives a host a new SSH host key and restarts its sshd. The operator's `known_hosts` is not updated.
     ///
     /// # Errors
-    /// No such host; hosts that are directories; its sshd does not come up.
+    /// Fails if the host is unknown, the lab's hosts are plain directories, or sshd does not start.
     pub fn rekey(&self, name: &str) -> Result<(), LabError> {
         let (machine, net, tools) = self.machine(name)?;
         machine.rekey(&tools, self.ip(net, name)?)

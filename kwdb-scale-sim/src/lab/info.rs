@@ -1,4 +1,4 @@
-//! What a lab is made with, what there is to know of it, and how it fails.
+//! Options, state and errors of a lab.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,42 +11,44 @@ use serde::{Deserialize, Serialize};
 
 use super::netns::{CERTS, Hosts, LabNet, PROGRAM};
 
-/// What a lab is made with.
+/// Options for creating a lab.
 #[derive(Clone, Debug)]
 pub struct LabOptions {
-    /// Where everything lies. Absent or empty; made when absent.
+    /// Directory for all of the lab's files. It must be empty or absent, and is created if absent.
     pub dir: PathBuf,
-    /// How many nodes are started, `n1` to `nN`; node ids are the numbers.
+    /// Number of nodes to start. They are named `n1` to `nN`, and the numbers are their node ids.
     pub nodes: usize,
-    /// With certificates, which are made in `certs/`, or insecure.
+    /// True for a secure cluster. Its certificates are created in `certs/`.
     pub secure: bool,
     /// `start-single-replica` instead of `start`.
     pub single_replica: bool,
-    /// Ranges of a table `app.kv`; zero makes none.
+    /// Number of ranges of the table `app.kv`. Zero creates no table.
     pub ranges: u32,
-    /// Stores of each node.
+    /// Number of stores of each node.
     pub stores_per_node: usize,
-    /// Model seconds in a real one, for the twin. A real kwbase has no other speed than 1.
+    /// Simulated seconds per real second. Ignored for a real kwbase.
     pub speed: f64,
-    /// A real kwbase; the twin when `None`.
+    /// Path of a real kwbase. `None` runs simulated nodes.
     pub kwbase: Option<PathBuf>,
-    /// The executable that calls [`hook`](crate::process::hook) first; the running one when `None`.
+    /// An executable whose `main` begins with [`hook`](crate::process::hook). `None` means the running one.
     pub executable: Option<PathBuf>,
-    /// Everything that is left to chance in the twin follows from it, but for the cluster's UUID.
+    /// Seed for all of the simulator's randomness, except the cluster's UUID.
     pub seed: u64,
-    /// The twin ends with the process that made the lab, however that ends. Files stay until they are removed.
+    /// True to stop the simulator when the process that created the lab exits, for whatever reason. The files
+    /// remain.
     pub ends_with_caller: bool,
-    /// What its hosts are.
+    /// The kind of hosts.
     pub hosts: Hosts,
-    /// How long [`Lab::up`](super::Lab::up) may take in all.
+    /// Total time that [`Lab::up`](super::Lab::up) may take.
     pub deadline: Duration,
-    /// Once it is set, [`Lab::up`](super::Lab::up) ends what it has made so far and comes back with [`LabError::Cancelled`],
-    /// after the command that it waits for.
+    /// Set this to cancel [`Lab::up`](super::Lab::up). It finishes its current command, stops what it has
+    /// started, and returns [`LabError::Cancelled`].
     pub cancel: Arc<AtomicBool>,
 }
 
 impl LabOptions {
-    /// Four insecure nodes of the twin at speed 1, one store each, no table; ten minutes.
+    /// Returns the defaults: four insecure simulated nodes at speed 1, one store each, no table, and a
+    /// deadline of ten minutes.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),
@@ -67,24 +69,24 @@ impl LabOptions {
     }
 }
 
-/// What there is to know of a lab.
+/// The configuration and hosts of an existing lab.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct LabInfo {
-    /// Its directory, absolute.
+    /// Absolute path of the lab's directory.
     pub dir: PathBuf,
-    /// The program to be run as `kwbase`: the twin's wrapper or the real one.
+    /// The program to run as `kwbase`: the simulator's wrapper or the real one.
     pub kwbase: PathBuf,
-    /// Whether `kwbase` is a real one.
+    /// True if `kwbase` is a real one.
     pub real: bool,
-    /// The certificates' directory of a secure lab, with the client certificate of root.
+    /// Certificate directory of a secure lab. It holds root's client certificate.
     pub certs_dir: Option<PathBuf>,
     /// The sub-command that starts nodes.
     pub start_mode: StartMode,
-    /// Model seconds in a real one: waits meant for a real cluster are to be divided by it.
+    /// Simulated seconds per real second. Divide waits that are meant for a real cluster by it.
     pub speed: f64,
-    /// Started or only prepared by [`Lab::add`](super::Lab::add), in the order in which they were made.
+    /// All hosts in order of creation, including those that [`Lab::add`](super::Lab::add) only prepared.
     pub hosts: Vec<LabHost>,
-    /// The network of hosts that are machines of their own.
+    /// The network, if the hosts have their own namespaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub net: Option<LabNet>,
     pub(super) executable: PathBuf,
@@ -105,14 +107,14 @@ impl LabInfo {
         if self.net.is_some() { PathBuf::from(PROGRAM) } else { self.kwbase.clone() }
     }
 
-    /// The certificates' directory on the hosts of a secure lab.
+    /// Returns the certificate directory on the hosts of a secure lab.
     pub fn host_certs_dir(&self) -> Option<PathBuf> {
         let own = self.net.as_ref().map(|_| PathBuf::from(CERTS));
         self.certs_dir.as_ref().map(|dir| own.unwrap_or_else(|| dir.clone()))
     }
 
-    /// A host's own file as this machine sees it, such as `/var/lib/kaiwudb/LOCK`; the path itself where hosts are
-    /// directories of this machine. Only what is below a directory that a host has to itself can be seen so.
+    /// Returns the path on this machine of a host's file, such as `/var/lib/kaiwudb/LOCK`. This works only
+    /// under the host's private directories. If hosts are plain directories, the path is returned unchanged.
     pub fn seen_here(&self, host: &str, path: &str) -> PathBuf {
         match &self.net {
             Some(net) => super::netns::Machine::new(&self.dir, net, host).own(path),
@@ -126,7 +128,8 @@ impl LabInfo {
     }
 }
 
-/// One host of a lab: a directory and three ports, or a machine of its own, on which its paths then are.
+/// One host of a lab: either a directory with three ports, or a host with its own namespaces. In the second
+/// case its paths are those inside the host.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct LabHost {
     /// `n1`, `n2` …
@@ -141,74 +144,76 @@ pub struct LabHost {
     pub brpc_address: Address,
     /// `--store`, one or more.
     pub stores: Vec<PathBuf>,
-    /// Where the node writes its pid as its host counts it, when it is started with [`extra_flags`](Self::extra_flags).
+    /// File in which a node started with [`extra_flags`](Self::extra_flags) writes its pid, as seen inside
+    /// its host.
     pub pid_file: PathBuf,
-    /// Takes the node's output when the lab starts it; a path of this machine.
+    /// File on this machine that receives the node's output when the lab starts it.
     pub output_file: PathBuf,
-    /// Further flags of the start command: those given to the lab, small caches, and the pid file, without which [`Lab::kill`](super::Lab::kill) and
-    /// [`Lab::down`](super::Lab::down) do not find the node (on a machine of its own they do).
+    /// Extra flags of the start command: those given to the lab, small caches, and the pid file. Unless the
+    /// host has its own namespaces, [`Lab::kill`](super::Lab::kill) and [`Lab::down`](super::Lab::down) need
+    /// the pid file to find the node.
     pub extra_flags: Vec<String>,
 }
 
-/// Why something of a lab failed.
+/// An error from creating or controlling a lab.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LabError {
     /// There is no lab in the directory.
     #[error("there is no lab in {0}")]
     NoLab(PathBuf),
-    /// So few nodes never hold the replicas that every range needs, which is what a lab waits for.
+    /// There are too few nodes to replicate every range fully, so the lab would never become ready.
     #[error(
         "a lab of {0} nodes cannot hold three replicas of every range; make one of 3 or more, or a single-replica one"
     )]
     TooFewNodes(usize),
-    /// The directory holds something already.
+    /// The directory is not empty.
     #[error(
         "{0} is not empty: a lab is made in an absent or empty directory; if one is there, `lab down` ends and deletes it"
     )]
     NotEmpty(PathBuf),
-    /// No host of that name.
+    /// The lab has no host of that name.
     #[error("the lab has no host '{0}'")]
     NoHost(String),
-    /// The node does not run.
+    /// The node is not running.
     #[error("{0} does not run")]
     NotRunning(String),
-    /// The node runs.
+    /// The node is already running.
     #[error("{0} runs already")]
     Running(String),
-    /// A kwbase command ended badly; its words.
+    /// A command failed.
     #[error("`{command}` {end}: {words}")]
     Command {
         /// The command line.
         command: String,
-        /// How it ended.
+        /// How it ended, such as its exit code.
         end: String,
-        /// The last of what it printed.
+        /// The last lines of its output.
         words: String,
     },
-    /// This machine cannot make such a lab.
+    /// This machine cannot create the requested lab.
     #[error("{what}: {cure}")]
     Unfit {
-        /// What is missing.
+        /// The problem.
         what: String,
-        /// What to do about it.
+        /// How to fix it.
         cure: &'static str,
     },
-    /// What was asked for is only of hosts in namespaces.
+    /// The request needs hosts with their own namespaces.
     #[error("the hosts of this lab are directories of this machine: make a lab with --hosts netns for that")]
     NoMachines,
-    /// The making of the lab was given up on request.
+    /// The caller cancelled the creation of the lab.
     #[error("the making of the lab was given up")]
     Cancelled,
-    /// Something did not come about in time.
+    /// A wait timed out.
     #[error("{0} within the deadline")]
     Deadline(String),
-    /// The operating system said no.
+    /// An I/O operation failed.
     #[error("{what}")]
     Io {
-        /// What was tried.
+        /// The operation that was attempted.
         what: String,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
 }

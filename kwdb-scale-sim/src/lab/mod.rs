@@ -1,10 +1,10 @@
-//! Local clusters of real processes: of the twin, or of a real `kwbase`.
+//! Local clusters of real processes, which run either simulated nodes or a real `kwbase`.
 //!
 //! ```no_run
 //! use kwdb_scale_sim::lab::{Lab, LabOptions};
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     // Nodes of the twin are this executable started again.
+//!     // Simulated nodes are new processes of this executable.
 //!     kwdb_scale_sim::process::hook();
 //!     let dir = std::env::temp_dir().join("my-lab");
 //!     let lab = Lab::up(LabOptions { nodes: 4, speed: 20.0, ..LabOptions::new(&dir) })?.scoped();
@@ -17,23 +17,28 @@
 //! }
 //! ```
 //!
-//! Everything of a lab lies in its directory: `lab.json` (its own state), `bin/kwbase` (the twin's command line),
-//! `certs/`, and `nodes/NAME/` with the stores, the output and the pid file of each node. Processes are ended by
-//! pid, after a look at their arguments, so that a number that was given to another program does no harm.
-//! The calls block; they need Linux.
+//! All of a lab's files are in its directory: `lab.json` (its state), `bin/kwbase` (the simulator's command
+//! line), `certs/`, and `nodes/NAME/` with the stores, output and pid file of each node. A process is killed
+//! by pid, and only after its arguments are checked, so a reused pid does no harm. All calls block, and need
+//! Linux.
 //!
 //! # Hosts
 //!
-//! With [`Hosts::Netns`] every host is a small machine of its own, which is what a program that works over SSH is
-//! tested on: a network namespace with an IP address, in which nodes have KWDB's usual ports; this machine's files with
-//! a private layer above them, so that `/usr/local/kaiwudb/bin/kwbase`, `/etc/kaiwudb` and `/var/lib/kaiwudb` are each
-//! host's own; processes and a host name; an sshd with its own key. What a host writes into `/etc/kaiwudb`, `/etc/ssh`,
-//! `/etc/systemd/system`, `/home`, `/opt/kwdb_install`, `/root`, `/run`, `/tmp`, `/usr/local/kaiwudb`, `/var/lib`,
-//! `/var/log` and `/var/tmp` is seen in `hosts/NAME/root` of the lab's directory. The operator is this machine: the
-//! lab's directory holds its key, `ssh_config` and `known_hosts`, and `certs/` its client certificate.
+//! With [`Hosts::Netns`] every host behaves like a small separate machine, for testing programs that work
+//! over SSH. Each host has:
 //!
-//! With [`NetnsOptions::deploy`] they are as KWDB's `deploy.sh` installs them, by [stand-ins](crate::standin) at the real
-//! places, and nodes run from the unit `kaiwudb`.
+//! * a network namespace with an IP address, in which nodes use KWDB's default ports;
+//! * a private overlay over this machine's files, so it has its own `/usr/local/kaiwudb/bin/kwbase`,
+//!   `/etc/kaiwudb` and `/var/lib/kaiwudb`;
+//! * its own processes, host name, and sshd with its own key.
+//!
+//! Files that a host writes to `/etc/kaiwudb`, `/etc/ssh`, `/etc/systemd/system`, `/home`,
+//! `/opt/kwdb_install`, `/root`, `/run`, `/tmp`, `/usr/local/kaiwudb`, `/var/lib`, `/var/log` and `/var/tmp`
+//! appear under `hosts/NAME/root` in the lab's directory. This machine acts as the operator's: the lab's
+//! directory holds the SSH key, `ssh_config` and `known_hosts`, and `certs/` holds the client certificate.
+//!
+//! With [`NetnsOptions::deploy`] the hosts look as if KWDB's `deploy.sh` had installed them.
+//! [Stand-ins](crate::standin) are at the real paths, and nodes run from the unit `kaiwudb`.
 //!
 //! ```no_run
 //! use kwdb_scale_sim::lab::{HostFile, Hosts, Lab, LabOptions, NetnsOptions};
@@ -83,26 +88,26 @@ pub use hosts::machines_can_be_made;
 pub use info::{LabError, LabHost, LabInfo, LabOptions};
 pub use netns::{CERTS, HostFile, Hosts, INSTALL_DIR, LabNet, Login, NetnsOptions, ORDINARY_USER, PROGRAM};
 
-/// Keeps a real kwbase from reporting to its makers and from asking the cloud's metadata addresses, which it does at each start:
-/// the name and the value of a variable of its environment.
+/// Name and value of the environment variable that keeps a real kwbase from sending diagnostic reports and
+/// querying cloud metadata addresses, which it otherwise does at each start.
 pub const NO_REPORTS: (&str, &str) = ("KWBASE_SKIP_ENABLING_DIAGNOSTIC_REPORTING", "true");
 
 const STATE: &str = "lab.json";
 
-/// A local cluster of processes. Dropped, it stays as it is: see [`scoped`](Self::scoped).
+/// A local cluster of processes. It keeps running when dropped; see [`scoped`](Self::scoped).
 #[derive(Debug)]
 pub struct Lab {
     info: LabInfo,
-    /// Set while it is made, to give that up.
+    /// Set by the caller to cancel the creation of the lab.
     cancel: Arc<AtomicBool>,
 }
 
 impl Lab {
-    /// Makes a lab, and comes back when every range has the replicas that it needs. What was started of a lab that
-    /// fails to come up is ended again.
+    /// Creates a lab and waits until every range is fully replicated. On failure, stops everything that it
+    /// started.
     ///
     /// # Errors
-    /// The directory is not empty; a node does not come up; the deadline.
+    /// Fails if the directory is not empty, a node does not start, or the deadline passes.
     pub fn up(options: LabOptions) -> Result<Self, LabError> {
         Self::up_with_flags(options, Vec::new())
     }
@@ -127,31 +132,31 @@ impl Lab {
         }
     }
 
-    /// The lab in a directory.
+    /// Opens the existing lab in a directory.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if the directory holds no lab.
     pub fn open(dir: &Path) -> Result<Self, LabError> {
         let text = fs::read(dir.join(STATE)).map_err(|_| LabError::NoLab(dir.to_owned()))?;
         let info = serde_json::from_slice(&text).map_err(|_| LabError::NoLab(dir.to_owned()))?;
         Ok(Self { info, cancel: Arc::default() })
     }
 
-    /// What there is to know of it.
+    /// Returns the lab's configuration and hosts.
     pub fn info(&self) -> &LabInfo {
         &self.info
     }
 
-    /// The same, ended when it is dropped.
+    /// Wraps the lab so that it is shut down and deleted when dropped.
     pub fn scoped(self) -> ScopedLab {
         ScopedLab(self)
     }
 
-    /// Prepares one more host, with free ports and a store path, and starts no node. One that is a machine of its own
-    /// runs its sshd, and in a secure lab holds certificates for a node.
+    /// Prepares another host with free ports and a store path, but starts no node. A host with its own
+    /// namespaces runs its sshd, and in a secure lab gets node certificates.
     ///
     /// # Errors
-    /// The block of ports is used up; what a machine of its own needs.
+    /// Fails if the lab's block of ports is used up, or if a namespaced host cannot be created.
     pub fn add(&mut self) -> Result<LabHost, LabError> {
         match self.info.net.clone() {
             Some(net) => self.add_machine(&net, Role::Spare),
@@ -197,10 +202,10 @@ impl Lab {
         Ok(host)
     }
 
-    /// Ends a node as `kill -9` does.
+    /// Kills a node, like `kill -9`.
     ///
     /// # Errors
-    /// No such host; it does not run.
+    /// Fails if the host is unknown or its node is not running.
     pub fn kill(&self, name: &str) -> Result<(), LabError> {
         let process = self.running(name)?;
         process.signal(Signal::KILL);
@@ -211,10 +216,10 @@ impl Lab {
         }
     }
 
-    /// Starts a node that does not run, on its old store when it has one.
+    /// Starts a stopped node, on its old store if it has one.
     ///
     /// # Errors
-    /// No such host; it runs; the start command fails.
+    /// Fails if the host is unknown, its node is running, or the start command fails.
     pub fn restart(&self, name: &str) -> Result<(), LabError> {
         if self.running(name).is_ok() {
             return Err(LabError::Running(name.to_owned()));
@@ -222,10 +227,10 @@ impl Lab {
         self.start(self.host(name)?)
     }
 
-    /// Whether a node's process is there.
+    /// Returns `true` if the node's process is running.
     ///
     /// # Errors
-    /// No such host.
+    /// Fails if the host is unknown.
     pub fn runs(&self, name: &str) -> Result<bool, LabError> {
         match self.running(name) {
             Ok(_) => Ok(true),
@@ -234,10 +239,10 @@ impl Lab {
         }
     }
 
-    /// Runs a `kwbase` command with the lab's security flags added; standard output of one that succeeds.
+    /// Runs a `kwbase` command with the lab's security flags, and returns its standard output.
     ///
     /// # Errors
-    /// It ends with another code than zero, or not within the deadline.
+    /// Fails if the exit code is not zero, or if the deadline passes.
     pub fn kwbase(&self, args: &[&str], deadline: Duration) -> Result<String, LabError> {
         let mut command = Command::new(&self.info.kwbase);
         command.args(args).args(security_flags(self.info.certs_dir.as_deref()));
@@ -246,18 +251,18 @@ impl Lab {
         if output.code == Some(0) { Ok(output.stdout) } else { Err(failed(args, &output)) }
     }
 
-    /// Ends every process of the lab, with or without a quorum, and deletes what the lab made.
+    /// Stops every process of the lab, with or without a quorum, and deletes the lab's files.
     ///
     /// # Errors
-    /// A process that cannot be ended; files that cannot be deleted.
+    /// Fails if a process cannot be stopped or a file cannot be deleted.
     pub fn down(self) -> Result<(), LabError> {
         self.end()
     }
 
-    /// Ends what was made of a lab that does not come up; its files say why.
+    /// Stops a lab that failed to start. Its files are kept for diagnosis.
     fn give_up(&self) {
         self.end_processes();
-        // What is left then is removed by `down`.
+        // If this fails, `down` removes the rest.
         let _ = self.remove_machines();
     }
 
@@ -276,7 +281,7 @@ impl Lab {
         for file in [CONFIG, "twin.addr", "twin.log", STATE] {
             remove(fs::remove_file(self.info.dir.join(file)))?;
         }
-        // Something else may lie there, which is not the lab's.
+        // This fails, as it should, if the directory holds files that are not the lab's.
         let _ = fs::remove_dir(&self.info.dir);
         Ok(())
     }
@@ -284,7 +289,7 @@ impl Lab {
     fn end_processes(&self) {
         if let Ok(address) = LabAddress::read(&self.info.dir) {
             let process = Process::find(address.pid, &lab_marker(&self.info.dir));
-            // The nodes of the twin end with their connection to the lab.
+            // Simulated nodes exit when they lose their connection to the lab's process.
             let asked = address.control(&Control::Down).is_ok();
             if let Some(process) = process
                 && !(asked && process.ends_within(Duration::from_secs(2)))
@@ -294,8 +299,8 @@ impl Lab {
             }
         }
         let processes: Vec<Process> = self.info.hosts.iter().filter_map(|host| self.process(host)).collect();
-        // Real nodes that stop one after another drain in vain once there is no quorum: they are not waited for
-        // long, and a lab has no data that anyone wants.
+        // Once the quorum is lost, the last real nodes cannot finish draining. A lab's data is disposable, so
+        // kill them after a short grace period.
         let grace =
             Instant::now() + if self.info.real { Duration::from_secs(5) } else { Duration::from_secs(1) };
         for process in &processes {
@@ -311,7 +316,7 @@ impl Lab {
         }
     }
 
-    /// Between any two things that making a lab takes.
+    /// Fails if the caller has cancelled. Called between the steps of creating a lab.
     fn go_on(&self) -> Result<(), LabError> {
         if self.cancel.load(Ordering::Relaxed) { Err(LabError::Cancelled) } else { Ok(()) }
     }
@@ -338,15 +343,15 @@ impl Lab {
     }
 }
 
-/// A lab that is ended when it is dropped: for tests and examples.
+/// A lab that is shut down and deleted when dropped, for tests and examples.
 #[derive(Debug)]
 pub struct ScopedLab(Lab);
 
 impl ScopedLab {
-    /// [`Lab::add`].
+    /// Prepares another host. See [`Lab::add`].
     ///
     /// # Errors
-    /// As there.
+    /// Returns the errors of [`Lab::add`].
     pub fn add(&mut self) -> Result<LabHost, LabError> {
         self.0.add()
     }
@@ -384,7 +389,7 @@ fn append(path: &Path) -> io::Result<fs::File> {
     fs::OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// By this argument the lab's process is known.
+/// Returns the command-line argument that identifies the lab's process.
 fn lab_marker(dir: &Path) -> String {
     format!("lab-in={}", dir.display())
 }
@@ -413,7 +418,7 @@ fn failed(args: &[&str], output: &Output) -> LabError {
     }
 }
 
-/// The last lines say what happened; before them there may be a page of usage.
+/// Returns the last lines of a command's output. The error is there, possibly after a page of usage text.
 fn last_lines(text: &str) -> String {
     let lines: Vec<&str> = text.trim().lines().collect();
     lines.get(lines.len().saturating_sub(12)..).unwrap_or_default().join("\n")

@@ -1,8 +1,8 @@
 //! Free loopback ports for a lab.
 //!
-//! A lab takes a block of ports below those that the system gives to outgoing connections, so that the port of a
-//! node that is down is still free when it is started again. The first port of the block is the lab's own: while its
-//! process lives no other lab takes the block. Until that process is there, a lock on a file does the same.
+//! A lab takes a block of ports below the ephemeral range, so a stopped node's port is still free when it
+//! restarts. The lab's process listens on the first port of the block, which keeps other labs from taking the
+//! block. Until that process runs, a lock file does the same.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,21 +12,21 @@ use std::path::PathBuf;
 
 use crate::process::random;
 
-/// Ports in a block: the lab's own and three for each of twenty-one nodes.
+/// Size of a block: one port for the lab, and three for each of 21 nodes.
 const BLOCK: u16 = 64;
 const PER_NODE: u16 = 3;
 const LOWEST: u16 = 10_240;
 
-/// A block that nobody else takes as long as this lives.
+/// A block of ports, reserved until this value is dropped.
 pub(super) struct Block {
-    /// Its first port.
+    /// The block's first port.
     pub(super) first: u16,
-    /// `None` where the file of the lock belongs to another user.
+    /// `None` if the lock file belongs to another user.
     lock: Option<File>,
 }
 
 impl Drop for Block {
-    /// The file goes while it is locked.
+    /// Removes the lock file while still holding the lock.
     fn drop(&mut self) {
         if self.lock.is_some() {
             let _ = fs::remove_file(lock_file(self.first));
@@ -39,12 +39,13 @@ fn lock_file(first: u16) -> PathBuf {
 }
 
 impl Block {
-    /// `None` when another lab that is being made has it, or something listens there.
+    /// Reserves a block. Returns `None` if another starting lab has reserved it, or if a needed port is in
+    /// use.
     fn take(first: u16, needed: u16) -> Option<Self> {
         let path = lock_file(first);
-        // Everybody may write there: nothing is truncated.
+        // Any user can write to this directory, so never truncate an existing file.
         let lock = File::options().write(true).create(true).truncate(false).open(&path).ok();
-        // One that was removed since it was opened is nobody's lock.
+        // A lock on a file that has been unlinked since it was opened protects nothing.
         let is_there = |file: &File| Some(file.metadata().ok()?.ino() == fs::metadata(&path).ok()?.ino());
         if lock.as_ref().is_some_and(|file| file.try_lock().is_err() || is_there(file) != Some(true)) {
             return None;
@@ -54,7 +55,7 @@ impl Block {
     }
 }
 
-/// A block in which everything that `nodes` nodes need is free.
+/// Reserves a block with enough free ports for `nodes` nodes.
 pub(super) fn find_block(nodes: usize) -> io::Result<Block> {
     let end = first_ephemeral().unwrap_or(32_768).max(LOWEST + 8 * BLOCK);
     let blocks = (end - LOWEST) / BLOCK;
@@ -83,7 +84,7 @@ pub(super) fn spare(block: u16, index: usize) -> Option<u16> {
     u16::try_from(index).ok().filter(|index| *index < 10).map(|index| block + BLOCK - 1 - index)
 }
 
-/// Whether nothing listens at the port.
+/// Returns `true` if nothing listens on the port.
 pub(super) fn is_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()
 }
@@ -106,7 +107,7 @@ mod tests {
         assert_eq!(of_node(block, 20).unwrap().last(), Some(&(block + 63)));
         assert_eq!(of_node(block, 21), None);
         assert!(find_block(22).is_err());
-        // Nothing listens there yet.
+        // Nothing listens yet, so only the lock file reserves the block.
         assert!(Block::take(block, 1).is_none());
         drop(held);
         assert!(!lock_file(block).exists());

@@ -1,4 +1,5 @@
-//! Processes by pid: found by the files that they leave, checked before they are touched, never looked up by name.
+//! Handles on processes. A process is found by its pid file and verified before it is signalled, never looked
+//! up by name.
 
 use std::fs;
 use std::io::{self, Read};
@@ -12,27 +13,27 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 const POLL: Duration = Duration::from_millis(10);
 
-/// A process that runs and whose command line holds what was looked for.
+/// A handle on a running process.
 #[derive(Debug)]
 pub(super) struct Process {
-    /// Stands for this process and for no later one with its number.
+    /// A pidfd, which never refers to a later process that reuses the pid.
     handle: rustix::fd::OwnedFd,
 }
 
 impl Process {
-    /// The process whose number a file holds, when one of its arguments is `marker`.
+    /// Opens the process named in a pid file, if one of its arguments is `marker`.
     pub(super) fn of_pid_file(path: &Path, marker: &str) -> Option<Self> {
         Self::find(fs::read_to_string(path).ok()?.trim().parse().ok()?, marker)
     }
 
-    /// The process of that number, when one of its arguments is `marker`.
+    /// Opens the process `pid`, if one of its arguments is `marker`.
     pub(super) fn find(pid: u32, marker: &str) -> Option<Self> {
         let process = Self::open(pid)?;
-        // Read after the handle was had, so that both are of one process.
+        // Read the arguments after opening the handle, so that both refer to the same process.
         arguments(pid).iter().any(|a| a == marker).then_some(process)
     }
 
-    /// The process of that number, whatever it is.
+    /// Opens the process `pid` without checking what it is.
     pub(super) fn open(pid: u32) -> Option<Self> {
         let handle = pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()?;
         Some(Self { handle })
@@ -43,7 +44,7 @@ impl Process {
         let _ = pidfd_send_signal(&self.handle, signal);
     }
 
-    /// Whether it ends within the time.
+    /// Waits up to `time` for the process to exit, and returns `true` if it did.
     pub(super) fn ends_within(&self, time: Duration) -> bool {
         // The handle is readable once the process has ended and its ports and locks are free.
         let time = Timespec::try_from(time).ok();
@@ -51,14 +52,14 @@ impl Process {
     }
 }
 
-/// The arguments of a process; none for a zombie, or one that has gone.
+/// Returns the arguments of a process. A zombie or an exited process has none.
 pub(super) fn arguments(pid: u32) -> Vec<String> {
     let text = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let text = text.strip_suffix(b"\0").unwrap_or(&text);
     text.split(|b| *b == 0).map(|a| String::from_utf8_lossy(a).into_owned()).collect()
 }
 
-/// What a command left.
+/// Exit code and output of a command.
 #[derive(Debug)]
 pub(super) struct Output {
     pub(super) code: Option<i32>,
@@ -66,14 +67,14 @@ pub(super) struct Output {
     pub(super) stderr: String,
 }
 
-/// Runs a command with an empty input; ends it at the deadline.
+/// Runs a command with empty input, and kills it at the deadline.
 pub(super) fn run(command: &mut Command, deadline: Duration) -> io::Result<Output> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let reader = |stream: Option<Box<dyn Read + Send>>| {
         thread::spawn(move || {
             let mut text = Vec::new();
             if let Some(mut stream) = stream {
-                // What was read before an error is still of use.
+                // Keep the output that was read before an error.
                 let _ = stream.read_to_end(&mut text);
             }
             String::from_utf8_lossy(&text).into_owned()

@@ -1,4 +1,4 @@
-//! How a lab comes up.
+//! Creates and starts a lab.
 
 use std::fs;
 use std::io;
@@ -27,7 +27,8 @@ use crate::programs::{copy_program, write_program};
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// A program that comes back and does nothing would be waited for.
+/// Checks that `program` is a kwbase. With a program that succeeds and does nothing, the lab would wait until
+/// its deadline.
 fn must_be_kwbase(program: &Path) -> Result<(), LabError> {
     let output = proc::run(Command::new(program).arg("version"), START);
     let said = output.map_err(io_error(format!("{} version", program.display())))?;
@@ -41,7 +42,8 @@ fn must_be_kwbase(program: &Path) -> Result<(), LabError> {
 }
 
 impl Lab {
-    /// The lab, and its ports, which are to be held until something listens there.
+    /// Creates the lab's files and hosts. The caller must hold the returned block of ports until the lab
+    /// listens on them.
     pub(super) fn prepare(
         options: &LabOptions,
         flags: Vec<String>,
@@ -119,7 +121,7 @@ impl Lab {
         if !self.info.real {
             self.start_twin(options)?;
         }
-        // One by one, so that node ids are the numbers of the names.
+        // Start the nodes one at a time, so that each node id matches the number in its host's name.
         for (index, host) in self.info.hosts.iter().enumerate() {
             self.go_on()?;
             self.start(host)?;
@@ -187,11 +189,12 @@ impl Lab {
             }
             thread::sleep(Duration::from_millis(5));
         }
-        // Nobody else waits for it, and without that it would stay a zombie as long as this process lives.
+        // Reap the child in a thread. Otherwise it would remain a zombie until this process exits.
         let owner = child.stdin.take();
         thread::spawn(move || {
             let ended = child.wait();
-            // Held until here: closed, it tells the lab that its owner is gone.
+            // Keep the pipe open until now: the lab's process takes its closing to mean that its owner has
+            // exited.
             drop(owner);
             ended
         });
@@ -224,7 +227,7 @@ impl Lab {
                 break status;
             }
             if Instant::now() > deadline {
-                // It is left alone: it may yet come up, and `down` finds it by its pid file.
+                // Do not kill it. It may still start, and `down` finds it by its pid file.
                 return Err(LabError::Deadline(format!("{} did not come back", what())));
             }
             thread::sleep(Duration::from_millis(5));
@@ -237,7 +240,7 @@ impl Lab {
         Err(failed(&args, &Output { code: status.code(), stdout: String::new(), stderr: words }))
     }
 
-    /// The beginning of a command line that runs a host's kwbase in a session of its own.
+    /// Returns a command that runs a host's kwbase in a new session. The caller appends the arguments.
     fn detached(&self, host: &LabHost) -> Result<Command, LabError> {
         if self.info.net.is_some() {
             let mut command = self.enter(host)?;
@@ -267,7 +270,7 @@ impl Lab {
         args
     }
 
-    /// Nodes that are live by the word of the first.
+    /// Returns the number of live nodes according to the first node.
     fn live_nodes(&self) -> Result<usize, LabError> {
         let Some(first) = self.info.hosts.first() else { return Ok(0) };
         let args = ["node", "status", "--format=csv", &host_flag(first)];
@@ -304,7 +307,7 @@ impl Lab {
         Ok(())
     }
 
-    /// `joined` is when the last node was seen live.
+    /// Returns `true` if every range is fully replicated. `joined` is when the last node was seen live.
     fn is_replicated(&self, joined: Instant) -> Result<bool, LabError> {
         if !self.info.real {
             let address = LabAddress::read(&self.info.dir).map_err(io_error("lab"))?;
@@ -312,7 +315,7 @@ impl Lab {
             return Ok(matches!(reply, ControlReply::Replicated(true)));
         }
         let end = Instant::now() + Duration::from_secs(30);
-        // What the descriptors say is true at once.
+        // Check the range descriptors first, since they are always current.
         let least = self.info.hosts.len().min(3);
         let thin = self.sql(
             &format!(
@@ -324,8 +327,8 @@ impl Lab {
         if thin.lines().last() != Some("0") {
             return Ok(false);
         }
-        // What each zone wants is known to the gauges. They are computed and written every ten seconds: only what
-        // was written so long after the last node had joined counts that node.
+        // Only the gauges account for each zone's replication factor. They are written every ten seconds, so
+        // use only those written at least ten seconds after the last node joined.
         let Some(fresh) = joined.elapsed().as_secs().checked_sub(10) else { return Ok(false) };
         let gauges = self.sql(
             &format!(
@@ -362,10 +365,10 @@ impl Lab {
     }
 }
 
-/// A copy of the executable that is the lab's own, so that the lab goes on when the file is built anew or replaced: what is
-/// started later would find the new one, or none. No link: what somebody does to the file would show in the lab's hosts.
+/// Copies the executable into the lab, so that the lab keeps working if the original is rebuilt or replaced.
+/// A link would not do, because changes to the original would show in the lab's hosts.
 fn own_executable(dir: &Path, given: Option<&Path>) -> io::Result<PathBuf> {
-    // The one that runs, also where its file is gone by now.
+    // This path works even if the running executable's file has been deleted.
     let running = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
     let bin = dir.join("bin");
     fs::create_dir_all(&bin)?;
@@ -374,7 +377,8 @@ fn own_executable(dir: &Path, given: Option<&Path>) -> io::Result<PathBuf> {
     Ok(own)
 }
 
-/// The twin's `kwbase`: a script, because the executable is told by its environment what it is to be.
+/// Writes the simulator's `kwbase`. It is a script because the executable takes its role from environment
+/// variables.
 fn write_wrapper(dir: &Path, executable: &Path) -> io::Result<PathBuf> {
     let quote = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
     let text = format!(

@@ -1,4 +1,4 @@
-//! A host as a machine of its own: how it is made, what runs on it, and how it goes.
+//! A host with its own namespaces: creating it, running commands on it, and removing it.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -17,8 +17,8 @@ use super::HostFile;
 use super::network::{self, LabNet, Tools};
 use crate::process::{ROLE, ROLE_INIT};
 
-/// Directories that every host has to itself, at the same path below `hosts/NAME/root` of the lab's directory. What a
-/// host writes elsewhere is kept in memory, and gone with it.
+/// Directories that are private to each host, stored under `hosts/NAME/root` in the lab's directory. Anything
+/// that a host writes elsewhere is kept in memory and disappears with the host.
 const OWN: &[&str] = &[
     "etc/kaiwudb",
     "etc/ssh",
@@ -30,25 +30,26 @@ const OWN: &[&str] = &[
     "run",
     "tmp",
     "usr/local/kaiwudb",
-    // Not the store itself, which could not be moved aside as a mount point.
+    // Mount the parent of the store, because a mount point cannot be renamed.
     "var/lib",
     "var/log",
     "var/tmp",
 ];
 
-/// Where a host sees the lab's `hub` directory.
+/// Path at which a host sees the lab's `hub` directory.
 pub(in crate::lab) const HUB: &str = "/run/kwdb-lab";
 
-/// Makes a host's files of its own and becomes its first process. Runs in fresh mount, process, UTS and network
-/// namespaces, in which it hides this machine's files behind an overlay whose upper layer is in memory.
+/// Script that sets up a host's file system and becomes its init process. It runs in fresh mount, process,
+/// UTS and network namespaces, and covers this machine's files with an overlay whose upper layer is in
+/// memory.
 const SETUP: &str = include_str!("setup.sh");
 
-/// Puts a file there all at once.
+/// Script that writes a file atomically.
 const PUT: &str = include_str!("put.sh");
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A host of a lab in namespaces of its own, whether it is there or not.
+/// A lab's host with its own namespaces. It may not have been created yet.
 #[derive(Debug)]
 pub(in crate::lab) struct Machine<'a> {
     pub(super) dir: &'a Path,
@@ -65,17 +66,17 @@ impl<'a> Machine<'a> {
         self.name
     }
 
-    /// Its directory in the lab's.
+    /// Returns the host's directory inside the lab's directory.
     pub(in crate::lab) fn home(&self) -> PathBuf {
         self.dir.join("hosts").join(self.name)
     }
 
-    /// A file in one of the directories of [`OWN`], as this machine sees it.
+    /// Returns the path on this machine of a file in one of the directories of [`OWN`].
     pub(in crate::lab) fn own(&self, path: &str) -> PathBuf {
         self.home().join("root").join(path.trim_start_matches('/'))
     }
 
-    /// Makes its directories, which are empty but for the twin's `kwbase` and an empty store.
+    /// Creates the host's private directories, with an empty store and the simulator's `kwbase`.
     pub(in crate::lab) fn prepare(&self, real: bool) -> Result<(), LabError> {
         let home = self.home();
         let making = |path: &Path| io_error(format!("cannot make {}", path.display()));
@@ -108,7 +109,7 @@ impl<'a> Machine<'a> {
         Ok(())
     }
 
-    /// Makes its namespaces, and comes back when its first process runs.
+    /// Creates the host's namespaces, and waits until its init process runs.
     pub(in crate::lab) fn boot(
         &self,
         tools: &Tools,
@@ -119,7 +120,7 @@ impl<'a> Machine<'a> {
         self.net.make_host(tools, self.name, address)?;
         let log_file = self.home().join("log");
         let log = append(&log_file).map_err(io_error("log"))?;
-        // No Ctrl-C of the terminal in which the lab is made reaches it.
+        // Use a new session, so that Ctrl-C in the caller's terminal does not reach the host.
         let mut command = Command::new(&tools.setsid);
         command.arg(&tools.nsenter).arg(format!("--net={}", network::file(&self.namespace()).display()));
         command.arg(&tools.unshare).args([
@@ -155,7 +156,7 @@ impl<'a> Machine<'a> {
             });
         }
         let answer = hears.recv_timeout(PATIENCE);
-        // Nobody else waits for it, and without that it would stay a zombie as long as this process lives.
+        // Reap the child in a thread. Otherwise it would remain a zombie until this process exits.
         thread::spawn(move || child.wait());
         if answer.is_ok_and(|line| line == "ready\n") {
             return Ok(());
@@ -172,12 +173,12 @@ impl<'a> Machine<'a> {
         self.net.namespace(self.name)
     }
 
-    /// By this argument the parent of its first process is known.
+    /// Returns the command-line argument that identifies the parent of the host's init process.
     fn marker(&self) -> String {
         format!("kwdb-lab-host={}", self.namespace())
     }
 
-    /// Runs a command on it as root.
+    /// Returns a command that runs a program on the host as root.
     pub(in crate::lab) fn enter(&self, tools: &Tools) -> Result<Command, LabError> {
         let marker = self.marker();
         let parent = processes(&self.namespace())
@@ -190,7 +191,7 @@ impl<'a> Machine<'a> {
             .arg(format!("--uts={}", of("uts")))
             .arg(format!("--net={}", of("net")))
             .arg(format!("--pid={}", of("pid_for_children")))
-            // Where this process was itself put under another root, that of the namespace is not the host's.
+            // If this process runs in a chroot, the namespace's root is not the host's root.
             .arg(format!("--root=/proc/{}/root", parent.pid))
             .arg("--")
             .env_clear()
@@ -199,7 +200,7 @@ impl<'a> Machine<'a> {
         Ok(command)
     }
 
-    /// Puts a file on it while it runs.
+    /// Writes a file on the running host.
     pub(in crate::lab) fn put(&self, tools: &Tools, file: &HostFile) -> Result<(), LabError> {
         let what = || format!("{} on {}", file.path.display(), self.name);
         let mut child = self
@@ -224,7 +225,7 @@ impl<'a> Machine<'a> {
         })
     }
 
-    /// The process of its node.
+    /// Returns the process of the host's node.
     pub(in crate::lab) fn node(&self) -> Option<Process> {
         let node = processes(&self.namespace()).find(|found| {
             found.program() == "kwbase"
@@ -233,13 +234,13 @@ impl<'a> Machine<'a> {
         node.map(|found| found.process)
     }
 
-    /// Every process of a host whose program has that name.
+    /// Returns the host's processes that run `program`.
     pub(super) fn all(&self, program: &str) -> Vec<Process> {
         let all = processes(&self.namespace()).filter(|found| found.program() == program);
         all.map(|found| found.process).collect()
     }
 
-    /// Ends every process on it and removes its network.
+    /// Kills every process on the host and removes its network.
     pub(in crate::lab) fn remove(&self, tools: &Tools) -> Result<(), LabError> {
         end_all(&self.namespace(), self.name)?;
         self.net.remove_host(tools, self.name)
@@ -254,7 +255,7 @@ struct Found {
 }
 
 impl Found {
-    /// The name of its program, as it calls itself.
+    /// Returns the program's name, taken from the first argument.
     fn program(&self) -> &str {
         let first = self.arguments.first().map(String::as_str).unwrap_or_default();
         let first = first.split([' ', ':']).next().unwrap_or_default();
@@ -262,20 +263,20 @@ impl Found {
     }
 }
 
-/// Every process in that network namespace.
+/// Lists the processes in a network namespace.
 fn processes(namespace: &str) -> impl Iterator<Item = Found> + use<> {
     let wanted = fs::metadata(network::file(namespace)).map(|file| (file.dev(), file.ino())).ok();
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
     all.filter_map(move |entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let process = Process::open(pid)?;
-        // Looked at after the handle was had, so that both are of one process.
+        // Check the namespace after opening the handle, so that both refer to the same process.
         let own = fs::metadata(entry.path().join("ns/net")).ok()?;
         ((own.dev(), own.ino()) == wanted?).then(|| Found { pid, process, arguments: arguments(pid) })
     })
 }
 
-/// Ends every process in that network namespace.
+/// Kills every process in a network namespace.
 fn end_all(namespace: &str, what: &str) -> Result<(), LabError> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -295,7 +296,7 @@ fn end_all(namespace: &str, what: &str) -> Result<(), LabError> {
     }
 }
 
-/// Writes a file below a directory that stands for a host's root.
+/// Writes a host's file under `root`, the directory that represents the host's `/`.
 pub(in crate::lab) fn write_into(root: &Path, file: &HostFile) -> io::Result<()> {
     let relative = file.path.strip_prefix("/").map_err(io::Error::other)?;
     let path = root.join(relative);
@@ -305,6 +306,6 @@ pub(in crate::lab) fn write_into(root: &Path, file: &HostFile) -> io::Result<()>
     let mut open: File =
         fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
     open.write_all(&file.content)?;
-    // Whatever the mask of this process.
+    // Set the mode explicitly, so that the umask does not apply.
     open.set_permissions(fs::Permissions::from_mode(file.mode))
 }

@@ -1,9 +1,9 @@
-//! Hosts that are small machines of their own: a network namespace with an IP address, a private view of this
-//! machine's files, processes of their own and an sshd. Linux, as root.
+//! Hosts that behave like small separate machines. Each has a network namespace with an IP address, a private
+//! view of this machine's files, its own processes and an sshd. Needs Linux and root.
 //!
-//! Nothing of this machine is changed but for namespaces, one network interface, and the lab's directory: a host sees
-//! this machine's files through an overlay that keeps what the host writes, and the directories of `OWN` lie in
-//! `hosts/NAME/root` of the lab's directory.
+//! The only changes to this machine are namespaces, one network interface and the lab's directory. A host
+//! sees this machine's files through an overlay that captures its writes. The directories of `OWN` are stored
+//! under `hosts/NAME/root` in the lab's directory.
 
 mod machine;
 mod network;
@@ -19,13 +19,13 @@ pub use network::LabNet;
 pub(super) use network::Tools;
 pub(super) use sshd::prepare as prepare_operator;
 
-/// What the operator of such a lab has in its directory, beside certificates; the last is what `ssh-keygen -R` leaves.
+/// The operator's SSH files in the lab's directory. The last is the backup that `ssh-keygen -R` leaves.
 pub(super) const OPERATOR_FILES: [&str; 5] =
     [sshd::SSH_CONFIG, sshd::KNOWN_HOSTS, sshd::KEY, "id_ed25519.pub", "known_hosts.old"];
 
-/// The user beside root whom a host knows; it may do everything through `sudo -n`.
+/// The non-root user of every host. It may run anything with `sudo -n`.
 pub const ORDINARY_USER: &str = "kaiwudb";
-/// The program on a host: where KWDB's packages install it.
+/// Path of `kwbase` on a host, where KWDB's packages install it.
 pub const PROGRAM: &str = "/usr/local/kaiwudb/bin/kwbase";
 /// The certificates on a host of a secure lab, where KWDB's packages keep them.
 pub const CERTS: &str = "/etc/kaiwudb/certs";
@@ -33,42 +33,43 @@ pub const CERTS: &str = "/etc/kaiwudb/certs";
 pub const INSTALL_DIR: &str = "/opt/kwdb_install";
 /// The store on a host, where KWDB's packages keep it.
 pub(super) const STORE: &str = "/var/lib/kaiwudb";
-/// The first host's number in the subnet is this plus one.
+/// The first host's address ends in this number plus one.
 const FIRST: usize = 10;
-/// Hosts of a lab, by their numbers in the subnet.
+/// Maximum number of hosts in a lab.
 pub(super) const MOST: usize = 200;
 
-/// What the hosts of a lab are.
+/// The kind of hosts that a lab has.
 #[derive(Clone, Debug, Default)]
 pub enum Hosts {
     /// Directories and loopback ports of this machine.
     #[default]
     Processes,
-    /// Small machines of their own, each with its own address, files, processes and sshd. Needs Linux, root, `ip`,
-    /// `unshare` and `nsenter`, `sshd` and `ssh-keygen`, and overlay file systems.
+    /// Namespaced hosts, each with its own address, files, processes and sshd. Needs Linux, root, `ip`,
+    /// `unshare`, `nsenter`, `sshd`, `ssh-keygen` and overlay file systems.
     Netns(NetnsOptions),
 }
 
-/// How hosts in network namespaces are made.
+/// Options for hosts in network namespaces.
 #[derive(Clone, Debug, Default)]
 pub struct NetnsOptions {
-    /// As whom the lab's ssh_config logs in.
+    /// The user that the lab's `ssh_config` logs in as.
     pub login: Login,
-    /// Whether hosts are as `deploy.sh` installs them: with stand-ins of the script, of `systemctl` and of `kw-status`
-    /// ([`standin`](crate::standin)), the files MODE and NODE, and the unit `kaiwudb`, from which nodes are run.
+    /// True to set the hosts up as `deploy.sh` does. They get stand-ins for the script, `systemctl` and
+    /// `kw-status` ([`standin`](crate::standin)), the files MODE and NODE, and the unit `kaiwudb`, which runs
+    /// the nodes.
     pub deploy: bool,
-    /// Put on every host, also on those that are added later.
+    /// Files to put on every host, including those added later.
     pub files: Vec<HostFile>,
 }
 
-/// As whom the operator logs in on the hosts.
+/// The user that the operator logs in as.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Login {
     /// root.
     #[default]
     Root,
-    /// [`ORDINARY_USER`], for whom `sudo -n` does everything.
+    /// [`ORDINARY_USER`], who may run anything with `sudo -n`.
     Ordinary,
 }
 
@@ -82,7 +83,7 @@ impl Login {
     }
 }
 
-/// A file for a host's private tree, which hides the machine's own file of that name there. Its owner is root.
+/// A file to put on a host, owned by root. On that host it hides this machine's file of the same path.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct HostFile {
     path: PathBuf,
@@ -91,10 +92,10 @@ pub struct HostFile {
 }
 
 impl HostFile {
-    /// A file with that content and mode, such as `0o755`.
+    /// Creates a file with the given content and mode, such as `0o755`.
     ///
     /// # Errors
-    /// `InvalidInput`: the path is not absolute, or has a `..` in it.
+    /// Returns `InvalidInput` if the path is not absolute or contains `..`.
     pub fn new(path: impl Into<PathBuf>, content: impl Into<Vec<u8>>, mode: u32) -> io::Result<Self> {
         let path = path.into();
         let normal = path.components().skip(1).all(|c| matches!(c, Component::Normal(_)));
@@ -110,23 +111,23 @@ impl HostFile {
         Ok(Self { path, content: content.into(), mode: mode & 0o7777 })
     }
 
-    /// The same with the content of a file of this machine.
+    /// Like [`new`](Self::new), but reads the content from a file on this machine.
     ///
     /// # Errors
-    /// As [`new`](Self::new); the file cannot be read.
+    /// Fails like [`new`](Self::new), or if `source` cannot be read.
     pub fn copy_of(source: &Path, path: impl Into<PathBuf>, mode: u32) -> io::Result<Self> {
         let content = std::fs::read(source)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", source.display())))?;
         Self::new(path, content, mode)
     }
 
-    /// Where it lies on the host.
+    /// Returns the file's path on the host.
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// What a lab of such hosts lacks on this machine.
+/// Returns the error for a requirement that this machine does not meet.
 fn unfit(what: impl Into<String>, cure: &'static str) -> LabError {
     LabError::Unfit { what: what.into(), cure }
 }

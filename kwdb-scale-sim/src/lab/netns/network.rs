@@ -1,8 +1,8 @@
-//! The network of a lab: a namespace that holds a bridge, one for each host, and one interface through which the
-//! operator reaches them all.
+//! The network of a lab: one namespace with a bridge, one namespace for each host, and one interface through
+//! which the operator reaches all hosts.
 //!
-//! The bridge is in a namespace of its own, where no packet filter of this machine looks at what the hosts say to
-//! each other.
+//! The bridge has its own namespace so that this machine's packet filters do not apply to traffic between
+//! hosts.
 
 use std::env;
 use std::fs;
@@ -17,13 +17,13 @@ use super::super::{LabError, io_error};
 use super::{FIRST, Login, NetnsOptions, unfit};
 use crate::process::random;
 
-/// The operator's number in the subnet.
+/// Last octet of the operator's address.
 const OPERATOR: u8 = 254;
 const BRIDGE: &str = "br0";
 const UPLINK: &str = "up0";
 const NAMESPACES: &str = "/run/netns";
 
-/// Programs of this machine that make hosts, by absolute paths.
+/// Absolute paths of the programs that are needed to create hosts.
 #[derive(Debug)]
 pub(in crate::lab) struct Tools {
     pub(super) ip: PathBuf,
@@ -35,7 +35,7 @@ pub(in crate::lab) struct Tools {
 }
 
 impl Tools {
-    /// Finds them all, and that we may use them.
+    /// Finds all the programs. Fails if one is missing, or if this process is not root.
     pub(in crate::lab) fn find() -> Result<Self, LabError> {
         if !rustix::process::geteuid().is_root() {
             return Err(unfit(
@@ -64,7 +64,7 @@ impl Tools {
         })
     }
 
-    /// `ip` with one command a line, in a namespace or in ours.
+    /// Runs `ip` in batch mode, one command per line, in `namespace` or else in the current one.
     fn ip(&self, namespace: Option<&str>, lines: &str) -> Result<String, LabError> {
         let what = || format!("`ip` in {}", namespace.unwrap_or("the namespace of the operator"));
         let mut command = Command::new(&self.ip);
@@ -93,23 +93,24 @@ impl Tools {
     }
 }
 
-/// The network of a lab whose hosts are machines of their own.
+/// The network of a lab whose hosts have their own namespaces.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LabNet {
-    /// Begins the name of every namespace of the lab, and is that of the operator's interface and of the namespace
-    /// with the bridge.
+    /// Name of the operator's interface and of the bridge's namespace, and the prefix of the hosts'
+    /// namespaces.
     pub id: String,
-    /// The first three numbers of every address.
+    /// The first three octets of every address.
     pub subnet: [u8; 3],
-    /// As whom the lab's ssh_config logs in.
+    /// The user that the lab's `ssh_config` logs in as.
     pub login: Login,
-    /// Whether hosts were installed with `deploy.sh`, and nodes run from the unit that it makes.
+    /// True if the hosts are set up as by `deploy.sh`, and nodes run from its unit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deploy: bool,
 }
 
 impl LabNet {
-    /// A name that nobody has, and a subnet that nothing of this machine knows a way to. Makes nothing.
+    /// Chooses a random name, and a subnet that overlaps no address or route of this machine. Creates
+    /// nothing.
     pub(in crate::lab) fn choose(tools: &Tools, how: &NetnsOptions) -> Result<Self, LabError> {
         let taken = prefixes(&tools.ip(None, "addr show\nroute show table all\n")?);
         let subnet = free_subnet(&taken, random).ok_or_else(|| {
@@ -148,7 +149,7 @@ impl LabNet {
         Ipv4Addr::new(a, b, c, number)
     }
 
-    /// Makes the bridge and the operator's interface.
+    /// Creates the bridge and the operator's interface.
     pub(in crate::lab) fn make(&self, tools: &Tools) -> Result<(), LabError> {
         let (id, operator) = (&self.id, self.operator());
         tools.ip(None, &format!("netns add {id}\n"))?;
@@ -165,7 +166,7 @@ impl LabNet {
         tools.ip(Some(id), &format!("link set {UPLINK} master {BRIDGE} up\n")).map(drop)
     }
 
-    /// Makes a host's namespace and its interface.
+    /// Creates a host's namespace and its interface.
     pub(super) fn make_host(&self, tools: &Tools, host: &str, address: Ipv4Addr) -> Result<(), LabError> {
         let namespace = self.namespace(host);
         tools.ip(None, &format!("netns add {namespace}\n"))?;
@@ -177,7 +178,7 @@ impl LabNet {
         tools.ip(Some(&namespace), &lines).map(drop)
     }
 
-    /// Pulls a host's cable, or puts it in again.
+    /// Sets a host's link up or down.
     pub(in crate::lab) fn connect(&self, tools: &Tools, host: &str, on: bool) -> Result<(), LabError> {
         let state = if on { "up" } else { "down" };
         tools.ip(Some(&self.id), &format!("link set {host} {state}\n")).map(drop)
@@ -186,7 +187,7 @@ impl LabNet {
     /// Removes a namespace in which no process is left.
     pub(super) fn remove_host(&self, tools: &Tools, host: &str) -> Result<(), LabError> {
         let namespace = self.namespace(host);
-        // At once: what is left in a namespace goes some time after it.
+        // Delete the link explicitly, because the kernel cleans up a deleted namespace only after a delay.
         if exists(&self.id) {
             let _ = tools.ip(Some(&self.id), &format!("link del {host}\n"));
         }
@@ -206,7 +207,7 @@ fn remove(tools: &Tools, namespace: &str) -> Result<(), LabError> {
     if exists(namespace) { tools.ip(None, &format!("netns del {namespace}\n")).map(drop) } else { Ok(()) }
 }
 
-/// The file that stands for a namespace.
+/// Returns the file that represents a namespace.
 pub(super) fn file(namespace: &str) -> PathBuf {
     Path::new(NAMESPACES).join(namespace)
 }
@@ -215,7 +216,7 @@ fn exists(namespace: &str) -> bool {
     fs::symlink_metadata(file(namespace)).is_ok()
 }
 
-/// What the words of `ip` call an address or a network, but for the default route.
+/// Extracts the addresses and networks from the output of `ip` as (address, mask), except the default route.
 fn prefixes(text: &str) -> Vec<(u32, u32)> {
     text.split_whitespace()
         .filter_map(|word| {
@@ -226,7 +227,7 @@ fn prefixes(text: &str) -> Vec<(u32, u32)> {
         .collect()
 }
 
-/// A subnet of 256 private addresses that overlaps nothing that is taken.
+/// Picks a private /24 subnet that overlaps nothing in `taken`.
 fn free_subnet(taken: &[(u32, u32)], mut random: impl FnMut() -> u64) -> Option<[u8; 3]> {
     let free = |net: &[u8; 3]| {
         let [a, b, c] = *net;

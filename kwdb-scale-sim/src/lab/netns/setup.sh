@@ -4,13 +4,13 @@ shift 9
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export PATH
 
-# The machine's files, with a layer of our own above them.
+# Cover the files of the machine with a private in-memory overlay.
 mount -t tmpfs -o mode=755 kwdb-lab "$home/machine"
 cd "$home/machine"
 mkdir upper work root nothing
 mount -t overlay -o lowerdir=/,upperdir=upper,workdir=work kwdb-lab root
 for dir in usr etc var opt; do
-  # An overlay does not look into what is mounted below it.
+  # An overlay does not include file systems mounted below its lower directory.
   mountpoint -q "/$dir" || continue
   mkdir "upper-$dir" "work-$dir"
   mount -t overlay -o "lowerdir=/$dir,upperdir=upper-$dir,workdir=work-$dir" kwdb-lab "root/$dir"
@@ -21,7 +21,7 @@ pivot_root . .kwdb-lab-machine
 cd /
 old=/.kwdb-lab-machine
 
-# From here every path is the host's own.
+# From here on, every path refers to the file system of the host.
 mount -t proc proc /proc
 mount -t sysfs -o ro sysfs /sys
 mount --rbind "$old/dev" /dev
@@ -29,7 +29,8 @@ mount -t tmpfs -o mode=1777 tmpfs /dev/shm
 for dir do
   mkdir -p "/$dir"
   own="$old$home/root/$dir"
-  # Stores are on a file system that no other machine sees: a process elsewhere could hold them otherwise.
+  # Put stores on a file system that no other host shares. Otherwise a process elsewhere could appear to hold
+  # them.
   if [ "$dir" = var/lib ]; then
     mkdir -p "$old$home/work"
     ! mount -t overlay -o "lowerdir=$old$home/machine/nothing,upperdir=$own,workdir=$old$home/work" kwdb-lab "/$dir" ||
@@ -39,7 +40,7 @@ for dir do
 done
 mkdir -p /run/kwdb-lab /run/sshd /run/lock
 mount --bind "$old$hub" /run/kwdb-lab
-# A link would lead to the machine's.
+# Remove the old file first, since it may be a symlink to that of the machine.
 rm -f /etc/hosts
 ln -s /run/kwdb-lab/hosts /etc/hosts
 : > /run/init
@@ -52,10 +53,10 @@ else
   mount --bind "$old$executable" /usr/local/kaiwudb/lib/kwbase
 fi
 echo "$name" > /proc/sys/kernel/hostname
-# No container engine runs on a host. Every look at it would start the machine's client to learn that.
+# Hosts have no container engine. Remove the client, or every inspection would run it only to find that out.
 rm -f /usr/bin/docker /usr/local/bin/docker
 
-# Nobody logs in with a password, and a locked account would not be let in with a key either.
+# Disable passwords without locking the accounts, since sshd refuses a locked account even with a key.
 sed -i "s/^root:[^:]*:/root:*:/; /^$user:/d" /etc/shadow
 grep -q "^$user:" /etc/passwd || {
   id=990
@@ -66,7 +67,7 @@ grep -q "^$user:" /etc/passwd || {
 echo "$user:*:19000:0:99999:7:::" >> /etc/shadow
 mkdir -p "/home/$user"
 chown "$user:" "/home/$user"
-# What the installer gives to the user of its unit.
+# Like the installer, give these directories to the user of the unit.
 [ ! -e /etc/kaiwudb/info/MODE ] || chown -R "$user:" /etc/kaiwudb /var/lib/kaiwudb
 tar -C "$old$files" -cf - . | tar -C / --no-overwrite-dir --keep-directory-symlink -xf -
 

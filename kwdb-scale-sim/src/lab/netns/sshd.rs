@@ -26,7 +26,7 @@ pub(in crate::lab) const KNOWN_HOSTS: &str = "known_hosts";
 /// The operator's key in a lab's directory.
 pub(in crate::lab) const KEY: &str = "id_ed25519";
 
-/// Makes the operator's key and the beginning of the ssh_config.
+/// Creates the operator's key and the common part of `ssh_config`.
 pub(in crate::lab) fn prepare(tools: &Tools, dir: &Path, user: &str) -> Result<(), LabError> {
     keygen(tools, &dir.join(KEY), "kwdb-lab operator")?;
     let text = format!(
@@ -38,7 +38,7 @@ pub(in crate::lab) fn prepare(tools: &Tools, dir: &Path, user: &str) -> Result<(
     fs::write(dir.join(SSH_CONFIG), text).map_err(io_error(SSH_CONFIG))
 }
 
-/// A path as ssh reads it: in quotes, with `%` doubled.
+/// Formats a path for `ssh_config`: in quotes, with `%` doubled.
 fn value(path: &Path) -> String {
     format!("\"{}\"", path.display().to_string().replace('%', "%%"))
 }
@@ -64,7 +64,8 @@ fn public(key: &Path) -> PathBuf {
 }
 
 impl Machine<'_> {
-    /// Gives a host that is not made yet its key and its configuration, and tells the operator of it.
+    /// Writes a new host's SSH key and sshd configuration, and adds the host to the operator's `known_hosts`
+    /// and `ssh_config`.
     pub(in crate::lab) fn prepare_sshd(&self, tools: &Tools, address: Ipv4Addr) -> Result<(), LabError> {
         let key = self.own(HOST_KEY);
         keygen(tools, &key, &format!("root@{}", self.name))?;
@@ -90,13 +91,13 @@ impl Machine<'_> {
         add(SSH_CONFIG, format!("Host {}\n  HostName {address}\n", self.name))
     }
 
-    /// Starts its sshd, and comes back when that answers.
+    /// Starts the host's sshd, and waits until it accepts connections.
     pub(in crate::lab) fn start_sshd(&self, tools: &Tools, address: Ipv4Addr) -> Result<(), LabError> {
         if !self.all("sshd").is_empty() {
             return Err(LabError::Running(format!("sshd of {}", self.name)));
         }
         let mut command = self.enter(tools)?;
-        // It has the same path there, and calls itself by it again for every connection.
+        // Use the absolute path, which is the same on the host: sshd re-executes itself for every connection.
         command.arg(&tools.sshd).args(["-E", "/var/log/sshd.log"]);
         let ended = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
         let started = ended.map_err(io_error(format!("sshd of {}", self.name)))?.success();
@@ -116,7 +117,7 @@ impl Machine<'_> {
         })
     }
 
-    /// Ends its sshd and every session; what a session started may go on.
+    /// Kills the host's sshd and all its sessions. Processes that a session started may keep running.
     pub(in crate::lab) fn stop_sshd(&self) -> Result<(), LabError> {
         let all = self.all("sshd");
         if all.is_empty() {
@@ -130,7 +131,7 @@ impl Machine<'_> {
         }
     }
 
-    /// Gives it another key, of which the operator is not told, and starts its sshd again.
+    /// Gives the host a new key and restarts its sshd. The operator's `known_hosts` is not updated.
     pub(in crate::lab) fn rekey(&self, tools: &Tools, address: Ipv4Addr) -> Result<(), LabError> {
         let key = self.own(HOST_KEY);
         for file in [&key, &public(&key)] {
