@@ -1,19 +1,20 @@
-//! Reading a `kwbase` command line as cobra does: flags and words in any order, `--flag=value` or `--flag value`.
+//! Parses a `kwbase` command line as cobra does: flags and positional arguments in any order, `--flag=value`
+//! or `--flag value`.
 
 use std::collections::BTreeMap;
 
 use kwdb_scale_core::topology::Address;
 
-/// A command line that was understood.
+/// A parsed command line.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Args {
     /// Values by flag name, in order; booleans have `true` or `false`.
     flags: BTreeMap<&'static str, Vec<String>>,
-    /// Words after the command.
+    /// Positional arguments.
     pub(crate) words: Vec<String>,
 }
 
-/// Why a command line was not understood: the text after `ERROR: `.
+/// A parse error, holding the text that follows `ERROR: `.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct BadFlag(pub(crate) String);
 
@@ -37,7 +38,7 @@ pub(crate) const CLIENT: &[Flag] = &[
 ];
 
 impl Args {
-    /// Reads what follows the name of the command.
+    /// Parses the arguments that follow the command's name.
     pub(crate) fn parse(words: &[String], known: &[&[Flag]]) -> Result<Self, BadFlag> {
         let mut args = Self::default();
         let mut rest = words.iter();
@@ -96,7 +97,7 @@ impl Args {
         values.iter().flat_map(|v| v.split(',')).filter(|v| !v.is_empty()).map(str::to_owned).collect()
     }
 
-    /// All values of a flag, as they are.
+    /// Returns all values of a flag, without splitting them.
     pub(crate) fn all(&self, flag: &str) -> Vec<String> {
         self.flags.get(flag).cloned().unwrap_or_default()
     }
@@ -106,7 +107,7 @@ impl Args {
     }
 }
 
-/// `host:port` with the defaults that KWDB fills in.
+/// Completes `host:port` with KWDB's defaults.
 pub(crate) fn full_address(text: &str, default_port: &str) -> Address {
     let bare = text.trim();
     let (host, port) = match bare.rsplit_once(':') {

@@ -1,4 +1,4 @@
-//! Reaching a node as a client: addresses, certificates, and how each way of failing reads.
+//! Client connections to a node: addresses, certificates, and the error message for each kind of failure.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use super::ClientEnv;
 use super::args::{Args, full_address};
 use crate::model::{Cluster, Phase, QueryError, RpcError, Security};
 
-/// What a command takes to start and connect.
+/// Time that a command takes to start and connect.
 pub(crate) const LATENCY: Duration = Duration::from_millis(70);
 
-/// After so long a connection that is accepted but not answered is given up (`KWBASE_CONNECT_TIMEOUT`).
+/// Timeout for a connection that is accepted but gets no reply (`KWBASE_CONNECT_TIMEOUT`).
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 const DIAL: &str = "cannot dial server.\nIs the server running?\nIf the server is running, check --host client-side and --advertise server-side.\n\n";
@@ -22,11 +22,11 @@ const NO_CERTS: &str = "cannot load certificates.\nCheck your certificate settin
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub(crate) address: Address,
-    /// The client's own authority; none is insecure.
+    /// The CA that the client trusts, unless it is insecure.
     security: Security,
-    /// Whether root has a client certificate.
+    /// True if the client has root's certificate.
     root: bool,
-    /// `--cluster-name`, or an empty text without it. `None` if it is not verified.
+    /// The value of `--cluster-name`, empty if not given. `None` if verification is disabled.
     cluster_name: Option<String>,
     pub(crate) warnings: String,
 }
@@ -67,7 +67,7 @@ impl Client {
         Ok(Self { address, security: Security::Ca(ca), root, cluster_name, warnings })
     }
 
-    /// The server's own spelling of the address: `localhost` is 127.0.0.1 as well.
+    /// Returns the address as the server spells it, treating `localhost` and 127.0.0.1 as the same.
     fn resolved(&self, cluster: &Cluster) -> Address {
         let port = self.address.port().unwrap_or(26257);
         let other = match self.address.host() {
@@ -81,7 +81,7 @@ impl Client {
         }
     }
 
-    /// Connects by SQL. `Ok(None)`: nothing has answered yet.
+    /// Connects over SQL. Returns `Ok(None)` while the server has not replied yet.
     pub(crate) fn sql(
         &self,
         cluster: &Cluster,
@@ -133,12 +133,12 @@ impl Client {
         Err(format!("{DIAL}read tcp 127.0.0.1:{port}->{}: i/o timeout", self.address))
     }
 
-    /// When a connection that is not answered is given up.
+    /// Returns the time at which an unanswered connection times out.
     pub(crate) fn gives_up(since: Timestamp) -> Timestamp {
         since + CONNECT_TIMEOUT
     }
 
-    /// Connects to the admin service: the node's address, or why not.
+    /// Connects to the admin service. Returns the node's address, or kwbase's error message.
     pub(crate) fn rpc(&self, cluster: &Cluster) -> Result<Address, String> {
         let failed = |reason: &str| {
             format!(

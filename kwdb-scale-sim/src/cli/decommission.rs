@@ -14,7 +14,7 @@ use crate::model::{Cluster, MembershipStatus, RpcError};
 
 const COLUMNS: [&str; 5] = ["id", "is_live", "replicas", "is_decommissioning", "is_draining"];
 
-/// The pause between two calls: 5 ms, doubled each time up to 20 s, from the start again when replicas went.
+/// First pause between two polls. It doubles up to 20 s, and is reset whenever the replica count drops.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(20);
 
@@ -77,7 +77,7 @@ impl Wait {
         if self.args.get("wait") == Some("none") {
             return Step::Done;
         }
-        // A call takes a few milliseconds by itself.
+        // The call itself takes a few milliseconds.
         let call = Duration::from_millis(3);
         let again = if left < self.least {
             self.least = left;

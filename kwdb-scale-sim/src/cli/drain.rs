@@ -9,14 +9,14 @@ use super::connect::{Client, LATENCY, rpc_text};
 use super::{Output, Step};
 use crate::model::{Cluster, RpcError};
 
-/// What one `Drain` call takes.
+/// Duration of one `Drain` call.
 const CALL: Duration = Duration::from_millis(1_005);
 
 #[derive(Debug)]
 pub(crate) struct Drain {
     client: Client,
     quit: bool,
-    /// After so long without success `drain` fails and `quit` ends the node hard; `None` waits for ever.
+    /// Timeout after which `drain` fails and `quit` kills the node. `None` waits forever.
     limit: Option<Duration>,
     began: Option<Timestamp>,
     stage: Stage,
@@ -24,11 +24,11 @@ pub(crate) struct Drain {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Stage {
-    /// A call is made then.
+    /// A drain call starts at this time.
     Begin(Timestamp),
-    /// The call comes back then.
+    /// The drain call returns at this time.
     Call(Timestamp),
-    /// The shutdown call comes back then.
+    /// The shutdown call returns at this time.
     Shutdown(Timestamp),
 }
 
@@ -60,12 +60,12 @@ impl Drain {
             Stage::Call(_) => self.call(cluster, began, out, false),
             Stage::Shutdown(_) => {
                 if self.client.rpc(cluster).is_ok() {
-                    // The process is still there: it goes within a fraction of a second.
+                    // The process is still running, but will exit within a fraction of a second.
                     let soon = now + Duration::from_millis(20);
                     self.stage = Stage::Shutdown(soon);
                     return Step::At(soon);
                 }
-                // Harmless, and not always there.
+                // The real kwbase sometimes logs this harmless error.
                 if now.subsec_millisecond() % 2 == 0 {
                     out.stderr += &format!(
                         "E{} 26 rpc/context.go:1029  removing connection to {} due to error: cannot reuse client connection\n",
@@ -79,7 +79,7 @@ impl Drain {
         }
     }
 
-    /// The beginning of a call, or its end.
+    /// Starts a drain call if `first` is set, and otherwise completes it.
     fn call(&mut self, cluster: &mut Cluster, began: Timestamp, out: &mut Output, first: bool) -> Step {
         let now = cluster.now();
         let address = match self.client.rpc(cluster) {
@@ -93,7 +93,7 @@ impl Drain {
         };
         match result {
             Ok(None) => {
-                // It comes back a second after clients are done, which takes ten more at most.
+                // The call returns one second after the clients have finished, which takes up to ten seconds.
                 let clients = cluster.drain_waits_until(&address).unwrap_or(now);
                 self.stage = Stage::Call(clients + CALL);
                 self.step(cluster, out)

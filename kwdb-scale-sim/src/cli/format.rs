@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-/// How rows are printed.
+/// An output format for rows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Format {
     Tsv,
@@ -45,7 +45,7 @@ impl Format {
 fn separated(columns: &[&str], rows: &[Vec<String>], by: char) -> String {
     let quote = |field: &str| {
         let special = |c: char| c == by || matches!(c, '"' | '\n' | '\r');
-        // Go's csv writer, which is used for both, also quotes a field that starts with a blank.
+        // Go's csv writer, which prints both CSV and TSV, also quotes a field that starts with a space.
         if field.is_empty() || !field.contains(special) && !field.starts_with(' ') {
             field.to_owned()
         } else {

@@ -37,7 +37,7 @@ impl Init {
                     Err(error) => return already(now, &rpc_text(&error, "Init"), out),
                 },
             },
-            // Nobody listens yet: it tries again. Anything else will not get better.
+            // Retry while nothing listens yet. Any other error is permanent.
             Err(text) if text.starts_with("cannot dial server") => {
                 text.lines().last().unwrap_or_default().to_owned()
             }
@@ -51,7 +51,7 @@ impl Init {
     }
 }
 
-/// The error is shown three times over, as observed.
+/// Prints the error three times, as the real kwbase does.
 fn already(now: Timestamp, error: &str, out: &mut Output) -> Step {
     const HINT: &str = "HINT: Please ensure all your start commands are using --join.";
     out.stderr += &format!(

@@ -1,16 +1,16 @@
 //! The `kwbase` command line over a [`Cluster`]: the same output, on the same streams, with the same exit codes as
 //! KWDB V3.2.1.
 //!
-//! A [`Session`] is one run of one command. It never waits: [`Session::poll`] does what can be done at the
-//! cluster's present time, hands out the output since the last call, and says when to call again. [`run`] loops it
-//! on the virtual clock. `node decommission --wait=all` on three nodes goes on for ever here as it does there.
+//! A [`Session`] is one run of one command. It never blocks: [`Session::poll`] makes what progress it can at
+//! the cluster's current time, and returns the new output and when to poll again. [`run`] polls in a loop on
+//! the virtual clock. As on a real KWDB, `node decommission --wait=all` on three nodes never finishes.
 //!
 //! | command | |
 //! |---|---|
 //! | `version`, `--help` of the client commands | |
 //! | `node status`, `node ls` | SQL: every format, `--ranges --stats --decommission --all`, one id |
 //! | `node decommission`, `node recommission`, `node drain`, `quit`, `init` | the admin service |
-//! | `cert create-ca`, `create-client-ca`, `create-node`, `create-client`, `list` | of a [lab](crate::lab)'s program only: they work on files |
+//! | `cert create-ca`, `create-client-ca`, `create-node`, `create-client`, `list` | only in a [lab](crate::lab)'s program, since they work on files |
 //! | `start`, `start-single-replica`, `start-single-node` | see [`StartArgs`] |
 
 pub(crate) mod args;
@@ -35,14 +35,14 @@ use crate::model::Cluster;
 pub(crate) use start::register_flags;
 pub use start::{StartArgs, WAITING, insecure_warning, store_key};
 
-/// Where a command runs: what it finds on its machine.
+/// The environment of the machine on which a command runs.
 #[derive(Clone, Debug, Default)]
 pub struct ClientEnv {
     /// Certificate directories by path. A path that is not here does not exist.
     pub certs: BTreeMap<String, Certs>,
     /// The directory used without `--certs-dir` (`$HOME/.kwbase-certs`).
     pub default_certs: Option<String>,
-    /// The machine's name; it keeps equal store paths of different machines apart.
+    /// The machine's name, which distinguishes equal store paths on different machines.
     pub host: String,
     /// Build tag of the `kwbase` program; the cluster's configured one when `None`.
     pub build: Option<String>,
@@ -56,7 +56,7 @@ impl ClientEnv {
     }
 }
 
-/// What lies in a certificate directory.
+/// The contents of a certificate directory.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Certs {
     /// The authority, as [`Security::Ca`](crate::model::Security::Ca) names it; `None` when `ca.crt` is missing.
@@ -65,29 +65,29 @@ pub struct Certs {
     pub clients: Vec<String>,
 }
 
-/// When a [`Session`] is to be polled again.
+/// The time to poll a [`Session`] again, or its exit code.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Next {
     /// At this time of the cluster's clock.
     At(Timestamp),
-    /// It waits for something that may never happen; asking once a second is enough.
+    /// The command is waiting for something that may never happen. Polling once a second is enough.
     Hanging,
-    /// It ended with this exit code.
+    /// The command exited with this code.
     Done(i32),
 }
 
-/// Output since the last poll, and what comes next.
+/// The output since the last poll, and when to poll again.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Poll {
     /// Standard output.
     pub stdout: String,
     /// Standard error.
     pub stderr: String,
-    /// What comes next.
+    /// The time of the next poll, or the exit code.
     pub next: Next,
 }
 
-/// A command that ended, or that did not in the time it was given.
+/// The result of a command that exited or reached its time limit.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CliReply {
     /// Standard output.
@@ -117,7 +117,7 @@ enum State {
     Drain(drain::Drain),
     Init(init::Init),
     Start(Box<start::Starting>),
-    /// Does its work in one go, after the time that a connection takes.
+    /// A command that does all its work in one step, after the connection latency.
     Once(Once),
     Ended(i32),
 }
@@ -138,14 +138,14 @@ enum OnceKind {
     Recommission,
 }
 
-/// What a command does next, as its own module sees it.
+/// The result of one step of a command.
 enum Step {
     At(Timestamp),
     Hang,
     Done,
     /// The text after `ERROR: `; `Failed running` and exit code 1 follow.
     Fail(String),
-    /// Ends with this code and nothing more.
+    /// Exits with this code, without further output.
     Exit(i32),
 }
 
@@ -170,7 +170,7 @@ impl Session {
         Self { state, out }
     }
 
-    /// Goes on as far as the cluster's present time allows.
+    /// Runs the command as far as the cluster's current time allows.
     pub fn poll(&mut self, cluster: &mut Cluster) -> Poll {
         let (step, name) = match &mut self.state {
             State::Ended(code) => (Step::Exit(*code), ""),

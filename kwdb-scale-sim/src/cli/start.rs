@@ -52,16 +52,16 @@ const FLAGS: &[Flag] = &[
     ("help", "h", false),
 ];
 
-/// A start command that was understood.
+/// A parsed start command.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StartArgs {
     /// The sub-command.
     pub mode: StartMode,
-    /// Where the RPC listener binds (`--listen-addr`).
+    /// Address that the RPC listener binds (`--listen-addr`).
     pub listen: Address,
-    /// What others dial (`--advertise-addr`).
+    /// Address that other nodes dial (`--advertise-addr`).
     pub advertise: Address,
-    /// Where SQL is served when not on the RPC listener (`--sql-addr`).
+    /// SQL address, if it differs from the RPC address (`--sql-addr`).
     pub sql: Option<Address>,
     /// The HTTP listener.
     pub http: Address,
@@ -80,18 +80,18 @@ pub struct StartArgs {
 }
 
 impl StartArgs {
-    /// Reads a command line that begins with the sub-command (`start --insecure …`).
+    /// Parses a command line that begins with the sub-command (`start --insecure …`).
     ///
     /// # Errors
-    /// The text after `ERROR: `, as `kwbase` prints it.
+    /// Returns the text that `kwbase` prints after `ERROR: `.
     pub fn parse(words: &[String]) -> Result<Self, String> {
         Self::parse_as(words, Version::NEWEST)
     }
 
-    /// The same as a `kwbase` of that release reads it: before V3.0.0 there is no `--brpc-addr`.
+    /// Like [`parse`](Self::parse), but as the given release does. Before V3.0.0 there is no `--brpc-addr`.
     ///
     /// # Errors
-    /// As [`parse`](Self::parse).
+    /// Fails like [`parse`](Self::parse).
     pub fn parse_as(words: &[String], release: Version) -> Result<Self, String> {
         let can = Capabilities::of(Some(release));
         let mode = StartMode::from(words.first().map(String::as_str).unwrap_or_default());
@@ -153,7 +153,7 @@ impl StartArgs {
         })
     }
 
-    /// Where others find its HTTP port: an address that means all of a machine's is the advertised one's.
+    /// Returns the HTTP address that other nodes see. A wildcard host is replaced with the advertised host.
     fn advertised_http(&self) -> Address {
         let all = self.http.host().parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified());
         match self.http.port().filter(|_| all) {
@@ -162,8 +162,8 @@ impl StartArgs {
         }
     }
 
-    /// The model's start of it. `host` keeps equal store paths of different machines apart; `ca` names the
-    /// authority of the certificates.
+    /// Returns the parameters for starting this node in the model. `host` distinguishes equal store paths on
+    /// different machines, and `ca` names the CA of the certificates.
     pub fn node_start(&self, host: &str, ca: Option<&str>, build: Option<&str>) -> NodeStart {
         let security = match (&self.certs_dir, ca) {
             (None, _) => Security::Insecure,
@@ -175,7 +175,7 @@ impl StartArgs {
             http_address: Some(self.advertised_http()),
             locality: self.locality.clone(),
             mode: self.mode.clone(),
-            // The node's own address in the list is no use to it.
+            // The list may contain the node's own address, through which it cannot join.
             join: self.join.clone(),
             stores: self.stores.iter().map(|path| store_key(host, path)).collect(),
             build: build.map(str::to_owned),
@@ -184,7 +184,8 @@ impl StartArgs {
     }
 }
 
-/// Gives the model the attributes and the flags that nodes compare, from a command line that begins with the sub-command.
+/// Records in the model a node's attributes and the flags that must match between nodes. `words` begins with
+/// the sub-command.
 pub(crate) fn register_flags(
     cluster: &mut Cluster,
     address: &Address,
@@ -212,12 +213,12 @@ pub(crate) fn register_flags(
     Ok(())
 }
 
-/// The model's key of a store path on a machine.
+/// Returns the key under which the model knows a store path of a machine.
 pub fn store_key(host: &str, path: &str) -> String {
     format!("{host}:{}", path.trim_end_matches('/'))
 }
 
-/// What an insecure node prints first.
+/// Returns the warning that an insecure node prints first.
 pub fn insecure_warning(listen: &Address) -> String {
     format!(
         "*\n* WARNING: RUNNING IN INSECURE MODE!\n* \n* - Your cluster is open for any client that can access {}.\n* - Any user, even root, can log in without providing a password.\n* - Any user, connecting as root, can read or write any data in your cluster.\n* - There is no network encryption nor authentication, and thus no confidentiality.\n* \n* Check out how to secure your cluster on KWDB website\n*\n",
@@ -225,10 +226,10 @@ pub fn insecure_warning(listen: &Address) -> String {
     )
 }
 
-/// What a node prints that has not joined when it is ready.
+/// The message of a node that has finished starting but has not joined a cluster yet.
 pub const WAITING: &str = "*\n* INFO: initial startup completed.\n* Node will now attempt to join a running cluster, or wait for `kwbase init`.\n* Client connections will be accepted after this completes successfully.\n* Check the log file(s) for progress. \n*\n";
 
-/// A start command under way.
+/// A start command in progress.
 #[derive(Debug)]
 pub(crate) struct Starting {
     address: Address,

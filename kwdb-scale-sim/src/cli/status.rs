@@ -184,7 +184,8 @@ impl Row {
     }
 }
 
-/// `2026-11-23 12:54:56.31261`: microseconds without trailing zeros, no zone (V3.2.1).
+/// Formats a time like `2026-11-23 12:54:56.31261`: microseconds without trailing zeros, and no zone
+/// (V3.2.1).
 fn time_text(t: Timestamp) -> String {
     let whole = t.strftime("%Y-%m-%d %H:%M:%S").to_string();
     let fraction = format!(".{:06}", t.subsec_nanosecond().unsigned_abs() / 1000);
