@@ -1,5 +1,5 @@
-//! The allocator: what a range needs next, and where. Rules of V3.2.1 (`kv/kvserver/allocator.go`), driven by each
-//! store's scanner and replicate queue.
+//! The allocator, which decides the next change to a range's replicas and its target store. It follows the
+//! rules of V3.2.1 (`kv/kvserver/allocator.go`), and is driven by each store's scanner and replicate queue.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use super::pool::StoreStatus;
 use super::state::Member;
 use super::time::nanos;
 
-/// What a range needs next.
+/// The next action that a range needs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Action {
     None,
     RemoveLearner(StoreId),
     Add,
-    /// In the place of a replica on a dead or leaving store.
+    /// Replace the replica on this dead or decommissioning store.
     Replace(StoreId),
-    /// A replica on a dead or leaving store, of a range that has too many.
+    /// Remove the replica on this dead or decommissioning store, because the range has too many.
     Remove(StoreId),
-    /// One too many, and none of them is on a dead or leaving store.
+    /// Remove a surplus replica. None is on a dead or decommissioning store.
     RemoveExtra,
     Consider,
 }
@@ -41,12 +41,12 @@ impl Action {
     }
 }
 
-/// How full a store may be to take a replica that is missing, and one that only balances.
+/// Fraction of disk usage above which a store refuses a missing replica. The limit for rebalancing follows.
 const FULL_FOR_REPAIR: f64 = 0.95;
 const FULL_FOR_REBALANCE: f64 = 0.925;
 
 impl Cluster {
-    /// A replica takes the lease of a range whose holder is gone.
+    /// Gives `store` the lease of a range whose leaseholder is no longer live.
     pub(crate) fn takeover_by(&mut self, range: usize, store: StoreId) {
         let Some(r) = self.ranges.get(range) else { return };
         if r.leaseholder.is_none_or(|h| !self.store_live(h)) && r.voters.contains(&store) {
@@ -54,7 +54,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the range needs a further replica, and in whose place.
+    /// Returns `Some` if the range needs a new replica. The inner value is the store whose replica it
+    /// replaces, if any.
     pub(crate) fn needs_place(&self, range: usize) -> Option<Option<StoreId>> {
         match self.action(range) {
             Action::Add => Some(None),
@@ -63,8 +64,9 @@ impl Cluster {
         }
     }
 
-    /// Whether the replicate queue has anything to do for a range, by the process of `store` (`shouldQueue`). Only here two
-    /// settings hold time-series ranges back: a range that is processed for another reason does not ask them.
+    /// Returns `true` if the replicate queue of `store` has work for the range (`shouldQueue`). The two
+    /// settings that exclude time-series ranges apply only here, so they have no effect on a range that is
+    /// queued for another reason.
     pub(crate) fn is_worth_it(&self, range: usize, store: StoreId) -> bool {
         let Some(r) = self.ranges.get(range) else { return false };
         let lenient = self.policies.get(r.policy).is_some_and(|p| p.lenient);
@@ -82,7 +84,8 @@ impl Cluster {
         }
     }
 
-    /// Returns `true` if a snapshot is on its way that no store's queue has started.
+    /// Returns `true` if a snapshot is in flight that was started by an `EnqueueRange` request rather than by
+    /// a queue.
     fn is_copied_by_request(&self, range: usize) -> bool {
         self.ranges
             .get(range)
@@ -90,7 +93,7 @@ impl Cluster {
             .is_some_and(|change| change.queue.is_none() && self.now < change.arrives)
     }
 
-    /// The replicate queue takes the range of the highest priority.
+    /// Runs a store's replicate queue in order of priority, until it is empty or has started a copy.
     pub(crate) fn work(&mut self, process: usize, store: StoreId) {
         if !self.works(process) || self.is_mpp() {
             return;
@@ -100,7 +103,8 @@ impl Cluster {
             let Some(range) = s.queue.pop() else { return };
             s.purgatory.remove(&range);
             if self.is_copied_by_request(range) {
-                // The queue takes the learner for an abandoned one. The snapshot keeps its receiver busy to the end.
+                // The queue treats the learner as abandoned. The receiver still stays busy until the snapshot
+                // ends.
                 self.abandon(range);
             }
             if self.process_range(range, store, false) {
@@ -109,8 +113,8 @@ impl Cluster {
         }
     }
 
-    /// Does what the range needs; whether that takes time, in which the store's queue does nothing else unless it was
-    /// begun by hand.
+    /// Performs the range's next action. Returns `true` if that starts a copy, which blocks the store's queue
+    /// unless `by_hand` says that a request started it.
     pub(crate) fn process_range(&mut self, range: usize, store: StoreId, by_hand: bool) -> bool {
         let Some(r) = self.ranges.get_mut(range).filter(|r| r.leaseholder == Some(store)) else {
             return false;
@@ -140,7 +144,8 @@ impl Cluster {
                 if let Some((from, to)) =
                     rebalance.and_then(|(from, to)| Some((from, self.select_good(&to)?)))
                 {
-                    // A leaseholder that is to go hands its lease over, and the new one queues the range (`considerRebalance`).
+                    // If the leaseholder's replica is to move, transfer the lease first. The new leaseholder
+                    // queues the range (`considerRebalance`).
                     if let Some(holder) = self.lease_target(range, store).filter(|_| from == store) {
                         self.set_lease(range, Some(holder));
                         if self.is_worth_it(range, holder) {
@@ -159,7 +164,8 @@ impl Cluster {
         }
     }
 
-    /// A leaseholder does not remove itself: the lease goes first, and its new holder looks again.
+    /// Removes the replica on `old`. A leaseholder cannot remove itself, so it transfers the lease and the
+    /// new leaseholder queues the range.
     fn remove_or_hand_over(&mut self, range: usize, store: StoreId, old: StoreId) {
         if old != store {
             self.remove_voter(range, old);
@@ -170,12 +176,13 @@ impl Cluster {
         }
     }
 
-    /// Which replica of a range with too many goes (`RemoveTarget`): only stores that the leaseholder's process holds for live
-    /// are in question. One that is down for less than `server.time_until_store_dead` is not, and stays.
+    /// Picks the replica to remove from an over-replicated range (`RemoveTarget`). Only stores that the
+    /// leaseholder considers live are candidates, so a store that has been down for less than
+    /// `server.time_until_store_dead` keeps its replica.
     fn least_wanted(&mut self, range: usize, holder: StoreId) -> Option<StoreId> {
         let r = self.ranges.get(range)?;
         let up = r.voters.iter().filter(|s| self.store_up(**s)).count();
-        // What is left must have a quorum of replicas that are up to date, before anybody's liveness is asked.
+        // The remaining replicas must include an up-to-date quorum. This is checked before liveness.
         let any = up > quorum(r.voters.len() - 1);
         let live = |s: &StoreId| self.status_by(holder, *s) == StoreStatus::Available;
         let candidates: Vec<StoreId> =
@@ -196,7 +203,7 @@ impl Cluster {
 
     fn add_or_replace(&mut self, range: usize, store: StoreId, old: Option<StoreId>, by_hand: bool) -> bool {
         if old == Some(store) {
-            // A leaseholder does not remove itself: the lease goes first, and its new holder goes on.
+            // A leaseholder cannot remove itself. Transfer the lease, and the new leaseholder continues.
             if let Some(holder) = self.lease_target(range, store) {
                 self.set_lease(range, Some(holder));
                 self.enqueue(range, holder, Action::Replace(store).priority());
@@ -206,10 +213,10 @@ impl Cluster {
         let place = if old.is_none() && self.is_fragile(range) { None } else { self.place(range, old) };
         let Some(to) = place else {
             if self.stores.iter().any(|s| s.throttled_until > self.now) {
-                // No error for the purgatory: the scanner brings it again.
+                // A throttled store does not put the range in purgatory. The scanner queues it again.
                 return false;
             }
-            // Nobody can take it: it waits until something changes, and says so on one gauge only.
+            // No store can take the replica. The range waits in purgatory, which shows on only one gauge.
             if let Some(s) = self.store_mut(store) {
                 s.purgatory.insert(range);
             }
@@ -219,13 +226,14 @@ impl Cluster {
         true
     }
 
-    /// What the range needs, by the process of its leaseholder.
+    /// Returns the range's next action, as its leaseholder sees it.
     pub(crate) fn action(&self, range: usize) -> Action {
         let holder = self.ranges.get(range).and_then(|r| r.leaseholder);
         holder.map_or(Action::None, |holder| self.action_by(range, holder))
     }
 
-    /// The same by the process of `viewer`, in the allocator's order (`computeAction`).
+    /// Returns the range's next action as the store `viewer` sees it, in the allocator's order
+    /// (`computeAction`).
     fn action_by(&self, range: usize, viewer: StoreId) -> Action {
         let Some(r) = self.ranges.get(range) else { return Action::None };
         if r.change.is_some() {
@@ -264,14 +272,15 @@ impl Cluster {
         self.owner(store).is_some_and(|m| m.liveness.decommissioning)
     }
 
-    /// Expired for longer than `server.time_until_store_dead`.
+    /// Returns `true` if the store's liveness has been expired for longer than
+    /// `server.time_until_store_dead`.
     pub(crate) fn is_dead(&self, store: StoreId) -> bool {
         let limit = nanos(self.time_until_store_dead());
         self.owner(store).is_some_and(|m| m.liveness.expiration.saturating_add(limit) < self.now)
     }
 
-    /// Whether a replica more would leave an even number while a further one has no place ("avoid up-replicating to fragile
-    /// quorum", replicate_queue.go).
+    /// Returns `true` if adding a replica would give an even count, with no store available for the next one
+    /// ("avoid up-replicating to fragile quorum", replicate_queue.go).
     pub(crate) fn is_fragile(&self, range: usize) -> bool {
         let Some(r) = self.ranges.get(range) else { return false };
         let with_one_more = r.voters.len() + 1;
@@ -287,7 +296,7 @@ impl Cluster {
         self.store(store).map_or(0, |s| s.replicas.len())
     }
 
-    /// Whether a store takes new replicas at all.
+    /// Returns `true` if a store accepts new replicas. `full` is the limit of its disk usage.
     fn is_open(&self, store: StoreId, full: f64) -> bool {
         let Some(m) = self.owner(store) else { return false };
         let used = self.store(store).map_or(0, |s| s.bytes) + self.config.store_foreign;
@@ -298,20 +307,21 @@ impl Cluster {
             && (used as f64) < self.config.store_capacity as f64 * full
     }
 
-    /// A place for a further replica, or for one that takes the place of `old`.
+    /// Picks a store for a new replica, which replaces `old` if that is given.
     fn place(&mut self, range: usize, old: Option<StoreId>) -> Option<StoreId> {
         let places = self.places(range, old);
         self.select_good(&places)
     }
 
-    /// Of two drawn by chance the one with fewer replicas, so that the same stores do not meet in range after range.
+    /// Picks two stores at random and returns the one with fewer replicas. The randomness keeps ranges from
+    /// all using the same set of stores.
     fn select_good(&mut self, stores: &[StoreId]) -> Option<StoreId> {
         let mut stores = stores.to_vec();
         self.rng.shuffle(&mut stores);
         stores.into_iter().take(2).min_by_key(|s| (self.count(*s), *s))
     }
 
-    /// The best places, all of the same worth.
+    /// Returns the candidate stores that tie for the best diversity.
     pub(crate) fn places(&self, range: usize, old: Option<StoreId>) -> Vec<StoreId> {
         let open = self.candidates(range, old);
         let best = open.iter().map(|(diversity, _)| *diversity).max();
@@ -333,7 +343,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Whether a replica may go there, given those that stay.
+    /// Returns `true` if the zone's constraints allow a replica on `store`, given the replicas on `stay`.
     fn meets_constraints(&self, range: usize, store: StoreId, stay: &[StoreId]) -> bool {
         let policy = self.ranges.get(range).and_then(|r| self.policies.get(r.policy));
         let Some(policy) = policy.filter(|p| !p.constraints.is_empty()) else { return true };
@@ -347,7 +357,7 @@ impl Cluster {
         if !binding.iter().filter(|c| c.replicas.is_none()).all(|c| fits(c, store)) {
             return false;
         }
-        // Constraints for a number of replicas: a store must serve one that is not yet met, while any is.
+        // While any constraint with a replica count is unmet, the store must satisfy one of those.
         let open: Vec<_> = binding
             .iter()
             .filter(|c| c.replicas.is_some_and(|n| (stay.iter().filter(|s| fits(c, **s)).count() as u32) < n))
@@ -355,7 +365,8 @@ impl Cluster {
         open.is_empty() || open.iter().any(|c| fits(c, store))
     }
 
-    /// How different a store's locality is from those of the others, in thousandths (`DiversityScore`, roachpb/metadata.go).
+    /// Scores how much a store's locality differs from those of the others, in thousandths (`DiversityScore`,
+    /// roachpb/metadata.go).
     fn diversity(&self, store: StoreId, others: &[StoreId]) -> u64 {
         let Some(own) = self.owner(store) else { return 0 };
         let mut total = 0;
@@ -372,10 +383,11 @@ impl Cluster {
         total / (others.len() as u64).max(1)
     }
 
-    /// A move that would make a range more diverse, or balance replica counts: from which store, and to any of which.
+    /// Finds a move that improves a range's diversity or balances replica counts. Returns the source and the
+    /// possible targets.
     fn rebalance_targets(&self, range: usize) -> Option<(StoreId, Vec<StoreId>)> {
         let r = self.ranges.get(range)?;
-        // The live replicas must be a quorum of one more.
+        // The live replicas must still form a quorum after one replica is added.
         let holder = r.leaseholder?;
         let live = r.voters.iter().filter(|s| self.status_by(holder, **s) == StoreStatus::Available).count();
         if r.voters.len() > 1 && live < quorum(r.voters.len() + 1) {
@@ -434,7 +446,7 @@ impl Cluster {
         for_balance
     }
 
-    /// A move of a replica from where the constraints forbid it to where they allow it.
+    /// Finds a move from a store that violates the constraints to one that satisfies them.
     fn conforming_move(&self, range: usize, open: &[StoreId]) -> Option<(StoreId, StoreId)> {
         let r = self.ranges.get(range)?;
         self.policies.get(r.policy).filter(|p| !p.constraints.is_empty())?;
@@ -450,7 +462,8 @@ impl Cluster {
         })
     }
 
-    /// Where a lease would go to balance lease counts (`shouldTransferLeaseWithoutStats` and `TransferLeaseTarget`, allocator.go).
+    /// Returns the store to which a lease should move to balance lease counts
+    /// (`shouldTransferLeaseWithoutStats` and `TransferLeaseTarget`, allocator.go).
     fn lease_move(&self, range: usize, holder: StoreId) -> Option<StoreId> {
         let open: Vec<&super::state::Store> =
             self.stores.iter().filter(|s| self.is_open(s.id, 1.0)).collect();
@@ -463,7 +476,7 @@ impl Cluster {
         ((is_overfull || is_underfull) && low < mean - 0.5).then_some(to)
     }
 
-    /// Every range that waits for a place is tried again; and again in a minute, if any is left.
+    /// Queues every range in purgatory again. If there were any, repeats this in a minute.
     pub(crate) fn retry_purgatories(&mut self) {
         let stores: Vec<StoreId> = self.stores.iter().map(|s| s.id).collect();
         let mut any = false;

@@ -1,4 +1,4 @@
-//! The cluster as a value, its clock, and what happens by itself as time goes by.
+//! The cluster's state, its clock, and the events that happen as time passes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,40 +15,40 @@ use super::time::{self, Nanos, Queue, Rng, nanos};
 use super::types::ZoneTarget;
 use super::zones::{Policy, ZoneConfig};
 
-/// What is to happen at a point in time. Events of a process carry its number, so that they end with it.
+/// A scheduled event. Events of a process carry its number, so that they are ignored once it has exited.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Event {
     /// A process tries to join.
     Join { process: usize },
     /// A node renews its liveness record.
     Heartbeat { process: usize },
-    /// A record ends now, unless it was renewed.
+    /// A liveness record expires, unless it has been renewed.
     Expiry { node: NodeId, at: Nanos },
     /// A node writes its status.
     Status { process: usize },
-    /// A store's scanner looks at its next replica.
+    /// A store's scanner visits its next replica.
     Scan { process: usize, store: StoreId },
     /// A store's replicate queue takes the next range.
     Work { process: usize, store: StoreId },
-    /// A change of replicas ends.
+    /// A replica change finishes.
     Finish { range: usize, number: u64 },
     /// A store gossips its counts.
     GossipStore { process: usize, store: StoreId, periodic: bool },
-    /// Ranges for which there was no place are tried again everywhere.
+    /// All stores retry the ranges for which they found no target.
     Purgatory,
     /// The data of a moved replica is deleted.
     ReplicaGc { store: StoreId },
-    /// A lease whose holder is gone is taken over.
+    /// Another replica takes the lease of a node that is no longer live.
     Takeover { range: usize },
     /// The ranges of a fresh cluster split to their final number.
     SystemSplit,
     /// A graceful stop makes progress.
     Stopping { process: usize },
-    /// A process ends.
+    /// A process exits.
     Exit { process: usize, code: i32 },
 }
 
-/// One cluster of the model. See the [module](super) for what it can be asked.
+/// A simulated KWDB cluster. See the [module](super) for an overview of its methods.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     pub(crate) config: Config,
@@ -81,7 +81,7 @@ pub struct Cluster {
     pub(crate) start_flags: BTreeMap<Address, SharedFlags>,
     /// Attributes of all stores of the node at each RPC address.
     pub(crate) attributes: BTreeMap<Address, std::collections::BTreeSet<String>>,
-    /// Nodes without the decommissioning bit, dead ones counted.
+    /// Number of nodes that are not marked as decommissioning, including dead ones.
     pub(crate) counted_nodes: usize,
     pub(crate) replicas_added: u64,
     pub(crate) bytes_abandoned: u64,
@@ -90,7 +90,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A model without any process. Its clock stands at the configuration's base time.
+    /// Creates a model without any process. Its clock starts at the configuration's base time.
     pub fn new(config: Config) -> Self {
         let cluster_id = config.cluster_id.clone().unwrap_or_else(|| uuid(config.seed));
         let mut cluster = Self {
@@ -129,17 +129,17 @@ impl Cluster {
         cluster
     }
 
-    /// What the model was made with.
+    /// Returns the model's configuration.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The virtual clock.
+    /// Returns the current virtual time.
     pub fn now(&self) -> Timestamp {
         self.timestamp(self.now)
     }
 
-    /// Lets everything happen up to `until`; the clock then stands there. An earlier time changes nothing.
+    /// Processes all events up to `until` and sets the clock to it. A time in the past has no effect.
     pub fn advance_to(&mut self, until: Timestamp) {
         let until = time::from_timestamp(self.config.base_time, until);
         while let Some((at, event)) = self.events.pop_due(until) {
@@ -149,7 +149,7 @@ impl Cluster {
         self.now = self.now.max(until);
     }
 
-    /// Lets `span` go by.
+    /// Advances the clock by `span`.
     pub fn advance(&mut self, span: Duration) {
         self.advance_to(self.timestamp(self.now + nanos(span)));
     }
@@ -199,12 +199,14 @@ impl Cluster {
         (process.is_node() && !process.frozen).then_some(process)
     }
 
-    /// Whether the process behind a store works: what raft needs.
+    /// Returns `true` if the store's process is running and not frozen. Raft depends on this, not on
+    /// liveness.
     pub(crate) fn store_up(&self, store: StoreId) -> bool {
         self.node_of(store).is_some_and(|n| self.process_of(n).is_some())
     }
 
-    /// Whether a node's liveness record is valid: what the allocator and the gauges go by.
+    /// Returns `true` if the node's liveness record has not expired. The allocator and the gauges depend on
+    /// this.
     pub(crate) fn node_live(&self, node: NodeId) -> bool {
         self.member(node).is_some_and(|m| m.liveness.expiration > self.now)
     }
@@ -218,12 +220,12 @@ impl Cluster {
         up * 2 > range.voters.len()
     }
 
-    /// Whether the ranges without which nothing works (meta, liveness, system) have their quorum.
+    /// Returns `true` if the meta, liveness and system ranges have a quorum. Nothing works without them.
     pub(crate) fn system_available(&self) -> bool {
         self.mode.is_some() && self.ranges.iter().take(3).all(|r| self.has_quorum(r))
     }
 
-    /// No replica ever moves by itself.
+    /// Returns `true` unless the cluster is multi-replica. In MPP mode no replica moves automatically.
     pub(crate) fn is_mpp(&self) -> bool {
         !matches!(self.mode, Some(StartMode::MultiReplica))
     }
@@ -253,7 +255,7 @@ impl Cluster {
         }
     }
 
-    /// Whether `process` is a working node now.
+    /// Returns `true` if `process` has joined as a node and is not frozen.
     pub(crate) fn works(&self, process: usize) -> bool {
         self.processes.get(process).is_some_and(|p| p.is_node() && !p.frozen)
     }
@@ -264,7 +266,7 @@ impl Cluster {
         let first = !p.has_beaten;
         let expiry = nanos(self.config.timings.liveness_expiry);
         if !self.system_available() {
-            // The write waits for a quorum; a second later is soon enough to try again.
+            // The heartbeat needs a quorum. Retry in a second.
             self.events.push(self.now + nanos(Duration::from_secs(1)), Event::Heartbeat { process });
             return;
         }
@@ -281,7 +283,7 @@ impl Cluster {
         }
         member.liveness.expiration = now + expiry;
         member.liveness.updated_at = written;
-        // A drain is over when the process was started again.
+        // A restart clears the draining flag.
         if first {
             member.liveness.draining = false;
         }
@@ -309,7 +311,7 @@ impl Cluster {
             .collect();
         let delay = self.config.timings.lease_takeover;
         if !leases.is_empty() && self.system_available() {
-            // Whoever takes over a lease makes it invalid first, by raising the epoch of its holder's record.
+            // Before taking over a lease, a node invalidates it by incrementing the old holder's epoch.
             let at = self.now + 140_000_000;
             if let Some(m) = self.member_mut(node) {
                 m.before = m.liveness.clone();
@@ -382,13 +384,13 @@ impl Cluster {
         s.last_gossip = Some(now);
         s.gossiped = Some(Gossiped { at: now, ranges: s.replicas.len() as u64, leases: u64::from(s.leases) });
         if fresh {
-            // A new place: whatever waits for one is tried again.
+            // A new store is available, so retry the ranges in purgatory.
             self.events.push(now, Event::Purgatory);
         }
     }
 }
 
-/// A UUID of version 4 in which nothing is random but the seed.
+/// Derives a version 4 UUID from the seed.
 pub(crate) fn uuid(seed: u64) -> ClusterId {
     let (a, b) = (time::hash(seed, 1, 0), time::hash(seed, 2, 0));
     ClusterId::new(format!(

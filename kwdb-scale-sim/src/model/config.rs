@@ -1,4 +1,4 @@
-//! What a model is made with: seed, security, sizes and timings.
+//! Configuration of the model: seed, security, sizes and timings.
 
 use std::time::Duration;
 
@@ -6,30 +6,32 @@ use jiff::Timestamp;
 use kwdb_scale_core::topology::ClusterId;
 use kwdb_scale_core::version::{Capabilities, Version};
 
-/// How a node or a client is secured. The text stands for the certificate authorities that it trusts: any name, or the text of a `ca.crt`,
-/// where the one that issued its own certificate comes first.
+/// The security mode of a node or a client. The string identifies the CAs that it trusts, and is either any
+/// name or the content of a `ca.crt`. If there are several CAs, the issuer of its own certificate comes
+/// first.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Security {
     /// `--insecure`.
     Insecure,
-    /// Certificates of this authority.
+    /// Certificates of this CA.
     Ca(String),
 }
 
 impl Security {
-    /// Whether certificates are used.
+    /// Returns `true` if certificates are used.
     pub fn is_secure(&self) -> bool {
         matches!(self, Self::Ca(_))
     }
 
-    /// Whether two nodes take each other's certificates.
+    /// Returns `true` if two nodes accept each other's certificates.
     pub(crate) fn is_trusted_by(&self, other: &Self) -> bool {
         let (own, others) = (self.authorities(), other.authorities());
         let knows = |all: &[&str], issuer: Option<&&str>| issuer.is_none_or(|issuer| all.contains(issuer));
         self.is_secure() == other.is_secure() && knows(&own, others.first()) && knows(&others, own.first())
     }
 
-    /// Whether a client and a node have an authority in common. Whose certificate it shows was seen in the handshake.
+    /// Returns `true` if a client and a node have a CA in common. The TLS handshake has already checked the
+    /// client's certificate.
     pub(crate) fn meets(&self, other: &Self) -> bool {
         let others = other.authorities();
         self == other || self.authorities().iter().any(|authority| others.contains(authority))
@@ -42,32 +44,32 @@ impl Security {
     }
 }
 
-/// What a [`Cluster`](super::Cluster) is made with. The default is an insecure V3.2.1.
+/// Configuration of a [`Cluster`](super::Cluster). The default is an insecure V3.2.1.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Everything that is left to chance follows from it.
+    /// Seed for all of the model's randomness.
     pub seed: u64,
-    /// The cluster's UUID; made of the seed when `None`.
+    /// The cluster's UUID. `None` derives it from the seed.
     pub cluster_id: Option<ClusterId>,
     /// Build tag of nodes that do not name their own.
     pub version: String,
-    /// Security of the cluster. A node with another one never joins.
+    /// Security of the cluster. A node whose security differs never joins.
     pub security: Security,
     /// The time at which the virtual clock starts.
     pub base_time: Timestamp,
-    /// Number of the first store. Ten more than the first node's by default, because code that takes a store id
-    /// for a node id is wrong on clusters with several stores per node.
+    /// Id of the first store. The default is 11, so that tests catch code that confuses store ids with node
+    /// ids. Such code fails on clusters with several stores per node.
     pub first_store_id: u32,
     /// Size of every store's file system in bytes.
     pub store_capacity: u64,
-    /// Bytes of it that others use.
+    /// Bytes of that file system that other programs use.
     pub store_foreign: u64,
     /// Periods and delays.
     pub timings: Timings,
 }
 
 impl Config {
-    /// The default with the build tag, periods and rates of another release.
+    /// Returns the default configuration with the build tag, periods and rates of another release.
     pub fn release(tag: &str) -> Self {
         let can = Capabilities::of(Version::parse(tag).ok());
         let expiry = Duration::from_secs(u64::from(can.liveness_expiry_secs));
@@ -97,24 +99,26 @@ impl Default for Config {
     }
 }
 
-/// Periods and delays, as read in or measured on V3.2.1. The `range` fields are drawn evenly between both ends.
+/// Periods and delays, taken from the source of V3.2.1 or measured on it. For a pair, each value is drawn
+/// uniformly between the two.
 #[derive(Clone, Debug)]
 pub struct Timings {
-    /// A liveness record is valid for so long after a heartbeat (15 s; 9 s before V3.2.1).
+    /// Lifetime of a liveness record after a heartbeat (15 s; 9 s before V3.2.1).
     pub liveness_expiry: Duration,
     /// Time between heartbeats: half of the expiry.
     pub heartbeat: Duration,
-    /// `is_live` of a silent node ends so long after its last refresh, which comes every quarter of it.
+    /// Time after a node's last gossip refresh until its `is_live` becomes false. A node refreshes four times
+    /// in this period.
     pub client_gossip_ttl: Duration,
-    /// From the start of a process until it tries to join.
+    /// Delay from the start of a process until it tries to join.
     pub boot: (Duration, Duration),
-    /// How often a node that could not join tries again.
+    /// Interval between a node's attempts to join.
     pub join_retry: Duration,
-    /// Until a gateway hears of a new node.
+    /// Delay until a gateway learns of a new node.
     pub descriptor_lag: (Duration, Duration),
-    /// Until a gateway hears of a changed liveness record.
+    /// Delay until a gateway sees a changed liveness record.
     pub liveness_lag: (Duration, Duration),
-    /// Until a store gossips a changed replica count.
+    /// Delay until a store gossips a changed replica count.
     pub store_gossip_lag: (Duration, Duration),
     /// A store gossips at least this often.
     pub store_gossip: Duration,
@@ -124,19 +128,19 @@ pub struct Timings {
     pub descriptor_ttl: Duration,
     /// A node writes its status this often.
     pub status: Duration,
-    /// A store's scanner waits so long before each replica, or less when `scan_cycle` demands it
-    /// (`KWBASE_SCAN_MAX_IDLE_TIME`).
+    /// A scanner's pause before each replica (`KWBASE_SCAN_MAX_IDLE_TIME`). It is shortened if necessary to
+    /// meet `scan_cycle`.
     pub scan_idle: Duration,
-    /// A store's scanner sees every replica once in this time (`KWBASE_SCAN_INTERVAL`), or sooner.
+    /// Maximum time in which a scanner visits every replica of its store (`KWBASE_SCAN_INTERVAL`).
     pub scan_cycle: Duration,
-    /// Work on a small range, without the transfer of its data. Fitted: on two cores a V3.2.1 moved 325 replicas in
-    /// 19.1 s with three under way at a time, which is 176 ms each.
+    /// Duration of a replica change, excluding the transfer of data. Fitted to a measurement: on two cores,
+    /// V3.2.1 moved 325 replicas in 19.1 s, three at a time, which is 176 ms each.
     pub change: (Duration, Duration),
-    /// Bytes a snapshot moves in a second (16 MiB; 8 MiB before V3.2.0).
+    /// Transfer rate of a snapshot in bytes per second (16 MiB; 8 MiB before V3.2.0).
     pub snapshot_bytes_per_second: u64,
-    /// How long a moved replica still counts in its old store's own figures.
+    /// Time for which a moved replica still counts in its old store's metrics.
     pub replica_gc: (Duration, Duration),
-    /// From the end of a dead node's lease until another takes it over.
+    /// Delay from the expiry of a dead node's lease until another node takes it.
     pub lease_takeover: (Duration, Duration),
     /// How long a drain waits for an open transaction (`server.shutdown.query_wait`).
     pub query_wait: Duration,

@@ -1,4 +1,4 @@
-//! What clients configure: cluster settings and zones, and which policy then holds for each range.
+//! Cluster settings and zone configurations, and the resulting policy of each range.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ impl Cluster {
     /// `SET CLUSTER SETTING name = value`. Durations are printed back as Go does (`75s` becomes `1m15s`).
     ///
     /// # Errors
-    /// When the setting is not known, or the value is not of its type.
+    /// Fails if the setting is unknown, or if the value has the wrong type.
     pub fn set_setting(&mut self, name: &str, value: &str) -> Result<(), SqlRefusal> {
         if name != READ_ONLY && self.setting(READ_ONLY) == Some("true") {
             let message =
@@ -67,7 +67,7 @@ impl Cluster {
     /// `RESET CLUSTER SETTING name`, which deletes its row of `system.settings`.
     ///
     /// # Errors
-    /// As [`set_setting`](Self::set_setting).
+    /// Fails like [`set_setting`](Self::set_setting).
     pub fn reset_setting(&mut self, name: &str) -> Result<(), SqlRefusal> {
         let default = defaults(&self.config.version).remove(name).unwrap_or_default();
         self.set_setting(name, &default)?;
@@ -95,7 +95,8 @@ impl Cluster {
     /// `ALTER … CONFIGURE ZONE USING num_replicas = n, constraints = 'text'`.
     ///
     /// # Errors
-    /// Constraints anywhere but on a partition (0A000); two replicas; a target that does not exist.
+    /// Fails for constraints on anything but a partition (0A000), for zero or two replicas, and for a target
+    /// that does not exist.
     pub fn configure_zone(
         &mut self,
         target: ZoneTarget,
@@ -130,7 +131,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// `ALTER … CONFIGURE ZONE DISCARD`. Whether there was one.
+    /// `ALTER … CONFIGURE ZONE DISCARD`. Returns `true` if a zone configuration was removed.
     pub fn discard_zone(&mut self, target: &ZoneTarget) -> bool {
         let was = !matches!(target, ZoneTarget::Range(_)) && self.zones.remove(target).is_some();
         self.refresh_policies();
@@ -152,7 +153,7 @@ impl Cluster {
         known.then(|| target.clone())
     }
 
-    /// Configurations from the innermost to the outermost for a range's target.
+    /// Returns the zone configurations that apply to a target, from the most specific to the default.
     fn chain(&self, target: &ZoneTarget) -> Vec<&ZoneConfig> {
         let mut keys = vec![target.clone()];
         if let ZoneTarget::Range(name) = target
@@ -170,7 +171,7 @@ impl Cluster {
         keys.iter().filter_map(|k| self.zones.get(k)).collect()
     }
 
-    /// Works out anew which policy holds for which range, after zones or ranges have changed.
+    /// Recomputes the policy of every range, after zones or ranges have changed.
     pub(crate) fn refresh_policies(&mut self) {
         let mut seen: BTreeMap<ZoneTarget, usize> = BTreeMap::new();
         let mut policies: Vec<Policy> = Vec::new();
@@ -236,7 +237,7 @@ impl Cluster {
             }
             ZoneTarget::Database(name) => {
                 let at = self.databases.iter().position(|d| d == name).unwrap_or(0) as u64;
-                // Behind the ids for which there are ranges without a table.
+                // Start above the ids that the system's ranges use.
                 row.zone_id = if at == 0 { 1 } else { 61 + at };
                 row.database = Some(name.clone());
             }

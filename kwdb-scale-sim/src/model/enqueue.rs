@@ -1,5 +1,5 @@
-//! `EnqueueRange`: a range is run through a queue of one of its replicas' stores now, beside the scanner and the store's
-//! own queue (`server/admin.go`, `kv/kvserver/store.go` of V3.2.1).
+//! `EnqueueRange`, which runs a range through a store's queue immediately, concurrently with the scanner and
+//! the queue's own work (`server/admin.go`, `kv/kvserver/store.go` of V3.2.1).
 
 use kwdb_scale_core::topology::{Address, NodeId, StoreId};
 
@@ -20,44 +20,46 @@ const QUEUES: [&str; 9] = [
     "timeSeriesMaintenance",
 ];
 
-/// What is to be run.
+/// An `EnqueueRange` request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Enqueue {
-    /// On which node; `None` is every one.
+    /// The node to run on. `None` means every node.
     pub node: Option<NodeId>,
-    /// Through which queue, upper and lower case alike.
+    /// Name of the queue, case-insensitive.
     pub queue: String,
-    /// Which range.
+    /// Id of the range.
     pub range: u64,
-    /// Without asking the queue first whether there is anything to do.
+    /// True to process the range without first asking the queue if it has any work.
     pub skip_should_queue: bool,
 }
 
-/// A run on one node, which may take time: see [`Cluster::enqueue_goes_on`].
+/// The processing of a request on one node. Poll it with [`Cluster::enqueue_goes_on`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EnqueueRun {
     /// The node.
     pub node: NodeId,
     /// The trace so far.
     pub events: Vec<(jiff::Timestamp, String)>,
-    /// Why it failed, or an empty text; `None` while it runs.
+    /// The error message, which is empty on success. `None` while the run is in progress.
     pub ended: Option<String>,
     range: usize,
     store: StoreId,
-    /// The change of replicas that it waits for.
+    /// Number of the replica change that the run waits for.
     change: u64,
-    /// When its snapshot has arrived, and the number of snapshots before it.
+    /// Time at which the run's snapshot finishes arriving.
     arrives: Nanos,
     retries: u32,
-    /// The change is somebody else's, and the run would have removed that store.
+    /// `Some` if the run waits for a change that it did not start. The inner value is the store that it would
+    /// have removed.
     other: Option<Option<StoreId>>,
 }
 
 impl Cluster {
-    /// Begins a run on each node concerned, through the node at this RPC address.
+    /// Starts a run on each requested node, through the gateway at this RPC address.
     ///
     /// # Errors
-    /// The node is not there, waits for `init` or has no quorum; the node named is unknown or cannot be reached.
+    /// Fails if the gateway is down, waits for `init` or has no quorum, or if the requested node is unknown
+    /// or unreachable.
     pub fn enqueue_range(&mut self, via: &Address, job: &Enqueue) -> Result<Vec<EnqueueRun>, RpcError> {
         self.serving(via)?;
         let nodes: Vec<NodeId> = match job.node {
@@ -69,7 +71,7 @@ impl Cluster {
             Some(node) if self.process_of(node).is_none() => return Err(self.cannot_dial(node)),
             Some(node) => vec![node],
         };
-        // All nodes look before any of them acts: they do it at the same time.
+        // Real nodes run concurrently, so let all of them check the range before any of them acts.
         let mut runs: Vec<EnqueueRun> = nodes.into_iter().map(|node| self.begin_run(node, job)).collect();
         for run in runs.iter_mut().filter(|run| run.ended.is_none()) {
             self.note(run, "running replicate.process");
@@ -78,7 +80,7 @@ impl Cluster {
         Ok(runs)
     }
 
-    /// Looks whether a run has come further; one that has ended stays as it is.
+    /// Updates a run to the cluster's current time. Does nothing if the run has ended.
     pub fn enqueue_goes_on(&mut self, run: &mut EnqueueRun) {
         if run.ended.is_some() {
             return;
@@ -92,13 +94,13 @@ impl Cluster {
             && run.other.is_none()
             && run.retries < 5
         {
-            // Its snapshot has failed, so it tries again, and takes the queue's learner for an abandoned one.
+            // The run's snapshot failed. It retries, and treats the queue's learner as abandoned.
             run.retries += 1;
             return self.process_run(run);
         }
         match run.other {
             Some(wanted) => {
-                // Somebody else's change came first: what this run planned no longer fits.
+                // Another change finished first, so this run's plan is out of date.
                 let gone = wanted.filter(|store| !range.voters.contains(store));
                 let why = match gone {
                     Some(store) => format!("target {} not found", self.replica_name(store)),
@@ -106,7 +108,7 @@ impl Cluster {
                 };
                 self.end_run(run, format!("change replicas of r{id} failed: {why}"));
             }
-            // As the queue does: again, until nothing is missing.
+            // Like the queue, repeat until the range needs nothing more.
             None if range.leaseholder == Some(run.store) && self.action(run.range).priority() > 1 => {
                 self.process_run(run)
             }
@@ -114,12 +116,12 @@ impl Cluster {
         }
     }
 
-    /// The caller waits no longer: what the run had begun is broken off.
+    /// Cancels a run, as when its caller stops waiting. Any copy that it started is aborted.
     pub fn enqueue_left(&mut self, run: &EnqueueRun) {
         let own = run.ended.is_none() && run.other.is_none();
         let change = self.ranges.get(run.range).and_then(|r| r.change);
         if let Some(change) = change.filter(|change| own && change.number == run.change) {
-            // The receiver is free at once, unless others wait behind this snapshot.
+            // The receiver becomes free immediately, unless other snapshots are queued behind this one.
             let now = self.now;
             if let Some(store) =
                 self.store_mut(change.add).filter(|store| store.receives_until == change.arrives)
@@ -130,7 +132,8 @@ impl Cluster {
         }
     }
 
-    /// Looks whether there is anything to run: a run that goes on has not ended.
+    /// Creates a run and checks its preconditions. If there is nothing to process, the run is returned
+    /// already ended.
     fn begin_run(&mut self, node: NodeId, job: &Enqueue) -> EnqueueRun {
         let mut run = EnqueueRun {
             node,
@@ -195,7 +198,7 @@ impl Cluster {
         if let Some(change) = self.ranges.get(run.range).and_then(|r| r.change)
             && self.now.saturating_sub(change.began) > nanos(self.config.timings.change.1)
         {
-            // The first thing that a run does about a learner, also about one to which data is being sent
+            // A run first removes any learner, even one that is still receiving data
             // (`AllocatorRemoveLearner`, allocator.go).
             self.note(run, "removing learner replicas");
             self.abandon(run.range);
@@ -207,10 +210,11 @@ impl Cluster {
             return;
         }
         let id = r.id;
-        // Those that leave are counted neither among the stores nor among the replicas.
+        // The message counts neither decommissioning stores nor their replicas.
         let have = r.voters.iter().filter(|s| !self.is_leaving(**s)).count();
         let moves = self.needs_place(run.range);
-        // A leaseholder that is to go gives its lease away, and the next one looks for a place.
+        // A leaseholder that is being replaced only transfers its lease. The next leaseholder finds the
+        // target.
         let no_place =
             moves.is_some_and(|old| old != Some(run.store) && self.places(run.range, old).is_empty());
         let is_fragile = moves == Some(None) && self.is_fragile(run.range);
@@ -224,7 +228,7 @@ impl Cluster {
             );
             return self.end_run(run, why);
         }
-        // One removal after the other, as long as there is something to remove and the lease is here.
+        // Remove replicas one at a time, while any are left to remove and this store holds the lease.
         loop {
             let before = self.ranges.get(run.range).map_or(0, |r| r.voters.len());
             if self.process_range(run.range, run.store, true) {
@@ -287,7 +291,8 @@ mod tests {
         panic!("it never ends: {runs:?}");
     }
 
-    /// A cluster of four, a way to it, and a range of three replicas with its leaseholder and the node that has none.
+    /// Returns a four-node cluster, a gateway, a request to the leaseholder of a three-replica range, the
+    /// range's index, and the store that has no replica of it.
     fn four() -> (World, Address, Enqueue, usize, StoreId) {
         let world = World::started(4);
         let via = world.hosts()[0].address.clone();

@@ -16,11 +16,11 @@ use super::types::{Health, NodeStart, Phase, ProcessView, RpcError, StartError, 
 const MS: u64 = 1_000_000;
 
 impl Cluster {
-    /// Starts a process. It listens at once and tries to join a moment later; see [`process`](Self::process) for
-    /// what becomes of it.
+    /// Starts a process. It listens immediately and tries to join a moment later. Use
+    /// [`process`](Self::process) to see the outcome.
     ///
     /// # Errors
-    /// When the process ends before it tries to join.
+    /// Fails if the process would exit before it tries to join.
     pub fn start_node(&mut self, start: NodeStart) -> Result<StartReply, StartError> {
         let addresses = [Some(&start.address), start.sql_address.as_ref(), start.http_address.as_ref()];
         for address in addresses.into_iter().flatten() {
@@ -98,7 +98,7 @@ impl Cluster {
         })
     }
 
-    /// Whether something listens at this address.
+    /// Returns `true` if a process listens at this address.
     pub fn listening(&self, address: &Address) -> bool {
         self.running(address).is_some()
     }
@@ -107,7 +107,8 @@ impl Cluster {
         self.processes.iter().rposition(|p| p.is_running() && listens_at(p, address))
     }
 
-    /// What the HTTP port answers to `/health` (or `/health?ready=1`); `None` when nothing listens or answers.
+    /// Returns the response to `/health`, or with `ready` to `/health?ready=1`. Returns `None` if the process
+    /// is down or frozen.
     pub fn health(&self, address: &Address, ready: bool) -> Option<Health> {
         let p = self.processes.get(self.running(address)?).filter(|p| !p.frozen)?;
         if !ready {
@@ -121,13 +122,13 @@ impl Cluster {
         })
     }
 
-    /// `kwbase init` at this RPC address.
+    /// Runs `kwbase init` at this RPC address.
     ///
-    /// On a node that should join an initialised cluster this succeeds, as in reality, and makes it a cluster of
-    /// its own that never joins.
+    /// As on a real KWDB, this succeeds on a node that should have joined an existing cluster. That node
+    /// becomes a separate cluster and never joins.
     ///
     /// # Errors
-    /// [`RpcError::AlreadyInitialised`], or nothing listens or answers there.
+    /// Fails with [`RpcError::AlreadyInitialised`], or if the process is down or frozen.
     pub fn init(&mut self, address: &Address) -> Result<(), RpcError> {
         let process = self.answering(address)?;
         let Some(p) = self.processes.get_mut(process) else { return Err(RpcError::Unreachable) };
@@ -142,15 +143,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGKILL. Whether something was there.
+    /// Sends SIGKILL. Returns `true` if a process was running there.
     pub fn kill_node(&mut self, address: &Address) -> bool {
         let Some(process) = self.running(address) else { return false };
         self.exit(process, 137, "Killed".to_owned());
         true
     }
 
-    /// SIGTERM: drains and ends, in about three seconds; never without a quorum of the system ranges. Whether
-    /// something was there.
+    /// Sends SIGTERM. The node drains and exits in about three seconds, but never while the system ranges
+    /// lack a quorum. Returns `true` if a process was running there.
     pub fn stop_node(&mut self, address: &Address) -> bool {
         let Some(process) = self.running(address) else { return false };
         if self.works(process) {
@@ -162,7 +163,7 @@ impl Cluster {
         true
     }
 
-    /// SIGHUP, after which a node has the certificates that lie in its directory now.
+    /// Sends SIGHUP, which makes a node reload its certificates.
     #[cfg(target_os = "linux")]
     pub(crate) fn reload_certificates(&mut self, address: &Address, security: Security) {
         let process = self.running(address).and_then(|process| self.processes.get_mut(process));
@@ -172,7 +173,8 @@ impl Cluster {
         }
     }
 
-    /// SIGSTOP (or a machine that hangs): connections are accepted, nothing is answered, heartbeats end.
+    /// Freezes or thaws a process, like SIGSTOP or a hung machine. While frozen it accepts connections, but
+    /// sends no replies and no heartbeats.
     pub fn freeze_node(&mut self, address: &Address, frozen: bool) -> bool {
         let Some(process) = self.running(address) else { return false };
         let now = self.now;
@@ -180,7 +182,7 @@ impl Cluster {
         if p.frozen == frozen {
             return true;
         }
-        // A new entry for the same process, so that what was to happen before does not happen afterwards.
+        // Give the process a new entry, so that the events scheduled for the old one are ignored.
         let mut changed = p.clone();
         p.phase = Phase::Exited { code: 0, message: String::new() };
         p.silent_since.get_or_insert(now);
@@ -204,7 +206,7 @@ impl Cluster {
         true
     }
 
-    /// Deletes a store directory. A running process keeps its own: then nothing is deleted and this is `false`.
+    /// Deletes a store directory. Returns `false` and deletes nothing if a running process uses it.
     pub fn wipe_store(&mut self, store: &str) -> bool {
         let used = self.store_user(store).is_some();
         if !used {
@@ -213,20 +215,20 @@ impl Cluster {
         !used
     }
 
-    /// Writes the file `kwbase.start_mode` into a store directory, unless it is there.
+    /// Writes the file `kwbase.start_mode` into a store directory, unless it exists.
     pub fn write_start_mode(&mut self, store: &str, mode: &StartMode) {
         if let Some(disk) = self.disks.get_mut(store) {
             disk.start_mode.get_or_insert_with(|| mode.clone());
         }
     }
 
-    /// Number of the running process that has a store directory as its own.
+    /// Returns the number of the running process that uses a store directory.
     pub fn store_user(&self, store: &str) -> Option<u64> {
         let uses = |p: &&Process| p.is_running() && p.start.stores.iter().any(|s| s == store);
         self.processes.iter().find(uses).map(|p| p.number)
     }
 
-    /// Names of what a node left in a store directory; empty when there is no such directory.
+    /// Returns the names of the files in a store directory, or nothing if it does not exist.
     pub fn store_files(&self, store: &str) -> Vec<&'static str> {
         let Some(disk) = self.disks.get(store) else { return Vec::new() };
         let mut files = Vec::new();
@@ -240,8 +242,8 @@ impl Cluster {
         files
     }
 
-    /// A client holds a transaction open at that node until then: a drain waits for it, up to
-    /// `server.shutdown.query_wait`.
+    /// Simulates a client that keeps a transaction open on this node until `until`. A drain waits for it, up
+    /// to `server.shutdown.query_wait`.
     pub fn hold_transaction(&mut self, address: &Address, until: Timestamp) {
         let until = super::time::from_timestamp(self.config.base_time, until);
         if let Some(p) = self.running(address).and_then(|p| self.processes.get_mut(p)) {
@@ -296,11 +298,11 @@ impl Cluster {
         let Some(should) = self.mode.clone() else { return };
         let is = p.start.mode.clone();
         let stores = p.start.stores.clone();
-        // The cluster's mode is written down before it is compared, and a store that has the file already is not
-        // checked again: the hole that makes a second attempt on a dirty directory join.
+        // KWDB writes the cluster's mode to the store before comparing it, and skips the check if the file
+        // already exists. That is why a second attempt on the same directory joins despite a wrong mode.
         let known = stores.first().and_then(|s| self.disks.get(s)).and_then(|d| d.start_mode.clone());
-        // Nothing is written down, or compared, where the first node that is heard of has the new one's own address. On a real cluster it
-        // is first only by chance.
+        // KWDB neither writes nor compares the mode if the first node that it learns of has the new node's
+        // own address. On a real cluster that order depends on chance.
         let is_heard = |m: &Member| contact.is_some_and(|by| self.node_row(by, m).is_some());
         let hears_itself = self.members.iter().any(|m| m.address == p.start.address && is_heard(m));
         let unchecked = known.is_some() || hears_itself;
@@ -375,7 +377,7 @@ impl Cluster {
         p.joined_at = now;
         p.status = status;
         let (start, build, sql) = (p.start.clone(), p.build.clone(), p.sql_address.clone());
-        // Store directories that are new become further stores of the node.
+        // New store directories become additional stores of the node.
         for key in &start.stores {
             if self.disks.get(key).is_none_or(|d| d.identity.is_none()) {
                 self.add_store(key, node, &start.mode);

@@ -9,7 +9,8 @@ use super::cluster::{Cluster, Event};
 use super::time::nanos;
 use super::types::{Phase, RpcError};
 
-/// What a node's record and the clock make of it, as the admin service names it (`store_pool.go`).
+/// A node's status, derived from its liveness record and the time, as the admin service names it
+/// (`store_pool.go`).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum MembershipStatus {
     /// Its record has not expired.
@@ -18,9 +19,9 @@ pub enum MembershipStatus {
     Unavailable,
     /// Expired for longer than `server.time_until_store_dead`.
     Dead,
-    /// The bit is set.
+    /// Marked as decommissioning.
     Decommissioning,
-    /// The bit is set, and expired for longer than `server.time_until_store_dead`.
+    /// Marked as decommissioning, and expired for longer than `server.time_until_store_dead`.
     Decommissioned,
 }
 
@@ -37,7 +38,7 @@ impl std::fmt::Display for MembershipStatus {
 }
 
 impl Cluster {
-    /// What a node is taken for; `None` when there is no record of it.
+    /// Returns a node's status, or `None` if it has no liveness record.
     pub fn membership_status(&self, node: NodeId) -> Option<MembershipStatus> {
         let l = &self.member(node)?.liveness;
         let limit = l.expiration.saturating_add(nanos(self.time_until_store_dead()));
@@ -50,10 +51,11 @@ impl Cluster {
         })
     }
 
-    /// Marks nodes through the node at this RPC address; an empty list is the node itself, as in reality.
+    /// Marks nodes as decommissioning, through the gateway at this RPC address. As on a real KWDB, an empty
+    /// list means the gateway itself.
     ///
     /// # Errors
-    /// Ids before an unknown one stay marked.
+    /// Fails at the first unknown id. The ids before it stay marked.
     pub fn decommission(
         &mut self,
         via: &Address,
@@ -62,10 +64,10 @@ impl Cluster {
         self.set_bit(via, nodes, true)
     }
 
-    /// Takes the mark off; works on nodes that are down too.
+    /// Clears the decommissioning mark. This also works on nodes that are down.
     ///
     /// # Errors
-    /// As [`decommission`](Self::decommission).
+    /// Fails like [`decommission`](Self::decommission).
     pub fn recommission(
         &mut self,
         via: &Address,
@@ -74,10 +76,10 @@ impl Cluster {
         self.set_bit(via, nodes, false)
     }
 
-    /// The authoritative status; an empty list is every node.
+    /// Returns the authoritative status of the nodes. An empty list means every node.
     ///
     /// # Errors
-    /// Unknown ids are errors.
+    /// Fails if an id is unknown.
     pub fn decommission_status(
         &self,
         via: &Address,
@@ -87,20 +89,22 @@ impl Cluster {
         self.status_rows(nodes, false)
     }
 
-    /// The beginning of a `Drain` call: new clients are refused from now on. The call goes on with
-    /// [`drain`](Self::drain) a second later, or a second after [`drain_waits_until`](Self::drain_waits_until).
+    /// Starts a `Drain` call: the node refuses new clients from now on. Complete the call with
+    /// [`drain`](Self::drain) a second later, or a second after
+    /// [`drain_waits_until`](Self::drain_waits_until).
     ///
     /// # Errors
-    /// The node is not there, waits for `init`, or has no quorum.
+    /// Fails if the node is down, waits for `init`, or has no quorum.
     pub fn refuse_clients(&mut self, address: &Address) -> Result<(), RpcError> {
         let process = self.serving(address)?;
         self.refuse(process);
         Ok(())
     }
 
-    /// Until when a drain that began waits for a client with an open transaction, at most
-    /// `server.shutdown.query_wait`; `None` when it does not.
-    /// Every call also sleeps for `server.shutdown.drain_wait` (`drainClients`, server/drain.go).
+    /// Returns the time until which a started drain waits, or `None` if it does not wait.
+    ///
+    /// A drain waits for an open transaction, up to `server.shutdown.query_wait`. Every call also sleeps for
+    /// `server.shutdown.drain_wait` (`drainClients`, server/drain.go).
     pub fn drain_waits_until(&self, address: &Address) -> Option<jiff::Timestamp> {
         let p = self.processes.get(self.running(address)?)?;
         let limit = p.refuses_since? + nanos(self.config.timings.query_wait);
@@ -112,11 +116,11 @@ impl Cluster {
         (until > self.now).then(|| self.timestamp(until))
     }
 
-    /// The rest of a `Drain` call: ends what clients are left, sets the draining bit, hands over the leases.
-    /// Returns how much there was to do, zero when the drain was complete before.
+    /// Completes a `Drain` call: disconnects the remaining clients, sets the draining flag and transfers the
+    /// leases. Returns the amount of work done, which is zero if the node was already drained.
     ///
     /// # Errors
-    /// As [`refuse_clients`](Self::refuse_clients).
+    /// Fails like [`refuse_clients`](Self::refuse_clients).
     pub fn drain(&mut self, address: &Address) -> Result<u64, RpcError> {
         let process = self.serving(address)?;
         let node = self.processes.get(process).and_then(|p| p.node);
@@ -125,10 +129,10 @@ impl Cluster {
         Ok(if before { 0 } else { 1 + moved })
     }
 
-    /// The `Drain` call with the shutdown flag: the process ends within a fraction of a second.
+    /// Makes a `Drain` call with the shutdown flag. The process exits within a fraction of a second.
     ///
     /// # Errors
-    /// The node is not there or waits for `init`.
+    /// Fails if the node is down or waits for `init`.
     pub fn shutdown(&mut self, address: &Address) -> Result<(), RpcError> {
         let process = self.serving(address)?;
         self.begin_drain(process);
@@ -146,7 +150,8 @@ impl Cluster {
         }
     }
 
-    /// The number of the process that serves as a node there and answers calls that need a quorum.
+    /// Returns the number of the process at `address`, if it is a node that can answer calls that need a
+    /// quorum.
     pub(crate) fn serving(&self, address: &Address) -> Result<usize, RpcError> {
         let process = self.answering(address)?;
         if !self.works(process) {
@@ -168,7 +173,8 @@ impl Cluster {
         if self.is_mpp() {
             return Err(RpcError::SingleReplica);
         }
-        // Also one that is down, until it counts as dead (`LivenessStatus`, store_pool.go).
+        // An upgrading node blocks the call even while it is down, until it counts as dead (`LivenessStatus`,
+        // store_pool.go).
         let dead = nanos(self.time_until_store_dead());
         if self
             .members
@@ -237,7 +243,8 @@ impl Cluster {
         stores.iter().filter_map(|s| self.store(*s)).map(|s| s.replicas.len() as u64).sum()
     }
 
-    /// Sets the draining bit and hands over every lease that another store can take; the number handed over.
+    /// Sets the draining flag and transfers every lease that another store can take. Returns the number
+    /// transferred.
     pub(crate) fn begin_drain(&mut self, process: usize) -> u64 {
         let now = self.now;
         self.refuse(process);

@@ -1,8 +1,8 @@
-//! The twin: one deterministic model of a KWDB cluster.
+//! A deterministic model of a KWDB cluster.
 //!
-//! A [`Cluster`] is a plain value with a virtual clock. Nothing in it sleeps, waits or reads the machine's time:
-//! [`Cluster::advance_to`] computes everything that happens up to a point in time, and the result does not depend
-//! on how finely it is called. The same seed and the same calls give the same rows, byte for byte.
+//! A [`Cluster`] is a plain value with a virtual clock. It never sleeps, waits or reads the system time.
+//! [`Cluster::advance_to`] computes everything that happens up to a point in time, and the result does not
+//! depend on the size of the steps. The same seed and the same calls give the same rows, byte for byte.
 //!
 //! ```
 //! use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
@@ -31,9 +31,10 @@
 //! | SQL | [`rows`](Cluster::rows), [`create_table`](Cluster::create_table), [`split`](Cluster::split), [`configure_zone`](Cluster::configure_zone), [`set_setting`](Cluster::set_setting), [`add_job`](Cluster::add_job) |
 //! | HTTP | [`health`](Cluster::health) |
 //!
-//! What it does is what KWDB V3.2.1 was seen or read to do: needed replicas, the allocator's order of actions,
-//! the pace of the scanner, gossip that lags, status rows that stay for ever, a decommission that hangs without a
-//! word where no store can take a replica. What it does not do: data, transactions, load, clock skew.
+//! The model follows the observed behaviour and the source of KWDB V3.2.1. It covers replication factors, the
+//! allocator's order of actions, the scanner's pace, gossip delays, status rows that are never deleted, and a
+//! decommission that hangs silently when no store can take a replica. It does not model data, transactions,
+//! load or clock skew.
 
 mod allocator;
 mod cluster;
@@ -69,5 +70,5 @@ pub use types::{
     TableSpec, ZoneTarget,
 };
 
-/// A cluster shared by several faces.
+/// A cluster shared between its in-memory ports, listeners and processes.
 pub type Shared = Arc<Mutex<Cluster>>;

@@ -1,30 +1,30 @@
-//! What the process of one store makes of the others: rules of V3.2.1 (`kv/kvserver/store_pool.go`).
+//! One store's view of the other stores, by the rules of V3.2.1 (`kv/kvserver/store_pool.go`).
 //!
-//! Each process has its own knowledge. It learns of a store from gossip, which keeps a store's last words for two minutes. A
-//! process that started later than that after a store's death has never heard of it, and presumes it alive from its own
-//! start, whatever the liveness record says.
+//! Each process has its own view. It learns of a store from gossip, which keeps the store's last message for
+//! two minutes. A process that starts more than two minutes after a store died has never heard of it. It then
+//! counts the store's silence only from its own start, whatever the liveness record says.
 
 use kwdb_scale_core::topology::StoreId;
 
 use super::cluster::Cluster;
 use super::time::{Nanos, nanos};
 
-/// What a store is taken for.
+/// A store's status, as another store sees it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum StoreStatus {
     /// Silent for longer than `server.time_until_store_dead`.
     Dead,
-    /// Down for less than that, draining, or never heard of. It counts neither as live nor as dead, and no replica is
-    /// removed from it.
+    /// Down for less than that, draining, or never heard of. It counts as neither live nor dead, and none of
+    /// its replicas is removed.
     Unknown,
-    /// Its node is marked. It counts as live.
+    /// Its node is marked as decommissioning. It counts as live.
     Leaving,
     /// Live.
     Available,
 }
 
 impl Cluster {
-    /// What the process of `viewer` takes `store` for.
+    /// Returns the status of `store` as the process of `viewer` sees it.
     pub(crate) fn status_by(&self, viewer: StoreId, store: StoreId) -> StoreStatus {
         let started = |s: StoreId| self.node_of(s).and_then(|n| self.member(n)).map_or(0, |m| m.started_at);
         let since = started(viewer);
@@ -49,7 +49,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a process that started at `since` has what a store gossiped at `at`.
+    /// Returns `true` if a process that started at `since` has received what a store gossiped at `at`.
     fn has_heard(&self, since: Nanos, at: Nanos) -> bool {
         let ttl = nanos(self.config.timings.store_gossip_ttl);
         since <= at || (since < at.saturating_add(ttl) && self.gossip_lived_on(at))

@@ -1,4 +1,4 @@
-//! Replicas and leases change hands; the gauges follow.
+//! Moves replicas and leases, and keeps the gauges up to date.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use super::cluster::{Cluster, Event};
 use super::state::Change;
 use super::time::{Nanos, nanos};
 
-/// A store to which a copy failed is no target for so long (`server.failed_reservation_timeout`).
+/// Time for which a store is not a target after a copy to it failed (`server.failed_reservation_timeout`).
 const FAILED: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    /// How many replicas a range needs on a cluster of that many nodes without the decommissioning bit
-    /// (`GetNeededReplicas`).
+    /// Returns the number of replicas that a range needs (`GetNeededReplicas`). `zone` is its configured
+    /// replication factor, and `nodes` the number of nodes not marked as decommissioning.
     pub fn needed_replicas(zone: u32, nodes: usize) -> u32 {
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
         let mut need = zone.min(nodes);
@@ -29,32 +29,34 @@ impl Cluster {
         need.max(3).min(zone)
     }
 
-    /// Ranges with fewer live voters than they need, now and by descriptors: what the gauges will say when they
+    /// Returns the number of ranges that currently have too few live voters. The gauges show this when they
     /// are next written.
     pub fn under_replicated(&self) -> u64 {
         self.stores.iter().map(|s| u64::from(s.under_replicated)).sum()
     }
 
-    /// Replicas on a node by descriptors, learners counted.
+    /// Returns the number of replicas on a node according to the range descriptors, including learners.
     pub fn replica_count(&self, node: NodeId) -> u64 {
         self.member(node).map_or(0, |m| self.replicas_on(&m.stores))
     }
 
-    /// Since when a node has no replica; `None` while it has any.
+    /// Returns the time at which a node lost its last replica, or `None` while it has any.
     pub fn empty_since(&self, node: NodeId) -> Option<Timestamp> {
         let stores = &self.member(node)?.stores;
         let last = stores.iter().filter_map(|s| self.store(*s)).map(|s| s.gave_up_at).max()?;
         (self.replicas_on(stores) == 0).then(|| self.timestamp(last))
     }
 
-    /// From now on copies of time-series ranges to this node fail when all data has been sent, as with a full disk; or not any more.
+    /// Sets whether copies of time-series ranges to this node fail after all data has been sent, as with a
+    /// full disk.
     pub fn refuse_series(&mut self, node: NodeId, refuse: bool) {
         for store in self.stores.iter_mut().filter(|s| s.node == node) {
             store.refuses_series = refuse;
         }
     }
 
-    /// Replicas that ever became voters of a range that had others: `system.rangelog` has two rows `add` for each.
+    /// Returns the total number of voters that were added to existing ranges. `system.rangelog` has two `add`
+    /// rows for each.
     pub fn replicas_added(&self) -> u64 {
         self.replicas_added
     }
@@ -82,8 +84,8 @@ impl Cluster {
         self.gauge(range);
     }
 
-    /// The store to which a lease can go: a voter that works, is not leaving, draining or dead; the one with the
-    /// fewest leases.
+    /// Picks a store for a lease: the voter with the fewest leases among those that are up, live, and neither
+    /// decommissioning nor draining.
     pub(crate) fn lease_target(&self, range: usize, from: StoreId) -> Option<StoreId> {
         let r = self.ranges.get(range)?;
         r.voters
@@ -102,7 +104,8 @@ impl Cluster {
             })
     }
 
-    /// Gives a range whose leaseholder is gone another one: `to`, or whichever voter can take it.
+    /// Replaces a leaseholder that is no longer live with `to`, or else with any voter that can take the
+    /// lease.
     pub(crate) fn takeover(&mut self, range: usize, to: Option<StoreId>) {
         let Some(r) = self.ranges.get(range) else { return };
         if r.leaseholder.is_some_and(|h| self.store_live(h)) || !self.has_quorum(r) {
@@ -115,7 +118,8 @@ impl Cluster {
         }
     }
 
-    /// Puts a learner on the range and has it become a voter, and `remove` vanish, when the data is there.
+    /// Adds a learner on `add`. Once the data has arrived, the learner becomes a voter and the replica on
+    /// `remove` is dropped.
     pub(crate) fn begin_change(
         &mut self,
         range: usize,
@@ -142,7 +146,8 @@ impl Cluster {
         self.events.push(at, Event::Finish { range, number });
     }
 
-    /// Returns when a snapshot of `range` has arrived. A store receives one at a time, except empty ones (`reserveSnapshot`).
+    /// Schedules a snapshot of `range` and returns its arrival time. A store receives one at a time, except
+    /// empty ones (`reserveSnapshot`).
     fn receive(&mut self, range: usize, store: StoreId) -> Nanos {
         let Some(r) = self.ranges.get(range).filter(|r| r.bytes > 0) else { return self.now };
         // Time-series snapshots ignore the settings.
@@ -201,17 +206,18 @@ impl Cluster {
         self.gauge(range);
         self.free_queue(&change);
         if is_refused && self.places(range, change.remove).is_empty() {
-            // The queue tries other stores at once. Without any it gives up until the scanner comes again.
+            // The queue would try other stores immediately. With none left, it gives up until the scanner
+            // returns.
             return;
         }
-        // What was worked on is looked at again at once, so that a second missing replica does not wait.
+        // Queue the range again immediately, so that a second missing replica need not wait for the scanner.
         let again = self.ranges.get(range).and_then(|r| r.leaseholder);
         if let Some(holder) = again {
             self.enqueue(range, holder, 1);
         }
     }
 
-    /// The queue that waited for a change goes on, also where the lease went elsewhere in the meantime.
+    /// Unblocks the queue that waited for a change, even if the lease has moved in the meantime.
     fn free_queue(&mut self, change: &Change) {
         if let Some(store) = change.queue
             && let Some(s) = self.store_mut(store).filter(|s| s.busy == Some(change.number))
@@ -223,13 +229,14 @@ impl Cluster {
         }
     }
 
-    /// Takes a change's learner away, and with it what was copied so far. Whoever made the change sees it fail.
+    /// Aborts a range's change: removes its learner and discards the data copied so far. The change fails for
+    /// its initiator.
     pub(crate) fn break_off(&mut self, range: usize) {
         let Some(change) = self.ranges.get_mut(range).and_then(|r| r.change.take()) else { return };
         self.bytes_abandoned += self.ranges.get(range).map_or(0, |r| r.bytes);
         self.drop_learner(range, change.add);
         self.free_queue(&change);
-        // A queue tries again.
+        // A queue retries its aborted change.
         if let Some(store) = change.queue {
             self.enqueue(range, store, 1);
         }
@@ -273,7 +280,7 @@ impl Cluster {
             s.bytes = s.bytes.saturating_sub(bytes);
             s.queue.remove(range);
             s.purgatory.remove(&range);
-            // The old replica's data, and its place in the node's own count, goes a while later.
+            // The old replica's data is deleted later, and until then it counts in the node's own metrics.
             if up {
                 s.leftovers += 1;
                 self.after(self.config.timings.replica_gc, Event::ReplicaGc { store });
@@ -282,7 +289,7 @@ impl Cluster {
         self.store_changed(store);
     }
 
-    /// A store gossips a changed count a moment later, once for several changes.
+    /// Schedules the gossip of a store's changed counts. Several changes in a short time are sent together.
     pub(crate) fn store_changed(&mut self, store: StoreId) {
         let Some(process) = self.process_number(store).filter(|_| self.store_up(store)) else { return };
         let lag = self.config.timings.store_gossip_lag;
@@ -292,7 +299,7 @@ impl Cluster {
         }
     }
 
-    /// Counts a range anew on the gauges of one store that has a live replica.
+    /// Recomputes a range's contribution to the gauges. It counts on one store that has a live replica.
     pub(crate) fn gauge(&mut self, range: usize) {
         let need = self.need(range);
         let Some(r) = self.ranges.get(range) else { return };
@@ -323,7 +330,7 @@ impl Cluster {
         }
     }
 
-    /// Counts every range anew, after the liveness or the number of nodes has changed.
+    /// Recomputes the gauges for every range, after liveness or the number of nodes has changed.
     pub(crate) fn gauge_all(&mut self) {
         for range in 0..self.ranges.len() {
             self.gauge(range);

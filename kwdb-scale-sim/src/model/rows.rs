@@ -1,4 +1,4 @@
-//! Rows: what each gateway answers, from its own view of gossip.
+//! Answers queries. Each gateway answers from its own view of gossip.
 
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::rows::{
@@ -13,7 +13,7 @@ use super::time::{Nanos, hash, nanos, spread};
 use super::types::{Phase, QueryError};
 
 impl Cluster {
-    /// Answers a query through the node at this SQL address, with the rows that a FactSource delivers.
+    /// Answers a query through the node at this SQL address, with the rows that a `FactSource` returns.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -140,16 +140,16 @@ impl Cluster {
                 Rows::StartFlags(self.members.iter().filter_map(row).collect())
             }
             Query::Streams => Rows::Streams(self.stream_rows()?),
-            // A query of a newer core: the twin cannot answer it.
+            // The simulator cannot answer a query that a newer core has added.
             _ => return Err(QueryError::Hang),
         };
         Ok(Answer { gateway: gateway.clone(), server_time: self.now(), rows })
     }
 
-    /// Whether the node at this SQL address answers SQL, and as which node.
+    /// Returns the id of the node at this SQL address, if it can answer queries.
     ///
     /// # Errors
-    /// As [`rows`](Self::rows).
+    /// Fails like [`rows`](Self::rows).
     pub fn gateway(&self, address: &Address) -> Result<NodeId, QueryError> {
         let listens = |p: &&Process| p.is_running() && p.sql_address == *address;
         let p = self.processes.iter().rev().find(listens).ok_or(QueryError::Unreachable)?;
@@ -227,8 +227,9 @@ impl Cluster {
         })
     }
 
-    /// Whether since then there always was a node that gossiped, to hand on what it had heard: gossip is kept in memory
-    /// alone (observed: after all others restarted, a removed node's descriptor was gone).
+    /// Returns `true` if some node has been running at every moment since `since`, to pass gossip on. Gossip
+    /// is kept only in memory (observed: after all other nodes restarted, a removed node's descriptor was
+    /// gone).
     pub(crate) fn gossip_lived_on(&self, since: Nanos) -> bool {
         let mut until = since;
         loop {

@@ -1,5 +1,6 @@
-//! Each store's scanner: the only thing that brings an idle range before the replicate queue, and what bounds the pace of
-//! a drain with little data (`kv/kvserver/scanner.go`, `queue.go`, `merge_queue.go` of V3.2.1).
+//! Each store's scanner. Only the scanner adds an idle range to the replicate queue, so it limits the speed
+//! of decommissioning a node with little data (`kv/kvserver/scanner.go`, `queue.go`, `merge_queue.go` of
+//! V3.2.1).
 
 use std::time::Duration;
 
@@ -9,16 +10,17 @@ use super::cluster::{Cluster, Event};
 use super::state::Scan;
 use super::time::{Nanos, nanos};
 
-/// A scanner waits at least so long before a replica.
+/// Minimum pause of a scanner between two replicas.
 const LEAST_IDLE: Duration = Duration::from_millis(10);
-/// Smaller ranges than this (`range_min_bytes`) are looked at by the merge queue.
+/// The merge queue processes ranges smaller than this (`range_min_bytes`).
 const MERGED_BELOW: u64 = 128 << 20;
 
 impl Cluster {
-    /// The scanner looks at the store's next replica and then waits.
+    /// Visits the store's next replica and schedules the following visit.
     ///
-    /// A cycle goes through the replicas that the store had when it began, in an order by chance: one that is visited
-    /// just before its node is marked may come last in the next cycle, which is why the last ranges take so long.
+    /// A cycle covers the replicas that the store had when the cycle began, in random order. A replica
+    /// visited just before its node is marked may come last in the next cycle, which is why the last ranges
+    /// take so long.
     pub(crate) fn scan(&mut self, process: usize, store: StoreId) {
         if !self.works(process) {
             return;
@@ -28,7 +30,7 @@ impl Cluster {
         let mut scan = std::mem::take(&mut s.scan);
         let next = loop {
             match scan.ahead.pop() {
-                // Those that have gone since are passed over at once.
+                // Skip replicas that have been removed since the cycle began.
                 Some(range) if !s.replicas.contains(&range) => {}
                 next => break next,
             }
@@ -46,7 +48,7 @@ impl Cluster {
         }
     }
 
-    /// How long a scanner waits before the next replica.
+    /// Returns the scanner's pause before the next replica.
     fn idle(&self, scan: &Scan) -> Nanos {
         let t = &self.config.timings;
         let left = nanos(t.scan_cycle).saturating_sub(self.now.saturating_sub(scan.began));
@@ -66,8 +68,9 @@ impl Cluster {
         }
     }
 
-    /// A restarted node's leases end with its old epoch. Those of the system are asked for at every moment and so never
-    /// miss a holder; those of tables, which have no clients here, wait for somebody who needs them.
+    /// Marks a restarted node's leases as lapsed, since they end with its old epoch. System ranges are in
+    /// constant use and always have a leaseholder. User tables have no clients here, so their leases stay
+    /// vacant until a queue needs them.
     pub(crate) fn lapse_leases(&mut self, node: NodeId) {
         let stores = self.member(node).map(|m| m.stores.clone()).unwrap_or_default();
         for range in self.ranges.iter_mut().filter(|r| r.table.is_some() && r.zone == "default") {
@@ -75,9 +78,9 @@ impl Cluster {
         }
     }
 
-    /// A queue that needs the lease takes it where nobody has it: the replicate queue when there is something to do, and
-    /// the merge queue for every small range but the last of its table. So in the first cycle after a restart a
-    /// range is looked at by whichever of its replicas' scanners comes first.
+    /// Gives `store` a lapsed lease if one of its queues needs it. The replicate queue does when it has work,
+    /// and the merge queue does for every small range except the last of its table. So after a restart, the
+    /// first scanner to reach any replica of a range processes it.
     fn claim(&mut self, range: usize, store: StoreId) {
         let Some(r) = self.ranges.get(range) else { return };
         if !r.lease_lapsed || !r.voters.contains(&store) || !self.has_quorum(r) {

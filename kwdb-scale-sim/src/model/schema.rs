@@ -1,4 +1,4 @@
-//! Ranges and tables: what exists after `init`, and what is made later.
+//! Ranges and tables: those that exist after `init`, and those created later.
 
 use kwdb_scale_core::rows::{JobRow, RangeKind};
 use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
@@ -7,11 +7,11 @@ use super::cluster::{Cluster, Event};
 use super::state::{Range, Table};
 use super::types::{SqlRefusal, TableSpec};
 
-/// Stands for ranges in the zone of the database `system` that belong to no table with a name.
+/// Zone name for the ranges of the database `system` that belong to no named table.
 pub(crate) const SYSTEM_DATABASE: &str = "database system";
 
-/// Tables of the database `system` that have ranges of their own right after `init`; those without a name are key spaces that
-/// belong to it (observed on V3.2.1).
+/// Tables of the database `system` that have their own ranges right after `init`. Entries without a name are
+/// other key spans of that database (observed on V3.2.1).
 const SYSTEM_TABLES: [(u64, &str); 34] = [
     (11, "lease"),
     (12, "audits"),
@@ -50,11 +50,11 @@ const SYSTEM_TABLES: [(u64, &str); 34] = [
 ];
 
 impl Cluster {
-    /// `CREATE TABLE`, already split. All ranges start where their neighbour is, as a real split leaves them; in a
-    /// single-replica cluster a time-series table is spread over the live nodes instead.
+    /// `CREATE TABLE`, already split. As after a real split, the new ranges are on the same stores as their
+    /// neighbour. In a single-replica cluster, a time-series table is spread over the live nodes instead.
     ///
     /// # Errors
-    /// Not initialised, no quorum, or the table exists.
+    /// Fails if the cluster is not initialised or has no quorum, or if the table exists.
     pub fn create_table(&mut self, spec: TableSpec) -> Result<u64, SqlRefusal> {
         if !self.system_available() {
             return Err(SqlRefusal { code: "57014", message: "no quorum".to_owned() });
@@ -112,7 +112,7 @@ impl Cluster {
         self.zones.entry(target).or_default().num_replicas = Some(1);
     }
 
-    /// `ALTER TABLE … SPLIT AT` so that the table has `more` ranges more; `false` when there is no such table.
+    /// `ALTER TABLE … SPLIT AT`, adding `more` ranges. Returns `false` if the table does not exist.
     pub fn split(&mut self, database: &str, table: &str, more: u32) -> bool {
         let Some(table) = self.find_table(database, table) else { return false };
         let Some(id) = self.tables.get(table).map(|t| t.id) else { return false };
@@ -149,7 +149,7 @@ impl Cluster {
         job_id
     }
 
-    /// Gives a job another status; jobs that are succeeded, failed or cancelled no longer show.
+    /// Sets a job's status. Queries omit jobs that have succeeded, failed or been cancelled.
     pub fn set_job_status(&mut self, job_id: u64, status: &str) {
         for job in self.jobs.iter_mut().filter(|j| j.job_id == job_id) {
             job.status = status.to_owned();
@@ -161,7 +161,7 @@ impl Cluster {
         self.interrupted_exports.push(job_id);
     }
 
-    /// How many ranges there are.
+    /// Returns the number of ranges.
     pub fn range_count(&self) -> usize {
         self.ranges.len()
     }
@@ -203,7 +203,7 @@ impl Cluster {
             self.add_range(key, table, None, SYSTEM_DATABASE, kind, 2_000, at());
         }
         if self.mode == Some(StartMode::SingleNode) {
-            // A cluster of one sets every factor to one when it is first started.
+            // A single-node cluster sets every replication factor to one at its first start.
             for zone in self.zones.values_mut() {
                 zone.num_replicas = zone.num_replicas.map(|_| 1);
             }
@@ -215,7 +215,8 @@ impl Cluster {
         self.refresh_policies();
     }
 
-    /// A fresh cluster has 40 ranges and, a moment later, 57: the ids between those of the tables belong to nobody.
+    /// Splits a fresh cluster's 40 ranges into 57, by adding one for each unused id between the system
+    /// tables.
     pub(crate) fn system_split(&mut self) {
         for id in (37..=59).filter(|id| SYSTEM_TABLES.iter().all(|(table, _)| table != id)) {
             let kind = RangeKind::Relational;
@@ -224,7 +225,7 @@ impl Cluster {
         self.refresh_policies();
     }
 
-    /// Adds a range at `at`, or where the last range is.
+    /// Adds a range with the voters and leaseholder in `at`, or else with those of the last range.
     #[expect(clippy::too_many_arguments, reason = "one private constructor of a range")]
     fn add_range(
         &mut self,

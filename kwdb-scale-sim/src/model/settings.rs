@@ -44,7 +44,7 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
     all
 }
 
-/// Settings that the model needs all the time, as numbers.
+/// Parsed values of the settings that the model reads often.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadSettings {
     pub(crate) time_until_store_dead: Duration,
@@ -64,7 +64,7 @@ impl ReadSettings {
     }
 }
 
-/// `1h2m3s`, `75s`, `500ms` or `00:01:15`; `None` for anything else. A bare number is no duration.
+/// Parses `1h2m3s`, `75s`, `500ms` or `00:01:15`. Returns `None` for anything else, including a bare number.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     if let [h, m, s] = text.split(':').collect::<Vec<_>>().as_slice() {
         let (h, m, s): (u64, u64, u64) = (h.parse().ok()?, m.parse().ok()?, s.parse().ok()?);
@@ -90,7 +90,7 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     (!text.is_empty()).then_some(total)
 }
 
-/// As Go prints a duration of whole milliseconds.
+/// Formats a duration as Go does, to whole milliseconds.
 pub(crate) fn print_duration(d: Duration) -> String {
     let (s, ms) = (d.as_secs(), d.subsec_millis());
     let fraction = if ms == 0 { String::new() } else { format!(".{ms:03}").trim_end_matches('0').to_owned() };

@@ -10,7 +10,7 @@ use kwdb_scale_core::topology::{Address, Locality, NodeId, StartMode, StoreId};
 use super::time::Nanos;
 use super::types::{NodeStart, Phase};
 
-/// What lies in a store directory.
+/// The contents of a store directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk {
     /// Written before the node has joined; the only content of a store whose start failed.
@@ -30,22 +30,22 @@ pub(crate) struct Process {
     pub(crate) phase: Phase,
     pub(crate) node: Option<NodeId>,
     pub(crate) joined_at: Nanos,
-    /// It has renewed its liveness record since it joined.
+    /// True once it has sent a heartbeat since it joined.
     pub(crate) has_beaten: bool,
-    /// Since when it refuses new clients: a drain began.
+    /// Time at which a drain began and it started refusing new clients.
     pub(crate) refuses_since: Option<Nanos>,
-    /// When it stopped refreshing its gossip: frozen or ended.
+    /// Time at which it stopped gossiping, because it froze or exited.
     pub(crate) silent_since: Option<Nanos>,
     pub(crate) status: &'static str,
     pub(crate) frozen: bool,
-    /// `init` was run on it although it should have joined: it is a cluster of its own.
+    /// True if `init` was run on it instead of joining, which made it a separate cluster.
     pub(crate) foreign: bool,
-    /// A client holds a transaction open until then.
+    /// Time until which a client keeps a transaction open.
     pub(crate) transaction_until: Nanos,
 }
 
 impl Process {
-    /// It is a node and its process is there, draining or not.
+    /// Returns `true` if the process has joined and is still running, even if it is draining.
     pub(crate) fn is_node(&self) -> bool {
         matches!(self.phase, Phase::Serving | Phase::Draining)
     }
@@ -66,7 +66,7 @@ pub(crate) struct Liveness {
     pub(crate) updated_at: Nanos,
 }
 
-/// One node that ever joined.
+/// A node that has joined the cluster at some time.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) id: NodeId,
@@ -91,9 +91,9 @@ pub(crate) struct Member {
 pub(crate) struct Store {
     pub(crate) id: StoreId,
     pub(crate) node: NodeId,
-    /// Indices of the ranges that name the store, learners too.
+    /// Indices of the ranges that have a voter or a learner on this store.
     pub(crate) replicas: BTreeSet<usize>,
-    /// When it last gave one up.
+    /// Time at which it last lost a replica.
     pub(crate) gave_up_at: Nanos,
     pub(crate) leases: u32,
     pub(crate) bytes: u64,
@@ -105,7 +105,7 @@ pub(crate) struct Store {
     pub(crate) leftovers: u32,
     pub(crate) gossiped: Option<Gossiped>,
     pub(crate) gossip_pending: bool,
-    /// When it last gossiped, also before its node was started again.
+    /// Time of its last gossip. This survives a restart of its node.
     pub(crate) last_gossip: Option<Nanos>,
     pub(crate) scan: Scan,
     /// The replicate queue, by priority.
@@ -113,24 +113,24 @@ pub(crate) struct Store {
     /// The change that the queue waits for, by number.
     pub(crate) busy: Option<u64>,
     pub(crate) purgatory: BTreeSet<usize>,
-    /// Copies of time-series ranges to it fail.
+    /// True if copies of time-series ranges to this store fail.
     pub(crate) refuses_series: bool,
-    /// After a copy that failed it is no target until then (`server.failed_reservation_timeout`).
+    /// Time until which it is not a target, after a failed copy (`server.failed_reservation_timeout`).
     pub(crate) throttled_until: Nanos,
-    /// When the snapshots that it is receiving, one after another, have arrived.
+    /// Time at which the last of its queued incoming snapshots finishes.
     pub(crate) receives_until: Nanos,
 }
 
-/// A scanner's way through the replicas of a store. Each cycle goes through those that were there when it began, in an
-/// order of its own.
+/// A scanner's progress through one cycle. Each cycle covers the replicas that existed when it began, in a
+/// new random order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scan {
-    /// Those still to come, the next one last.
+    /// Replicas still to visit. The next one is at the end.
     pub(crate) ahead: Vec<usize>,
     pub(crate) began: Nanos,
 }
 
-/// Ranges to be worked on: the highest priority first, among equals the lowest range.
+/// A priority queue of ranges. Among equal priorities, the lowest range index comes first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WorkQueue {
     by_range: BTreeMap<usize, u32>,
@@ -174,10 +174,10 @@ pub(crate) struct Change {
     pub(crate) number: u64,
     pub(crate) add: StoreId,
     pub(crate) remove: Option<StoreId>,
-    /// The store whose replicate queue is busy with it; none when a call began it, beside the queues.
+    /// The store whose replicate queue started the change. `None` if an `EnqueueRange` request started it.
     pub(crate) queue: Option<StoreId>,
     pub(crate) began: Nanos,
-    /// When its snapshot has arrived.
+    /// Time at which its snapshot finishes arriving.
     pub(crate) arrives: Nanos,
 }
 
@@ -195,18 +195,18 @@ pub(crate) struct Range {
     pub(crate) voters: Vec<StoreId>,
     pub(crate) learners: Vec<StoreId>,
     pub(crate) leaseholder: Option<StoreId>,
-    /// The leaseholder was started again since: the first replica that needs the lease has it.
+    /// True if the leaseholder has restarted. The first replica that needs the lease then takes it.
     pub(crate) lease_lapsed: bool,
     pub(crate) bytes: u64,
     pub(crate) change: Option<Change>,
     /// Index of the policy in force, see `zones`.
     pub(crate) policy: usize,
-    /// On which store's gauges it counts, as under-replicated and as unavailable.
+    /// The store on whose gauges the range counts, and its flags for under-replicated and unavailable.
     pub(crate) gauge: Option<(StoreId, bool, bool)>,
 }
 
 impl Range {
-    /// `true` if the lease holder is told for the replicate queue.
+    /// Returns `true` if the lease queries list this range as a candidate for the replicate queue.
     pub(crate) fn may_be_queued(&self) -> bool {
         self.learners.is_empty() && self.kind != RangeKind::TimeSeries
     }

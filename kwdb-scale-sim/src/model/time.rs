@@ -1,4 +1,4 @@
-//! Virtual time, chance and the queue of what is to happen.
+//! Virtual time, randomness and the event queue.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -39,12 +39,12 @@ impl Rng {
         mix(self.0)
     }
 
-    /// Even between both ends.
+    /// Draws a duration uniformly between the two bounds.
     pub(crate) fn between(&mut self, (low, high): (Duration, Duration)) -> Nanos {
         spread(self.next(), low, high)
     }
 
-    /// Puts `items` into another order.
+    /// Shuffles `items` randomly.
     pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, (self.next() % (last as u64 + 1)) as usize);
@@ -52,12 +52,13 @@ impl Rng {
     }
 }
 
-/// A number that depends on nothing but its arguments: for what must not depend on who asks how often.
+/// Returns a pseudo-random number that depends only on the arguments. Used for values that must not change
+/// with the number of queries.
 pub(crate) fn hash(seed: u64, a: u64, b: u64) -> u64 {
     mix(mix(mix(seed).wrapping_add(a)).wrapping_add(b.rotate_left(32)))
 }
 
-/// The point between both ends that `number` stands for.
+/// Maps `number` to a duration between `low` and `high`.
 pub(crate) fn spread(number: u64, low: Duration, high: Duration) -> Nanos {
     let (low, high) = (nanos(low), nanos(high));
     low + number % (high.saturating_sub(low) + 1)
@@ -88,7 +89,7 @@ impl<E: Eq> PartialOrd for Item<E> {
     }
 }
 
-/// Events in the order of their time; among equals in the order in which they were put in.
+/// Events ordered by time. Events with the same time keep their order of insertion.
 #[derive(Clone, Debug)]
 pub(crate) struct Queue<E: Eq> {
     heap: BinaryHeap<Reverse<Item<E>>>,

@@ -1,4 +1,4 @@
-//! What goes into the model and what comes out of it, apart from rows.
+//! The model's input, output and error types, apart from rows.
 
 use std::fmt;
 
@@ -23,12 +23,12 @@ pub struct NodeStart {
     pub mode: StartMode,
     /// `--join`.
     pub join: Vec<Address>,
-    /// One key per `--store`, unique in the whole model (such as `n1:/data/n1`). A key that was used before is a
-    /// store with data: the node comes back with its old identity.
+    /// One key per `--store`, unique in the whole model (such as `n1:/data/n1`). Reusing a key restarts the
+    /// node on its old data, with its old identity.
     pub stores: Vec<String>,
     /// Build tag; the configuration's when `None`.
     pub build: Option<String>,
-    /// `--insecure` or the authority of its certificates.
+    /// `--insecure`, or the CA of the node's certificates.
     pub security: Security,
 }
 
@@ -50,26 +50,27 @@ impl NodeStart {
     }
 }
 
-/// A process that was started. Whether it joined is seen in [`Cluster::process`](super::Cluster::process).
+/// A process that was started. [`Cluster::process`](super::Cluster::process) shows if it has joined.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct StartReply {
-    /// Number of the process, never given again.
+    /// Number of the process. Numbers are never reused.
     pub process: u64,
-    /// When `start --background` comes back: at the latest two seconds after the start, joined or not.
+    /// Time at which `start --background` returns: at most two seconds after the start, even if the node has
+    /// not joined.
     pub ready_at: Timestamp,
 }
 
-/// A process that ended before it was ready.
+/// The reason why a process exited before it was ready.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum StartError {
     /// Something listens at the address already.
     AddressInUse(Address),
-    /// No store was named.
+    /// No store was given.
     NoStore,
     /// Another running process uses the store.
     StoreInUse(String),
-    /// The stores belong to different nodes, or only some of them hold data of a node that had others.
+    /// The stores belong to different nodes, or some of the node's earlier stores are missing.
     StoresDisagree,
     /// The store holds data of a node, and the file `kwbase.start_mode` is missing.
     NoStartMode,
@@ -77,10 +78,10 @@ pub enum StartError {
     StartMode {
         /// The sub-command used.
         is: StartMode,
-        /// The sub-command that the store's data demands.
+        /// The sub-command that the store's data requires.
         should: StartMode,
     },
-    /// `start` without `--join` would make a second cluster, which the model does not hold.
+    /// `start` without `--join` would create a second cluster, which the model does not support.
     SecondCluster,
     /// `start-single-node` with `--join`.
     JoinSingleNode,
@@ -114,22 +115,22 @@ impl fmt::Display for StartError {
 
 impl std::error::Error for StartError {}
 
-/// Where a process stands.
+/// The state of a process.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Phase {
     /// It listens and has not tried to join yet.
     Booting,
-    /// It tries to join for ever, or waits for `init`.
+    /// It keeps trying to join, or waits for `init`.
     Waiting,
-    /// It is a node.
+    /// It has joined and serves as a node.
     Serving,
-    /// A drain has begun or ended: it refuses new clients. It stays a live node.
+    /// It is draining or drained, and refuses new clients. It is still a live node.
     Draining,
-    /// It ended with this code, after printing this.
+    /// It has exited.
     Exited {
         /// Exit code; 137 stands for SIGKILL.
         code: i32,
-        /// What it printed at the end.
+        /// Its final output.
         message: String,
     },
 }
@@ -139,7 +140,7 @@ pub enum Phase {
 pub struct ProcessView {
     /// Number of the process.
     pub process: u64,
-    /// Where it stands.
+    /// Its state.
     pub phase: Phase,
     /// Its node id, once it has one.
     pub node: Option<NodeId>,
@@ -155,21 +156,21 @@ pub struct ProcessView {
     pub build: String,
     /// Its security.
     pub security: Security,
-    /// How it came to be a node, as its log says: `initialized new cluster`, `initialized new node, joined
-    /// pre-existing cluster`, `restarted pre-existing node`; empty before.
+    /// How it became a node, in the words of its log: `initialized new cluster`, `initialized new node,
+    /// joined pre-existing cluster` or `restarted pre-existing node`. Empty until then.
     pub status: &'static str,
-    /// Whether it is frozen (as by SIGSTOP): it accepts connections and answers nothing.
+    /// True if it is frozen, as by SIGSTOP: it accepts connections but never replies.
     pub frozen: bool,
 }
 
-/// Why rows could not be had.
+/// An error from a query.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum QueryError {
     /// Nothing listens there.
     Unreachable,
-    /// The connection is accepted and no answer comes: not initialised, not joined, frozen, or a quorum of the
-    /// system ranges is lost.
+    /// The connection is accepted but gets no reply. The node is not initialised, has not joined or is
+    /// frozen, or the system ranges have lost their quorum.
     Hang,
     /// SQLSTATE 57P01, `server is not accepting clients`: the node is drained.
     NotAccepting,
@@ -190,21 +191,21 @@ impl fmt::Display for QueryError {
 
 impl std::error::Error for QueryError {}
 
-/// How a call of the admin service ended badly.
+/// An error from a call of the admin service.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum RpcError {
     /// Nothing listens there.
     Unreachable,
-    /// No answer comes.
+    /// The call gets no reply.
     Hang,
     /// The node waits for `init` or to join.
     WaitingForInit,
-    /// The id is not in the liveness table; ids before it in the list keep what was done to them.
+    /// The id is not in the liveness table. Changes to earlier ids in the list remain in effect.
     UnknownNode {
         /// The id.
         id: NodeId,
-        /// Whether the call was to mark (or else to unmark).
+        /// True for a decommission call, false for a recommission.
         mark: bool,
     },
     /// Single-replica clusters do not decommission.
@@ -247,7 +248,7 @@ impl fmt::Display for RpcError {
 
 impl std::error::Error for RpcError {}
 
-/// What the HTTP port says.
+/// The response of the HTTP health endpoint.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Health {
     /// 200.
@@ -256,22 +257,23 @@ pub enum Health {
     NotReady(&'static str),
 }
 
-/// A table to be made.
+/// Specification of a table to create.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableSpec {
-    /// Database; made when absent.
+    /// Name of the database, which is created if necessary.
     pub database: String,
     /// Table.
     pub table: String,
     /// Relational or time-series.
     pub kind: RangeKind,
-    /// How many ranges, at least one. Of a partitioned table: of each partition.
+    /// Number of ranges, at least one. For a partitioned table, the number in each partition.
     pub ranges: u32,
     /// Bytes in each range.
     pub bytes_per_range: u64,
     /// Partition names; each gets its own ranges.
     pub partitions: Vec<String>,
-    /// The partitions list hash points: constraints that no available store meets are then dropped (V3.0.0).
+    /// True if the partitions are defined by hash points. Constraints that no available store meets are then
+    /// ignored (V3.0.0).
     pub hash_points: bool,
 }
 
@@ -290,7 +292,7 @@ impl TableSpec {
     }
 }
 
-/// What a zone configuration belongs to.
+/// The object that a zone configuration applies to.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum ZoneTarget {
     /// `RANGE default`, `meta`, `system`, `liveness`.
@@ -315,7 +317,7 @@ pub enum ZoneTarget {
     },
 }
 
-/// Why a statement on the schema, zones or settings was refused: SQLSTATE and message.
+/// An error from a statement that changes the schema, zones or settings.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SqlRefusal {
     /// SQLSTATE.

@@ -1,4 +1,4 @@
-//! Zone configurations: which number of replicas and which constraints hold for a range.
+//! Zone configurations, which set a range's number of replicas and its constraints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -7,7 +7,7 @@ use kwdb_scale_core::topology::Locality;
 
 use super::types::ZoneTarget;
 
-/// One zone configuration; what is `None` is inherited.
+/// One zone configuration. Fields that are `None` are inherited.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct ZoneConfig {
     pub(crate) sized: bool,
@@ -17,12 +17,12 @@ pub(crate) struct ZoneConfig {
     pub(crate) constraints: Option<String>,
 }
 
-/// What holds for a range: number of replicas and constraints.
+/// The effective number of replicas and constraints of a range.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Policy {
     pub(crate) num_replicas: u32,
     pub(crate) constraints: Vec<Constraint>,
-    /// Constraints that no available store meets are dropped (partitions by hash points).
+    /// True to ignore constraints that no available store meets, as for partitions by hash points.
     pub(crate) lenient: bool,
 }
 
@@ -32,12 +32,13 @@ pub(crate) struct Constraint {
     pub(crate) prohibited: bool,
     pub(crate) key: String,
     pub(crate) value: String,
-    /// For how many replicas it holds; `None` is for all.
+    /// Number of replicas that it applies to. `None` means all.
     pub(crate) replicas: Option<u32>,
 }
 
 impl Constraint {
-    /// Whether a replica may be at this locality, as far as this constraint goes for all replicas.
+    /// Returns `true` if a store with this locality and these attributes satisfies the constraint. Ignores
+    /// `replicas`.
     pub(crate) fn allows(&self, locality: &Locality, attributes: Option<&BTreeSet<String>>) -> bool {
         let has_attribute = self.key.is_empty() && attributes.is_some_and(|all| all.contains(&self.value));
         (has_attribute || locality.has(&self.key, &self.value)) != self.prohibited
@@ -77,7 +78,8 @@ pub(crate) fn target_name(target: &ZoneTarget) -> String {
     }
 }
 
-/// The statement as `SHOW ZONE CONFIGURATIONS` prints it; the first configuration that has a field gives it.
+/// Formats a zone as `SHOW ZONE CONFIGURATIONS` does. Each field comes from the first configuration in
+/// `chain` that has it.
 pub(crate) fn config_sql(name: &str, chain: &[&ZoneConfig]) -> String {
     let mut text = format!("ALTER {name} CONFIGURE ZONE USING\n");
     let mut fields = Vec::new();
@@ -104,7 +106,7 @@ pub(crate) fn config_sql(name: &str, chain: &[&ZoneConfig]) -> String {
     text
 }
 
-/// `[+region=a, -zone=b]` or `{"+region=a": 1, …}`; `None` when it is neither.
+/// Parses `[+region=a, -zone=b]` or `{"+region=a": 1, …}`. Returns `None` for anything else.
 pub(crate) fn parse_constraints(text: &str) -> Option<Vec<Constraint>> {
     let text = text.trim();
     if text.is_empty() {
