@@ -1,6 +1,6 @@
-//! `kwbase cert`: certificates in files of this machine. No cluster has a part in it, so neither has the model.
+//! `kwbase cert`, which works only on local files and so does not use the model.
 //!
-//! Words, order of checks, modes and lifetimes are those of KWDB V3.2.1.
+//! Messages, the order of checks, file modes and lifetimes are those of KWDB V3.2.1.
 
 use std::fs;
 use std::io::{self, Write};
@@ -24,14 +24,14 @@ const MAKE: &[Flag] = &[
     ("also-generate-pkcs8-key", "", false),
 ];
 
-/// Runs `kwbase cert …`; `args` begin with `cert`. The result is the exit code.
+/// Runs `kwbase cert …` and returns the exit code. `args` begins with `cert`.
 pub(super) fn main(args: &[String]) -> i32 {
     let (out, err, code) = answer(args);
     print(&out, &err);
     code
 }
 
-/// Output, error output and exit code.
+/// Runs the command and returns its stdout, stderr and exit code.
 fn answer(args: &[String]) -> (String, String, i32) {
     let fail = |text: String| (String::new(), text, 1);
     let sub = args.get(1).map(String::as_str).unwrap_or_default();
@@ -173,14 +173,14 @@ impl Run {
         };
         let (_, certificate) = Authority::new(&key, self.lifetime(CA_HOURS)?).map_err(|e| e.to_string())?;
         let path = format!("{dir}/{file}");
-        // An older certificate stays behind the new one.
+        // Keep any older certificate in the file, after the new one.
         let older = fs::read_to_string(&path).unwrap_or_default();
         self.write(&path, 0o644, format!("{certificate}{older}").as_bytes())
             .map_err(|e| format!("could not write {who} certificate file {path}: {e}"))?;
         Ok(String::new())
     }
 
-    /// The authority, if it lasts for so long.
+    /// Loads the CA. Fails if it expires before `lifetime` has passed.
     fn authority(&self, what: &str, lifetime: Duration) -> Result<Authority, String> {
         let key_path = self.ca_key()?;
         let ca_path = format!("{}/ca.crt", self.dir());
@@ -270,7 +270,8 @@ impl Run {
             .map_err(|e| format!("error writing {whose} key to {key_path}: {e}"))
     }
 
-    /// Every command loads the directory first, and one key that others may read spoils it.
+    /// Fails if group or others have access to any key. Every real command checks this when it loads the
+    /// directory.
     fn keys_are_private(&self) -> Result<(), String> {
         for (certificate, key) in self.pairs() {
             let Ok(meta) = fs::metadata(&key) else { continue };
@@ -285,7 +286,7 @@ impl Run {
         Ok(())
     }
 
-    /// Certificate and key of node and clients, by name.
+    /// Returns the paths of certificate and key for the node, then for each client in order of name.
     fn pairs(&self) -> Vec<(String, String)> {
         let dir = self.dir();
         let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
@@ -334,14 +335,14 @@ impl Run {
     }
 }
 
-/// As Go prints a mode.
+/// Formats a file mode as Go does.
 fn permissions(mode: u32) -> String {
     let letters = "rwxrwxrwx".chars().enumerate();
     let text: String = letters.map(|(i, c)| if mode & (0o400 >> i) != 0 { c } else { '-' }).collect();
     format!("-{text}")
 }
 
-/// The operating system's words, as Go prints them.
+/// Formats an OS error as Go does.
 fn words(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AlreadyExists => "file exists".to_owned(),
@@ -357,7 +358,8 @@ mod tests {
 
     use super::*;
 
-    /// What V3.2.1 said, each command in the state that the ones before it left: exit code and the line with the error.
+    /// Commands with the exit code and error message recorded from V3.2.1. Each runs in the state that the
+    /// earlier ones left.
     const SAID: &[(&str, i32, &str)] = &[
         (
             "create-ca --certs-dir=c",
@@ -421,7 +423,8 @@ mod tests {
         ("bogus", 1, "unknown sub-command: \"bogus\""),
     ];
 
-    /// On the twin; and with `KWDB_SCALE_KWBASE` on a real kwbase too, so that neither the twin nor this table drifts.
+    /// With `KWDB_SCALE_KWBASE` set, this also runs on a real kwbase, which keeps the simulator and the table
+    /// accurate.
     #[test]
     fn says_what_kwbase_says() {
         let tmp = tempfile::tempdir().unwrap();
@@ -475,7 +478,7 @@ mod tests {
                 Certificate::from_pem(&fs::read_to_string(format!("{root}/c/{file}")).unwrap()).unwrap()
             };
             assert!(read("node.crt").names_as_issuer(&read("ca.crt")));
-            // One key that others may read spoils the directory.
+            // A single key that others can read makes the command fail.
             fs::set_permissions(format!("{root}/c/node.key"), fs::Permissions::from_mode(0o640)).unwrap();
             let args = ["cert", "list", &format!("--certs-dir={root}/c")].map(str::to_owned);
             if who.is_none() {

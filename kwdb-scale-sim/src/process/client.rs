@@ -1,6 +1,6 @@
-//! The `kwbase` commands that are not `start`: they connect to the node that `--host` names, as the real one does,
-//! and pass their command line on. What has no connection to make (`version`, help, a wrong command line), or fails
-//! to make one, is answered here.
+//! The `kwbase` client commands. Like the real ones they connect to the node that `--host` names, and then
+//! send it their command line. Commands that need no connection (`version`, help, a usage error) or fail to
+//! connect are answered locally.
 
 use std::env;
 use std::io::{self, IsTerminal};
@@ -24,7 +24,7 @@ use crate::pgwire::Stream;
 /// `KWBASE_CONNECT_TIMEOUT`.
 const CONNECT: Duration = Duration::from_secs(15);
 
-/// Runs the command; the result is the exit code.
+/// Runs the command and returns the exit code.
 pub(crate) fn main(args: &[String]) -> i32 {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -43,7 +43,7 @@ pub(crate) fn main(args: &[String]) -> i32 {
                 print(&reply.stdout, &reply.stderr);
                 match reply.exit {
                     Some(code) => return code,
-                    // `init` waits for its server.
+                    // `init` retries until its server is up.
                     None => thread::sleep(Duration::from_secs(1)),
                 }
             }
@@ -58,7 +58,7 @@ pub(crate) fn main(args: &[String]) -> i32 {
 enum Failure {
     /// Nothing listens there.
     Unreachable,
-    /// What is printed behind `ERROR: `.
+    /// The message to print after `ERROR: `.
     Text(String),
 }
 
@@ -77,7 +77,7 @@ fn name(args: &[String]) -> String {
     args.iter().take(words).cloned().collect::<Vec<_>>().join(" ")
 }
 
-/// Commands that are SQL behind the scenes; the others are RPCs and fail in other words.
+/// Returns `true` for commands that use SQL. The others use RPC and have different error messages.
 fn is_sql(args: &[String]) -> bool {
     matches!(name(args).as_str(), "node status" | "node ls" | "sql")
 }
@@ -154,7 +154,8 @@ async fn remotely(args: &[String]) -> Result<i32, Failure> {
             };
             match converse(stream, &hello).await {
                 Conversation::Ended(code) => Ok(code),
-                // TLS 1.2 accepted our certificate before the handshake ended, so this is no refusal of it.
+                // TLS 1.2 verifies the client's certificate during the handshake, so this is not a rejection
+                // of it.
                 Conversation::Refused | Conversation::Lost => Err(Failure::Text(lost())),
                 Conversation::Silent => Err(Failure::Text(silent(&address))),
             }
@@ -162,7 +163,7 @@ async fn remotely(args: &[String]) -> Result<i32, Failure> {
     }
 }
 
-/// Whether the other side does not speak TLS at all.
+/// Returns `true` if the error shows that the server does not speak TLS.
 fn is_no_tls(error: &io::Error) -> bool {
     let tls = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
     error.kind() == io::ErrorKind::UnexpectedEof || matches!(tls, Some(rustls::Error::InvalidMessage(_)))
@@ -170,11 +171,11 @@ fn is_no_tls(error: &io::Error) -> bool {
 
 enum Conversation {
     Ended(i32),
-    /// Closed before a word was said.
+    /// The server closed the connection without replying.
     Refused,
-    /// Not a word within the time to connect.
+    /// The server did not reply within the connection timeout.
     Silent,
-    /// Closed in the middle.
+    /// The server closed the connection before the command finished.
     Lost,
 }
 
@@ -221,7 +222,7 @@ fn connector(dir: PathBuf, sql: bool) -> Result<TlsConnector, Failure> {
     });
     let Some((chain, key)) = pair else {
         if sql {
-            // The real one asks for a password and finds no terminal.
+            // The real kwbase prompts for a password, and fails because there is no terminal.
             print("Enter password: ", "");
             return Err(Failure::Text("inappropriate ioctl for device".to_owned()));
         }

@@ -1,4 +1,5 @@
-//! Runs a `kwbase` command over the model, for a client at a port or, without a cluster, in the client itself.
+//! Runs a `kwbase` command on the model: in a node for a connected client, or in the client if it has no
+//! connection.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -16,15 +17,15 @@ use crate::model::{Cluster, Config, Security};
 use crate::pgwire::wire::{Reply, split};
 use crate::pgwire::{Handler, Stream};
 
-/// Runs a command that reaches no cluster: what it prints and its exit code are those of a program whose server is
-/// not there. Without an exit code it would try again.
+/// Runs a command against an empty model, to get the output and exit code for an unreachable server. No exit
+/// code means that the command would retry.
 pub(super) fn locally(args: &[String]) -> CliReply {
     let mut cluster = Cluster::new(Config::default());
-    // Only `init` tries again, after a second; everything else gives up in the end.
+    // Only `init` retries, after a second. Every other command eventually gives up.
     let waits = args.first().is_some_and(|command| command == "init");
     let limit = Duration::from_millis(if waits { 900 } else { 60_000 });
     if args.first().is_some_and(|command| command == "sql") {
-        // All that a failed `sql` has in common with a failed `node ls` is its words.
+        // The model has no `sql` command. Run `node ls` instead, which fails with the same message.
         let flags = args.iter().filter(|a| a.starts_with("--host") || *a == "--insecure").cloned();
         let ls: Vec<String> = ["node", "ls"].map(str::to_owned).into_iter().chain(flags).collect();
         let mut reply = run(&mut cluster, &argv(&ls), &here(&ls), limit);
@@ -35,7 +36,7 @@ pub(super) fn locally(args: &[String]) -> CliReply {
 }
 
 impl Front {
-    /// Runs a client's command and sends what it prints as it comes.
+    /// Runs a client's command and streams its output back.
     pub(super) async fn command<S: Stream>(
         &self,
         stream: &mut S,
@@ -54,7 +55,8 @@ impl Front {
         if hello.terminal && args.first().is_some_and(|a| a == "node") && !formatted {
             args.push("--format=table".to_owned());
         }
-        // It has reached this node, under whatever name: a node at 0.0.0.0 is at 127.0.0.1 too.
+        // Use this node's own address, since the client may have used another: a node at 0.0.0.0 also answers
+        // at 127.0.0.1.
         args.push(format!("--host={at}"));
         let (mut session, mut poll) = {
             let mut cluster = self.hub().cluster();
@@ -80,7 +82,7 @@ impl Front {
         }
     }
 
-    /// `kwbase sql -e …`: output, error output and exit code.
+    /// Runs `kwbase sql -e …` and returns its stdout, stderr and exit code.
     async fn sql_command(&self, args: &[String]) -> (String, String, i32) {
         let mut statements = Vec::new();
         let mut comma = false;
@@ -133,7 +135,7 @@ fn argv(args: &[String]) -> Vec<String> {
     [&["kwbase".to_owned()], args].concat()
 }
 
-/// The certificates that a client finds on its machine.
+/// Returns the client's environment, with the certificates found on its machine.
 fn here(args: &[String]) -> ClientEnv {
     let default = env::home_dir().map(|home| home.join(".kwbase-certs"));
     let given = certs_dir(args).map(PathBuf::from);
@@ -153,7 +155,8 @@ fn here(args: &[String]) -> ClientEnv {
     }
 }
 
-/// The same for a client that has shown its certificate already, so that the model lets it in again.
+/// Returns an environment with valid certificates, so that the model accepts a client that TLS has already
+/// authenticated.
 fn there(args: &[String], security: &Security) -> ClientEnv {
     let Security::Ca(ca) = security else { return ClientEnv::default() };
     let certs = Certs { ca: Some(ca.clone()), clients: vec!["root".to_owned()] };

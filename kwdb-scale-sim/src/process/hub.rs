@@ -1,4 +1,4 @@
-//! What the ports of all nodes have behind them: the model, the clock that drives it, and the SQL users.
+//! The state that all nodes' ports share: the model, the clock that drives it, and the SQL users.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,16 +23,16 @@ use crate::http::Readiness;
 use crate::model::{Cluster, Health, Phase as ProcessPhase, ProcessView, Shared};
 use crate::pgwire::{self, Phase, Stream};
 
-/// How the model's clock moves.
+/// The speed of the model's clock.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
-    /// So many model seconds in one real second. Not positive or not finite counts as 1.
+    /// This many simulated seconds per real second. A value that is not positive and finite counts as 1.
     Times(f64),
-    /// Only when the caller advances the model.
+    /// The clock moves only when the caller advances the model.
     Manual,
 }
 
-/// How often waiting connections look at the model again.
+/// Interval at which waiting connections check the model again.
 const TICK: Duration = Duration::from_millis(20);
 
 struct User {
@@ -45,13 +45,13 @@ pub(crate) struct Hub {
     pace: Pace,
     began: (Instant, Timestamp),
     users: Mutex<BTreeMap<String, User>>,
-    /// By the number of its process: the start command that a node tells of itself, its arguments and its environment.
+    /// The arguments and environment that each node reports, by process number.
     commands: Mutex<BTreeMap<u64, Told>>,
     ticks: watch::Sender<()>,
 }
 
 impl Hub {
-    /// Starts the clock. Ends with its last handle.
+    /// Creates the hub and starts its clock, which stops when the last handle is dropped.
     pub(crate) fn start(cluster: Shared, pace: Pace) -> Arc<Self> {
         let now = lock(&cluster).now();
         let root = User { password: None, admin: true };
@@ -75,7 +75,7 @@ impl Hub {
         hub
     }
 
-    /// The model, brought up to now.
+    /// Locks the model and advances it to the current time.
     pub(crate) fn cluster(&self) -> MutexGuard<'_, Cluster> {
         let mut cluster = lock(&self.cluster);
         if self.pace != Pace::Manual {
@@ -85,7 +85,7 @@ impl Hub {
         cluster
     }
 
-    /// Comes back when the model's clock stands there.
+    /// Waits until the model's clock reaches `at`.
     pub(crate) async fn until(&self, at: Timestamp) {
         loop {
             let left = at.duration_since(self.cluster().now());
@@ -93,7 +93,7 @@ impl Hub {
             match self.pace {
                 _ if left.is_zero() => return,
                 Pace::Manual => self.tick().await,
-                // A moment more, so that rounding does not make it loop.
+                // Sleep slightly longer, so that rounding does not cause a busy loop.
                 Pace::Times(_) => {
                     tokio::time::sleep(left.div_f64(self.factor()) + Duration::from_micros(500)).await;
                 }
@@ -108,7 +108,7 @@ impl Hub {
         }
     }
 
-    /// Comes back when the model may have changed.
+    /// Waits for the next tick, after which the model may have changed.
     pub(crate) async fn tick(&self) {
         let _ = self.ticks.subscribe().changed().await;
     }
@@ -128,7 +128,7 @@ impl Hub {
     pub(crate) fn authenticate(&self, user: &str, password: Option<&str>) -> bool {
         let users = self.users();
         let Some(known) = users.get(user) else { return false };
-        // A user without a password cannot be let in with one.
+        // A user who has no password cannot log in with one.
         password.is_none() || (known.password.is_some() && known.password.as_deref() == password)
     }
 
@@ -136,12 +136,13 @@ impl Hub {
         self.users().get(user).is_some_and(|user| user.admin)
     }
 
-    /// Keeps with which command a process was started.
+    /// Records the command that a process was started with.
     pub(crate) fn started_by(&self, process: u64, command: Told) {
         self.commands.lock().unwrap_or_else(PoisonError::into_inner).insert(process, command);
     }
 
-    /// The start command of every node that ever was. A node of the model that is no process of its own has none.
+    /// Returns the start command of every node that has ever joined. It is empty for a node without an OS
+    /// process.
     pub(crate) fn start_commands(&self) -> Vec<StartCommand> {
         let of_processes = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         let cluster = self.cluster();
@@ -167,7 +168,7 @@ fn lock(cluster: &Shared) -> MutexGuard<'_, Cluster> {
     cluster.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How a secure node takes TLS.
+/// The TLS acceptors of a secure node.
 #[derive(Clone)]
 struct Tls {
     /// For SQL clients that ask for TLS, and for the HTTP port.
@@ -184,19 +185,19 @@ impl Tls {
     }
 }
 
-/// Who calls.
+/// The identity of an RPC's caller.
 #[derive(Clone, Debug)]
 pub(super) enum Caller {
     /// `root` or `node`, or anyone on an insecure cluster.
     Root,
     /// Another user, by certificate.
     Other(String),
-    /// Nobody: TLS without a client certificate.
+    /// A TLS client without a certificate.
     Nobody,
 }
 
 impl Caller {
-    /// By the common name of a client certificate.
+    /// Identifies the caller by the common name of its client certificate.
     pub(super) fn new(name: Option<String>) -> Self {
         match name.as_deref() {
             Some("root" | "node") => Self::Root,
@@ -224,7 +225,7 @@ pub(crate) struct Front {
     sql_address: Address,
     tls: Mutex<Option<Tls>>,
     phase: watch::Sender<Phase>,
-    /// How many sessions are in a transaction: a drain waits for them.
+    /// Number of sessions in a transaction. A drain waits for them.
     transactions: Mutex<u32>,
 }
 
@@ -241,7 +242,7 @@ impl Front {
         Arc::new(Self { hub, process, address, sql_address, tls, phase, transactions: Mutex::new(0) })
     }
 
-    /// Takes other certificates for all connections to come.
+    /// Uses new certificates for all future connections.
     pub(crate) fn renew(&self, tls: TlsAcceptor) {
         *self.tls.lock().unwrap_or_else(PoisonError::into_inner) = Some(Tls::new(tls));
     }
@@ -250,7 +251,7 @@ impl Front {
         self.tls.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// A session began or ended a transaction.
+    /// Records that a session began or ended a transaction.
     pub(crate) fn count_transaction(&self, open: bool) {
         let mut transactions = self.transactions.lock().unwrap_or_else(PoisonError::into_inner);
         *transactions = if open { *transactions + 1 } else { transactions.saturating_sub(1) };
@@ -282,8 +283,8 @@ impl Front {
         self.phase.subscribe()
     }
 
-    /// The process, while it is the one that last ran at the address. Tells the connections how far a shutdown has
-    /// come: to be called at every tick.
+    /// Passes the node's shutdown stage on to its connections. Call this at every tick. Returns the process,
+    /// or `None` if another one has since started at its address.
     pub(crate) fn follow(&self) -> Option<ProcessView> {
         let (view, drained) = {
             let cluster = self.hub.cluster();
@@ -305,21 +306,21 @@ impl Front {
         view
     }
 
-    /// Cuts every connection.
+    /// Closes every connection.
     pub(crate) fn close(&self) {
         self.phase.send_replace(Phase::Closed);
     }
 
-    /// Serves a connection of the SQL and RPC port: its first bytes tell SQL clients, gRPC and kwbase commands apart. On
-    /// a secure node the latter two come under TLS, and a SQL client asks for it first.
+    /// Serves a connection to the SQL or RPC port. Its first bytes distinguish SQL, gRPC and kwbase commands.
+    /// On a secure node, gRPC and commands start with TLS, while a SQL client first requests it.
     pub(crate) async fn serve_sql<S: Stream>(
         self: Arc<Self>,
         mut stream: S,
         is_sql_port: bool,
     ) -> io::Result<()> {
         let first = stream.read_u8().await?;
-        // With `--sql-addr`, each port speaks only its own protocol. `K` is a command of the simulated kwbase, which checks that itself.
-        // It may come under TLS.
+        // With `--sql-addr`, each port accepts only its own protocol. Let simulated kwbase commands (`K`)
+        // through, since they check the port themselves, and also TLS, which may carry one.
         if self.sql_address != self.address && (first == 0) != is_sql_port && ![b'K', 0x16].contains(&first) {
             return Ok(());
         }
@@ -328,7 +329,7 @@ impl Front {
             (0x16, Some(tls)) => {
                 let mut stream = match tls.rpc.accept(stream).into_fallible().await {
                     Ok(stream) => stream,
-                    // The client reads the alert before the connection goes.
+                    // Let the client read the TLS alert before the connection closes.
                     Err((_, stream)) => return linger(stream).await,
                 };
                 let chain = stream.get_ref().1.peer_certificates();
@@ -344,7 +345,8 @@ impl Front {
                 }
             }
             (0x16, None) => {
-                // Go's gRPC server says its settings before it reads: an empty frame, which is no TLS record.
+                // Go's gRPC server sends an empty settings frame before it reads. The client sees that this
+                // is not TLS.
                 stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await?;
                 linger(stream).await
             }
@@ -397,7 +399,8 @@ impl Front {
         let mut phase = self.phase.subscribe();
         tokio::select! {
             ended = self.command(&mut stream, hello, if is_sql_port { &self.sql_address } else { &self.address }) => ended?,
-            // A quit ends its own node, and is still to say so.
+            // Wait a second after the node exits, so that the `quit` that stopped it can still report
+            // success.
             () = async {
                 pgwire::reached(&mut phase, Phase::Closed).await;
                 tokio::time::sleep(Duration::from_secs(1)).await;
@@ -407,8 +410,8 @@ impl Front {
     }
 }
 
-/// Says that it is over, and reads what the client still sends for a moment: unread bytes would cost it what was said
-/// last.
+/// Shuts down the write side, then reads for up to a second. Closing with unread input could make the client
+/// lose the last reply.
 async fn linger<S: Stream>(mut stream: S) -> io::Result<()> {
     stream.shutdown().await?;
     let mut rest = [0; 1024];
@@ -417,7 +420,8 @@ async fn linger<S: Stream>(mut stream: S) -> io::Result<()> {
     Ok(())
 }
 
-/// The authorities of a node, the one that issued its own certificate first, as [`Security::Ca`](crate::model::Security::Ca) has them.
+/// Returns a node's CAs in the format of [`Security::Ca`](crate::model::Security::Ca), with the issuer of its
+/// own certificate first.
 pub(crate) fn authorities(certs: &NodeCerts) -> io::Result<String> {
     let own = read_certs(&certs.cert)?;
     let is_issuer = |ca: &CertificateDer<'static>| {
@@ -435,7 +439,7 @@ fn read_certs(text: &str) -> io::Result<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(io::Error::other)
 }
 
-/// Verifies client certificates where they are given.
+/// Returns a verifier for which client certificates are optional.
 fn verifier(authorities: Vec<CertificateDer<'static>>) -> io::Result<Arc<dyn ClientCertVerifier>> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
@@ -447,7 +451,8 @@ fn verifier(authorities: Vec<CertificateDer<'static>>) -> io::Result<Arc<dyn Cli
         .map_err(io::Error::other)
 }
 
-/// What a secure node's SQL and HTTP ports need: TLS 1.2 only, client certificates verified where given.
+/// Returns the TLS acceptor for a secure node's SQL and HTTP ports: TLS 1.2 only, with optional client
+/// certificates.
 pub(crate) fn acceptor(certs: &NodeCerts) -> io::Result<TlsAcceptor> {
     let clients = verifier(read_certs(&certs.ca)?)?;
     let key = PrivateKeyDer::from_pem_slice(certs.key.as_bytes()).map_err(io::Error::other)?;

@@ -1,5 +1,5 @@
-//! The lab's process: it holds the model, and everything that nodes and commands ask arrives here. It is in no
-//! scenario killed. It ends when its owner says so or its directory is gone.
+//! The lab's process, which holds the model and serves all requests of nodes and commands. No scenario kills
+//! it. It exits on its owner's request, or when its directory is deleted.
 
 use std::fs;
 use std::io::{self, BufRead, Write};
@@ -24,29 +24,30 @@ use crate::cli::StartArgs;
 use crate::model::{Cluster, Config, NodeStart, Phase, Security, Shared, TableSpec};
 use crate::pgwire::{Stream, with_prefix};
 
-/// What a lab's process is started with: the file [`CONFIG`] in its directory.
+/// Configuration of the lab's process, stored in the file [`CONFIG`] in its directory.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct LabConfig {
     /// The port to listen at.
     pub(crate) port: u16,
-    /// Shown by everyone who asks something of the lab.
+    /// A secret that every request to the lab must include.
     pub(crate) token: String,
-    /// Model seconds in a real one.
+    /// Simulated seconds per real second.
     pub(crate) speed: f64,
     pub(crate) seed: u64,
     pub(crate) cluster_id: ClusterId,
-    /// Standard input is a pipe that its owner holds open.
+    /// True to exit when the owner closes the pipe on standard input.
     pub(crate) ends_with_owner: bool,
     /// The text of `ca.crt` of a secure cluster.
     pub(crate) ca: Option<String>,
-    /// A directory in which it listens at a socket too, for nodes in network namespaces that have no loopback of ours.
+    /// Directory for an additional Unix socket, for nodes in network namespaces, which cannot reach our
+    /// loopback.
     pub(crate) hub: Option<Hub>,
 }
 
-/// Where nodes on hosts of their own find the lab.
+/// The directory through which namespaced hosts reach the lab.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Hub {
-    /// The directory here.
+    /// Path of the directory on this machine.
     pub(crate) dir: PathBuf,
     /// The same directory as the hosts see it.
     pub(crate) seen_as: PathBuf,
@@ -57,7 +58,7 @@ const ADDRESS: &str = "twin.addr";
 /// The socket in the directory of [`Hub`].
 pub(crate) const SOCKET: &str = "twin.sock";
 
-/// Where a lab listens: the file that it writes when it is ready.
+/// The lab's address, which it writes to a file when it is ready.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct LabAddress {
     /// `host:port`, or the absolute path of a socket.
@@ -85,7 +86,7 @@ impl LabAddress {
         Ok(stream)
     }
 
-    /// Puts a request of the lab's owner. Blocks.
+    /// Sends a control request and blocks until the reply arrives.
     pub(crate) fn control(&self, control: &Control) -> io::Result<ControlReply> {
         let address = self.address.parse().map_err(io::Error::other)?;
         let mut stream = std::net::TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
@@ -102,9 +103,9 @@ impl LabAddress {
     }
 }
 
-/// Runs the lab; the result is the exit code.
+/// Runs the lab and returns the exit code.
 pub(crate) fn main(dir: &Path) -> i32 {
-    // A session of its own: no Ctrl-C of the terminal in which the lab was made reaches it.
+    // Use a new session, so that Ctrl-C in the caller's terminal does not reach the lab.
     let _ = rustix::process::setsid();
     let result = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -145,7 +146,8 @@ async fn run(dir: &Path) -> io::Result<()> {
     let text = serde_json::to_vec(&address)?;
     if let Some(hub) = &config.hub {
         address.address = hub.seen_as.join(SOCKET).display().to_string();
-        // Only the hosts see the directory, and there every user may start a node.
+        // The file can be world-readable: only the hosts see the directory, and any user there may start a
+        // node.
         fs::write(hub.dir.join(ADDRESS), serde_json::to_vec(&address)?)?;
     }
     super::write_private(&dir.join(ADDRESS), &text)?;
@@ -160,13 +162,13 @@ async fn run(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Comes back when the owner of a lab that ends with it has closed its pipe.
+/// Completes when the owner closes its pipe, or never if `ends_with_owner` is false.
 async fn owner_gone(ends_with_owner: bool) {
     if !ends_with_owner {
         return std::future::pending().await;
     }
     let (closed, is_closed) = tokio::sync::oneshot::channel();
-    // A thread, because a read of standard input cannot be given up.
+    // Use a thread, because a read of standard input cannot be cancelled.
     std::thread::spawn(move || {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         let _ = closed.send(());
@@ -182,12 +184,13 @@ async fn accept(listener: TcpListener, lab: &Arc<Lab>) {
         };
         let _ = stream.set_nodelay(true);
         let lab = Arc::clone(lab);
-        // An error is a connection that broke: the other side knows.
+        // Ignore errors: they mean a broken connection, which the peer notices itself.
         tokio::spawn(async move { lab.serve(stream).await });
     }
 }
 
-/// The socket of nodes on hosts of their own, which any user there may start.
+/// Binds the socket for nodes on namespaced hosts. It is open to all users, since any of them may start a
+/// node.
 fn open_to_all(dir: &Path) -> io::Result<UnixListener> {
     let path = dir.join(SOCKET);
     let listener = UnixListener::bind(&path)?;
@@ -207,7 +210,7 @@ async fn accept_at_socket(listener: Option<UnixListener>, lab: &Arc<Lab>) {
     }
 }
 
-/// Comes back when the file no longer says that this is the lab.
+/// Completes when the address file has been deleted or changed.
 async fn gone(file: PathBuf, text: Vec<u8>) {
     while fs::read(&file).is_ok_and(|now| now == text) {
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -261,7 +264,7 @@ impl Lab {
         };
         self.fronts.write().await.insert(front.process(), Arc::clone(&front));
         let ended = self.follow(stream, &front, ready_at, &store).await;
-        // Its process is gone: whatever it was doing, it fell silent.
+        // The OS process is gone, so kill the node in the model too.
         if front.follow().is_some() {
             self.hub.cluster().kill_node(front.address());
         }
@@ -270,14 +273,15 @@ impl Lab {
         ended
     }
 
-    /// Starts a process of the model; also says when `start --background` comes back.
+    /// Starts a process in the model. Also returns the time at which `start --background` returns.
     fn start(&self, registration: Registration) -> Result<(Arc<Front>, Timestamp), String> {
         let args = StartArgs::parse(&registration.args).map_err(|text| format!("ERROR: {text}"))?;
         let tls = registration.certs.as_ref().map(acceptor).transpose();
         let tls = tls.map_err(|error| format!("ERROR: problem with the node's certificates: {error}"))?;
         let mut cluster = self.hub.cluster();
         let own = cluster.cluster_id().map(ToString::to_string);
-        // Nodes with another cluster's data are refused by gossip, without a word: as with a foreign authority.
+        // Gossip silently rejects a node with another cluster's data. Model that as a node with a different
+        // CA.
         let other = registration.cluster.filter(|id| own.is_some_and(|own| own != *id));
         let ca =
             other.map_or_else(|| registration.certs.as_ref().map(authorities).transpose(), |id| Ok(Some(id)));
@@ -297,7 +301,7 @@ impl Lab {
         Ok((front, reply.ready_at))
     }
 
-    /// Tells a node's process what becomes of it, until it ends or is told to.
+    /// Sends a node's process the changes of its state, until it disconnects or is told to exit.
     async fn follow<S: Stream + 'static>(
         &self,
         stream: BufReader<S>,
@@ -335,7 +339,7 @@ impl Lab {
                 () = self.hub.tick() => {}
                 signal = signals.recv() => match signal {
                     Some(NodeSignal::Terminate) => { self.hub.cluster().stop_node(front.address()); }
-                    // With certificates that cannot be used a node goes on with those that it has.
+                    // If the new certificates are unusable, the node keeps its old ones.
                     Some(NodeSignal::Certificates(certs)) => if let (Ok(tls), Ok(ca)) = (acceptor(&certs), authorities(&certs)) {
                         front.renew(tls);
                         self.hub.cluster().reload_certificates(front.address(), Security::Ca(ca));
@@ -346,7 +350,8 @@ impl Lab {
         }
     }
 
-    /// By the nodes' own gauges, as they are now and as the nodes have written them.
+    /// Returns `true` if no range is under-replicated or unavailable, in both the current gauges and the
+    /// written status rows.
     fn is_replicated(&self) -> bool {
         let cluster = self.hub.cluster();
         let written = cluster.members.iter().all(|member| {
@@ -385,7 +390,7 @@ impl Lab {
     }
 }
 
-/// The stream, with what was read of it beyond the first line.
+/// Unwraps the reader, keeping the bytes that it buffered beyond the first line.
 fn unbuffered<S: Stream>(stream: BufReader<S>) -> impl Stream {
     let read = stream.buffer().to_vec();
     with_prefix(read, stream.into_inner())

@@ -1,4 +1,4 @@
-//! The twin's ports without its processes: tasks inside a test that listen for the nodes of a model.
+//! Network ports for a model's nodes, served by tasks inside a test instead of by processes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,8 +20,8 @@ pub use super::hub::Pace;
 
 /// Real ports for the nodes of a model, served by tasks of the caller's runtime.
 ///
-/// What a node's port answers follows the model: SQL clients of a killed node lose their connections, those of a
-/// drained one are refused. Dropped, it closes every port.
+/// The ports follow the model: SQL clients of a killed node lose their connections, and those of a drained
+/// node are refused. Dropping this value closes every port.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -54,16 +54,17 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Takes the model over: with [`Pace::Times`] its clock runs from now on. To be called in a tokio runtime.
+    /// Creates listeners for the model, with no port open yet. With [`Pace::Times`] its clock starts running.
+    /// Must be called inside a tokio runtime.
     pub fn new(cluster: Shared, pace: Pace) -> Self {
         Self { hub: Hub::start(cluster, pace), tls: None, open: BTreeMap::new() }
     }
 
-    /// The same for nodes with the certificates of a directory (`ca.crt`, `node.crt`, `node.key`), such as
-    /// [`certs::create`](crate::certs::create) makes.
+    /// Makes secure nodes use the certificates in a directory (`ca.crt`, `node.crt`, `node.key`), such as
+    /// those from [`certs::create`](crate::certs::create).
     ///
     /// # Errors
-    /// Files that cannot be read or are no certificates.
+    /// Fails if a file cannot be read or is invalid.
     pub fn secure(mut self, certs: &Path) -> io::Result<Self> {
         let read = |file: &str| std::fs::read_to_string(certs.join(file));
         let certs = NodeCerts { ca: read("ca.crt")?, cert: read("node.crt")?, key: read("node.key")? };
@@ -71,22 +72,22 @@ impl Listeners {
         Ok(self)
     }
 
-    /// Makes a SQL user, or changes one. There is `root` at the beginning.
+    /// Creates or updates a SQL user. Initially only `root` exists.
     pub fn set_user(&self, name: &str, password: &str, admin: bool) {
         self.hub.set_user(name, Some(password.to_owned()), admin);
     }
 
-    /// Listens at the ports (RPC, SQL and HTTP) of the process that runs in the model at this RPC address, until it
-    /// ends. To be called again when a node was started again.
+    /// Listens on the RPC, SQL and HTTP ports of the model's process at this RPC address, until it exits.
+    /// Call this again after restarting a node.
     ///
     /// # Errors
-    /// `NotFound` when no process of the model runs there; a port that cannot be bound.
+    /// Fails with `NotFound` if the model has no running process there, or if a port cannot be bound.
     pub async fn open(&mut self, address: &Address) -> io::Result<()> {
         let view = self.hub.cluster().process(address);
         let view: ProcessView = view
             .filter(|view| !matches!(view.phase, Phase::Exited { .. }))
             .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no process at {address}")))?;
-        // The ports of the process before are free before this one takes them.
+        // Free the previous process's ports before binding them again.
         if let Some(mut before) = self.open.remove(address) {
             before.shutdown().await;
         }
@@ -114,7 +115,7 @@ impl Listeners {
         keeper.spawn(async move {
             loop {
                 if front.follow().is_none_or(|view| matches!(view.phase, Phase::Exited { .. })) {
-                    // What was said last is on its way to the clients.
+                    // Give the last replies time to reach the clients.
                     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                     ports.shutdown().await;
                     return;
@@ -134,19 +135,19 @@ impl std::fmt::Debug for Listeners {
     }
 }
 
-/// Loopback addresses at which nothing listens now.
+/// Returns `n` loopback addresses that are currently free.
 ///
 /// # Errors
-/// No port is to be had.
+/// Fails if no port is available.
 pub fn free_addresses(n: usize) -> io::Result<Vec<Address>> {
-    // Held together, so that no two are the same.
+    // Hold all the listeners at once, so that the ports differ.
     let held: Vec<StdListener> =
         (0..n).map(|_| StdListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     held.iter().map(|listener| Ok(Address::new(listener.local_addr()?.to_string()))).collect()
 }
 
-/// Takes an address of loopback at which nothing listens. Connections there are refused as long as the socket is kept: no other program
-/// gets the port.
+/// Binds a loopback address without listening on it. While the socket is kept, connections to it are refused
+/// and no other program can take the port.
 pub fn refusing_address() -> io::Result<(TcpSocket, Address)> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
@@ -163,7 +164,7 @@ async fn accept<F>(listener: TcpListener, serve: impl Fn(tokio::net::TcpStream) 
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
-    // Connections end with the listener.
+    // Dropping this set with the listener closes all connections.
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -171,7 +172,7 @@ where
                 Ok((stream, _)) => {
                     let _ = stream.set_nodelay(true);
                     let connection = serve(stream);
-                    // An error is a connection that broke: the client knows.
+                    // Ignore errors: they mean a broken connection, which the client notices itself.
                     connections.spawn(async move { drop(connection.await) });
                 }
                 Err(_) => tokio::time::sleep(std::time::Duration::from_millis(20)).await,

@@ -1,10 +1,12 @@
-//! The twin as processes: nodes that are started with the `kwbase` command line, answer on real ports and die of
-//! real signals.
+//! Simulated nodes as OS processes, which are started with the `kwbase` command line, answer on real ports
+//! and react to real signals.
 //!
-//! The cluster lives in one *lab* process, which turns real time into the model's time by a speed factor. A node is
-//! a process of its own that holds the ports and passes bytes between its clients and the lab: when it is killed its
-//! connections break, and the model sees the node fall silent. Both are the calling executable started again: see
-//! [`hook`]. How a lab is made: [`crate::lab`]. The same ports without any process, for tests: [`Listeners`].
+//! The model lives in one *lab* process, which converts real time to simulated time by a speed factor. Each
+//! node is a separate process that holds the ports and forwards bytes between its clients and the lab. When
+//! it is killed, its connections break and the model sees the node go down. Both kinds are new processes of
+//! the calling executable; see [`hook`].
+//!
+//! To create a lab, see [`crate::lab`]. For the same ports without any process, see [`Listeners`].
 
 mod cert;
 mod client;
@@ -32,25 +34,26 @@ pub use listeners::{Listeners, Pace, free_addresses, refusing_address};
 pub(crate) use store::random;
 pub(crate) use store::write_private;
 
-/// Says which part the process is to play.
+/// Environment variable that selects the process's role.
 pub(crate) const ROLE: &str = "KWDB_SCALE_SIM_ROLE";
-/// The lab's directory.
+/// Environment variable with the lab's directory.
 pub(crate) const LAB: &str = "KWDB_SCALE_SIM_LAB";
-/// The program's path, for the start command that a node tells of itself.
+/// Environment variable with the program's path, for the start command that a node reports.
 pub(crate) const PROGRAM: &str = "KWDB_SCALE_SIM_PROGRAM";
-/// Where `start --background` waits for its child's word that it is ready.
+/// Environment variable with the address at which `start --background` waits for its child to become ready.
 const READY: &str = "KWDB_SCALE_SIM_READY";
 
-/// The parts of [`ROLE`].
+/// The values of [`ROLE`].
 pub(crate) const ROLE_LAB: &str = "lab";
 pub(crate) const ROLE_KWBASE: &str = "kwbase";
 pub(crate) const ROLE_DETACH: &str = "detach";
 pub(crate) const ROLE_INIT: &str = "init";
 
-/// To be called first in `main` of every executable that makes labs of twin nodes.
+/// Runs this process as part of a lab, if it was started as one. Call it first in `main` of every executable
+/// that creates labs of simulated nodes.
 ///
-/// When the process was started to play a part of the twin (its environment says so) this plays it and never
-/// returns. Otherwise it returns at once.
+/// If the environment gives the process a role in a lab, this runs that role and never returns. Otherwise it
+/// returns immediately.
 ///
 /// ```
 /// // First in main:
@@ -75,23 +78,22 @@ pub fn hook() {
     })
 }
 
-/// Becomes the given program in a session of its own, so that no terminal's signals reach it.
+/// Executes the given program in a new session, so that no terminal's signals reach it.
 fn detach(args: Vec<OsString>) -> i32 {
     let mut args = args.into_iter();
     let Some(program) = args.next() else { return 2 };
-    // Fails only for a process that leads its group, which then has a session to itself in practice.
+    // This fails only for a process group leader, which in practice already has its own session.
     let _ = rustix::process::setsid();
     let error = Command::new(&program).args(args).env_remove(ROLE).env_remove(LAB).exec();
     eprintln!("cannot start {}: {error}", program.display());
     127
 }
 
-/// The first process of a host that is a process namespace: takes the end of whoever nobody else waits for. It ends
-/// with the namespace.
+/// Runs as the init process of a host's process namespace, and reaps orphans until the namespace is removed.
 fn init() -> i32 {
     loop {
         if rustix::process::wait(rustix::process::WaitOptions::empty()).is_err() {
-            // Nobody is there yet, or no longer.
+            // There are no children at the moment.
             std::thread::sleep(std::time::Duration::from_millis(50));
         }
     }
@@ -105,13 +107,13 @@ fn kwbase(dir: &std::path::Path, args: &[String]) -> i32 {
     }
 }
 
-/// Prints to standard output and standard error. A reader that went away is no concern of a node's.
+/// Prints to standard output and standard error. Ignores errors, since a node must survive a closed pipe.
 fn print(out: &str, err: &str) {
     let _ = io::stdout().write_all(out.as_bytes()).and_then(|()| io::stdout().flush());
     let _ = io::stderr().write_all(err.as_bytes());
 }
 
-/// `host:port` as a socket address. A name is resolved, to an IPv4 address where it has one, as by the real one.
+/// Resolves `host:port`, preferring IPv4 like the real kwbase.
 fn socket_address(address: &str) -> Option<std::net::SocketAddr> {
     let found: Vec<std::net::SocketAddr> = address.to_socket_addrs().ok()?.collect();
     found.iter().find(|a| a.is_ipv4()).or_else(|| found.first()).copied()

@@ -1,5 +1,5 @@
-//! A node's process: reads the command line of `kwbase start`, takes the ports and the stores, registers with the
-//! lab and passes bytes between its clients and the lab until one of them ends it.
+//! A node's process. It parses the command line of `kwbase start`, opens its ports and stores, registers with
+//! the lab, and forwards bytes between its clients and the lab until it is stopped.
 
 use std::env;
 use std::fs;
@@ -23,7 +23,7 @@ use super::wire::{Ask, NodeCerts, NodeEvent, NodeSignal, Registration, Told, rec
 use super::{READY, client, print, socket_address};
 use crate::cli::StartArgs;
 
-/// Runs `kwbase start …`; the result is the exit code.
+/// Runs `kwbase start …` and returns the exit code.
 pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
     let command = args.first().map(String::as_str).unwrap_or_default();
     if args.iter().any(|a| a == "--help" || a == "-h") {
@@ -32,7 +32,7 @@ pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
     let insecure = args.iter().any(|a| a == "--insecure" || a == "--insecure=true");
     let start = match StartArgs::parse(args) {
         Ok(start) => start,
-        // What the server itself finds wrong comes after its warning, and in a box.
+        // Errors from the server, unlike usage errors, are printed in a box after the insecure warning.
         Err(message) if message.starts_with("--brpc-addr") => {
             if insecure {
                 eprint!("{}", insecure_warning("127.0.0.1"));
@@ -77,11 +77,12 @@ pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
     ended.unwrap_or_else(|message| fail_boxed(command, &message))
 }
 
-/// Starts itself again and comes back when the child is ready, or with the code with which it ended before.
+/// Re-executes this program as a child. Returns 0 once the child is ready, or its exit code if it exits
+/// first.
 fn background(args: &[String]) -> io::Result<i32> {
     let ready = StdListener::bind("127.0.0.1:0")?;
     ready.set_nonblocking(true)?;
-    // The descriptors are inherited, as the real one's child does: a caller's pipe stays open.
+    // As with the real kwbase, the child inherits the file descriptors, so a caller's pipe stays open.
     let mut child =
         Command::new(env::current_exe()?).args(args).env(READY, ready.local_addr()?.to_string()).spawn()?;
     loop {
@@ -108,7 +109,7 @@ async fn run(
         _ => None,
     };
     let http = bind("--http-addr", start.http.as_str()).await?;
-    // Nothing is said there in the twin; the port takes connections as the real one does.
+    // The simulator has no brpc protocol. The port only accepts connections, as the real one does.
     if let Some(address) = brpc_address(args, start.listen.host()) {
         let brpc = bind("--brpc-addr", &address).await?;
         tokio::spawn(async move {
@@ -164,13 +165,13 @@ async fn run(
                 continue;
             }
             _ = async { tokio::select! { s = terminate.recv() => s, s = interrupt.recv() => s } } => {
-                // A first signal asks for a drain, which may take for ever; a second one ends it.
+                // The first signal starts a drain, which may never finish. A second signal exits.
                 if stopping {
                     return Ok(1);
                 }
                 stopping = true;
                 log(stores, "initiating graceful shutdown of server");
-                // A lab that is gone says so below.
+                // If the lab is gone, the next read of its events reports that.
                 let _ = send(&mut write, &NodeSignal::Terminate).await;
                 continue;
             }
@@ -199,8 +200,8 @@ async fn run(
     }
 }
 
-/// What `kv_node_status` has of the command line and of the environment. A node in the background is started again without the flag for it, and
-/// with a variable.
+/// Returns the command line and environment as `kv_node_status` shows them. A background node is re-executed
+/// without `--background` and with an extra variable.
 fn told(args: &[String]) -> Told {
     let program = env::var(super::PROGRAM).unwrap_or_else(|_| "kwbase".to_owned());
     let args = args.iter().filter(|arg| *arg != "--background" && !arg.starts_with("--background="));
@@ -212,16 +213,16 @@ fn told(args: &[String]) -> Told {
     (std::iter::once(program).chain(args.cloned()).collect(), background.into_iter().chain(own).collect())
 }
 
-/// The listeners and the connections that they accepted.
+/// The listeners and their accepted connections.
 struct Ports {
     listeners: JoinSet<()>,
-    /// Every connection holds a clone.
+    /// Every connection holds a clone of the sender, so the channel closes when all have ended.
     connections: (mpsc::Sender<()>, mpsc::Receiver<()>),
     lab: LabAddress,
 }
 
 impl Ports {
-    /// Accepts clients for ever and passes their bytes to the lab.
+    /// Accepts clients in a background task and forwards their bytes to the lab.
     fn serve(&mut self, listener: TcpListener, ask: impl Fn() -> Ask + Send + 'static) {
         let (lab, guard) = (self.lab.clone(), self.connections.0.clone());
         self.listeners.spawn(async move {
@@ -242,7 +243,7 @@ impl Ports {
         });
     }
 
-    /// Refuses clients from now on, and waits a moment for what was said last to reach those that are there.
+    /// Stops accepting clients, and waits briefly for the last replies to reach the connected ones.
     async fn close(&mut self) {
         self.listeners.shutdown().await;
         let (last, _) = mpsc::channel(1);
@@ -266,8 +267,9 @@ async fn bind(flag: &str, address: &str) -> Result<TcpListener, String> {
     })
 }
 
-/// The value of `--brpc-addr`, which is there. The real one takes a port without a host on every interface; the twin
-/// only where the node listens, because a lab of loopback ports is nothing to other machines.
+/// Returns the address to bind for `--brpc-addr`, if given. Without a host, the real kwbase binds every
+/// interface. The simulator binds only the node's listen host, so that a loopback lab is not exposed to other
+/// machines.
 fn brpc_address(args: &[String], host: &str) -> Option<String> {
     let at = args.iter().rposition(|a| a == "--brpc-addr" || a.starts_with("--brpc-addr="))?;
     let value = match args.get(at)?.split_once('=') {
@@ -296,7 +298,7 @@ fn read_certs(dir: &str) -> Result<NodeCerts, String> {
     })
 }
 
-/// Files that say where the node listens, and its pid.
+/// Writes the files with the node's addresses and its pid.
 fn leave_traces(start: &StartArgs, stores: &[Store]) -> io::Result<()> {
     if let Some(store) = stores.first() {
         store.write("kwbase.listen-addr", start.listen.as_str())?;
@@ -314,7 +316,7 @@ fn leave_traces(start: &StartArgs, stores: &[Store]) -> io::Result<()> {
 fn tell_parent() {
     let parent = env::var(READY).ok().and_then(|address| address.parse::<SocketAddr>().ok());
     if let Some(address) = parent {
-        // A parent that is gone does not wait.
+        // Ignore errors: the parent may already have exited.
         let _ = std::net::TcpStream::connect(address);
     }
 }

@@ -1,5 +1,5 @@
-//! The admin service of a node: gRPC on the port that SQL uses too, over the model. Which errors it gives, and in which
-//! words, is what a KWDB V3.2.1 was seen to say.
+//! A node's admin service over the model: gRPC on the same port as SQL. Its errors and their messages are
+//! those observed on KWDB V3.2.1.
 
 use std::convert::Infallible;
 use std::io;
@@ -31,11 +31,11 @@ use super::hub::{Caller, Front};
 use crate::model::{Cluster, Enqueue, EnqueueRun, Health, RpcError};
 use crate::pgwire::{self, Phase, Stream};
 
-/// What one `Drain` call takes when there is nobody to wait for.
+/// Duration of a `Drain` call that has no client to wait for.
 const DRAIN_CALL: Duration = Duration::from_millis(1_005);
 
 impl Front {
-    /// Serves HTTP/2 to its end.
+    /// Serves an HTTP/2 connection until it closes.
     pub(super) async fn serve_rpc<S: Stream>(self: Arc<Self>, stream: S, caller: Caller) -> io::Result<()> {
         let mut phase = self.subscribe();
         let admin = Admin { front: Arc::clone(&self), caller };
@@ -47,7 +47,7 @@ impl Front {
             http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service);
         tokio::select! {
             ended = connection => ended.map_err(io::Error::other),
-            // A node that ends answers nobody any more.
+            // Drop the connection when the node exits.
             _ = pgwire::reached(&mut phase, Phase::Closed) => Ok(()),
         }
     }
@@ -107,7 +107,7 @@ impl Admin {
             match health {
                 Some(Health::Ok) => return Ok(HealthResponse {}),
                 Some(Health::NotReady(why)) => return Err(Status::unavailable(why)),
-                // Frozen, or gone in this moment.
+                // The node is frozen or has just exited.
                 None => self.front.hub().tick().await,
             }
         }
@@ -141,7 +141,7 @@ impl Admin {
         }
         let down = front.hub().cluster().shutdown(front.address());
         down.map_err(|e| status(&e, "Drain"))?;
-        // It goes without another word.
+        // The node exits without sending another message.
         Ok(Box::pin(said.chain(stream::pending())))
     }
 
@@ -157,7 +157,7 @@ impl Admin {
             hub.until(until).await;
             remaining = self.answer("Drain", |cluster, at| cluster.drain(at)).await?;
         } else {
-            // A question is answered by every member.
+            // Without `do_drain` the call only reads. Check that the node can answer at all.
             self.answer("Drain", |cluster, at| cluster.decommission_status(at, &[])).await?;
         }
         let health = hub.cluster().health(self.front.address(), true);
@@ -205,7 +205,7 @@ impl Admin {
         })
     }
 
-    /// What the model answers; a node that hangs answers when it no longer does.
+    /// Calls the model. While the node hangs, retries at every tick.
     async fn answer<R>(
         &self,
         method: &str,
@@ -222,7 +222,7 @@ impl Admin {
     }
 }
 
-/// What one `EnqueueRange` has begun. It ends with the call, also where the caller goes.
+/// The runs of one `EnqueueRange` call. Dropping this cancels them, for example when the caller disconnects.
 struct Runs<'a> {
     front: &'a Front,
     runs: Vec<EnqueueRun>,
@@ -235,7 +235,7 @@ impl Drop for Runs<'_> {
     }
 }
 
-/// Ids of the wire, negative ones too, as numbers that no member has.
+/// Converts ids from the wire. Negative ones become large numbers that no member has.
 fn ids(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().map(|id| NodeId(u32::from_ne_bytes(id.to_ne_bytes()))).collect()
 }
@@ -282,7 +282,7 @@ fn details(run: EnqueueRun) -> EnqueueDetails {
     }
 }
 
-/// A method as tonic calls it.
+/// Adapts a closure to the `Service` trait that tonic calls.
 struct Call<F>(F);
 
 impl<F, Fut, Q, R> Service<tonic::Request<Q>> for Call<F>

@@ -16,7 +16,7 @@ impl Handler for Front {
     }
 
     async fn admitted(&self) {
-        // Looking a user up needs what every query needs; the node's own row is the cheapest.
+        // Looking up a user needs a quorum like any query. Test for that with the cheapest one.
         while matches!(self.rows(&Query::Cluster), Err(QueryError::Hang)) {
             self.hub().tick().await;
         }
@@ -49,7 +49,7 @@ const CLUSTER_VERSION: &str = "20.1-3";
 
 enum Answered {
     Now(Result<Reply, SqlError>),
-    /// No answer is to be had at this time.
+    /// The node cannot answer yet.
     Hang,
 }
 
@@ -79,10 +79,10 @@ impl Front {
             let message = format!("the twin does not know this statement: {sql}");
             return Answered::Now(Err(SqlError::new("42601", message)));
         };
-        // Everything needs the quorum that the node's own row needs.
+        // Every statement needs a quorum. Test for that with the cheapest query.
         match self.rows(&Query::Cluster) {
             Err(QueryError::Hang) => Answered::Hang,
-            // A session that was there before the drain, in a transaction.
+            // A draining node still serves a session that was already in a transaction.
             Ok(_) | Err(QueryError::NotAccepting) => Answered::Now(self.statement(user, statement)),
             Err(error) => Answered::Now(Err(refused(error))),
         }
@@ -101,10 +101,10 @@ impl Front {
         };
         match &mut answer.rows {
             Rows::Cluster(row) => row.is_admin = Some(admin),
-            // Without the role these tables leave out what others own.
+            // Without the admin role, these tables omit other users' objects.
             Rows::Zones(rows) if !admin => rows.clear(),
             Rows::Jobs(rows) if !admin => rows.clear(),
-            // The model has no directories.
+            // The model does not know store paths, so take them from the start commands.
             Rows::StartFlags(rows) => {
                 for command in self.hub().start_commands() {
                     let Some(row) = rows.iter_mut().find(|row| row.node_id == command.node_id) else {
@@ -232,7 +232,7 @@ impl Front {
     }
 }
 
-/// The page's sums: over every node that ever was, as the real one answers.
+/// Answers the health query of KWDB's scaling page. As on a real KWDB, the sums include removed nodes.
 fn health(cluster: &Cluster, front: &Front) -> Result<Reply, SqlError> {
     let answer = cluster.rows(front.sql_address(), &Query::Stores).map_err(refused)?;
     let Rows::Stores(stores) = answer.rows else { return Err(SqlError::new("XX000", "no stores")) };
@@ -244,7 +244,7 @@ fn health(cluster: &Cluster, front: &Front) -> Result<Reply, SqlError> {
     })
 }
 
-/// The table that a query reads and only an administrator may.
+/// Returns the admin-only table that a query reads, if any.
 fn admin_table(query: &Query) -> Option<&'static str> {
     match query {
         Query::Liveness => Some("gossip_liveness"),

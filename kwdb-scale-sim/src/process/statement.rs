@@ -1,11 +1,12 @@
-//! The statements that the twin understands, apart from the closed set of `kwdb_scale_core::statement`: what clients
-//! send on their own, and what makes the tables, zones, settings and users of a test. No SQL engine.
+//! The statements that the simulator understands besides those of `kwdb_scale_core::statement`: those that
+//! drivers send by themselves, and those that set up a test's tables, zones, settings and users. There is no
+//! SQL engine.
 
 use crate::model::ZoneTarget;
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Statement {
-    /// `SELECT 1`, `SELECT version()` and their like: column and value.
+    /// `SELECT 1`, `SELECT version()` and similar, with the column's name and value.
     Constant(&'static str, Value),
     /// The health query of KWDB's page on scaling.
     Health,
@@ -32,7 +33,7 @@ pub(super) enum Statement {
         table: String,
         partitions: Vec<String>,
     },
-    /// `SPLIT AT`: so many split points.
+    /// `SPLIT AT`, with the number of split points.
     Split {
         database: String,
         table: String,
@@ -51,7 +52,7 @@ pub(super) enum Statement {
     },
 }
 
-/// What a constant is, as far as it depends on where it is asked.
+/// The value of a constant query. Some values depend on the session or the time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Value {
     Text(&'static str),
@@ -61,7 +62,7 @@ pub(super) enum Value {
 }
 
 impl Statement {
-    /// Reads a statement; `None` for one that the twin does not understand.
+    /// Parses a statement. Returns `None` if the simulator does not support it.
     pub(super) fn parse(sql: &str) -> Option<Self> {
         let words = words(sql.trim().trim_end_matches(';'));
         let lower: Vec<String> = words.iter().map(|w| w.to_ascii_lowercase()).collect();
@@ -155,7 +156,7 @@ fn zone(lower: &[&str], words: &[String]) -> Option<Statement> {
                 None => None,
             };
             let constraints = value("constraints");
-            // Any other field would be dropped without a word.
+            // Reject any other field instead of silently ignoring it.
             let known = [num_replicas.is_some(), constraints.is_some()].iter().filter(|k| **k).count();
             let given = fields.iter().filter(|w| **w == "=").count();
             (known == given && given > 0).then_some(Statement::ConfigureZone {
@@ -168,7 +169,7 @@ fn zone(lower: &[&str], words: &[String]) -> Option<Statement> {
     }
 }
 
-/// `db.table` or `db.public.table`, and what follows.
+/// Parses `db.table` or `db.public.table`, and also returns the remaining tokens.
 fn name<'a>(words: &'a [&'a str]) -> Option<(String, String, &'a [&'a str])> {
     match words {
         [database, ".", "public", ".", table, rest @ ..] | [database, ".", table, rest @ ..] => {
@@ -197,7 +198,8 @@ fn points(words: &[&str]) -> Option<u32> {
     }
 }
 
-/// The page's health query, however it is spaced: both sums over `kv_store_status`, without a condition.
+/// Recognizes the health query of KWDB's scaling page, ignoring whitespace: both sums over `kv_store_status`,
+/// without a condition.
 fn is_health(lower: &[&str]) -> bool {
     let text = lower.concat();
     text.contains("'ranges.unavailable'")
@@ -206,7 +208,7 @@ fn is_health(lower: &[&str]) -> bool {
         && text.ends_with("fromkwdb_internal.kv_store_status")
 }
 
-/// Words, quoted texts and single signs.
+/// Splits SQL into tokens: words, quoted strings and single punctuation characters.
 fn words(sql: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     let mut chars = sql.chars().peekable();
@@ -219,7 +221,7 @@ fn words(sql: &str) -> Vec<String> {
             while let Some(next) = chars.next() {
                 word.push(next);
                 if next == c {
-                    // A doubled quote stands for itself.
+                    // A doubled quote is an escaped quote.
                     if chars.peek() != Some(&c) {
                         break;
                     }

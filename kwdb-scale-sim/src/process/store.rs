@@ -1,5 +1,5 @@
-//! The files that a node leaves in its store directories: by them a used store is told from a fresh one, and a node
-//! that is started on its old store comes back as itself.
+//! The files in a node's store directories. They distinguish a used store from a fresh one, and let a node
+//! that restarts on its old store keep its identity.
 
 use std::collections::hash_map::RandomState;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize};
 const IDENTITY: &str = "MANIFEST-000001";
 pub(crate) const START_MODE: &str = "kwbase.start_mode";
 
-/// What the twin keeps where the real one keeps its engine's manifest.
+/// The store's identity, kept in the file where the real engine keeps its manifest.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Manifest {
-    /// Names the store's data: made anew for every fresh store.
+    /// A random id, generated for every fresh store.
     store: String,
-    /// The cluster whose data it is, once the node has joined.
+    /// Id of the cluster, once the node has joined.
     cluster: Option<String>,
 }
 
-/// One open store. The lock ends with it.
+/// An open store. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) struct Store {
     path: PathBuf,
@@ -31,7 +31,8 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Opens a store, or makes one in an absent or empty directory. The error is the text behind `ERROR: `.
+    /// Opens a store, or creates one in an absent or empty directory. The error is the text that follows
+    /// `ERROR: `.
     pub(crate) fn open(path: &Path) -> Result<Self, String> {
         let fail = |error: io::Error| format!("failed to create engines: {}: {error}", path.display());
         fs::DirBuilder::new().recursive(true).mode(0o750).create(path).map_err(fail)?;
@@ -62,7 +63,8 @@ impl Store {
         Ok(store)
     }
 
-    /// A name for the store's data: the path and what makes it unlike any earlier store there.
+    /// Returns the store's key in the model: its path, and an id that differs from that of any earlier store
+    /// there.
     pub(crate) fn name(&self) -> String {
         format!("{}#{}", self.path.display(), self.manifest.store)
     }
@@ -72,12 +74,12 @@ impl Store {
         self.manifest.cluster.clone()
     }
 
-    /// Tells whether the start mode is written down.
+    /// Returns `true` if the store has the start mode file.
     pub(crate) fn has_mode(&self) -> bool {
         self.path.join(START_MODE).exists()
     }
 
-    /// Records that the store belongs to a cluster now, and the start mode where KWDB does so.
+    /// Records that the store has joined a cluster, and writes the start mode if given.
     pub(crate) fn joined(&mut self, cluster: &str, mode: Option<&str>) -> io::Result<()> {
         self.manifest.cluster = Some(cluster.to_owned());
         if let Some(mode) = mode {
@@ -109,7 +111,7 @@ impl Store {
     }
 }
 
-/// Writes a file that only its owner reads, all at once.
+/// Atomically writes a file that only its owner can read.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let unfinished = path.with_extension("new");
     let mut file =
@@ -118,12 +120,12 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::rename(unfinished, path)
 }
 
-/// Unlikely to be given twice.
+/// Returns a random name that is very unlikely to repeat.
 pub(crate) fn fresh_name() -> String {
     format!("{:016x}{:016x}", random(), random())
 }
 
-/// A number by chance: `RandomState` is the standard library's only source of it.
+/// Returns a random number. `RandomState` is the standard library's only source of randomness.
 pub(crate) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }

@@ -1,8 +1,8 @@
-//! What the twin's processes say to each other: one JSON value a line, over loopback TCP, or over a socket
-//! in the file system from hosts that have a network of their own.
+//! The protocol between the simulator's processes: one JSON value per line, over loopback TCP, or over a Unix
+//! socket from hosts with their own network namespace.
 //!
-//! A node opens one connection to the lab and keeps it: when it breaks, the node is dead. For every client that
-//! the node accepts it opens another, over which the client's bytes pass.
+//! A node keeps one connection to the lab open, and counts as dead when it breaks. For every client that it
+//! accepts, it opens another connection to carry that client's bytes.
 
 use std::io;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-/// A line longer than this is not ours.
+/// Maximum length of a line. No valid message is longer.
 const MAX_LINE: u64 = 4 << 20;
 
 /// The first line of a connection to the lab.
@@ -24,11 +24,11 @@ pub(crate) struct Hello {
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Ask {
-    /// A node starts. Then come [`NodeEvent`]s one way and [`NodeSignal`]s the other.
+    /// Registers a starting node. [`NodeEvent`]s and [`NodeSignal`]s follow on the connection.
     Node(Box<Registration>),
     /// A client of a node's SQL and RPC port: its bytes follow.
     Sql(u64),
-    /// The same at the port of `--sql-addr`.
+    /// Like `Sql`, for the port of `--sql-addr`.
     SqlOnly(u64),
     /// A client of a node's HTTP port: its bytes follow.
     Http(u64),
@@ -36,7 +36,7 @@ pub(crate) enum Ask {
     Control(Control),
 }
 
-/// The whole command line and the environment, as a node tells them of itself.
+/// The full command line and the environment that a node reports.
 pub(crate) type Told = (Vec<String>, Vec<String>);
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -44,11 +44,11 @@ pub(crate) struct Registration {
     /// The command line, from the sub-command on.
     pub(crate) args: Vec<String>,
     pub(crate) told: Told,
-    /// One name for each store, which a wiped store does not keep.
+    /// One key for each store. A wiped store gets a new key.
     pub(crate) stores: Vec<String>,
     /// The cluster whose data the stores hold.
     pub(crate) cluster: Option<String>,
-    /// The first store has the file `kwbase.start_mode`.
+    /// True if the first store has the file `kwbase.start_mode`.
     pub(crate) has_mode: bool,
     /// Certificates of a secure node.
     pub(crate) certs: Option<NodeCerts>,
@@ -68,22 +68,22 @@ impl std::fmt::Debug for NodeCerts {
     }
 }
 
-/// What the lab tells a node.
+/// A message from the lab to a node.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum NodeEvent {
     /// The process is registered under this number.
     Accepted(u64),
-    /// `start --background` may come back.
+    /// `start --background` can return.
     Ready,
-    /// It neither joined nor was initialised so far.
+    /// The node has not joined or been initialised yet.
     Waiting,
-    /// It is a member.
+    /// The node has become a member.
     Joined { status: String, cluster: String, node: u32, writes_mode: bool },
-    /// It is to end, after printing the message.
+    /// The node must print the message and exit.
     Exit { code: i32, message: String },
 }
 
-/// What a node tells the lab.
+/// A message from a node to the lab.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum NodeSignal {
     /// SIGTERM: drain and stop.
@@ -95,17 +95,17 @@ pub(crate) enum NodeSignal {
 /// Requests of the lab's owner.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Control {
-    /// Answers with what there is.
+    /// Checks that the lab is running.
     Ping,
-    /// Makes `app.kv` of so many ranges.
+    /// Creates the table `app.kv` with this many ranges.
     Ranges(u32),
-    /// Whether every range has the replicas that it needs.
+    /// Asks if every range is fully replicated.
     Replicated,
-    /// Makes a SQL user, or changes one.
+    /// Creates or updates a SQL user.
     User { name: String, password: Option<String>, admin: bool },
-    /// Makes the node at that address fall silent, as one whose network is cut, or come back.
+    /// Freezes the node at this address, as if its network were cut, or thaws it.
     Freeze { address: String, frozen: bool },
-    /// Ends the lab and with it every node.
+    /// Stops the lab, and with it every node.
     Down,
 }
 
@@ -116,29 +116,31 @@ pub(crate) enum ControlReply {
     Failed(String),
 }
 
-/// The first line of a kwbase client command at a node's RPC port, behind [`CLIENT_MAGIC`].
+/// The first line that a kwbase client command sends to a node, after [`CLIENT_MAGIC`].
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct ClientHello {
     /// The command line without the program's name.
     pub(crate) args: Vec<String>,
-    /// Whether standard output is a terminal.
+    /// True if standard output is a terminal.
     pub(crate) terminal: bool,
 }
 
-/// No start-up of the PostgreSQL protocol, no TLS record and no HTTP/2 preface begins so.
+/// Prefix that identifies a kwbase client command. No PostgreSQL start-up, TLS record or HTTP/2 preface
+/// begins with it.
 pub(crate) const CLIENT_MAGIC: &[u8] = b"KWTWIN1 ";
 
-/// What a kwbase client command is answered with.
+/// A message from a node to a kwbase client command.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum ClientEvent {
-    /// The node has taken the command.
+    /// The node has accepted the command.
     Accepted,
     Stdout(String),
     Stderr(String),
     Exit(i32),
 }
 
-/// All values that come, read by a task of its own: a reader that waits for something else too loses none.
+/// Reads values into a channel in a separate task. Unlike `receive`, waiting on the channel in a `select!`
+/// loses no data.
 pub(crate) fn receiver<R, T>(mut stream: R) -> mpsc::Receiver<T>
 where
     R: AsyncBufRead + Send + Unpin + 'static,
@@ -162,7 +164,7 @@ pub(crate) async fn send<W: AsyncWrite + Unpin, T: Serialize>(stream: &mut W, va
     stream.flush().await
 }
 
-/// The next value; `None` at the end of the stream.
+/// Reads the next value. Returns `None` at the end of the stream.
 pub(crate) async fn receive<R: AsyncBufRead + Unpin, T: DeserializeOwned>(
     stream: &mut R,
 ) -> io::Result<Option<T>> {
