@@ -1,5 +1,6 @@
-//! Certificates as `kwbase cert` makes them: a CA, one certificate for all nodes of a loopback cluster and one for
-//! each client user, RSA 2048, keys in PKCS#1 PEM with mode 0600 (seen on KWDB V3.2.1).
+//! Creates certificates like those of `kwbase cert`: a CA, one certificate for all nodes of a loopback
+//! cluster, and one for each client user. Keys are RSA 2048, in PKCS#1 PEM with mode 0600 (observed on KWDB
+//! V3.2.1).
 //!
 //! ```no_run
 //! use std::path::Path;
@@ -10,8 +11,7 @@
 //! # Ok::<(), std::io::Error>(())
 //! ```
 //!
-//! Two calls of [`create`] with two directories give two clusters that refuse each other: the material of a test
-//! of a wrong CA.
+//! To test a wrong CA, call [`create`] with two directories. The two sets of certificates reject each other.
 
 use std::fs;
 use std::io::{self, Write};
@@ -29,9 +29,9 @@ use rsa::pkcs8::{DecodePrivateKey, EncodePrivateKey};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-/// `--lifetime` of a CA unless given, in hours.
+/// Default `--lifetime` of a CA, in hours.
 pub(crate) const CA_HOURS: u64 = 87_840;
-/// `--lifetime` of other certificates unless given, in hours.
+/// Default `--lifetime` of other certificates, in hours.
 pub(crate) const CERT_HOURS: u64 = 43_920;
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -47,7 +47,7 @@ impl Key {
         PrivateKey::new(&mut rand::rng(), bits).map(Self).map_err(io::Error::other)
     }
 
-    /// Reads PEM of PKCS#1 or, as kwbase does too (V3.2.1), PKCS#8.
+    /// Reads a PEM key in PKCS#1 or PKCS#8. Like kwbase (V3.2.1), accepts both.
     pub(crate) fn read(path: &Path) -> io::Result<Self> {
         let text = fs::read_to_string(path)?;
         match PrivateKey::from_pkcs1_pem(&text) {
@@ -70,7 +70,7 @@ impl Key {
         signs.map_err(io::Error::other)
     }
 
-    /// Several at once: finding primes is nearly all of the time.
+    /// Generates `n` keys in parallel, since finding primes takes nearly all of the time.
     fn many(n: usize) -> io::Result<Vec<Self>> {
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..n).map(|_| scope.spawn(|| Self::new(2048))).collect();
@@ -82,11 +82,11 @@ impl Key {
     }
 }
 
-/// An authority that signs.
+/// A certificate authority that can sign certificates.
 pub(crate) struct Authority(Issuer<'static, KeyPair>);
 
 impl Authority {
-    /// A new one with its certificate in PEM.
+    /// Creates a self-signed CA, and returns it with its certificate in PEM.
     pub(crate) fn new(key: &Key, lifetime: Duration) -> io::Result<(Self, String)> {
         let mut ca = params("KWDB CA", lifetime);
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
@@ -101,7 +101,7 @@ impl Authority {
         Ok((Self(Issuer::new(ca, pair)), cert.pem()))
     }
 
-    /// The one whose key and certificate these are.
+    /// Loads an existing CA from its key and certificate.
     pub(crate) fn of(key: &Key, certificate: &Path) -> io::Result<Self> {
         let mut ca = params("KWDB CA", lifetime_of(CA_HOURS));
         let der = CertificateDer::from_pem_file(certificate).map_err(io::Error::other)?;
@@ -111,14 +111,14 @@ impl Authority {
         Ok(Self(Issuer::new(ca, key.pair()?)))
     }
 
-    /// Whether the certificate is of this key.
+    /// Returns `true` if the certificate contains this CA's public key.
     pub(crate) fn fits(&self, certificate: &Path) -> io::Result<bool> {
         let der = CertificateDer::from_pem_file(certificate).map_err(io::Error::other)?;
         let public = self.0.key().public_key_raw();
         Ok(der.windows(public.len()).any(|w| w == public))
     }
 
-    /// A certificate for nodes in PEM, valid for these names and addresses.
+    /// Issues a node certificate in PEM, valid for these names and addresses.
     pub(crate) fn node(&self, key: &Key, hosts: &[&str], lifetime: Duration) -> io::Result<String> {
         let mut node = params("node", lifetime);
         let names: Vec<String> = hosts.iter().map(|h| (*h).to_owned()).collect();
@@ -128,7 +128,7 @@ impl Authority {
         self.sign(node, key)
     }
 
-    /// A client certificate of `user` in PEM.
+    /// Issues a client certificate for `user` in PEM.
     pub(crate) fn client(&self, key: &Key, user: &str, lifetime: Duration) -> io::Result<String> {
         let mut client = params(user, lifetime);
         client.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -143,33 +143,33 @@ impl Authority {
     }
 }
 
-/// Makes the authority alone: `ca.crt` and `ca.key` in `dir`, which is made when absent.
+/// Creates only the CA: `ca.crt` and `ca.key` in `dir`. Creates `dir` if necessary.
 ///
 /// # Errors
-/// As [`create`].
+/// Fails like [`create`].
 pub fn create_ca(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     write_ca(dir, &Key::new(2048)?).map(drop)
 }
 
-/// Makes `node.crt` and `node.key` in `dir`, which is made when absent, from the CA in `ca`.
+/// Creates `node.crt` and `node.key` in `dir`, signed by the CA in `ca`. Creates `dir` if necessary.
 ///
 /// # Errors
-/// No usable `ca.key` in `ca`; a file that cannot be written or exists already.
+/// Fails if `ca` has no usable `ca.key`, or if a file already exists or cannot be written.
 pub fn create_node(ca: &Path, dir: &Path, hosts: &[&str]) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let authority = Authority::of(&Key::read(&ca.join("ca.key"))?, &ca.join("ca.crt"))?;
     write_node(dir, hosts, &Key::new(2048)?, &authority)
 }
 
-/// Makes `ca.crt`, `ca.key`, `node.crt`, `node.key` and, for each user, `client.<user>.crt` and
-/// `client.<user>.key` in `dir`, which is made when absent.
+/// Creates `ca.crt`, `ca.key`, `node.crt`, `node.key` and, for each user, `client.<user>.crt` and
+/// `client.<user>.key` in `dir`. Creates `dir` if necessary.
 ///
-/// `hosts` are the names and IP addresses that the node certificate is valid for. The key of the CA lies in the same
-/// directory so that [`create_client`] can be called later; a real cluster keeps it elsewhere.
+/// `hosts` are the names and IP addresses that the node certificate is valid for. The CA's key stays in `dir`
+/// so that [`create_client`] can be called later. A real cluster keeps it elsewhere.
 ///
 /// # Errors
-/// A file that cannot be written; one of the files exists already (`AlreadyExists`; nothing is overwritten).
+/// Fails if a file cannot be written, or with `AlreadyExists` if one exists. Nothing is overwritten.
 pub fn create(dir: &Path, hosts: &[&str], users: &[&str]) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let mut keys = Key::many(2 + users.len())?.into_iter();
@@ -182,10 +182,10 @@ pub fn create(dir: &Path, hosts: &[&str], users: &[&str]) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes `client.<user>.crt` and `client.<user>.key` from the CA in `dir`.
+/// Creates `client.<user>.crt` and `client.<user>.key`, signed by the CA in `dir`.
 ///
 /// # Errors
-/// No usable `ca.crt` and `ca.key` in `dir`; a file that cannot be written or exists already.
+/// Fails if `dir` has no usable `ca.crt` and `ca.key`, or if a file already exists or cannot be written.
 pub fn create_client(dir: &Path, user: &str) -> io::Result<()> {
     let authority = Authority::of(&Key::read(&dir.join("ca.key"))?, &dir.join("ca.crt"))?;
     write_client(dir, user, &Key::new(2048)?, &authority)
@@ -231,7 +231,7 @@ pub(crate) fn common_name(der: &[u8]) -> Option<String> {
     None
 }
 
-/// Tag, content and what follows of the first element of a DER text.
+/// Splits off the first DER element, and returns its tag, its content and the remaining bytes.
 fn tlv(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&tag, rest) = der.split_first()?;
     let (&first, rest) = rest.split_first()?;
@@ -307,7 +307,7 @@ mod tests {
             assert!(fs::read_to_string(&key).unwrap().starts_with("-----BEGIN RSA PRIVATE KEY-----\n"));
             assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
         }
-        // As those of the real one do, they name the authority's key.
+        // Like those of the real kwbase, the certificates contain the identifier of the CA's key.
         let ca = CertificateDer::from_pem_file(dir.join("ca.crt")).unwrap();
         let id = subject_key(&ca).unwrap();
         for file in ["node.crt", "client.root.crt", "client.alice.crt"] {

@@ -7,17 +7,17 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::pgwire::{Stream, with_prefix};
 
-/// What `/health?ready=1` says.
+/// The result of `/health?ready=1`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Readiness {
     Ready,
-    /// Why not.
+    /// The node is not ready, for this reason.
     Not(&'static str),
 }
 
 const MAX_HEAD: u64 = 16 << 10;
 
-/// Serves one connection of the HTTP port to its end.
+/// Serves one HTTP connection until it closes.
 pub(crate) async fn serve<S: Stream>(
     mut stream: S,
     tls: Option<TlsAcceptor>,

@@ -1,19 +1,20 @@
-//! Writes programs that are run at once.
+//! Writes executables that can be run immediately.
 //!
-//! Linux runs no file that is open for writing ("Text file busy"). When another thread of this process starts a child, the child
-//! has copies of all our open files for a moment. So `install` writes the file: no child of ours has it open.
+//! Linux refuses to run a file that is open for writing ("Text file busy"). When another thread of this
+//! process starts a child, the child briefly holds copies of all our file descriptors. So the `install`
+//! program writes the file, and this process never opens it.
 
 use std::ffi::OsStr;
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Copies a program. Whatever stood at `to` is replaced, also while it runs.
+/// Copies a program. An existing file at `to` is replaced, even while it is running.
 pub(crate) fn copy_program(from: &Path, to: &Path) -> io::Result<()> {
     install(from.as_os_str(), &[], to, 0o755)
 }
 
-/// Writes a program with these permissions. Whatever stood at `path` is replaced, also while it runs.
+/// Writes a program with these permissions. An existing file at `path` is replaced, even while it is running.
 pub fn write_program(path: impl AsRef<Path>, text: &str, mode: u32) -> io::Result<()> {
     install(OsStr::new("/dev/stdin"), text.as_bytes(), path.as_ref(), mode)
 }
@@ -27,7 +28,7 @@ fn install(from: &OsStr, input: &[u8], to: &Path, mode: u32) -> io::Result<()> {
         .spawn()?;
     if let Some(mut stdin) = install.stdin.take() {
         match stdin.write_all(input) {
-            // It says itself why it read no further.
+            // After a broken pipe, `install` reports the real cause on stderr.
             Err(e) if e.kind() != io::ErrorKind::BrokenPipe => return Err(e),
             _ => {}
         }

@@ -1,5 +1,5 @@
-//! The SQL port: start-up, TLS, authentication and the simple query protocol, as a KWDB V3.2.1 was seen to speak
-//! them. What the statements mean is the [`Handler`]'s matter.
+//! The SQL port: start-up, TLS, authentication and the simple query protocol, as observed on KWDB V3.2.1. A
+//! [`Handler`] executes the statements.
 
 pub(crate) mod wire;
 
@@ -18,43 +18,43 @@ use wire::{Out, Reply, SqlError, Startup};
 pub(crate) const VERSION: &str =
     "KaiwuDB V3.2.1 (x86_64-linux-gnu, built 2026/11/23 12:00:00, go1.19.8, gcc 12.2.0)";
 
-/// How far a node's shutdown has come, as its SQL clients feel it.
+/// The stage of a node's shutdown, as its SQL clients see it.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Phase {
     /// Clients are served.
     #[default]
     Open,
-    /// New clients are refused; sessions go on.
+    /// New clients are refused, and existing sessions continue.
     Refusing,
-    /// Idle sessions are told and ended; those in a transaction go on.
+    /// Idle sessions get an error and are closed. Sessions in a transaction continue.
     Closing,
-    /// Sessions that are still in a transaction are cut.
+    /// Sessions that are still in a transaction are disconnected.
     Cut,
-    /// Nothing is behind the port any more.
+    /// The node is gone.
     Closed,
 }
 
-/// Waits until a shutdown has come at least so far; a node that is gone is closed.
+/// Waits until the shutdown has reached at least `least`. Returns `Closed` if the node is gone.
 pub(crate) async fn reached(phase: &mut watch::Receiver<Phase>, least: Phase) -> Phase {
     phase.wait_for(|p| *p >= least).await.map_or(Phase::Closed, |p| *p)
 }
 
 /// The node behind a SQL port.
 pub(crate) trait Handler: Send + Sync + 'static {
-    /// How far the shutdown has come.
+    /// Returns a channel with the stage of the node's shutdown.
     fn phase(&self) -> watch::Receiver<Phase>;
 
-    /// Comes back once the node can look users up: one that is waiting for `init`, or has lost its quorum, lets
-    /// the connection stall.
+    /// Completes once the node can look up users. While it waits for `init` or has no quorum, the connection
+    /// stalls.
     fn admitted(&self) -> impl Future<Output = ()> + Send;
 
-    /// Whether the user exists; with a password, whether it is the user's.
+    /// Returns `true` if the user exists and the password, if given, is correct.
     fn authenticate(&self, user: &str, password: Option<&str>) -> bool;
 
-    /// Whether the user has the admin role.
+    /// Returns `true` if the user has the admin role.
     fn is_admin(&self, user: &str) -> bool;
 
-    /// A session began or ended a transaction.
+    /// Called when a session begins or ends a transaction.
     fn transaction(&self, open: bool);
 
     /// Runs one statement for a user.
@@ -65,8 +65,8 @@ pub(crate) trait Handler: Send + Sync + 'static {
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Serves one SQL connection to its end. `tls` is given on a secure cluster, which nevertheless lets plaintext
-/// connections in and asks them for a password.
+/// Serves one SQL connection until it closes. `tls` is set on a secure cluster, which still accepts plaintext
+/// connections and asks them for a password.
 pub(crate) async fn serve<S: Stream, H: Handler>(
     mut stream: S,
     tls: Option<TlsAcceptor>,
@@ -111,7 +111,7 @@ pub(crate) async fn serve<S: Stream, H: Handler>(
     }
 }
 
-/// How a client proves who it is.
+/// The way in which a client authenticates.
 enum Access {
     /// An insecure cluster: any user that exists.
     Trust,
@@ -124,7 +124,7 @@ struct Session<S, H: Handler> {
     handler: Arc<H>,
     parameters: Vec<(String, String)>,
     user: String,
-    /// `I`, `T` or `E`.
+    /// Transaction status of the protocol: `I` (idle), `T` (in a transaction) or `E` (in a failed one).
     status: u8,
 }
 
@@ -170,7 +170,8 @@ impl<S: Stream, H: Handler> Session<S, H> {
                     self.stream.flush().await?;
                 }
                 (b'X', _) => return Ok(()),
-                // The extended protocol: one error, then silence up to Sync, as the protocol wants it.
+                // The extended protocol is unsupported. Send one error, then discard messages until Sync, as
+                // the protocol requires.
                 (b'P' | b'B' | b'D' | b'E' | b'C' | b'F', _) => {
                     let mut out = Out::default();
                     out.error(&SqlError::new("0A000", "the twin answers the simple query protocol only"));
@@ -234,7 +235,7 @@ impl<S: Stream, H: Handler> Session<S, H> {
         }
     }
 
-    /// Fails with the error that the client is to be told.
+    /// Authenticates the client. The inner error is the one to send to it.
     async fn authenticate(&mut self, access: Access) -> io::Result<Result<(), SqlError>> {
         let refused =
             SqlError::new("XXUUU", format!("password authentication failed for user {}", self.user));
@@ -295,7 +296,7 @@ impl<S: Stream, H: Handler> Session<S, H> {
         self.stream.flush().await
     }
 
-    /// Tells the error and ends the connection.
+    /// Sends the error and closes the connection.
     async fn fail(mut self, error: SqlError) -> io::Result<()> {
         let mut out = Out::default();
         out.error(&error);
@@ -312,7 +313,7 @@ impl<S, H: Handler> Drop for Session<S, H> {
     }
 }
 
-/// A stream with bytes in front that were read already.
+/// Returns a stream that yields `prefix`, the bytes that were already read, before the rest of `stream`.
 pub(crate) fn with_prefix<S: Stream>(prefix: Vec<u8>, stream: S) -> impl Stream {
     let (read, write) = tokio::io::split(stream);
     tokio::io::join(io::Cursor::new(prefix).chain(read), write)

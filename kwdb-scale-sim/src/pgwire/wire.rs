@@ -1,10 +1,11 @@
-//! Messages of the PostgreSQL protocol, version 3, as KWDB writes them: what the twin needs of them and no more.
+//! The messages of the PostgreSQL protocol, version 3, that the simulator needs, encoded as KWDB encodes
+//! them.
 
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// No client of the twin has reason to send more in one message.
+/// Maximum size of an incoming message. No client of the simulator needs more.
 const MAX_MESSAGE: usize = 1 << 20;
 
 /// An error as it goes over the wire. KWDB leaves out the field `V`.
@@ -20,14 +21,14 @@ impl SqlError {
     }
 }
 
-/// What a statement is answered with.
+/// The reply to a statement.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Reply {
     /// A result set in the text format; `None` is NULL.
     Rows { columns: Vec<String>, rows: Vec<Vec<Option<String>>> },
     /// Only a command tag.
     Done(&'static str),
-    /// A statement without content.
+    /// The reply to an empty statement.
     Empty,
 }
 
@@ -38,13 +39,13 @@ impl Reply {
     }
 }
 
-/// What a connection starts with.
+/// The first message of a connection.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Startup {
     Ssl,
     Gss,
     Cancel,
-    /// The parameters.
+    /// A request for a session, with its parameters.
     Session(Vec<(String, String)>),
     Unknown(u32),
 }
@@ -169,7 +170,7 @@ fn length(n: usize) -> [u8; 4] {
     u32::try_from(n).unwrap_or(u32::MAX).to_be_bytes()
 }
 
-/// Splits the text of a simple query into its statements, at semicolons outside of quotes and comments.
+/// Splits a simple query into its statements, at semicolons outside quotes.
 pub(crate) fn split(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut start = 0;
@@ -195,7 +196,7 @@ mod tests {
 
     #[test]
     fn writes_what_kwdb_writes() {
-        // From a raw session with KWDB V3.2.1, without the fields F, L and R that name its source.
+        // Recorded from KWDB V3.2.1, without the fields F, L and R, which give the location in its source.
         let mut out = Out::default();
         out.error(&SqlError::new("57P01", "server is not accepting clients"));
         assert_eq!(out.bytes(), b"E\0\0\0\x34SERROR\0C57P01\0Mserver is not accepting clients\0\0");
