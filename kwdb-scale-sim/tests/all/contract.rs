@@ -1,4 +1,4 @@
-//! The contract suites on the ports in memory, and on the kwbase adapter of core over the simulated hosts.
+//! Runs the contract suites on the in-memory ports, and on core's kwbase adapter over simulated hosts.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -32,21 +32,21 @@ fn leaving(world: &World) -> [NodeId; 2] {
     [4, 5].map(|n| gateway(world, n).node)
 }
 
-/// The hosts of the world as the adapter is told of them.
+/// Returns a kwbase adapter that is configured with the world's hosts.
 fn kwbase(world: &World) -> Kwbase<SimTransport> {
     let described = world.hosts().into_iter().map(|host| KwbaseHost {
         program: "kwbase".to_owned(),
         stores: host.stores.iter().map(StoreSpec::new).collect(),
         listen_addr: Some(host.address.clone()),
         http_addr: host.http_address.clone(),
-        // The twin has no such port; another host's number would be found open by a probe.
+        // The simulator has no brpc port. Avoid other hosts' ports, which a probe would find open.
         brpc_addr: Some(Address::new(format!("127.0.0.1:{}", host.address.port().unwrap() + 10_000))),
         ..KwbaseHost::new(host.name, Security::Insecure)
     });
     Kwbase::new(Arc::new(world.transport()), described).unwrap()
 }
 
-/// Adds a fresh host, and one that is set to the port of the first node.
+/// Adds a fresh host, and a host that is misconfigured with the first node's port.
 fn fresh_and_broken(world: &World) -> [SimHost; 2] {
     let fresh = SimHost::numbered(9);
     let broken = SimHost { address: SimHost::numbered(1).address, ..SimHost::numbered(10) };

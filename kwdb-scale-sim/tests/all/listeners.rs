@@ -1,4 +1,4 @@
-//! The twin's ports inside a test, asked by a real PostgreSQL client.
+//! Tests the simulator's in-process listeners with a real PostgreSQL client.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -119,7 +119,7 @@ async fn small_statements_and_errors() {
     );
     let error = client.query("SELECT 1", &[]).await.unwrap_err();
     assert_eq!(db_error(&error).0, "0A000");
-    // The session goes on after both.
+    // The session is still usable after both errors.
     client.simple_query("SELECT 1").await.unwrap();
     let config = format!("host=127.0.0.1 port={} user=nosuchuser", twin.addresses[0].port().unwrap());
     let Err(error) = tokio_postgres::connect(&config, NoTls).await else { panic!() };
@@ -247,7 +247,7 @@ async fn a_secure_node_wants_a_certificate_or_a_password() {
         format!("host=127.0.0.1 port={port} sslmode=require user={user} {password}")
     };
 
-    // The certificate of root is root's, and nobody else's.
+    // Root's certificate authenticates root and no other user.
     let (client, connection) =
         tokio_postgres::connect(&as_user("root", ""), connector(&ours, Some(&ours))).await.unwrap();
     tokio::spawn(connection);
@@ -265,10 +265,10 @@ async fn a_secure_node_wants_a_certificate_or_a_password() {
         panic!()
     };
     assert_eq!(db_error(&error).1, "password authentication failed for user alice");
-    // A client that trusts another authority, and one that another authority vouches for.
+    // Reject a client that trusts another CA, and one whose certificate is from another CA.
     assert!(tokio_postgres::connect(&alice, connector(&theirs, None)).await.is_err());
     assert!(tokio_postgres::connect(&as_user("root", ""), connector(&ours, Some(&theirs))).await.is_err());
-    // Plaintext is let in, and asked for the password.
+    // A plaintext connection is accepted, but needs a password.
     let plain = format!("host=127.0.0.1 port={port} sslmode=disable user=alice password=Alice_12345");
     assert!(tokio_postgres::connect(&plain, NoTls).await.is_ok());
     let root = format!("host=127.0.0.1 port={port} sslmode=disable user=root");

@@ -1,4 +1,5 @@
-//! Forecasts against what operations take on the virtual clock, and against recorded runs of a real KWDB.
+//! Compares forecasts with the duration of operations on the virtual clock, and with recorded runs of a real
+//! KWDB.
 
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ async fn planned(world: &World, leaving: &[u32], pace: Pace) -> (Observation, Pl
     (observation, plan)
 }
 
-/// How many seconds the plan takes, and what its journal shows.
+/// Runs the plan. Returns its duration in seconds, and the measurements from its journal.
 async fn carried_out(world: &World, plan: Plan) -> (f64, Former) {
     let ports = world.ports();
     let (journal, began) = (ports.journal.clone(), world.now());
@@ -90,7 +91,7 @@ async fn nodes_that_leave_together_are_one_wait() {
     fits(seconds(&forecast), carried_out(&world, plan).await.0, "two of six");
 }
 
-/// The disks of this cluster are eight times as slow as its settings allow.
+/// This cluster copies data eight times slower than its settings allow.
 #[tokio::test]
 async fn a_former_removal_tells_how_fast_this_cluster_is() {
     let mut config = Config::default();
@@ -106,7 +107,7 @@ async fn a_former_removal_tells_how_fast_this_cluster_is() {
     let (observation, plan) = planned(&world, &[5], Pace::Tail).await;
     let second = forecast(&observation, &plan, Some(&Measured::by(vec![former.clone()])));
     assert!(second.basis.starts_with("the removal of 20"), "{}", second.basis);
-    // A removal of far fewer replicas, or at another pace, tells nothing.
+    // An earlier removal is ignored if it moved far fewer replicas or used another pace.
     let other = |edit: &dyn Fn(&mut Former)| {
         let mut other = former.clone();
         edit(&mut other);
@@ -118,8 +119,8 @@ async fn a_former_removal_tells_how_fast_this_cluster_is() {
     fits(seconds(&second), carried_out(&world, plan).await.0, "the second removal");
 }
 
-/// Runs on a real V3.2.1 with small rows: `kwbase node decommission` at the servers' pace, and `kwscale` at its fullest
-/// (docs/performance.md). 57 of the ranges are KWDB's own.
+/// Durations measured on a real V3.2.1 with small rows: `kwbase node decommission` at the servers' pace, and
+/// `kwscale` at its fastest (docs/performance.md). 57 of the ranges are KWDB's own.
 #[tokio::test]
 async fn recorded_runs_of_a_real_kwdb_fit() {
     for (nodes, leaving, ranges, pace, took) in [
@@ -140,7 +141,8 @@ async fn recorded_runs_of_a_real_kwdb_fit() {
     }
 }
 
-/// On a real V3.2.1 the sixth node took 34 s to get empty. The fifth drops half of its replicas, and was out after 28 s in all.
+/// On a real V3.2.1, emptying the sixth node took 34 s. Removing the fifth, which drops half of its replicas
+/// without copying, took 28 s in total.
 #[tokio::test]
 async fn a_removal_that_copied_every_replica_tells_of_one_that_drops_some() {
     let world = world(Config::default(), 6, 40, 1000);
@@ -153,7 +155,8 @@ async fn a_removal_that_copied_every_replica_tells_of_one_that_drops_some() {
     fits(seconds(&forecast), 28.0, "the fifth node");
 }
 
-/// Runs on labs with `--speed`. Their servers' clocks go faster, and the waits of `kwscale` do not.
+/// Durations measured on labs with `--speed`, which speeds up the servers' clocks but not the waits of
+/// `kwscale`.
 #[tokio::test]
 async fn recorded_runs_of_fast_labs_fit() {
     for (nodes, ranges, speed, pace, took) in [
@@ -166,7 +169,7 @@ async fn recorded_runs_of_fast_labs_fit() {
     ] {
         let world = world(Config::default(), nodes, ranges, 1000);
         let (observation, mut plan) = planned(&world, &[u32::from(nodes)], pace).await;
-        // As in a lab's file.
+        // Use the policy of a lab's configuration file.
         plan.policy.stays_down = SignedDuration::from_millis(500);
         plan.policy.sample_spacing = SignedDuration::from_secs(2);
         let forecast = forecast(&observation, &plan, Some(&Measured::default().with_clock(speed)));
@@ -206,7 +209,7 @@ async fn it_tells_bytes_time_and_the_fullest_disk_in_two_lines() {
     let fullest = full.fullest.known().unwrap();
     assert_eq!((fullest.node, fullest.percent), (NodeId(2), 80), "{full}");
 
-    // What the servers do not tell is unknown, and never zero.
+    // A value that the servers do not report is unknown, never zero.
     store(&mut observation, 4, &|row| row.used = Some(0));
     let linked = forecast(&observation, &plan, None);
     assert_eq!(
@@ -236,11 +239,11 @@ async fn time_series_data_whose_disk_is_unknown_is_said_to_be_unknown() {
         told.to_string().contains("time-series: unknown, because the disks of host n4 were not"),
         "{told}"
     );
-    // Nobody is asked to hurry with them.
+    // The operation does not request moves of time-series ranges, and the forecast must allow for that.
     fits(seconds(&told), carried_out(&world, plan).await.0, "time-series ranges");
 }
 
-/// What leaves a cluster of five whose ranges have five replicas is given up, not moved.
+/// When one of five nodes leaves, ranges with five replicas drop its replica instead of moving it.
 #[tokio::test]
 async fn replicas_that_are_no_longer_needed_are_not_moved() {
     let world = world(Config::default(), 5, 0, 0);

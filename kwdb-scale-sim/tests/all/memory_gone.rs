@@ -1,4 +1,4 @@
-//! Dead nodes whose machines will not come back, removed and replaced on the model, in memory.
+//! Removes and replaces dead nodes whose machines will not return, on the in-memory model.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -22,7 +22,8 @@ fn address(n: u16) -> Address {
     SimHost::numbered(n).address
 }
 
-/// `nodes` nodes with 40 relational ranges and 10 of time series, settled; the last ones, `dead` of them, died 20 s ago.
+/// Creates a settled cluster of `nodes` nodes with 40 relational and 10 time-series ranges. The last `dead`
+/// nodes died 20 s ago.
 fn with_dead(nodes: u16, dead: u16) -> World {
     with_dead_of(Config::default(), nodes, dead)
 }
@@ -51,7 +52,7 @@ fn scale_in(nodes: &[u32]) -> Goal {
     Goal::ScaleInGone { nodes: refs(nodes) }
 }
 
-/// With a host for it.
+/// Adds the host numbered `with`, and returns the goal of replacing `node` with it.
 fn replace(world: &World, node: u32, with: u16) -> Goal {
     let security = world.cluster().config().security.clone();
     world.add_host(SimHost { security, ..SimHost::numbered(with) });
@@ -95,7 +96,7 @@ fn stopped(end: End) -> Stopped {
     }
 }
 
-/// No replica is on `node`, every range has what it needs, and nothing is left of the operation.
+/// Asserts that `node` has no replica and that no range is under-replicated.
 #[track_caller]
 fn repaired(world: &World, node: u32) {
     let cluster = world.cluster();
@@ -142,7 +143,8 @@ async fn a_dead_node_is_removed_from_four_and_five() {
     }
 }
 
-/// Without failures a stall counts only when the stores are dead for all, and the scanner has come round: after 40 minutes.
+/// Without failed copies, a stall would be reported only after 40 minutes: when every node considers the
+/// stores dead and the scanner has finished a cycle.
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_repair_whose_copies_fail_is_a_stall() {
@@ -192,7 +194,7 @@ async fn a_new_machine_takes_the_address_of_the_dead_one() {
     repaired(&world, 3);
     assert_eq!(world.node_on("n3"), Some(NodeId(4)));
     assert!(!proof.contains("--join"), "its address is in use: {proof}");
-    // The members still spoke of the dead node at that address, so KWDB wrote no start mode down.
+    // The members still listed the dead node at that address, so KWDB did not write the start mode file.
     assert!(proof.contains("kwbase.start_mode, which KWDB had left out, is written"), "{proof}");
     let host = SimHost::numbered(3);
     world.cluster().kill_node(&host.address);
@@ -217,7 +219,7 @@ async fn two_dead_nodes_go_together_where_every_range_has_a_majority() {
 #[tokio::test]
 async fn what_cannot_be_done_is_refused_with_its_reason() {
     let reasons = |refusal: Result<Plan, Refusal>| refusal.unwrap_err().to_string();
-    // One of two dead nodes is left out.
+    // The request names only one of the two dead nodes.
     let world = with_dead(6, 2);
     let ports = world.ports();
     let text = reasons(planned(&world, &ports, scale_in(&[6])).await);
@@ -225,18 +227,18 @@ async fn what_cannot_be_done_is_refused_with_its_reason() {
         text.contains("node 5 at") && text.contains("replace nodes 5, 6 with new hosts, or scale them in"),
         "{text}"
     );
-    // Three would not remain.
+    // Fewer than three nodes would remain.
     let world = with_dead(3, 1);
     let ports = world.ports();
     let text = reasons(planned(&world, &ports, scale_in(&[3])).await);
     assert!(text.contains("replace node 3 with a new host and state"), "{text}");
-    // Without the statement a dead node is refused, and the way is named.
+    // Without the statement that its machine is gone, a dead node is refused and the remedy is shown.
     let text = reasons(planned(&world, &ports, Goal::ScaleIn { nodes: refs(&[3]) }).await);
     assert!(
         text.contains("replace node 3 with a new host and state") && !text.contains("or scale it in"),
         "{text}"
     );
-    // It lives.
+    // The node is still running.
     let text = reasons(planned(&world, &ports, replace(&world, 2, 4)).await);
     assert!(
         text.contains(
@@ -258,11 +260,12 @@ async fn what_cannot_be_done_is_refused_with_its_reason() {
     assert!(lost.evidence.iter().any(|line| line.contains("(app.kv) on")), "{lost}");
 }
 
-/// Otherwise time-series replicas would never leave it.
+/// The operation enables the repair setting temporarily. Otherwise time-series replicas would never leave the
+/// dead node.
 #[tokio::test]
 async fn time_series_ranges_are_repaired_and_the_setting_is_as_before() {
     let world = with_dead(4, 1);
-    // Nor does balancing move them.
+    // Disable rebalancing too, so that it cannot move them either.
     for setting in [REPAIR, "kv.allocator.ts_consider_rebalance.enabled"] {
         world.cluster().set_setting(setting, "false").unwrap();
     }
@@ -277,7 +280,8 @@ async fn time_series_ranges_are_repaired_and_the_setting_is_as_before() {
     assert_eq!(world.cluster().setting(REPAIR), Some("false"));
 }
 
-/// Live replicas of each range, three at most: no range of these clusters needs more after the removal.
+/// Returns each range's number of live replicas, capped at three, since no range needs more after the
+/// removal.
 fn fewest_live(cluster: &Cluster) -> BTreeMap<RangeId, usize> {
     let Rows::Ranges(ranges) = cluster.rows(&address(1), &Query::Ranges).unwrap().rows else {
         panic!("no ranges")
@@ -289,7 +293,8 @@ fn fewest_live(cluster: &Cluster) -> BTreeMap<RangeId, usize> {
     ranges.iter().map(|r| (r.range_id, r.replicas.iter().filter(|s| lives(s)).count().min(3))).collect()
 }
 
-/// A member that was started after the death does not know the dead store: it would remove live replicas.
+/// A member that started after the death has never heard of the dead store, and would remove live replicas
+/// instead.
 #[tokio::test]
 async fn a_member_that_started_after_the_death_is_waited_for() {
     let world = with_dead(5, 1);
@@ -328,7 +333,7 @@ fn start_again(n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
     }
 }
 
-/// It is emptied like any leaving node, never stopped, and the operation says that somebody has to end it.
+/// The node is emptied like any leaving node, but never stopped. The operation asks the user to stop it.
 #[tokio::test]
 async fn a_dead_node_that_returns_half_way_is_emptied_and_left_to_a_person() {
     let world = with_dead(4, 1);
@@ -342,13 +347,13 @@ async fn a_dead_node_that_returns_half_way_is_emptied_and_left_to_a_person() {
     assert!(stop.reason.is_resumable());
     repaired(&world, 4);
     assert!(world.cluster().listening(&address(4)), "it is not stopped from here");
-    // Somebody ends it.
+    // The user stops it.
     world.cluster().kill_node(&address(4));
     let ports = Ports { journal, ..world.ports() };
     done(Operation::resume(ports).await.unwrap().run().await);
 }
 
-/// Before the mark it is a member as ever.
+/// A node that returns before it is marked is an ordinary member.
 #[tokio::test]
 async fn a_dead_node_that_returns_before_the_mark_stays() {
     let world = with_dead(4, 1);
@@ -359,7 +364,7 @@ async fn a_dead_node_that_returns_before_the_mark_stays() {
     let mut operation = operation;
     let stop = stopped(operation.run().await);
     assert!(operation.ledger().marked.is_empty(), "{stop:?}");
-    // While the new host joined.
+    // This time it returns while the new host is joining.
     let world = with_dead(4, 1);
     let goal = replace(&world, 4, 5);
     world.when(|c| c.listening(&address(5)), start_again(4));
@@ -369,7 +374,7 @@ async fn a_dead_node_that_returns_before_the_mark_stays() {
     assert!(stop.message.contains("was stated to be gone, but still runs"), "{stop:?}");
 }
 
-/// The mark stays, and the repair ends when the member is back.
+/// The dead node stays marked, and the repair finishes once the other member is back.
 #[tokio::test]
 #[ignore = "slow"]
 async fn another_member_that_goes_down_is_waited_for_and_the_mark_stays() {
@@ -412,7 +417,7 @@ async fn an_answer_that_is_lost_marks_nothing_twice() {
     }
 }
 
-/// A person's undo is a recommission, unless the node is removed already.
+/// An undo recommissions the dead node, unless it is already removed.
 #[tokio::test]
 async fn an_undo_takes_the_mark_back_and_says_so() {
     let world = with_dead(5, 1);
@@ -430,7 +435,7 @@ async fn an_undo_takes_the_mark_back_and_says_so() {
     assert_eq!(world.cluster().setting(REPAIR), Some("false"));
 }
 
-/// A journal on a disk that goes away.
+/// A journal that fails after a number of records, as if its disk had gone.
 #[derive(Debug)]
 struct Limited {
     inner: MemJournal,

@@ -1,5 +1,5 @@
-//! Core's kwbase adapters on simulated hosts: the command lines it writes are understood, and what the twin prints
-//! is read back.
+//! Core's kwbase adapters on simulated hosts: the simulator must accept their command lines, and they must
+//! parse its output.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,7 +162,7 @@ async fn errors_of_the_command_line_keep_their_meaning() {
     while kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].replicas > 0 {
         world.advance(MINUTE);
     }
-    // Stopping twice is fine; a node that is down is down.
+    // Stopping a node that is already down succeeds.
     kwbase.drain(&stop).await.unwrap();
     kwbase.stop(&stop).await.unwrap();
     assert_eq!(kwbase.process(&stop).await.unwrap(), ProcessState::Stopped);

@@ -36,7 +36,7 @@ async fn planned_with(
 ) -> Result<Plan, Refusal> {
     let request = Request { operation, inventory: world.inventory(), options };
     let observation = ports.observe(&request).await.unwrap();
-    // An operation that will not end by itself need not be watched for a day.
+    // Shorten the deadline, so that a stuck operation does not run for a simulated day.
     let policy = Policy { empty_deadline: SignedDuration::from_mins(100), ..Policy::default() };
     plan(&observation, &request, &policy)
 }
@@ -63,7 +63,7 @@ fn stopped(end: End) -> Stopped {
     }
 }
 
-/// Four nodes with 40 ranges of their own, settled.
+/// Creates a settled cluster of `nodes` nodes with a table of 40 ranges.
 fn settled(nodes: u16) -> World {
     let world = World::started(nodes);
     world.cluster().create_table(TableSpec::new("app", "kv", 40)).unwrap();
@@ -84,8 +84,8 @@ fn scale_out(hosts: &[&str]) -> Goal {
     Goal::ScaleOut { hosts: hosts.iter().map(|h| HostName::new(*h)).collect() }
 }
 
-/// The page asks for all nodes alive only where one is taken out. The server repairs what was on the dead one when it
-/// counts as dead, half an hour later; the new node has joined long before that.
+/// KWDB's scaling page requires all nodes to be live only for a scale-in. KWDB repairs a down node's ranges
+/// after half an hour, long after the new node has joined.
 #[tokio::test]
 async fn out_with_a_member_down_does_not_wait_for_its_repair() {
     let world = settled(4);
@@ -97,7 +97,7 @@ async fn out_with_a_member_down_does_not_wait_for_its_repair() {
     assert!(world.now().duration_since(began) < SignedDuration::from_mins(20), "{proof}");
     assert!(proof.contains("node 4") && proof.contains("is down: restart it"), "{proof}");
     assert!(world.cluster().under_replicated() > 0, "repaired already: this shows nothing");
-    // Once it is, nothing is left to tell.
+    // Once the ranges are repaired, the report no longer mentions the dead node.
     world.add_host(SimHost::numbered(6));
     world.advance(Duration::from_secs(3600));
     let proof = applied(&world, scale_out(&["n6"])).await.join("\n");
@@ -122,8 +122,8 @@ async fn out_in_out_in_on_one_cluster() {
     assert!(took.as_secs() < 3600, "{took:?}");
 }
 
-/// Two hours after a node's end the gossip has forgotten its address. Its last status has not, so that the machine is
-/// still known for its own and comes back.
+/// Gossip forgets a node's address after two hours, but its last status row keeps it. So the machine's old
+/// data can still be attributed, and the machine can rejoin.
 #[tokio::test]
 async fn a_machine_comes_back_when_the_gossip_has_forgotten_it() {
     let world = settled(4);
@@ -157,7 +157,8 @@ async fn two_of_six_leave_at_once() {
     }
 }
 
-/// Seconds from the moment in which node 4 was empty until the operation saw that, and until it had proven it.
+/// Returns the seconds from when node 4 became empty until the operation noticed it, and until it had
+/// confirmed it.
 async fn noticed(seed: u64, pace: Pace) -> (f64, f64) {
     let config = Config { seed, ..Config::default() };
     let world = World::started_with(config, StartMode::MultiReplica, 4);
@@ -173,7 +174,7 @@ async fn noticed(seed: u64, pace: Pace) -> (f64, f64) {
     let mut events = operation.events();
     let mut seen = None;
     loop {
-        // One thing at a time, so that what is told was seen now.
+        // Advance one step at a time, so that each event's time is the current time.
         match operation.advance(Duration::from_nanos(1)).await {
             Advance::Waiting { until, .. } => world.advance_to(until),
             Advance::Progress => {}
@@ -195,7 +196,7 @@ async fn noticed(seed: u64, pace: Pace) -> (f64, f64) {
     }
 }
 
-/// Emptiness is noticed within a second, whatever moves the last replicas; three samples, five seconds apart, prove it.
+/// An empty node is noticed within a second at any pace. Three samples, five seconds apart, then confirm it.
 #[tokio::test]
 async fn emptiness_is_noticed_within_a_second() {
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
@@ -218,7 +219,8 @@ fn with_large_ranges(kind: RangeKind, ranges: u32, seconds: u64) -> World {
     world
 }
 
-/// One range that takes longer to copy than a stall may last, as time-series ranges do that are not split any more.
+/// Copying one range takes longer than the stall timeout, as with time-series ranges that are no longer
+/// split.
 #[tokio::test]
 async fn a_copy_that_goes_on_is_no_stall() {
     for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
@@ -232,7 +234,8 @@ async fn a_copy_that_goes_on_is_no_stall() {
     }
 }
 
-/// Each copy fails when all data has been sent, as with a full time-series disk, and KWDB begins it anew: learners come and go.
+/// Each copy fails after all data has been sent, as with a full time-series disk. KWDB keeps restarting it,
+/// so learners come and go.
 #[tokio::test]
 async fn a_copy_that_fails_again_and_again_is_a_stall() {
     let world = with_large_ranges(RangeKind::TimeSeries, 2, 200);
@@ -244,7 +247,7 @@ async fn a_copy_that_fails_again_and_again_is_a_stall() {
     let journal = Arc::clone(&ports.journal);
     let request = scale_in(&[5]);
     let plan = planned(&world, &ports, request).await.unwrap_or_else(|refusal| panic!("{refusal}"));
-    // A day to empty the node, as by default: the stall is what ends it.
+    // Use the default deadline of a day, so that only the stall detection can end the operation.
     let plan = Plan { policy: Policy::default(), ..plan };
     let stopped = stopped(Operation::begin(plan, ports).await.unwrap().run().await);
     let took = world.now().duration_since(began);
@@ -255,7 +258,7 @@ async fn a_copy_that_fails_again_and_again_is_a_stall() {
         "{stopped:?}"
     );
     assert!(stopped.next[0].contains("time-series directories"), "{stopped:?}");
-    // With room again the same operation ends well.
+    // Once the disks have space again, a resume finishes.
     for node in 1..=4 {
         world.cluster().refuse_series(NodeId(node), false);
     }
@@ -266,7 +269,7 @@ async fn a_copy_that_fails_again_and_again_is_a_stall() {
     }
 }
 
-/// Relational ranges alone can make the counts even.
+/// The count is reported separately because relational ranges alone can even out the totals.
 #[tokio::test]
 async fn a_scale_out_tells_how_many_time_series_ranges_the_new_node_has() {
     for moves in [true, false] {
@@ -289,7 +292,7 @@ async fn a_scale_out_tells_how_many_time_series_ranges_the_new_node_has() {
     }
 }
 
-/// From three nodes to five a factor of five wants two more copies of everything.
+/// When the fifth node joins, ranges with a factor of five grow from three replicas to five.
 #[tokio::test]
 async fn a_join_is_waited_for_as_long_as_ranges_are_copied() {
     let world = World::started(4);
@@ -322,7 +325,7 @@ async fn a_node_of_two_stores_and_a_factor_of_five_leave_in_order() {
     let host = SimHost { stores: vec!["/data/a".into(), "/data/b".into()], ..SimHost::numbered(5) };
     world.add_host(host);
     applied(&world, scale_out(&["n5"])).await;
-    // Five nodes: system ranges take their fifth replica, and give it back when one leaves.
+    // With five nodes, system ranges grow to five replicas. They shrink again when one node leaves.
     world.advance(Duration::from_secs(600));
     applied(&world, scale_in(&[5])).await;
     assert_eq!(world.cluster().replica_count(NodeId(5)), 0);
@@ -342,7 +345,7 @@ async fn a_survivor_that_dies_in_the_middle_stops_the_scale_in_before_the_stop()
     let journal = ports.journal.clone();
     let stopped = stopped(run(&world, ports, scale_in(&[5])).await);
     assert!(world.cluster().listening(&address(5)), "it was not stopped: {stopped:?}");
-    // The survivor comes back; the operation goes on from its journal.
+    // Restart the remaining node, and resume the operation from its journal.
     let start = SimHost::numbered(2).node_start(StartMode::MultiReplica, vec![address(1)]);
     world.cluster().start_node(start).unwrap();
     world.advance(Duration::from_secs(120));
@@ -409,7 +412,7 @@ async fn a_liar_that_shows_no_replicas_does_not_get_a_full_node_stopped() {
         }
     });
     let facts = Faulty::new(&world, ports.facts.clone()).with(Call::Fetch, Which::All, Fault::Falsify(lie));
-    // And the node cannot be emptied: two of three that stay are there.
+    // Freeze one of the three remaining nodes, so that the leaving node cannot be emptied.
     world.when(
         |c| c.replica_count(NodeId(4)) < 30,
         |c| {
@@ -422,7 +425,7 @@ async fn a_liar_that_shows_no_replicas_does_not_get_a_full_node_stopped() {
     assert!(held > 0 && world.cluster().listening(&address(4)), "{held} replicas; {end:?}");
 }
 
-/// From its so-many-th question on one gateway never answers again: its process is stopped, its connections stay.
+/// A source whose first gateway stops answering after `from` queries, as if its process were frozen.
 #[derive(Debug)]
 struct Hangs {
     inner: Arc<dyn FactSource>,
@@ -437,7 +440,7 @@ impl FactSource for Hangs {
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
-        // A scan has a deadline of its own, which is the source's matter.
+        // Do not hang on scans: they have their own deadline, which the source enforces.
         let scans = matches!(query, Query::Ranges | Query::ReplicaCounts(_));
         if *gateway == address(1) && !scans && self.asked.fetch_add(1, Ordering::SeqCst) >= self.from {
             std::future::pending::<()>().await;
@@ -459,7 +462,7 @@ async fn a_gateway_that_hangs_does_not_hold_up_what_others_say() {
     }
 }
 
-/// What the server's own status is asked through, and how often nodes are marked. Through one member it counts more.
+/// Records the gateways of status calls and counts the marks. `more` makes one gateway report extra replicas.
 #[derive(Debug)]
 struct Statuses {
     inner: Arc<dyn DecommissionControl>,
@@ -531,7 +534,7 @@ async fn emptiness_is_the_servers_own_word_through_two_members_and_nothing_is_ma
     }
 }
 
-/// A crash after any record of the journal: what is resumed ends well.
+/// After a crash at any journal record, a resume finishes the operation.
 #[tokio::test]
 async fn resume_after_a_crash_at_any_record() {
     let before = settled(4);
@@ -557,7 +560,7 @@ async fn resume_after_a_crash_at_any_record() {
     }
 }
 
-/// A journal on a disk that goes away.
+/// A journal that fails after a number of records, as if its disk had gone.
 #[derive(Debug)]
 struct Limited {
     inner: MemJournal,
@@ -578,7 +581,7 @@ impl kwdb_scale_core::ports::Journal for Limited {
     }
 }
 
-/// What is left of what, at the next count.
+/// Advances to the next progress event, and returns the remaining and the total number of replicas.
 async fn next_count(operation: &mut Operation) -> (u64, u64) {
     let mut events = operation.events();
     loop {

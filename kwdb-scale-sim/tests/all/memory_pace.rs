@@ -1,4 +1,4 @@
-//! How long an operation takes apart from the moving of data, on the virtual clock.
+//! The time that an operation takes besides moving data, on the virtual clock.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use kwdb_scale_core::topology::{NodeId, StartMode};
 use kwdb_scale_sim::memory::World;
 use kwdb_scale_sim::model::{Config, TableSpec};
 
-/// What an operation told, each with its time, and when the last of the nodes was empty.
+/// An operation's progress events with their times, and the time at which the last leaving node became empty.
 struct Told {
     events: Vec<(Timestamp, Progress)>,
     empty: Timestamp,
 }
 
 impl Told {
-    /// Seconds from the moment in which the nodes were empty to the end.
+    /// Returns the seconds from when the nodes became empty to the end of the operation.
     fn rest(&self) -> f64 {
         self.events.last().unwrap().0.duration_since(self.empty).as_secs_f64()
     }
@@ -38,7 +38,7 @@ async fn scaled_in(seed: u64, nodes: u16, leaving: &[u32]) -> Told {
     let mut stream = operation.events();
     let mut events = Vec::new();
     loop {
-        // One thing at a time, so that what is told has happened now.
+        // Advance one step at a time, so that each event's time is the current time.
         let advance = operation.advance(Duration::from_nanos(1)).await;
         while let Some(Some(event)) = stream.next().now_or_never() {
             println!("{} {event:?}", world.now());
@@ -56,7 +56,8 @@ async fn scaled_in(seed: u64, nodes: u16, leaving: &[u32]) -> Told {
     }
 }
 
-/// Ten seconds between three samples, the stop, and the time until the liveness of the node has expired and it has stayed down.
+/// The time consists of ten seconds for three samples, the stop, and the wait until the node's liveness has
+/// expired and it has stayed down.
 #[tokio::test]
 async fn what_does_not_depend_on_the_data_takes_half_a_minute_at_most() {
     for seed in 1..=6 {
@@ -66,7 +67,8 @@ async fn what_does_not_depend_on_the_data_takes_half_a_minute_at_most() {
     }
 }
 
-/// While the others wait for the first node to expire, the next one is stopped. One after the other takes 55 s.
+/// The next node is stopped while the first one's liveness is still expiring. Stopping them in sequence takes
+/// 55 s.
 #[tokio::test]
 async fn nodes_that_leave_together_are_stopped_side_by_side() {
     for seed in 1..=3 {
@@ -81,7 +83,7 @@ async fn nodes_that_leave_together_are_stopped_side_by_side() {
     }
 }
 
-/// A count that has not changed is not told again.
+/// An unchanged replica count is not reported again.
 #[tokio::test]
 async fn each_count_is_told_once() {
     let told = scaled_in(1, 5, &[5]).await;

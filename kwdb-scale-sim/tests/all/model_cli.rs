@@ -1,4 +1,4 @@
-//! The command line where nothing was recorded: other releases, timeouts, waiting nodes, wrong certificates.
+//! Command-line cases without a recording: other releases, timeouts, waiting nodes and wrong certificates.
 
 use crate::model_support;
 
@@ -123,7 +123,7 @@ fn a_start_of_another_mode_prints_on_stdout_and_fails() {
         "ERROR: Check start mode failed! Node start mode is start-single-replica, should be start\n"
     );
     assert!(matches!(c.process(&address(4)).unwrap().phase, Phase::Exited { code: 1, .. }));
-    // The port is taken: a real one says which flag to change.
+    // If the port is in use, the error names the flag to change, as the real one does.
     let again = kwbase(&mut c, &line.replace("26260", "26257").replace("-single-replica", ""));
     assert!(again.stderr.contains("--listen-addr") && again.exit == Some(1), "{again:?}");
 }

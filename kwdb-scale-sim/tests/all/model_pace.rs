@@ -1,4 +1,4 @@
-//! The pace of small clusters beside what was observed on real ones; that of larger ones is in `measured`.
+//! Compares the pace of small clusters with observations of real ones. `measured` covers larger clusters.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What holds for every run of the model, tried on random ones.
+//! Invariants of the model, tested on random runs.
 
 use crate::model_support;
 
@@ -40,7 +40,7 @@ fn op(nodes: std::ops::Range<u32>) -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Does it; `pieces` is into how many parts time is cut.
+/// Applies an operation. An advance of time is split into `pieces` steps.
 fn perform(c: &mut Cluster, op: &Op, pieces: u64, turn: usize) {
     match op {
         Op::Advance(ms) => {
@@ -65,7 +65,7 @@ fn perform(c: &mut Cluster, op: &Op, pieces: u64, turn: usize) {
     }
 }
 
-/// Everything that can be read, through every node.
+/// Returns the results of all queries through every node, as text.
 fn everything(c: &Cluster) -> String {
     let queries = [
         Query::Cluster,
@@ -89,7 +89,7 @@ fn everything(c: &Cluster) -> String {
     text
 }
 
-/// What must hold at any moment, whatever was done. `None` when nobody can be asked.
+/// Asserts the invariants of the range descriptors. Returns `None` if no node can answer queries.
 fn consistent(c: &Cluster) -> Option<()> {
     let via = (1..=8).find(|n| c.gateway(&address(*n)).is_ok())?;
     let rows = ranges(c, via);

@@ -1,6 +1,6 @@
-//! What KWDB does to its own quorums when nobody watches: no operation of this project runs here.
+//! Shows how KWDB loses replicas and quorums on its own, without any operation of this project.
 //!
-//! The figures beside the tests are those of a real V3.2.1.
+//! The figures in the comments were observed on a real V3.2.1.
 
 use crate::model_support;
 
@@ -15,12 +15,12 @@ fn store(c: &Cluster, node: u32) -> StoreId {
     stores(c, 1).iter().find(|s| s.node_id == NodeId(node)).unwrap().store_id
 }
 
-/// Ranges with so many voters.
+/// Returns the ranges with exactly this many voters.
 fn with(c: &Cluster, voters: usize) -> Vec<RangeRow> {
     ranges(c, 1).into_iter().filter(|r| r.replicas.len() == voters).collect()
 }
 
-/// Of the ranges that had five replicas, those with fewer than three on nodes that run.
+/// Counts the ranges in `five` that have fewer than three replicas outside the stores in `down`.
 fn thin(c: &Cluster, five: &BTreeSet<u64>, down: &[StoreId]) -> usize {
     let live = |r: &RangeRow| r.replicas.iter().filter(|s| !down.contains(s)).count();
     ranges(c, 1).iter().filter(|r| five.contains(&r.range_id.0) && live(r) < 3).count()
@@ -34,8 +34,8 @@ fn five_nodes() -> (Cluster, BTreeSet<u64>) {
     (c, five)
 }
 
-/// Node 5 is marked by hand, node 4, which stays, dies a second later. Observed: two minutes later 46 to 51 of 57 ranges had two
-/// live replicas and the dead one.
+/// Node 5 is marked by hand, and the remaining node 4 dies a second later. Observed: two minutes later, 46 to
+/// 51 of 57 ranges had two live replicas and the dead one.
 #[test]
 fn a_member_that_dies_while_ranges_shrink_costs_live_replicas() {
     let (mut c, five) = five_nodes();
@@ -50,7 +50,7 @@ fn a_member_that_dies_while_ranges_shrink_costs_live_replicas() {
     assert!(ranges(&c, 1).iter().filter(|r| r.replicas.len() == 3).any(|r| r.replicas.contains(&dead)));
 }
 
-/// Observed: the mark was taken back ten seconds after the death, and the ranges grew again at the pace of the scanner.
+/// Observed: after a recommission ten seconds after the death, the ranges grew again at the scanner's pace.
 #[test]
 fn taking_the_mark_back_gives_the_replicas_back() {
     let (mut c, five) = five_nodes();
@@ -62,11 +62,13 @@ fn taking_the_mark_back_gives_the_replicas_back() {
     c.advance(seconds(300));
     let dead = store(&c, 4);
     assert_eq!(thin(&c, &five, &[dead]), 0);
-    // One that had lost the dead replica stays at three: a fourth alone would be no help, and there is no place for a fifth.
+    // A range that already dropped the dead replica stays at three: a fourth alone would not help, and no
+    // store can take a fifth.
     assert!(with(&c, 3).iter().filter(|r| five.contains(&r.range_id.0)).all(|r| !r.replicas.contains(&dead)));
 }
 
-/// With two members down the leaving replica, which is live, is removed, and the range has no quorum any more.
+/// With two members down, KWDB still removes the live replica on the leaving node, and the range loses its
+/// quorum.
 #[test]
 fn with_two_members_down_ranges_lose_their_quorum() {
     let (mut c, _) = five_nodes();
@@ -77,7 +79,8 @@ fn with_two_members_down_ranges_lose_their_quorum() {
     assert!(lost.is_some(), "the ranges of the system kept their quorum");
 }
 
-/// A process that started after a node's death has never heard of its stores, and takes them for alive from its own start on.
+/// A process that started after a node died has never heard of its stores, and counts their silence only from
+/// its own start.
 #[test]
 fn survivors_that_started_later_do_not_know_the_dead() {
     let (mut c, five) = five_nodes();
@@ -103,8 +106,8 @@ fn survivors_that_started_later_do_not_know_the_dead() {
     assert_eq!(replicas(&c, 4), 0, "half an hour after their start they know");
 }
 
-/// Observed: time-series replicas stay on a dead node while `kv.allocator.ts_store_dead_rebalance.enabled` is off, marked or
-/// not; those on a marked node that runs, or is not held for dead yet, leave.
+/// Observed: while `kv.allocator.ts_store_dead_rebalance.enabled` is off, time-series replicas stay on a dead
+/// node, even if it is marked. They do leave a marked node that is running or not yet considered dead.
 #[test]
 fn time_series_replicas_stay_on_the_dead_when_told_so() {
     let mut c = cluster(4);

@@ -1,4 +1,4 @@
-//! What the model does where a real KWDB surprises.
+//! Surprising behaviours of a real KWDB that the model reproduces.
 
 use crate::model_support;
 
@@ -25,7 +25,7 @@ fn three_nodes_hang_without_a_word_until_a_fourth_comes() {
     assert!(until(&mut c, 120, |c| replicas(c, 3) == 0).is_some(), "{} left", replicas(&c, 3));
 }
 
-/// No old store has too many leases by then: KWDB also moves a lease because the new one has too few.
+/// KWDB moves leases not only off an overfull store but also to an underfull one, which is the case here.
 #[test]
 fn a_new_node_gets_leases_until_it_is_within_five_of_the_mean() {
     for seed in 0..5 {
@@ -169,7 +169,7 @@ fn another_start_mode_ends_the_process_and_leaves_a_trap() {
     assert!(matches!(refused, Err(StartError::StartMode { .. })), "{refused:?}");
 }
 
-/// Its leases end with the old one.
+/// The node's leases end with its old epoch.
 #[test]
 fn a_restart_begins_a_new_epoch_even_before_there_is_a_quorum() {
     let mut c = cluster(4);
@@ -223,7 +223,7 @@ fn an_old_store_brings_the_old_identity_and_a_fresh_one_a_new_id_at_the_same_add
     c.advance(seconds(60));
     let row = |c: &kwdb_scale_sim::model::Cluster| liveness(c, 1)[3].clone();
     assert!(row(&c).expiration.unwrap() < c.now() && row(&c).draining == Some(true));
-    // Its last status stays for ever.
+    // Its last status row is never deleted.
     assert!(stores(&c, 1).iter().any(|s| s.node_id == NodeId(4)));
 
     assert_eq!(add(&mut c, start(4, &[1])), NodeId(4));

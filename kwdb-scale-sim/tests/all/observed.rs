@@ -1,8 +1,8 @@
-//! The twin beside a real KWDB V3.2.1: every recorded command that it can answer is run in the state in which it was
-//! recorded, and stream, header, message and exit code are compared, with counts and times masked.
+//! Compares the simulator with recordings of a real KWDB V3.2.1. Each supported command runs in the state in
+//! which it was recorded. Streams, headers, messages and exit codes must match, with counts and times masked.
 //!
-//! `data/observed-index.txt` names every recording. Those that the twin answers lie in the test data of `kwdb-scale-core`, verbatim.
-//! `data/observed-uncovered.txt` lists the others with the reason, and may only shrink.
+//! `data/observed-index.txt` lists every recording. The supported ones are stored verbatim in the test data
+//! of `kwdb-scale-core`. `data/observed-uncovered.txt` lists the others with a reason, and may only shrink.
 
 use crate::observed_support;
 
@@ -13,7 +13,7 @@ use kwdb_scale_core::topology::StartMode;
 use kwdb_scale_sim::model::{Security, TableSpec};
 use observed_support::{INDEX, Replay, covered, uncovered};
 
-/// How many recordings the twin does not answer. Lower it when the list gets shorter.
+/// Number of recordings that the simulator does not support. Lower it when the list gets shorter.
 const UNCOVERED: usize = 110;
 
 #[test]
@@ -38,7 +38,8 @@ fn every_recording_is_answered_or_listed() {
 const N: [&str; 5] =
     ["127.0.0.1:26257", "127.0.0.1:26258", "127.0.0.1:26259", "127.0.0.1:26260", "127.0.0.1:26261"];
 
-/// The long insecure run: three nodes, a fourth, its removal, its return, a fifth.
+/// Replays the long insecure session: three nodes start, a fourth joins, leaves and returns, and a fifth
+/// joins.
 fn insecure_cluster() -> BTreeSet<String> {
     let mut r = Replay::new("2026-11-23T12:54:05Z", Security::Insecure);
     r.check("00-version.txt");
@@ -81,7 +82,7 @@ fn insecure_cluster() -> BTreeSet<String> {
     r.check_list("43-decommission-finish", &["13-", "14-", "15-", "16-"]);
     r.check_dir("44-three-nodes", &[]);
 
-    // The removed node comes back on its old store and is taken in again.
+    // The removed node restarts on its old store and is recommissioned.
     r.at("2026-11-23T13:00:20Z");
     r.start(N[3], seeds, StartMode::MultiReplica);
     r.at("2026-11-23T13:00:34Z");
@@ -131,7 +132,8 @@ fn secure_cluster() -> BTreeSet<String> {
     r.at("2026-11-23T13:05:30.500Z");
     r.check_start("70-secure/05-start4.txt", 0);
     r.check_list("70-secure", &["06-", "06b-", "07-", "08-", "09-", "21-", "22-"]);
-    // The real node ended 85 ms before its next heartbeat. The twin's may take 0.2 s longer to end: its heartbeats are 0.3 s later.
+    // The real node exited 85 ms before its next heartbeat. A simulated one may take 0.2 s longer, so shift
+    // its heartbeats by 0.3 s.
     r.align(n[0], 4, "2026-11-23T13:07:36.700Z", "2026-11-23T13:07:31.932Z");
     r.check_list("70-secure", &["23-", "24-", "25-", "27-"]);
     r.check("70-secure/30-status-as-alice.txt");
@@ -153,7 +155,7 @@ fn single_replica_cluster() -> BTreeSet<String> {
     r.done()
 }
 
-/// Ids follow the order of arrival, not ports.
+/// Node ids follow the order of joining, not the order of ports.
 fn four_nodes_in_another_order() -> BTreeSet<String> {
     let mut r = Replay::new("2026-11-23T13:32:40Z", Security::Insecure);
     r.at("2026-11-23T13:32:42Z");

@@ -1,4 +1,4 @@
-//! Every call of every port fails, comes late, is done twice, or loses its answer.
+//! Each call of each port fails, is delayed, runs twice, or loses its answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(crate) async fn suffer(scene: &Scene, call: Call, which: Which, fault: Fault
     let mut end = stage.run(&book, &[(call, which, fault)]).await.unwrap();
     let refused = |end: &End| matches!(end, End::Stopped(s) if s.reason == StopReason::Refused);
     if refused(&end) {
-        // Only before the first act.
+        // A refusal is allowed only before the first action.
         stage.nothing_wrong(&what);
         let acts = book.all().await.iter().any(|r| matches!(r, Record::Intent { .. }));
         assert!(!acts, "{what}: {end:?}");
@@ -56,7 +56,8 @@ async fn each_act_fails_once() {
         assert!(count > 0, "{call:?} was never called");
         for n in 1..=count {
             for fault in faults() {
-                // A process started twice by the port itself is not ours to prevent.
+                // Skip a duplicated start: the executor cannot prevent the port itself from starting a node
+                // twice.
                 if (call, matches!(fault, Fault::Twice)) != (Call::Start, true) {
                     suffer(&scene, call, Which::Nth(n), fault).await;
                 }
@@ -97,7 +98,8 @@ async fn some_reads_fail() {
     }
 }
 
-/// From some call on nothing answers any more: the operation stops by itself, and goes on when all is well again.
+/// From some call on, a method always fails. The operation stops by itself, and a resume without faults
+/// finishes it.
 #[tokio::test]
 async fn silence_ends_in_a_stop() {
     let scene = Scene::replace_with_everything().await;
@@ -113,7 +115,7 @@ async fn silence_ends_in_a_stop() {
     }
 }
 
-/// The host is asked whether the start took place. Once the members list the node, they alone are asked.
+/// After the answer to a start is lost, the host is inspected only until the members list the new node.
 #[tokio::test]
 async fn a_host_is_left_alone_once_its_node_has_appeared() {
     let scene = Scene::out().await;
@@ -141,7 +143,7 @@ async fn a_host_is_left_alone_once_its_node_has_appeared() {
     assert_eq!(looks[0], looks[1]);
 }
 
-/// A port that never answers is left at the act's deadline.
+/// A stop call that never returns is abandoned at its deadline, and a resume finishes.
 #[tokio::test(start_paused = true)]
 async fn a_stop_that_hangs_is_left() {
     let scene = Scene::leave_one().await;
@@ -155,7 +157,8 @@ async fn a_stop_that_hangs_is_left() {
     stage.prove_done(&end, "answers again");
 }
 
-/// Gossip that lacks a member makes the member count, and what ranges need, too low: nothing is stopped on it.
+/// If gossip lacks a member, the number of nodes and so the needed replicas are too low. No node may be
+/// stopped on that basis.
 #[tokio::test]
 async fn gossip_that_lacks_a_member() {
     let scene = Scene::leave_one().await;

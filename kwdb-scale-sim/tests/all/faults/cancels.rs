@@ -1,4 +1,4 @@
-//! The caller gives up at every record and at many sleeps.
+//! The caller cancels an operation at every journal record and at many sleeps.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ async fn moments(scene: &Scene) -> Vec<Moment> {
     assert!(matches!(end, End::Done(_)), "{end:?}");
     let records = book.all().await.len();
     let step = (book.sleeps() / 8).max(1);
-    // With the last two, the end of the last step and the end, there is nothing left to give up.
+    // Skip the last two records, the end of the last step and of the operation: nothing is left to cancel
+    // there.
     let records = (2..records - 1).map(Moment::Record);
     records.chain((1..=book.sleeps()).step_by(step).map(Moment::Sleep)).collect()
 }
@@ -46,7 +47,7 @@ pub(crate) async fn give_up_everywhere(scene: Scene) {
         if let End::Stopped(stopped) = &end
             && stopped.message.contains("drained")
         {
-            // Only a restart takes a drain back.
+            // Only a restart undoes a drain.
             assert!(!stage.was_stopped(&book.all().await), "{which}: {stopped:?}");
             let address = SimHost::numbered(4).address;
             stage.world.cluster().stop_node(&address);
@@ -56,7 +57,8 @@ pub(crate) async fn give_up_everywhere(scene: Scene) {
             end = stage.go_on(&book).await;
         }
         if stage.was_stopped(&book.all().await) {
-            // What went stays out, what did not is a member again; either way the operation has ended.
+            // A node that was told to stop stays removed, and the others are members again. Either way the
+            // undo has finished.
             let End::Undone(notes) = &end else { panic!("{which}: {end:?}") };
             stage.nothing_wrong(&which);
             let cluster = stage.world.cluster();

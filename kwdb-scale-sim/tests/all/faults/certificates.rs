@@ -1,4 +1,4 @@
-//! Hosts that get their certificates by the operation: crashes, cancels, failures and interruptions of that.
+//! Crashes, cancellations, failures and interruptions while an operation installs certificates on a host.
 
 use std::sync::{Arc, Mutex};
 
@@ -47,7 +47,7 @@ async fn each_call_fails() {
     }
 }
 
-/// An installation that was interrupted is finished by the same run, and by an undo is put back.
+/// An interrupted installation is finished if the operation continues, and rolled back if it is undone.
 #[tokio::test]
 async fn an_interrupted_installation() {
     for old in [false, true] {
@@ -61,7 +61,7 @@ async fn an_interrupted_installation() {
 
         let mut stage = scene.stage();
         stage.world.cut_certificates(&HostName::new("n5"));
-        // The records: begun, admitted, the intent, its outcome.
+        // Cancel at the fourth record. The first four are: begun, admitted, the intent, and its outcome.
         let book = Book::cancelling(&[(Moment::Record(4), Cancel::Undo)]);
         let end = stage.run(&book, &[]).await.unwrap();
         stage.prove_undone(&end, "cut, then undone");
@@ -70,7 +70,7 @@ async fn an_interrupted_installation() {
     }
 }
 
-/// Whether certificates may have been replaced is said where that is not known, and only there.
+/// The report says that certificates may have been replaced only if that is really unknown.
 #[tokio::test]
 async fn one_truth_about_certificates_at_a_stop() {
     const OLD: &str = "the certificates of host n5 are unchanged";
@@ -106,7 +106,8 @@ fn names_what_is_left(stopped: &Stopped) -> bool {
         .any(|l| l.starts_with("left behind: /tmp/kwdb-scale-") && l.ends_with(" on host n1"))
 }
 
-/// An undo that cannot put the old set back names what temporary is left, in which private keys may be.
+/// An undo that cannot restore the old certificates lists the temporary files left, since they may contain
+/// private keys.
 #[tokio::test]
 async fn an_undo_that_fails_names_what_is_left() {
     let scene = Scene::out_with_certificates(true).await;
@@ -120,7 +121,7 @@ async fn an_undo_that_fails_names_what_is_left() {
     assert!(names_what_is_left(&stopped), "{stopped:?}");
 }
 
-/// Once a node was started with them, certificates stay: it may run. An undo says so.
+/// Once a start was attempted, the node may be running, so an undo keeps its certificates and reports that.
 #[tokio::test]
 async fn an_undo_after_a_start_that_failed_says_what_stays() {
     let scene = Scene::out_with_certificates(false).await;
@@ -139,7 +140,7 @@ async fn an_undo_after_a_start_that_failed_says_what_stays() {
     assert!(told.iter().any(|l| l.contains("made for host n5 stay there")), "{told:?}");
 }
 
-/// What lies there already, and is good, is left alone.
+/// Valid certificates that are already on the host are not replaced.
 #[tokio::test]
 async fn good_certificates_are_left_alone() {
     let scene = Scene::out_with_certificates(true).await;
@@ -154,7 +155,7 @@ async fn good_certificates_are_left_alone() {
     assert!(!book.all().await.iter().any(certify));
 }
 
-/// Somebody started a node there meanwhile: its certificates are not touched.
+/// Another user has started a node on the host since the plan was made. Its certificates must not be touched.
 #[tokio::test]
 async fn a_host_that_is_not_fresh_any_more() {
     let scene = Scene::out_with_certificates(true).await;
@@ -172,13 +173,13 @@ async fn a_host_that_is_not_fresh_any_more() {
     assert!(matches!(stopped.reason, StopReason::GateClosed | StopReason::Refused), "{stopped:?}");
 }
 
-/// A host of an operation that nobody goes on with.
+/// A fake host of an abandoned operation.
 #[derive(Clone, Debug, Default)]
 struct Abandoned {
     facts: CertificateFacts,
     look: Option<PortErrorKind>,
     clean: Option<PortErrorKind>,
-    /// It is there all the same.
+    /// True if the leftovers remain even after `clean` succeeds.
     stays: bool,
     cleaned: Arc<Mutex<Vec<CertifyHost>>>,
 }
@@ -216,7 +217,7 @@ impl CertificateControl for Abandoned {
     }
 }
 
-/// What nobody goes on with is removed where it is only temporary, and named otherwise.
+/// Temporary files of an abandoned operation are removed. Anything else is only reported.
 #[tokio::test]
 async fn what_an_abandoned_operation_left() {
     let scene = Scene::out_with_certificates(true).await;

@@ -63,7 +63,7 @@ async fn scale_in_left_drained() {
     crash_everywhere(Scene::leave_drained().await).await;
 }
 
-/// An undo that crashes goes on undoing, wherever it crashes.
+/// After a crash at any record of an undo, a resume continues the undo.
 #[tokio::test]
 async fn undo() {
     let scene = Scene::replace_with_everything().await;
@@ -84,7 +84,7 @@ async fn undo() {
             assert_eq!(stopped.reason, StopReason::Journal, "{which}");
             let end = stage.go_on(&book).await;
             if (n, how) == (13, Crash::Before) {
-                // The wish to undo was lost with the crash.
+                // The crash came before the undo request was journalled, so the operation continues forwards.
                 stage.prove_done(&end, &which);
             } else {
                 stage.prove_undone(&end, &which);

@@ -10,7 +10,8 @@ use kwdb_scale_sim::model::{Cluster, MembershipStatus, Phase, TableSpec, ZoneTar
 
 use super::scene::{Book, Scene, Stage, cluster_of, is_marked, scale_in};
 
-/// Seconds after the beginning: in the preflight, around the mark, in the middle, around the stop, at the end.
+/// Seconds after the start at which to inject an event: in the preflight, around the mark, in the middle,
+/// around the stop, and at the end.
 const TIMES: [u64; 9] = [0, 1, 3, 8, 20, 45, 70, 90, 110];
 
 fn address(n: u16) -> Address {
@@ -75,7 +76,7 @@ async fn a_staying_node_restarts() {
     }
 }
 
-/// A gateway that never comes back closes the gate before the stop; when it is back a resume gets to the end.
+/// While a gateway is down, the leaving node is not stopped. Once the gateway is back, a resume finishes.
 #[tokio::test]
 async fn a_gateway_dies() {
     let scene = Scene::leave_one().await;
@@ -124,7 +125,7 @@ async fn someone_else_recommissions() {
     assert!(seen > 3, "{seen}");
 }
 
-/// The machine of the leaving node is given to a new node before the operation comes to its stop.
+/// A new node starts at the leaving node's address before the operation reaches its stop step.
 #[tokio::test]
 async fn the_address_is_given_to_another_node() {
     let scene = Scene::leave_one().await;
@@ -154,7 +155,8 @@ async fn the_address_is_given_to_another_node() {
     }
 }
 
-/// A node that hangs listens and is held for gone: nobody can prove that the listener is the node.
+/// A frozen node's port is open while its liveness has expired, so the operation cannot prove that the
+/// listener is that node.
 #[tokio::test]
 async fn the_leaving_node_hangs() {
     let scene = Scene::leave_one().await;
@@ -172,7 +174,8 @@ async fn the_leaving_node_hangs() {
     stage.prove_done(&end, "thawed");
 }
 
-/// A constraint that appears after the mark leaves the drain without a place; the stop says of which ranges.
+/// A constraint added after the mark leaves some replicas with no target. The operation stops and lists their
+/// ranges.
 #[tokio::test]
 async fn a_constraint_stalls_the_drain() {
     let world = cluster_of(4);
@@ -210,7 +213,7 @@ async fn a_constraint_stalls_the_drain() {
     stage.prove_done(&end, "discarded");
 }
 
-/// A stopped node that its supervisor starts again is never taken for removed; it is found out by its newer start.
+/// A stopped node that its supervisor restarts is never reported as removed. Its newer start time reveals it.
 #[tokio::test]
 async fn the_stopped_node_comes_back() {
     let scene = Scene::leave_one().await;

@@ -1,5 +1,5 @@
-//! Operations of core on the model while everything goes wrong that can: crashes at every record, calls that fail or
-//! come late, nodes that die, people who interfere. No act may ever break a rule, and a resume must get to the end.
+//! Core's operations on the model, with faults: crashes at every record, failed or delayed calls, dying
+//! nodes, and interfering users. No action may break a safety rule, and a resume must always finish.
 
 mod calls;
 mod cancels;

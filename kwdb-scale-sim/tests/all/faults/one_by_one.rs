@@ -19,7 +19,7 @@ fn one_by_one(nodes: &[u32], hosts: &[u16]) -> Goal {
     Goal::ReplaceOneByOne { nodes: ids(nodes), hosts: names(hosts) }
 }
 
-/// `nodes` nodes, and as many hosts from number 11 on.
+/// Creates a cluster of `nodes` nodes, and `spares` spare hosts numbered from 11.
 fn with_spares(nodes: u16, spares: u16) -> World {
     let world = cluster_of(nodes);
     (11..11 + spares).for_each(|n| world.add_host(SimHost::numbered(n)));
@@ -45,7 +45,7 @@ async fn every_node_of_three_is_replaced() {
     assert_eq!(order(&scene.plan), ["+n11", "-1", "+n12", "-2", "+n13", "-3"]);
     assert_eq!(check(&scene.plan, None), []);
     let mut stage = scene.stage();
-    // More than one above its size the cluster never is.
+    // Track the peak number of running nodes. It must never exceed the original size by more than one.
     let most = Arc::new(Mutex::new(0));
     let seen = most.clone();
     let addresses: Vec<Address> = (1..20).map(|n| SimHost::numbered(n).address).collect();
@@ -66,7 +66,7 @@ async fn every_node_of_three_is_replaced() {
     }
 }
 
-/// So many spare machines as leave at a time.
+/// With a batch of two, two hosts join and then two nodes leave.
 #[tokio::test]
 async fn two_at_a_time() {
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
@@ -89,7 +89,8 @@ async fn members_are_reached_one_by_one() {
     stage.prove_done(&end, "reach");
 }
 
-/// Each join raises what ranges with a factor of five need, and each mark lowers it again.
+/// Each join raises the number of replicas that ranges with a factor of five need, and each mark lowers it
+/// again.
 #[tokio::test]
 async fn a_factor_of_five_on_four_nodes() {
     let world = with_spares(4, 2);
@@ -101,7 +102,7 @@ async fn a_factor_of_five_on_four_nodes() {
     stage.prove_done(&end, "factor of five");
 }
 
-/// The next one to leave dies while another one leaves: nothing is stopped until it is back.
+/// The next node to leave dies while the previous one is leaving. No node is stopped until it is back.
 #[tokio::test]
 async fn a_member_that_dies_in_the_middle_is_waited_for() {
     let scene = all_of_three().await;
@@ -115,7 +116,7 @@ async fn a_member_that_dies_in_the_middle_is_waited_for() {
     );
     let book = Book::default();
     let End::Stopped(stopped) = stage.run(&book, &[]).await.unwrap() else { panic!("it went on") };
-    // Some of its last replicas may have nowhere to go.
+    // The operation may stall instead, if the last replicas have no target.
     let waited = matches!(stopped.reason, StopReason::GateClosed | StopReason::Stalled);
     assert!(waited, "{stopped:?}");
     assert!(stage.world.cluster().listening(&SimHost::numbered(2).address), "node 2 was stopped");
@@ -125,7 +126,7 @@ async fn a_member_that_dies_in_the_middle_is_waited_for() {
     stage.prove_done(&end, "after the death of node 3");
 }
 
-/// The third would only repeat what happened to the second.
+/// Replaces only two of the three nodes, since the third would repeat the second's steps.
 async fn two_of_three() -> Scene {
     Scene::new(&with_spares(3, 2), one_by_one(&[1, 2], &[11, 12]), Options::default()).await
 }

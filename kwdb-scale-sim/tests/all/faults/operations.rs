@@ -1,4 +1,4 @@
-//! Requests of every shape to their end.
+//! Runs every kind of request to completion.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use kwdb_scale_sim::model::{Config, MembershipStatus, TableSpec, ZoneTarget};
 
 use super::scene::{Book, Scene, Stage, cluster_of, moved_aside, names, planned, scale_in, scale_out};
 
-/// Plans and runs on the world itself.
+/// Plans and runs an operation on a copy of the world, and checks its end state.
 async fn done(world: &World, operation: Goal, options: Options) -> Stage {
     let scene = Scene::new(world, operation, options).await;
     let mut stage = scene.stage();
@@ -24,7 +24,7 @@ fn drained() -> Options {
     Options { finish: Finish::LeaveDrained, ..Options::default() }
 }
 
-/// A node that was left drained hinders nothing, and is stopped by a scale-in of its own.
+/// A node that was left drained blocks no other operation, and a later scale-in stops it.
 #[tokio::test]
 async fn what_was_left_drained_can_be_finished() {
     let stage = done(&cluster_of(5), scale_in(&[5]), drained()).await;
@@ -35,7 +35,7 @@ async fn what_was_left_drained_can_be_finished() {
     stage.world.add_host(SimHost::numbered(6));
     let stage = done(&stage.world, scale_out(&[6]), Options::default()).await;
     let stage = done(&stage.world, scale_in(&[5]), Options::default()).await;
-    // Started again on its old store it is left drained once more, and stopped once more.
+    // If it is restarted on its old store, another scale-in stops it again.
     stage.restart(5)(&mut stage.world.cluster());
     stage.world.advance(Duration::from_secs(30));
     let stage = done(&stage.world, scale_in(&[5]), Options::default()).await;
@@ -118,7 +118,7 @@ async fn single_replica_grows() {
     assert_eq!(stage.world.node_on("n3"), Some(NodeId(3)));
 }
 
-/// Adding a node may be the cure for one that is down; it must not wait for the dead one.
+/// A new node may be the remedy for a dead one, so the scale-out must not wait for the dead node.
 #[tokio::test]
 async fn a_node_joins_while_one_is_down() {
     let world = cluster_of(4);
@@ -137,8 +137,8 @@ fn reasons(refusal: &Refusal) -> String {
     refusal.reasons().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// A machine comes back as a new node only when its old data is asked to be cleared, by somebody who consents to just
-/// that.
+/// A removed machine rejoins as a new node only if the request clears its old data, and the user gives this
+/// plan's consent token.
 #[tokio::test]
 async fn a_removed_machine_comes_back() {
     let stage = done(&cluster_of(5), scale_in(&[5]), Options::default()).await;
@@ -168,13 +168,13 @@ async fn a_removed_machine_comes_back() {
     }
 }
 
-/// Data is not cleared of a node that is a member, nor of one that nobody knows.
+/// Data is not cleared if it belongs to a member, or if its owner is unknown.
 #[tokio::test]
 async fn whose_data_it_is_must_be_known() {
     let world = cluster_of(5);
     let refusal = planned(&world, scale_out(&[5]), moved_aside()).await.map(|p| p.is_empty());
     assert_eq!(refusal, Ok(true), "a member is there already");
-    // Another address, the same store: nobody who was removed had it.
+    // Move the store to another address, which no removed node had.
     let stage = done(&world, scale_in(&[5]), Options::default()).await;
     let moved = SimHost { address: "10.0.0.77:26257".into(), ..SimHost::numbered(5) };
     let other = World::over(std::sync::Arc::new(std::sync::Mutex::new(stage.world.cluster().clone())));
@@ -186,7 +186,7 @@ async fn whose_data_it_is_must_be_known() {
     assert!(reasons(&refusal).contains("their owner is unknown"), "{refusal}");
 }
 
-/// A removed node that was started again meanwhile is left alone, data and all.
+/// A removed node that was restarted after planning keeps running, and keeps its data.
 #[tokio::test]
 async fn a_node_that_came_back_by_itself_is_not_cleared() {
     let scene = Scene::come_back().await;

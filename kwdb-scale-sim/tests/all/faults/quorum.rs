@@ -1,5 +1,5 @@
-//! A member that stays goes down while ranges give up replicas: KWDB would remove live ones, and the operation must not let
-//! it.
+//! A remaining node goes down while a decommission reduces the replica count of ranges. KWDB would then
+//! remove live replicas, and the operation must prevent that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn kill(cluster: &mut Cluster, n: u16) {
     assert!(cluster.kill_node(&address(n)), "node {n} did not run");
 }
 
-/// Live and all voters of each range, as a node that runs tells.
+/// Returns the number of live voters and of all voters of each range, queried through any running node.
 fn voters(world: &World) -> BTreeMap<RangeId, (usize, usize)> {
     let cluster = world.cluster();
     let hosts = world.hosts();
@@ -41,7 +41,7 @@ fn voters(world: &World) -> BTreeMap<RangeId, (usize, usize)> {
     ranges.iter().map(|r| (r.range_id, (count(r), r.replicas.len()))).collect()
 }
 
-/// The ranges that have five replicas before anything happens.
+/// Returns the ranges that currently have five replicas.
 fn want_five(world: &World) -> BTreeSet<RangeId> {
     voters(world).into_iter().filter(|(_, (_, all))| *all == 5).map(|(range, _)| range).collect()
 }
@@ -60,7 +60,7 @@ fn taken_back(records: &[(Timestamp, Record)]) -> bool {
     records.iter().any(|(_, r)| matches!(r, Record::Intent { act: Act::Recommission { .. }, .. }))
 }
 
-/// Runs an operation on the stage's world until then, or to its end.
+/// Advances an operation until `until`. Returns its result if it ends earlier.
 async fn run_until(operation: &mut Operation, world: &World, until: Timestamp) -> Option<End> {
     while world.now() < until {
         match operation.advance(Duration::from_nanos(1)).await {
@@ -81,7 +81,8 @@ fn ports(stage: &Stage, book: &Book, queue: bool) -> Ports {
     }
 }
 
-/// When node 5 was marked, and for how many seconds ranges gave up replicas then.
+/// Runs the scale-in without faults. Returns when node 5 was marked, and the seconds until every range had
+/// shrunk.
 async fn undisturbed(scene: &Scene, queue: bool) -> (Timestamp, u64) {
     let stage = scene.stage();
     let five = want_five(&stage.world);
@@ -100,8 +101,9 @@ async fn undisturbed(scene: &Scene, queue: bool) -> (Timestamp, u64) {
     (marked, stage.world.now().duration_since(marked).as_secs().unsigned_abs() + 1)
 }
 
-/// Five nodes, one leaves, another one is killed at every second until the last range has shrunk. Two minutes later every range
-/// that had five replicas has three live ones. When the node is back the operation goes on by itself.
+/// Removes one of five nodes, and kills a remaining one at every `step` seconds while ranges shrink. Two
+/// minutes later, every range that had five replicas must have three live ones. Once the node is back, the
+/// operation continues by itself.
 async fn a_member_dies(queue: bool, step: usize) {
     let mut scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     scene.plan.policy.stall_after = SignedDuration::from_mins(10);
@@ -139,14 +141,14 @@ async fn a_member_dies_while_ranges_shrink() {
     a_member_dies(true, 1).await;
 }
 
-/// With the command line alone the servers' scanner sets the pace, so that it takes longer.
+/// Without requests to the replicate queue, the servers' scanner sets the pace, so this takes longer.
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_member_dies_while_ranges_shrink_at_the_servers_pace() {
     a_member_dies(false, 9).await;
 }
 
-/// KWDB swaps the replicas of ranges that keep their size, whoever restarts meanwhile.
+/// If ranges keep their replica count, KWDB only swaps replicas, so a restart is no reason to recommission.
 #[tokio::test]
 async fn a_restart_interrupts_nothing_where_ranges_keep_their_size() {
     let scene = Scene::new(&cluster_of(7), scale_in(&[7]), Options::default()).await;
@@ -166,7 +168,8 @@ async fn a_restart_interrupts_nothing_where_ranges_keep_their_size() {
     }
 }
 
-/// The operator's process is killed before and after each record while the mark is taken back and set again.
+/// The operator's process crashes before and after each record while the node is recommissioned and marked
+/// again.
 #[tokio::test]
 async fn a_crash_in_each_state_of_the_guard() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
@@ -184,7 +187,8 @@ async fn a_crash_in_each_state_of_the_guard() {
     stage.prove_done(&end, "without a crash");
     let all = records(&book).await;
     assert!(taken_back(&all), "{all:#?}");
-    // Before the mark was begun there is nothing to watch over, and the plan does not fit any more.
+    // Skip crashes before the mark's intent: there is nothing to guard yet, and the plan would be out of
+    // date.
     for n in 3..=all.len() {
         for how in [Crash::Before, Crash::After].into_iter().skip(usize::from(n == 3)) {
             let which = format!("crash {how:?} record {n} of {}", all.len());
@@ -202,7 +206,8 @@ async fn a_crash_in_each_state_of_the_guard() {
     }
 }
 
-/// A member that does not come back ends the operation after a while, with the mark taken back; it can be resumed.
+/// If the dead member does not return, the operation recommissions the leaving node and eventually stops. It
+/// can be resumed.
 #[tokio::test]
 async fn a_member_that_stays_away_ends_it_resumably() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
@@ -224,7 +229,7 @@ async fn a_member_that_stays_away_ends_it_resumably() {
     stage.prove_done(&end, "resumed");
 }
 
-/// The mark of a leaving node that is dead itself is never taken back.
+/// A leaving node that is itself dead is never recommissioned.
 #[tokio::test]
 async fn a_dead_leaving_node_keeps_its_mark() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
@@ -239,7 +244,7 @@ async fn a_dead_leaving_node_keeps_its_mark() {
     assert!(is_marked(&stage.world.cluster(), NodeId(5)));
 }
 
-/// Runs until node 5 is marked, and asks to leave so often.
+/// Runs until node 5 is marked, then sends `Cancel::Leave` `times` times.
 async fn left(scene: &Scene, queue: bool, times: u32) -> (Stage, Book, End) {
     let stage = scene.stage();
     let book = Book::default();
@@ -260,11 +265,11 @@ async fn left(scene: &Scene, queue: bool, times: u32) -> (Stage, Book, End) {
     (stage, book, end)
 }
 
-/// Who leaves while ranges give up replicas leaves when they have; who asks twice leaves at once.
+/// The first cancel waits until all ranges have shrunk. A second one exits immediately.
 #[tokio::test]
 async fn leaving_waits_for_ranges_that_shrink() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    // By the admin RPC it is over before somebody can ask twice.
+    // With the admin RPC, the ranges shrink before a second cancel could arrive.
     for (queue, most) in [(true, 1), (false, 2)] {
         for times in 1..=most {
             let which = format!("queue {queue}, asked {times} times");

@@ -1,4 +1,4 @@
-//! Two operations begin in the same moment, on two machines whose journals and locks know nothing of each other.
+//! Two operations start at the same time, on two machines with separate journals and locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use kwdb_scale_sim::model::{Config, TableSpec, Timings};
 
 use super::scene::{Book, is_marked, planned, scale_in};
 
-/// Members hear of a mark so late that two operations can look before the other's is seen.
+/// Creates a cluster whose liveness gossip is so slow that two operations can both check before either sees
+/// the other's mark.
 fn slow_to_hear(nodes: u16) -> World {
     let lag = Duration::from_millis(1500);
     let timings = Timings { liveness_lag: (lag, lag), ..Timings::default() };
@@ -55,7 +56,7 @@ impl Operator {
         }
     }
 
-    /// As by `kill -9`.
+    /// Drops the operation without cleanup, like `kill -9`.
     fn kill(&mut self) {
         self.operation = None;
     }
@@ -77,7 +78,7 @@ impl Operator {
     }
 }
 
-/// Both by turns, until both have ended or so much time has gone by.
+/// Advances both operations in turn, until both have ended or `limit` has passed.
 async fn both(world: &World, operators: &mut [Operator; 2], limit: Duration) {
     let last = world.now() + limit;
     while world.now() < last {
@@ -96,7 +97,7 @@ fn has_yielded(end: &Option<End>) -> bool {
     matches!(end, Some(End::Stopped(s)) if s.reason == StopReason::Yielded)
 }
 
-/// Two people remove a node each. One operation finishes, the other ends by itself and leaves no mark.
+/// Two users each remove a node. One operation finishes, and the other yields and clears its mark.
 #[tokio::test]
 async fn one_of_two_goes_on() {
     for (nodes, first, second) in [(6, 5, 6), (6, 6, 5), (4, 3, 4), (4, 4, 3)] {
@@ -122,7 +123,7 @@ async fn one_of_two_goes_on() {
     }
 }
 
-/// Whoever of the two is killed right after its mark and resumed later: the same one goes on.
+/// The same operation wins, whichever of the two is killed right after its mark and resumed later.
 #[tokio::test]
 async fn it_does_not_matter_who_dies_in_between() {
     for killed in [0, 1] {
@@ -142,7 +143,7 @@ async fn it_does_not_matter_who_dies_in_between() {
             both(&world, &mut operators, LONG).await;
             assert!(has_yielded(&operators[1].end), "{which}: {:?}", operators[1].end);
             if matches!(operators[0].end, Some(End::Stopped(_))) {
-                // The other one was away for too long to be waited for.
+                // The winner stopped waiting for the killed operation, so resume it.
                 operators[0].resume(&world).await;
                 both(&world, &mut operators, LONG).await;
             }
@@ -152,7 +153,7 @@ async fn it_does_not_matter_who_dies_in_between() {
     }
 }
 
-/// Both remove one node in common. It leaves all the same.
+/// The two operations have one node in common, which is still removed.
 #[tokio::test]
 async fn sets_that_overlap() {
     for (one, other) in [(&[4, 5][..], &[5, 6][..]), (&[4, 5], &[4, 6])] {
@@ -169,10 +170,10 @@ async fn sets_that_overlap() {
     }
 }
 
-/// A person, who takes nothing back: the operation stops and names the node.
+/// A node marked by hand never yields. The operation stops and names that node.
 #[tokio::test]
 async fn a_mark_by_hand_is_named() {
-    // In the same moment, and in the middle.
+    // Mark it at the same time as ours, or in the middle of the operation.
     for second in [0, 130] {
         let which = format!("marked {second} s after ours");
         let world = slow_to_hear(7);
@@ -202,11 +203,11 @@ async fn a_mark_by_hand_is_named() {
     }
 }
 
-/// Both remove the same node: there is nothing to withdraw from, and both get to the end.
+/// Both remove the same node. Neither has to yield, and both finish.
 #[tokio::test]
 async fn the_same_node_twice() {
     let mut both_marked = 0;
-    // The second one is refused if it notices the first mark in time, which depends on the moment.
+    // Depending on timing, the second operation sees the first mark early enough to be refused.
     for delay in 0..8 {
         let world = slow_to_hear(5);
         world.advance(Duration::from_millis(delay * 1300));

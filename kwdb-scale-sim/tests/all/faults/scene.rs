@@ -1,4 +1,4 @@
-//! A cluster, an operation on it, and everything that watches over both.
+//! Test harness: a cluster, an operation on it, and the checks of its safety rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -25,16 +25,17 @@ use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode, StoreId};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, SimHost, Which, World};
 use kwdb_scale_sim::model::{Cluster, Config, MembershipStatus, Phase, Security, TableSpec};
 
-/// Where a crash hits a record.
+/// The position of a crash relative to a journal record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Crash {
-    /// The record did not get to the disk. Of an outcome: the act was done and nobody knows.
+    /// The record is not written. For an outcome, this means that the action happened but is not recorded.
     Before,
-    /// The record is there and nothing after it was done. Of an intent: the act was not done.
+    /// The record is written, but nothing after it runs. For an intent, this means that the action did not
+    /// happen.
     After,
 }
 
-/// When the caller gives up.
+/// The journal record or the sleep at which the caller cancels.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Moment {
     Record(usize),
@@ -59,7 +60,7 @@ impl Trigger {
     }
 }
 
-/// A journal at which the process crashes, and that notes when to give up.
+/// A journal that can simulate a crash, or cancel the operation, at a chosen point.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Book {
     pub(crate) records: MemJournal,
@@ -83,7 +84,7 @@ impl Book {
         self
     }
 
-    /// The same records without crash and cancel.
+    /// Returns a journal with the same records, and no crash or cancel scheduled.
     pub(crate) fn reopened(&self) -> Self {
         Self { records: self.records.clone(), ..Self::default() }
     }
@@ -144,7 +145,7 @@ impl Clock for Watch {
     }
 }
 
-/// Stands just before the cluster and looks at every act that reaches it.
+/// Wraps the ports that change the cluster, and records every action that breaks a safety rule.
 #[derive(Debug)]
 struct Guard {
     world: World,
@@ -165,7 +166,8 @@ impl Guard {
         }
     }
 
-    /// One by one a member that leaves later may be asked until it is marked.
+    /// Returns `true` if the node must not be a gateway. In a rolling operation, that holds only once it is
+    /// marked.
     fn leaves(&self, node: NodeId) -> bool {
         match self.plan.request.operation.is_one_by_one() {
             true => is_marked(&self.world.cluster(), node),
@@ -173,7 +175,7 @@ impl Guard {
         }
     }
 
-    /// A drain or a stop may only ever reach a marked, empty node of the plan.
+    /// Checks that a drain or stop targets only a marked, empty node that the plan removes.
     fn judge(&self, what: &str, target: &StopNode) {
         let id = target.node;
         self.accuse(self.leaving.contains(&id), format!("{what} of node {}, which does not leave", id.0));
@@ -190,7 +192,7 @@ impl Guard {
         }
     }
 
-    /// Only what removed nodes left is ever cleared, and all of it.
+    /// Checks that only the data of removed nodes is cleared, and all of it.
     fn judge_clearing(&self, job: &ClearData) {
         let host = self.world.host(&job.host).unwrap();
         let named: BTreeSet<&String> = job.directories.iter().map(|d| &d.path).collect();
@@ -314,7 +316,7 @@ impl DecommissionControl for Guard {
 }
 
 impl Guard {
-    /// Certificates never change under a node that runs.
+    /// Checks that certificates do not change while the host's node is running.
     fn judge_certificates(&self, what: &str, job: &CertifyHost) {
         let address = self.world.host(&job.host).unwrap().address;
         let runs = self.world.cluster().listening(&address);
@@ -356,7 +358,7 @@ pub(crate) fn is_marked(cluster: &Cluster, node: NodeId) -> bool {
     matches!(status, Some(MembershipStatus::Decommissioning | MembershipStatus::Decommissioned))
 }
 
-/// Ranges without a quorum of running processes.
+/// Returns the number of ranges without a quorum of running processes.
 fn without_quorum(world: &World) -> usize {
     let cluster = world.cluster();
     let hosts = world.hosts();
@@ -387,7 +389,7 @@ pub(crate) struct Scene {
     pub(crate) plan: Plan,
 }
 
-/// One telling of a scene, in a world of its own.
+/// One run of a scene, on its own copy of the cluster.
 pub(crate) struct Stage {
     pub(crate) world: World,
     pub(crate) plan: Plan,
@@ -410,7 +412,7 @@ pub(crate) fn policy() -> Policy {
     }
 }
 
-/// A multi-replica cluster with a table, at rest.
+/// Creates a settled multi-replica cluster with one table.
 pub(crate) fn cluster_of(nodes: u16) -> World {
     let world = World::started(nodes);
     world.cluster().create_table(TableSpec::new("app", "kv", 8)).unwrap();
@@ -450,7 +452,8 @@ pub(crate) async fn planned(world: &World, operation: Goal, options: Options) ->
 }
 
 impl Scene {
-    /// At the servers' own pace unless full speed is asked for: mishaps are timed by it.
+    /// Plans the operation at the servers' own pace, unless `Pace::Full` is requested. The tests time their
+    /// faults by that pace.
     pub(crate) async fn new(world: &World, operation: Goal, options: Options) -> Self {
         let pace = if options.pace == Pace::Full { Pace::Full } else { Pace::Server };
         let options = Options { pace, ..options };
@@ -497,7 +500,7 @@ impl Scene {
         Self::new(&world, replace(&[4], &[5]), options).await
     }
 
-    /// A machine whose node was removed comes back, its old data on it.
+    /// Plans to add a machine again that still has the data of its removed node.
     pub(crate) async fn come_back() -> Self {
         let left = Self::leave_one().await;
         let mut stage = left.stage();
@@ -525,7 +528,7 @@ impl Scene {
     }
 }
 
-/// Every call that faults can hit here.
+/// The calls into which these tests inject faults.
 pub(crate) const CALLS: [Call; 10] = [
     Call::Fetch,
     Call::SetSetting,
@@ -539,7 +542,7 @@ pub(crate) const CALLS: [Call; 10] = [
     Call::Stop,
 ];
 
-/// Those of certificates.
+/// The certificate calls into which these tests inject faults.
 pub(crate) const CERTIFICATE_CALLS: [Call; 3] =
     [Call::Authority, Call::LookAtCertificates, Call::InstallCertificates];
 
@@ -558,7 +561,7 @@ impl Stage {
         })
     }
 
-    /// Begins, or resumes when the book has records, and runs to the end.
+    /// Starts the operation, or resumes it if the journal has records, and runs it to its end.
     pub(crate) async fn run(
         &mut self,
         book: &Book,
@@ -616,7 +619,7 @@ impl Stage {
         Ok(end)
     }
 
-    /// Resumes without faults until it ends for good, at most three times.
+    /// Resumes without faults, up to three times, until the operation is done or undone.
     pub(crate) async fn go_on(&mut self, book: &Book) -> End {
         let mut last = None;
         for _ in 0..3 {
@@ -633,7 +636,7 @@ impl Stage {
         last.unwrap()
     }
 
-    /// No act broke a rule.
+    /// Asserts that no action broke a safety rule.
     pub(crate) fn nothing_wrong(&self, what: &str) {
         let wrong = self.wrong.lock().unwrap();
         assert!(wrong.is_empty(), "{what}: {wrong:#?}");
@@ -643,7 +646,7 @@ impl Stage {
         assert!(ok, "{which}: {what}");
     }
 
-    /// The end state is there by the model itself.
+    /// Asserts that the operation is done, and that the model itself shows the expected end state.
     pub(crate) fn prove_done(&self, end: &End, which: &str) {
         self.nothing_wrong(which);
         assert!(matches!(end, End::Done(_)), "{which}: {end:?}");
@@ -674,7 +677,7 @@ impl Stage {
         self.expect(setting == Some("true"), &format!("the setting is {setting:?}"), which);
     }
 
-    /// Nothing of the operation is left, by the model itself.
+    /// Asserts that the operation is undone, and that the model itself shows no trace of it.
     pub(crate) fn prove_undone(&self, end: &End, which: &str) {
         self.nothing_wrong(which);
         let End::Undone(told) = end else { panic!("{which}: {end:?}") };
@@ -706,7 +709,7 @@ impl Stage {
         records.iter().any(|r| matches!(r, Record::Intent { act: Act::Stop { .. }, .. }))
     }
 
-    /// Starts a node of a host again on its own store.
+    /// Returns an event that restarts host `n`'s node on its old store.
     pub(crate) fn restart(&self, n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
         let hosts = self.world.hosts();
         let join = hosts.iter().map(|h| h.address.clone()).collect();

@@ -1,5 +1,6 @@
-//! The model replays in virtual time what was measured on real clusters, see `figures`: moves, times and the tail of a
-//! drain are right within a factor of one and a half. Means of a few seeds, because one run is one draw.
+//! Replays the measurements in `figures` on the model, in virtual time. Moves, durations and the tail of a
+//! decommission must match within a factor of 1.5. Results are averaged over a few seeds, because a single
+//! run is random.
 
 mod figures;
 
@@ -29,7 +30,7 @@ fn held(c: &Cluster, nodes: &[u32]) -> u64 {
     nodes.iter().map(|n| c.replica_count(NodeId(*n))).sum()
 }
 
-/// Lets time go by until something holds; how long that took.
+/// Advances time until `done` holds, and returns the seconds that passed.
 fn until(c: &mut Cluster, done: impl Fn(&Cluster) -> bool) -> f64 {
     let began = c.now();
     while !done(c) {
@@ -39,8 +40,8 @@ fn until(c: &mut Cluster, done: impl Fn(&Cluster) -> bool) -> f64 {
     c.now().duration_since(began).as_secs_f64()
 }
 
-/// A cluster of nodes 1 to `nodes` that has come to rest. Another node has left it, which makes its stores as even as the
-/// measured ones were: left to balancing alone they differ by a tenth.
+/// Creates a settled cluster of nodes 1 to `nodes`. An extra node is removed first, which makes the stores as
+/// even as the measured ones. With rebalancing alone they differ by a tenth.
 fn settled(seed: u64, timings: Timings, nodes: u32, table: u32) -> Cluster {
     let mut c = Cluster::new(Config { seed, timings, ..Config::default() });
     let spare = nodes + 1;
@@ -63,7 +64,7 @@ fn settled(seed: u64, timings: Timings, nodes: u32, table: u32) -> Cluster {
     c
 }
 
-/// As a copy of its stores comes up.
+/// Returns a copy of the cluster with all nodes restarted, as at the beginning of a measured run.
 fn started_again(c: &Cluster, nodes: u32) -> Cluster {
     let mut c = c.clone();
     for n in 1..=nodes {
@@ -82,7 +83,7 @@ fn mark(c: &mut Cluster, nodes: &[u32]) {
     c.decommission(&address(1), &ids).unwrap();
 }
 
-/// The documented steps: mark, wait until the nodes are empty, stop them. Gives moves and seconds.
+/// Follows the documented steps: mark, wait until the nodes are empty, stop them. Returns moves and seconds.
 fn removed(c: &mut Cluster, run: &Removal) -> (f64, f64) {
     let (began, before) = (c.now(), c.replicas_added());
     for nodes in run.steps {
@@ -97,7 +98,8 @@ fn removed(c: &mut Cluster, run: &Removal) -> (f64, f64) {
     ((c.replicas_added() - before) as f64, c.now().duration_since(began).as_secs_f64())
 }
 
-/// Both runs from the same state, one time for each seed; the means.
+/// Performs both removals from the same state, once for each seed. Returns the mean moves and seconds of
+/// each.
 fn beside(in_turn: &Removal, together: &Removal, timings: &Timings) -> [(f64, f64); 2] {
     let mut means = [(0.0, 0.0); 2];
     for seed in SEEDS {
@@ -122,7 +124,7 @@ fn near_in_moves_and_time(what: &str, (moves, time): (f64, f64), run: &Removal) 
     near(&format!("{what}, seconds"), time, run.seconds);
 }
 
-/// How many moves are saved, as a part of those made one after the other.
+/// Returns the fraction of moves saved by removing the nodes together instead of in sequence.
 fn saved(together: f64, in_turn: f64) -> f64 {
     1.0 - together / in_turn
 }
@@ -141,8 +143,8 @@ fn two_of_six_nodes() {
     );
 }
 
-/// Here the machine was the bound and not the scanner. Three queues of the one cluster and four, on average, of the other
-/// had it to themselves.
+/// In these runs the machine was the bottleneck, not the scanner. Seven queues shared it: three of one
+/// cluster and, on average, four of the other.
 #[test]
 fn three_of_six_nodes() {
     let change = Duration::from_secs_f64(7.0 / MACHINE_MOVES_PER_SECOND);

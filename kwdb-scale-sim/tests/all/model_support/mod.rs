@@ -1,4 +1,4 @@
-//! Clusters to try things on.
+//! Helpers that build and query model clusters for tests.
 
 #![allow(dead_code, reason = "each test file uses a part")]
 
@@ -51,7 +51,7 @@ pub(crate) fn replicas(c: &Cluster, node: u32) -> u64 {
     c.replica_count(NodeId(node))
 }
 
-/// Seconds until something holds, `None` when it does not within `limit`.
+/// Advances time until `done` holds. Returns the seconds that passed, or `None` after `limit`.
 pub(crate) fn until(c: &mut Cluster, limit: u64, done: impl Fn(&Cluster) -> bool) -> Option<u64> {
     (0..=limit).find(|n| {
         if *n > 0 {

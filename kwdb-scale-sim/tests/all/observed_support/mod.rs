@@ -1,4 +1,4 @@
-//! Reading recordings, replaying them on the twin at the times at which they were made, and comparing.
+//! Reads recordings, replays them on the simulator at their original times, and compares the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,19 +16,19 @@ use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Security};
 /// The names of all recordings, a line each.
 pub(crate) const INDEX: &str = include_str!("../../data/observed-index.txt");
 
-/// Returns the recordings that the twin does not answer, each with the reason.
+/// Returns the recordings that the simulator does not support, each with the reason.
 pub(crate) fn uncovered() -> Vec<(&'static str, &'static str)> {
     let lines = include_str!("../../data/observed-uncovered.txt").lines();
     lines.filter(|line| !line.starts_with('#')).map(|line| line.split_once("  ").unwrap()).collect()
 }
 
-/// Returns the recordings that the twin must answer, among those whose names begin with `start`.
+/// Returns the supported recordings whose names begin with `start`.
 pub(crate) fn covered(start: &str) -> Vec<&'static str> {
     let uncovered = BTreeMap::from_iter(uncovered());
     INDEX.lines().filter(|name| name.starts_with(start) && !uncovered.contains_key(name)).collect()
 }
 
-/// A recording: when it ended, how long it took, the command, and what it left.
+/// A recorded command with its timing, output and exit code.
 struct Recording {
     began: Timestamp,
     took: Duration,
@@ -36,7 +36,7 @@ struct Recording {
     argv: Vec<String>,
     stdout: String,
     stderr: String,
-    /// `None`: it was still running when the observer ended it.
+    /// `None` if the command was still running when the recorder killed it.
     exit: Option<i32>,
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct Replay {
     world: World,
     env: ClientEnv,
     security: Security,
-    /// How much later than the recording the twin is by now.
+    /// Time by which the simulation lags behind the recording.
     late: Duration,
     answered: BTreeSet<String>,
     wrong: Vec<String>,
@@ -105,17 +105,19 @@ impl Replay {
         self.world.cluster()
     }
 
-    /// Goes to a time of the recordings.
+    /// Advances to a time of the recordings.
     pub(crate) fn at(&mut self, time: &str) {
         self.advance_to(time.parse::<Timestamp>().unwrap() + self.late);
     }
 
-    /// What follows was recorded up to a second later than it says: recordings have whole seconds.
+    /// Delays all later commands by `by`. Recordings have whole seconds, so a command may have run up to a
+    /// second later than stated.
     pub(crate) fn slip(&mut self, by: Duration) {
         self.late += by;
     }
 
-    /// Waits until the last heartbeat of a node is as long ago as it was at `time`, when it had been at `heartbeat`.
+    /// Shifts the replay so that at `time` the node's last heartbeat is as old as it was in the recording,
+    /// where it was at `heartbeat`.
     pub(crate) fn align(&mut self, gateway: &str, node: u32, time: &str, heartbeat: &str) {
         let parse = |t: &str| t.parse::<Timestamp>().unwrap();
         self.advance_to(parse(time) + self.late);
@@ -186,7 +188,7 @@ impl Replay {
         }
     }
 
-    /// The files of a directory that begin with these, in this order.
+    /// Checks the recordings in `dir` that have these prefixes, in this order.
     pub(crate) fn check_list(&mut self, dir: &str, starts: &[&str]) {
         for start in starts {
             let found = covered(&format!("{dir}/{start}"));
@@ -208,13 +210,15 @@ impl Replay {
         }
     }
 
-    /// `env HOME=/nonexistent kwbase …`: without that, and without a home directory.
+    /// Strips a prefix such as `env HOME=/nonexistent`. The replay's environment has no home directory
+    /// anyway.
     fn without_env(&self, argv: &[String]) -> (Vec<String>, ClientEnv) {
         let at = argv.iter().position(|w| w == "kwbase").unwrap();
         (argv[at..].to_vec(), self.env.clone())
     }
 
-    /// A start command whose output was recorded without streams; it begins at that line of the file.
+    /// Checks a start command whose stdout and stderr were recorded together. It begins at line `at` of the
+    /// file.
     pub(crate) fn check_start(&mut self, name: &str, at: usize) {
         let text = data(name);
         let mut lines = text.lines().skip(at);
@@ -224,7 +228,7 @@ impl Replay {
         let (stdout, stderr, exit) = self.run(&argv(&line), &env, Duration::from_secs(10));
         let said = stderr + &stdout;
         let said: Vec<&str> = said.lines().collect();
-        // The recording goes on at once: `--background` came back before its time was noted.
+        // The recording does not include the time that `--background` took to return, so add it to the lag.
         self.late += Duration::from_secs(3);
         if said != wanted || exit != Some(0) {
             self.wrong.push(format!(
@@ -262,8 +266,8 @@ impl Replay {
     }
 }
 
-/// Lines with what differs from run to run masked: times, counts (any number but one at the start of a line, which
-/// is a node id), the build's own stamps, the padding of tables, and the dots of waiting.
+/// Masks what differs between runs: times, counts, build stamps, table padding and progress dots. A number at
+/// the start of a line is a node id, and is kept.
 fn masked(text: &str) -> Vec<String> {
     text.lines()
         .filter(|l| !l.ends_with("cannot reuse client connection"))
@@ -302,7 +306,7 @@ fn mask_line(line: &str) -> String {
     for c in line.chars() {
         if c.is_whitespace() || ",|<>'\"()+".contains(c) {
             flush(&mut word, &mut out, &mut first);
-            // One blank stands for any padding; so does one dash, below.
+            // Collapse any padding to one space. Dashes are collapsed below.
             if !(c == ' ' && out.ends_with(' ')) {
                 out.push(c);
             }
@@ -316,7 +320,7 @@ fn mask_line(line: &str) -> String {
     out.trim_end().to_owned()
 }
 
-/// Each different line once, in order of first appearance: a table that is printed again at every change.
+/// Removes duplicate lines and keeps the order, for a table that is printed again at every change.
 fn once_each(lines: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     lines.iter().filter(|l| seen.insert(l.as_str())).cloned().collect()
