@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_both_forms_of_a_key() {
+    fn reads_pkcs1_and_pkcs8_keys() {
         let tmp = tempfile::tempdir().unwrap();
         let (key, path) = (Key::new(2048).unwrap(), tmp.path().join("ca.key"));
         for pem in [key.pkcs1_pem().unwrap(), key.0.to_pkcs8_pem(LineEnding::LF).unwrap().to_string()] {
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn makes_what_kwbase_cert_makes() {
+    fn creates_the_same_files_as_kwbase_cert() {
         let tmp = tempfile::tempdir().unwrap();
         let dir = tmp.path().join("certs");
         create(&dir, &["127.0.0.1", "localhost"], &["root"]).unwrap();
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_certificate_has_no_name() {
+    fn malformed_certificate_has_no_common_name() {
         assert_eq!(common_name(&[]), None);
         assert_eq!(common_name(&[0x30, 0x82, 0xff]), None);
         assert_eq!(common_name(&[0x30, 0x84, 0xff, 0xff, 0xff, 0xff, 1]), None);

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn health_is_about_the_process_and_readiness_about_the_node() {
+    async fn health_succeeds_but_readiness_fails_while_the_node_is_not_ready() {
         assert!(get("/health", Readiness::Not("node is waiting")).await.starts_with("HTTP/1.1 200 OK\r\n"));
         assert!(get("/health?ready=1", Readiness::Ready).await.ends_with("\r\n\r\n{\n\n}"));
         let answer = get("/health?ready=1", Readiness::Not("node is shutting down")).await;

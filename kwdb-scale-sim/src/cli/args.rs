@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_and_words_in_any_order() {
+    fn accepts_flags_and_arguments_in_any_order() {
         let args = parse("4 --insecure 5 --host 127.0.0.1:1 --wait=none -- -6").unwrap();
         assert_eq!(args.words, ["4", "5", "-6"]);
         assert!(args.is_set("insecure") && !args.is_set("help"));
@@ -136,14 +136,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_said() {
+    fn reports_unknown_and_malformed_flags() {
         assert_eq!(parse("--nope").unwrap_err().0, "unknown flag: --nope");
         assert_eq!(parse("--host").unwrap_err().0, "flag needs an argument: --host");
         assert!(parse("--insecure=maybe").unwrap_err().0.starts_with("invalid argument \"maybe\""));
     }
 
     #[test]
-    fn addresses_get_their_defaults() {
+    fn fills_in_default_host_and_port() {
         assert_eq!(full_address("", "26257").as_str(), "localhost:26257");
         assert_eq!(full_address("h", "26257").as_str(), "h:26257");
         assert_eq!(full_address(":1", "26257").as_str(), "localhost:1");

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_column_table_as_observed() {
+    fn prints_a_one_column_table_like_kwbase() {
         let rows: Vec<Vec<String>> = (1..=3).map(|n| vec![n.to_string()]).collect();
         assert_eq!(Format::Table.print(&["id"], &rows), "  id\n------\n   1\n   2\n   3\n(3 rows)\n");
     }

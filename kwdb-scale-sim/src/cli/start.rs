@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_observed_command_line() {
+    fn parses_a_real_start_command() {
         let args = parse(
             "start --insecure --store=/data/n4 --listen-addr=127.0.0.1:26260 --http-addr=127.0.0.1:8083 --brpc-addr=127.0.0.1:27260 --join=127.0.0.1:26257,127.0.0.1:26258 --cache=64MiB --max-sql-memory=64MiB --pid-file=/data/n4.pid --background",
         )
@@ -322,13 +322,13 @@ mod tests {
     }
 
     #[test]
-    fn brpc_port_is_demanded() {
+    fn rejects_a_missing_brpc_port_and_unknown_flags() {
         assert_eq!(parse("start --insecure").unwrap_err(), "--brpc-addr's port not specified");
         assert!(parse("start --nope").unwrap_err().contains("unknown flag: --nope"));
     }
 
     #[test]
-    fn store_with_attributes() {
+    fn extracts_paths_from_store_specs() {
         let args = parse("start --brpc-addr=:1 --store=path=/d/1,attrs=ssd --store=/d/2/").unwrap();
         assert_eq!(args.stores, ["/d/1", "/d/2"]);
         assert_eq!(args.certs_dir.as_deref(), Some("~/.kwbase-certs"));

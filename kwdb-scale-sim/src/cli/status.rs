@@ -195,7 +195,7 @@ fn time_text(t: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn times_as_kwbase_prints_them() {
+    fn formats_times_like_kwbase() {
         let text = |s: &str| super::time_text(s.parse().unwrap());
         assert_eq!(text("2026-11-23T12:54:56.312610Z"), "2026-11-23 12:54:56.31261");
         assert_eq!(text("2026-11-23T12:54:56Z"), "2026-11-23 12:54:56");

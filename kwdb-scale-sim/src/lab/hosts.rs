@@ -97,7 +97,7 @@ impl Lab {
         self.save()?;
         net.make(&tools)?;
         for _ in 0..nodes {
-            self.go_on()?;
+            self.check_cancelled()?;
             self.add_machine(&net, Role::Member)?;
         }
         Ok(())

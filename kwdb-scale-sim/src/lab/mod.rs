@@ -317,7 +317,7 @@ impl Lab {
     }
 
     /// Fails if the caller has cancelled. Called between the steps of creating a lab.
-    fn go_on(&self) -> Result<(), LabError> {
+    fn check_cancelled(&self) -> Result<(), LabError> {
         if self.cancel.load(Ordering::Relaxed) { Err(LabError::Cancelled) } else { Ok(()) }
     }
 

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_has_room_for_its_nodes_and_no_more() {
+    fn port_block_fits_21_nodes_and_is_reserved_until_dropped() {
         let held = find_block(6).unwrap();
         let block = held.first;
         assert!(block >= LOWEST && (block - LOWEST).is_multiple_of(BLOCK));

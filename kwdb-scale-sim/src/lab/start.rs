@@ -123,7 +123,7 @@ impl Lab {
         }
         // Start the nodes one at a time, so that each node id matches the number in its host's name.
         for (index, host) in self.info.hosts.iter().enumerate() {
-            self.go_on()?;
+            self.check_cancelled()?;
             self.start(host)?;
             if index == 0 {
                 let rpc = format!("--host={}", host.address);
@@ -355,7 +355,7 @@ impl Lab {
         mut done: impl FnMut() -> Result<bool, LabError>,
     ) -> Result<(), LabError> {
         while !done()? {
-            self.go_on()?;
+            self.check_cancelled()?;
             if Instant::now() > end {
                 return Err(LabError::Deadline(what.to_owned()));
             }

@@ -67,7 +67,7 @@ impl Cluster {
     /// Returns `true` if the replicate queue of `store` has work for the range (`shouldQueue`). The two
     /// settings that exclude time-series ranges apply only here, so they have no effect on a range that is
     /// queued for another reason.
-    pub(crate) fn is_worth_it(&self, range: usize, store: StoreId) -> bool {
+    pub(crate) fn should_queue(&self, range: usize, store: StoreId) -> bool {
         let Some(r) = self.ranges.get(range) else { return false };
         let lenient = self.policies.get(r.policy).is_some_and(|p| p.lenient);
         let held_back = |setting| r.kind == RangeKind::TimeSeries && !lenient && !self.flag(setting);
@@ -148,7 +148,7 @@ impl Cluster {
                     // queues the range (`considerRebalance`).
                     if let Some(holder) = self.lease_target(range, store).filter(|_| from == store) {
                         self.set_lease(range, Some(holder));
-                        if self.is_worth_it(range, holder) {
+                        if self.should_queue(range, holder) {
                             self.enqueue(range, holder, Action::Consider.priority());
                         }
                         return false;

@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_keep_their_type() {
+    fn settings_are_validated_and_normalized() {
         let mut c = Cluster::new(crate::model::Config::default());
         assert!(c.set_setting("no.such", "1").is_err());
         c.set_setting("server.time_until_store_dead", "75s").unwrap();

@@ -184,7 +184,7 @@ impl Cluster {
         }
         if !job.skip_should_queue {
             // Only `shouldQueue` keeps the ranges of a single-replica cluster where they are.
-            let worth = !self.is_mpp() && self.is_worth_it(range, store);
+            let worth = !self.is_mpp() && self.should_queue(range, store);
             self.note(&mut run, &format!("running replicate.shouldQueue: {worth}"));
             if !worth {
                 run.ended = Some(String::new());
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn another_change_came_first() {
+    fn request_fails_when_another_change_finishes_first() {
         let (world, via, job, range, free) = four();
         let mut cluster = world.cluster();
         cluster.begin_change(range, free, None, None);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_of_a_leaving_node_moves_in_the_time_of_a_change() {
+    fn request_moves_a_replica_off_a_leaving_node_without_the_scanner() {
         let (world, via, job, range, free) = four();
         let mut cluster = world.cluster();
         let holder = cluster.ranges[range].leaseholder;
@@ -344,7 +344,7 @@ mod tests {
 
     /// Otherwise the store that began the change would wait for it for ever.
     #[test]
-    fn a_queue_goes_on_when_the_lease_went_elsewhere_during_its_change() {
+    fn queue_is_unblocked_when_the_lease_moves_during_its_change() {
         let (world, _, _, range, free) = four();
         let mut cluster = world.cluster();
         let holder = cluster.ranges[range].leaseholder.unwrap();
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_down_are_said_to_be() {
+    fn request_to_a_dead_node_reports_a_dial_error() {
         let (world, via, job, _, _) = four();
         let mut cluster = world.cluster();
         let down = cluster.members[3].address.clone();

@@ -343,7 +343,7 @@ mod tests {
     use super::Cluster;
 
     #[test]
-    fn needed_replicas_as_the_allocator_counts() {
+    fn computes_needed_replicas_like_the_allocator() {
         let need = Cluster::needed_replicas;
         assert_eq!((need(3, 5), need(3, 3), need(3, 2), need(3, 1)), (3, 3, 3, 3));
         assert_eq!((need(5, 6), need(5, 5), need(5, 4), need(5, 3)), (5, 5, 3, 3));

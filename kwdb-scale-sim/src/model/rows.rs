@@ -233,13 +233,13 @@ impl Cluster {
     pub(crate) fn gossip_lived_on(&self, since: Nanos) -> bool {
         let mut until = since;
         loop {
-            let goes_on = |p: &&Process| {
+            let was_running = |p: &&Process| {
                 p.node.is_some() && p.joined_at <= until && p.silent_since.is_none_or(|s| s > until)
             };
             match self
                 .processes
                 .iter()
-                .filter(goes_on)
+                .filter(was_running)
                 .map(|p| p.silent_since)
                 .max_by_key(|s| s.unwrap_or(Nanos::MAX))
             {

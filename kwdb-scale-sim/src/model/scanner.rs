@@ -61,7 +61,8 @@ impl Cluster {
             return;
         }
         self.claim(range, store);
-        if self.ranges.get(range).and_then(|r| r.leaseholder) == Some(store) && self.is_worth_it(range, store)
+        if self.ranges.get(range).and_then(|r| r.leaseholder) == Some(store)
+            && self.should_queue(range, store)
         {
             let priority = self.action(range).priority();
             self.enqueue(range, store, priority);
@@ -88,7 +89,7 @@ impl Cluster {
         }
         let merges = r.bytes < MERGED_BELOW
             && self.ranges.get(range + 1).is_some_and(|n| n.table == r.table && n.partition == r.partition);
-        if merges || self.is_worth_it(range, store) {
+        if merges || self.should_queue(range, store) {
             self.set_lease(range, Some(store));
         }
     }

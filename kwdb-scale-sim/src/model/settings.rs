@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_as_go_prints_them() {
+    fn parses_and_prints_durations_like_go() {
         for (text, printed) in [("75s", "1m15s"), ("00:30:00", "30m0s"), ("2h", "2h0m0s"), ("1.5s", "1.5s")] {
             assert_eq!(print_duration(parse_duration(text).unwrap()), printed);
         }

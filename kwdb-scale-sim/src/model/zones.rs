@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn constraints_are_read_in_both_forms() {
+    fn parses_constraints_as_list_and_as_map() {
         let list = parse_constraints("[-region=NODE3]").unwrap();
         assert!(list[0].prohibited && list[0].replicas.is_none());
         assert!(
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn statement_text_as_observed() {
+    fn formats_the_default_zone_like_kwdb() {
         let zones = defaults();
         let text = config_sql("RANGE default", &[&zones[&ZoneTarget::Range("default".into())]]);
         assert_eq!(

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_what_kwdb_writes() {
+    fn encodes_errors_and_rows_like_kwdb() {
         // Recorded from KWDB V3.2.1, without the fields F, L and R, which give the location in its source.
         let mut out = Out::default();
         out.error(&SqlError::new("57P01", "server is not accepting clients"));
@@ -211,13 +211,13 @@ mod tests {
     }
 
     #[test]
-    fn splits_outside_of_quotes() {
+    fn splits_statements_only_outside_quotes() {
         assert_eq!(split("SET a = 'x;y'; SELECT \";\";;  "), ["SET a = 'x;y'", "SELECT \";\""]);
         assert!(split(" ; ").is_empty());
     }
 
     #[tokio::test]
-    async fn reads_startups_and_refuses_nonsense() {
+    async fn parses_startup_messages_and_rejects_malformed_ones() {
         let mut ssl: &[u8] = &[0, 0, 0, 8, 4, 0xd2, 0x16, 0x2f];
         assert_eq!(read_startup(&mut ssl).await.unwrap(), Startup::Ssl);
         let mut session: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0root\0a\0b\0\0\0";

@@ -360,7 +360,7 @@ mod tests {
 
     /// Commands with the exit code and error message recorded from V3.2.1. Each runs in the state that the
     /// earlier ones left.
-    const SAID: &[(&str, i32, &str)] = &[
+    const RECORDED: &[(&str, i32, &str)] = &[
         (
             "create-ca --certs-dir=c",
             1,
@@ -426,7 +426,7 @@ mod tests {
     /// With `KWDB_SCALE_KWBASE` set, this also runs on a real kwbase, which keeps the simulator and the table
     /// accurate.
     #[test]
-    fn says_what_kwbase_says() {
+    fn cert_commands_match_the_recorded_output_of_kwbase() {
         let tmp = tempfile::tempdir().unwrap();
         let real = std::env::var_os("KWDB_SCALE_KWBASE");
         let here = |word: &str, root: &str| {
@@ -436,7 +436,7 @@ mod tests {
             let root = tmp.path().join(if who.is_some() { "real" } else { "twin" }).display().to_string();
             fs::create_dir(&root).unwrap();
             let mut listed = String::new();
-            for (line, code, error) in SAID {
+            for (line, code, error) in RECORDED {
                 let words =
                     line.split(' ').map(|w| here(w, &root).replace("=none", &format!("={root}/none")));
                 let args: Vec<String> = ["cert".to_owned()].into_iter().chain(words).collect();
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_is_not_outlived_and_must_fit_its_key() {
+    fn refuses_to_sign_beyond_the_ca_lifetime_or_with_the_wrong_ca_key() {
         let tmp = tempfile::tempdir().unwrap();
         let root = tmp.path().display().to_string();
         let run = |words: &str| {

@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use super::wire::{CLIENT_MAGIC, ClientEvent, ClientHello, NodeCerts, Told, receive, send};
+use super::wire::{CLIENT_MAGIC, ClientEvent, ClientHello, NodeCerts, ReportedCommand, receive, send};
 use crate::certs;
 use crate::http::Readiness;
 use crate::model::{Cluster, Health, Phase as ProcessPhase, ProcessView, Shared};
@@ -46,7 +46,7 @@ pub(crate) struct Hub {
     began: (Instant, Timestamp),
     users: Mutex<BTreeMap<String, User>>,
     /// The arguments and environment that each node reports, by process number.
-    commands: Mutex<BTreeMap<u64, Told>>,
+    commands: Mutex<BTreeMap<u64, ReportedCommand>>,
     ticks: watch::Sender<()>,
 }
 
@@ -137,7 +137,7 @@ impl Hub {
     }
 
     /// Records the command that a process was started with.
-    pub(crate) fn started_by(&self, process: u64, command: Told) {
+    pub(crate) fn started_by(&self, process: u64, command: ReportedCommand) {
         self.commands.lock().unwrap_or_else(PoisonError::into_inner).insert(process, command);
     }
 

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 use super::lab::LabAddress;
 use super::store::Store;
-use super::wire::{Ask, NodeCerts, NodeEvent, NodeSignal, Registration, Told, receiver, send};
+use super::wire::{Ask, NodeCerts, NodeEvent, NodeSignal, Registration, ReportedCommand, receiver, send};
 use super::{READY, client, print, socket_address};
 use crate::cli::StartArgs;
 
@@ -122,7 +122,7 @@ async fn run(
     let lab = LabAddress::read(lab).map_err(|e| format!("no lab is running in {}: {e}", lab.display()))?;
     let registration = Registration {
         args: args.to_vec(),
-        told: told(args),
+        told: reported_command(args),
         stores: stores.iter().map(Store::name).collect(),
         cluster: stores.iter().find_map(Store::cluster),
         has_mode: stores.first().is_some_and(Store::has_mode),
@@ -202,7 +202,7 @@ async fn run(
 
 /// Returns the command line and environment as `kv_node_status` shows them. A background node is re-executed
 /// without `--background` and with an extra variable.
-fn told(args: &[String]) -> Told {
+fn reported_command(args: &[String]) -> ReportedCommand {
     let program = env::var(super::PROGRAM).unwrap_or_else(|_| "kwbase".to_owned());
     let args = args.iter().filter(|arg| *arg != "--background" && !arg.starts_with("--background="));
     let background = env::var_os(READY).map(|_| format!("{BACKGROUND}=1"));

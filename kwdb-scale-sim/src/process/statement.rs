@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn understands_its_set() {
+    fn parses_the_supported_statements() {
         use Statement as S;
         let table = || ("app".to_owned(), "kv".to_owned());
         let (database, table) = table();
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn knows_the_pages_health_query_and_nothing_near_it() {
+    fn accepts_the_documented_health_query_and_rejects_other_statements() {
         let page = "SELECT sum((metrics->>'ranges.unavailable')::DECIMAL)::INT AS ranges_unavailable,\n   \
                     sum((metrics->>'ranges.underreplicated')::DECIMAL)::INT AS ranges_underreplicated\n\
                     FROM kwdb_internal.kv_store_status;";

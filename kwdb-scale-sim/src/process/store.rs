@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_keeps_its_name_until_it_is_wiped() {
+    fn store_keeps_its_identity_until_it_is_wiped() {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("n1");
         let mut store = Store::open(&path).unwrap();

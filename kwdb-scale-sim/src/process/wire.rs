@@ -37,13 +37,13 @@ pub(crate) enum Ask {
 }
 
 /// The full command line and the environment that a node reports.
-pub(crate) type Told = (Vec<String>, Vec<String>);
+pub(crate) type ReportedCommand = (Vec<String>, Vec<String>);
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Registration {
     /// The command line, from the sub-command on.
     pub(crate) args: Vec<String>,
-    pub(crate) told: Told,
+    pub(crate) told: ReportedCommand,
     /// One key for each store. A wiped store gets a new key.
     pub(crate) stores: Vec<String>,
     /// The cluster whose data the stores hold.

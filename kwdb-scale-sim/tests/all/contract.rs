@@ -102,7 +102,7 @@ async fn lifecycle(
 }
 
 #[tokio::test]
-async fn facts_and_settings() {
+async fn in_memory_facts_and_settings_meet_their_contracts() {
     let world = World::started(4);
     let (facts, clock) = (world.facts(), world.clock());
     let kill = |gateway: &Address| assert!(world.cluster().kill_node(gateway));
@@ -119,7 +119,7 @@ async fn facts_and_settings() {
 }
 
 #[tokio::test]
-async fn control_in_memory() {
+async fn in_memory_decommission_control_meets_its_contract() {
     let world = World::started(5);
     control(&world, &*world.ports().control).await;
     let world = World::started(5);
@@ -131,7 +131,7 @@ async fn control_in_memory() {
 }
 
 #[tokio::test]
-async fn control_by_kwbase() {
+async fn kwbase_decommission_control_meets_its_contract() {
     let world = World::started(5);
     control(&world, &kwbase(&world)).await;
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
@@ -139,14 +139,14 @@ async fn control_by_kwbase() {
 }
 
 #[tokio::test]
-async fn lifecycle_in_memory() {
+async fn in_memory_lifecycle_meets_its_contract() {
     let world = World::started(4);
     let more = fresh_and_broken(&world);
     lifecycle(&world, &*world.ports().lifecycle, None, more).await;
 }
 
 #[tokio::test]
-async fn lifecycle_by_kwbase() {
+async fn kwbase_lifecycle_meets_its_contract() {
     let world = World::started(4);
     let more = fresh_and_broken(&world);
     let kwbase = kwbase(&world);
@@ -154,7 +154,7 @@ async fn lifecycle_by_kwbase() {
 }
 
 #[tokio::test]
-async fn records_and_time() {
+async fn journal_lock_and_clocks_meet_their_contracts() {
     let journal = MemJournal::default();
     contract::journal(&journal).await;
     contract::journal_reopened(&journal.clone()).await;

@@ -64,7 +64,7 @@ fn db_error(error: &tokio_postgres::Error) -> (String, String) {
 }
 
 #[tokio::test]
-async fn every_query_of_the_closed_set_comes_back_as_the_model_says() {
+async fn core_queries_over_sql_return_the_models_rows() {
     let twin = three_nodes(Security::Insecure, Pace::Manual, None).await;
     let client = connect(&twin.addresses[1]).await.unwrap();
     let stores = {
@@ -94,7 +94,7 @@ async fn every_query_of_the_closed_set_comes_back_as_the_model_says() {
 }
 
 #[tokio::test]
-async fn small_statements_and_errors() {
+async fn answers_simple_statements_and_rejects_unsupported_ones() {
     let twin = three_nodes(Security::Insecure, Pace::Manual, None).await;
     let client = connect(&twin.addresses[0]).await.unwrap();
     let rows = cells(
@@ -130,7 +130,7 @@ async fn small_statements_and_errors() {
 }
 
 #[tokio::test]
-async fn who_is_no_administrator_reads_no_topology() {
+async fn non_admin_user_cannot_read_the_topology() {
     let twin = three_nodes(Security::Insecure, Pace::Manual, None).await;
     twin.listeners.set_user("bob", "Bob_123456", false);
     let config = format!("host=127.0.0.1 port={} user=bob", twin.addresses[0].port().unwrap());
@@ -157,7 +157,7 @@ async fn who_is_no_administrator_reads_no_topology() {
 }
 
 #[tokio::test]
-async fn a_drained_node_refuses_and_a_killed_one_is_gone() {
+async fn drained_node_refuses_clients_and_killed_node_closes_its_port() {
     let mut twin = three_nodes(Security::Insecure, Pace::Manual, None).await;
     let idle = connect(&twin.addresses[2]).await.unwrap();
     let transaction = connect(&twin.addresses[2]).await.unwrap();
@@ -191,7 +191,7 @@ async fn a_drained_node_refuses_and_a_killed_one_is_gone() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_clients_stall_and_go_on_when_it_is_back() {
+async fn clients_stall_until_the_quorum_is_restored() {
     let mut twin = three_nodes(Security::Insecure, Pace::Manual, None).await;
     let client = connect(&twin.addresses[0]).await.unwrap();
     for address in &twin.addresses[1..] {
@@ -215,7 +215,7 @@ async fn without_a_quorum_clients_stall_and_go_on_when_it_is_back() {
 }
 
 #[tokio::test]
-async fn a_secure_node_wants_a_certificate_or_a_password() {
+async fn secure_node_requires_a_certificate_or_a_password() {
     let tmp = tempfile::tempdir().unwrap();
     let (ours, theirs) = (tmp.path().join("ours"), tmp.path().join("theirs"));
     certs::create(&ours, &["127.0.0.1"], &["root"]).unwrap();

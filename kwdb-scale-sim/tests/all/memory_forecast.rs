@@ -65,7 +65,7 @@ fn fits(foretold: f64, took: f64, what: &str) {
 }
 
 #[tokio::test]
-async fn a_scale_in_takes_half_to_twice_of_what_was_foretold() {
+async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
     for (nodes, ranges, mib, pace) in [
         (5, 0, 1, Pace::Tail),
         (4, 40, 1, Pace::Tail),
@@ -84,7 +84,7 @@ async fn a_scale_in_takes_half_to_twice_of_what_was_foretold() {
 }
 
 #[tokio::test]
-async fn nodes_that_leave_together_are_one_wait() {
+async fn forecast_fits_two_nodes_removed_together() {
     let world = world(Config::default(), 6, 600, MIB);
     let (observation, plan) = planned(&world, &[5, 6], Pace::Tail).await;
     let forecast = forecast(&observation, &plan, None);
@@ -93,7 +93,7 @@ async fn nodes_that_leave_together_are_one_wait() {
 
 /// This cluster copies data eight times slower than its settings allow.
 #[tokio::test]
-async fn a_former_removal_tells_how_fast_this_cluster_is() {
+async fn forecast_uses_the_speed_of_an_earlier_removal() {
     let mut config = Config::default();
     config.timings.snapshot_bytes_per_second = 2 * MIB;
     let world = world(config, 6, 200, 64 * MIB);
@@ -122,7 +122,7 @@ async fn a_former_removal_tells_how_fast_this_cluster_is() {
 /// Durations measured on a real V3.2.1 with small rows: `kwbase node decommission` at the servers' pace, and
 /// `kwscale` at its fastest (docs/performance.md). 57 of the ranges are KWDB's own.
 #[tokio::test]
-async fn recorded_runs_of_a_real_kwdb_fit() {
+async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
     for (nodes, leaving, ranges, pace, took) in [
         (4, &[4][..], 657, Pace::Server, 1074.5),
         (4, &[4], 657, Pace::Full, 102.2),
@@ -144,7 +144,7 @@ async fn recorded_runs_of_a_real_kwdb_fit() {
 /// On a real V3.2.1, emptying the sixth node took 34 s. Removing the fifth, which drops half of its replicas
 /// without copying, took 28 s in total.
 #[tokio::test]
-async fn a_removal_that_copied_every_replica_tells_of_one_that_drops_some() {
+async fn removal_that_copied_all_replicas_predicts_one_that_drops_some() {
     let world = world(Config::default(), 6, 40, 1000);
     let (_, mut former) = carried_out(&world, planned(&world, &[6], Pace::Tail).await.1).await;
     (former.took, former.samples) = (SignedDuration::from_secs(34), SignedDuration::from_secs(4));
@@ -158,7 +158,7 @@ async fn a_removal_that_copied_every_replica_tells_of_one_that_drops_some() {
 /// Durations measured on labs with `--speed`, which speeds up the servers' clocks but not the waits of
 /// `kwscale`.
 #[tokio::test]
-async fn recorded_runs_of_fast_labs_fit() {
+async fn forecast_matches_recorded_runs_of_sped_up_labs() {
     for (nodes, ranges, speed, pace, took) in [
         (4, 400, 20.0, Pace::Tail, 20.1),
         (5, 400, 20.0, Pace::Tail, 14.8),
@@ -178,7 +178,7 @@ async fn recorded_runs_of_fast_labs_fit() {
 }
 
 #[tokio::test]
-async fn it_tells_bytes_time_and_the_fullest_disk_in_two_lines() {
+async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
     let world = world(Config::default(), 4, 200, 64 * MIB);
     let (mut observation, plan) = planned(&world, &[4], Pace::Tail).await;
     let whole = forecast(&observation, &plan, None);
@@ -227,7 +227,7 @@ async fn it_tells_bytes_time_and_the_fullest_disk_in_two_lines() {
 }
 
 #[tokio::test]
-async fn time_series_data_whose_disk_is_unknown_is_said_to_be_unknown() {
+async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
     let world = world(Config::default(), 4, 0, 0);
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 40) };
     world.cluster().create_table(table).unwrap();
@@ -245,7 +245,7 @@ async fn time_series_data_whose_disk_is_unknown_is_said_to_be_unknown() {
 
 /// When one of five nodes leaves, ranges with five replicas drop its replica instead of moving it.
 #[tokio::test]
-async fn replicas_that_are_no_longer_needed_are_not_moved() {
+async fn forecast_excludes_replicas_that_are_dropped_instead_of_moved() {
     let world = world(Config::default(), 5, 0, 0);
     let (mut observation, plan) = planned(&world, &[5], Pace::Tail).await;
     let stores: Vec<StoreId> =
@@ -259,7 +259,7 @@ async fn replicas_that_are_no_longer_needed_are_not_moved() {
 }
 
 #[tokio::test]
-async fn only_the_bytes_that_are_copied_count() {
+async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     let world = world(Config::default(), 4, 0, 0);
     let table = TableSpec {
         kind: RangeKind::TimeSeries,

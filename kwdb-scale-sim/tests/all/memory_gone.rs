@@ -111,7 +111,7 @@ fn by_command_line(world: &World) -> Ports {
 }
 
 #[tokio::test]
-async fn a_dead_node_is_replaced_on_three_four_and_five() {
+async fn replaces_a_dead_node_in_clusters_of_three_to_five() {
     for nodes in 3..=5 {
         let world = with_dead(nodes, 1);
         let began = world.now();
@@ -129,7 +129,7 @@ async fn a_dead_node_is_replaced_on_three_four_and_five() {
 }
 
 #[tokio::test]
-async fn a_dead_node_is_removed_from_four_and_five() {
+async fn removes_a_dead_node_from_clusters_of_four_and_five() {
     for nodes in 4..=5 {
         let world = with_dead(nodes, 1);
         let began = world.now();
@@ -147,7 +147,7 @@ async fn a_dead_node_is_removed_from_four_and_five() {
 /// stores dead and the scanner has finished a cycle.
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_repair_whose_copies_fail_is_a_stall() {
+async fn repair_with_failing_copies_is_reported_as_stalled() {
     let world = with_dead(4, 0);
     let rate = world.cluster().config().timings.snapshot_bytes_per_second;
     let spec = TableSpec::new("tsdb", "large", 4);
@@ -169,7 +169,7 @@ async fn a_repair_whose_copies_fail_is_a_stall() {
 }
 
 #[tokio::test]
-async fn by_command_line_secure_and_insecure() {
+async fn removes_and_replaces_a_dead_node_with_kwbase_secure_and_insecure() {
     for security in [Security::Insecure, Security::Ca("lab".to_owned())] {
         let config = Config { security, ..Config::default() };
         let before = with_dead_of(config, 4, 1);
@@ -202,7 +202,7 @@ async fn a_new_machine_takes_the_address_of_the_dead_one() {
 }
 
 #[tokio::test]
-async fn two_dead_nodes_go_together_where_every_range_has_a_majority() {
+async fn removes_two_dead_nodes_together_if_every_range_has_a_quorum() {
     let world = with_dead(6, 2);
     let ports = world.ports();
     let journal = Arc::clone(&ports.journal);
@@ -217,7 +217,7 @@ async fn two_dead_nodes_go_together_where_every_range_has_a_majority() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_done_is_refused_with_its_reason() {
+async fn unsafe_dead_node_requests_are_refused_with_a_reason() {
     let reasons = |refusal: Result<Plan, Refusal>| refusal.unwrap_err().to_string();
     // The request names only one of the two dead nodes.
     let world = with_dead(6, 2);
@@ -263,7 +263,7 @@ async fn what_cannot_be_done_is_refused_with_its_reason() {
 /// The operation enables the repair setting temporarily. Otherwise time-series replicas would never leave the
 /// dead node.
 #[tokio::test]
-async fn time_series_ranges_are_repaired_and_the_setting_is_as_before() {
+async fn repairs_time_series_ranges_and_restores_the_setting() {
     let world = with_dead(4, 1);
     // Disable rebalancing too, so that it cannot move them either.
     for setting in [REPAIR, "kv.allocator.ts_consider_rebalance.enabled"] {
@@ -296,7 +296,7 @@ fn fewest_live(cluster: &Cluster) -> BTreeMap<RangeId, usize> {
 /// A member that started after the death has never heard of the dead store, and would remove live replicas
 /// instead.
 #[tokio::test]
-async fn a_member_that_started_after_the_death_is_waited_for() {
+async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     let world = with_dead(5, 1);
     world.advance(Duration::from_secs(300));
     world.cluster().kill_node(&address(2));
@@ -335,7 +335,7 @@ fn start_again(n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
 
 /// The node is emptied like any leaving node, but never stopped. The operation asks the user to stop it.
 #[tokio::test]
-async fn a_dead_node_that_returns_half_way_is_emptied_and_left_to_a_person() {
+async fn dead_node_that_returns_midway_is_emptied_but_not_stopped() {
     let world = with_dead(4, 1);
     let goal = replace(&world, 4, 5);
     let half = world.cluster().replica_count(NodeId(4)) / 2;
@@ -355,7 +355,7 @@ async fn a_dead_node_that_returns_half_way_is_emptied_and_left_to_a_person() {
 
 /// A node that returns before it is marked is an ordinary member.
 #[tokio::test]
-async fn a_dead_node_that_returns_before_the_mark_stays() {
+async fn dead_node_that_returns_before_the_mark_is_not_decommissioned() {
     let world = with_dead(4, 1);
     let ports = world.ports();
     let operation = begun(&world, ports, scale_in(&[4])).await;
@@ -377,7 +377,7 @@ async fn a_dead_node_that_returns_before_the_mark_stays() {
 /// The dead node stays marked, and the repair finishes once the other member is back.
 #[tokio::test]
 #[ignore = "slow"]
-async fn another_member_that_goes_down_is_waited_for_and_the_mark_stays() {
+async fn repair_waits_for_another_member_that_goes_down_without_recommissioning() {
     let world = with_dead(5, 1);
     let half = world.cluster().replica_count(NodeId(5)) / 2;
     world.when(
@@ -398,7 +398,7 @@ async fn another_member_that_goes_down_is_waited_for_and_the_mark_stays() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_lost_marks_nothing_twice() {
+async fn mark_is_not_repeated_after_its_answer_is_lost() {
     for kind in [PortErrorKind::ConnectionLost, PortErrorKind::UnknownNode] {
         let world = with_dead(4, 1);
         let ports = world.ports();
@@ -419,7 +419,7 @@ async fn an_answer_that_is_lost_marks_nothing_twice() {
 
 /// An undo recommissions the dead node, unless it is already removed.
 #[tokio::test]
-async fn an_undo_takes_the_mark_back_and_says_so() {
+async fn undo_recommissions_the_dead_node_and_reports_it() {
     let world = with_dead(5, 1);
     world.cluster().set_setting(REPAIR, "false").unwrap();
     let mut operation = begun(&world, world.ports(), scale_in(&[5])).await;

@@ -67,12 +67,12 @@ async fn out_and_in(config: Config) {
 }
 
 #[tokio::test]
-async fn insecure_out_and_in() {
+async fn scales_an_insecure_cluster_out_and_in() {
     out_and_in(Config::default()).await;
 }
 
 #[tokio::test]
-async fn secure_out_and_in() {
+async fn scales_a_secure_cluster_out_and_in() {
     out_and_in(Config { security: Security::Ca("lab".to_owned()), ..Config::default() }).await;
 }
 
@@ -86,7 +86,7 @@ async fn scale_in_by_commands(world: &World, kwbase: Kwbase<SimTransport>) {
 }
 
 #[tokio::test]
-async fn a_node_is_stopped_if_sql_has_a_port_of_its_own() {
+async fn removes_a_node_that_has_a_separate_sql_port() {
     let world = World::new(Config::default());
     let host = |n| SimHost {
         sql_address: Some(Address::new(format!("127.0.0.1:{}", 36256 + n))),
@@ -98,7 +98,7 @@ async fn a_node_is_stopped_if_sql_has_a_port_of_its_own() {
 }
 
 #[tokio::test]
-async fn commands_have_the_cluster_name_of_the_configuration_or_of_the_members() {
+async fn commands_pass_the_configured_or_discovered_cluster_name() {
     for is_configured in [true, false] {
         let world = World::new(Config::default());
         let flags = SharedFlags::parse(&["kwbase", "start", "--cluster-name=prod"]).known().cloned().unwrap();
@@ -124,7 +124,7 @@ async fn commands_have_the_cluster_name_of_the_configuration_or_of_the_members()
 }
 
 #[tokio::test]
-async fn a_host_is_seen_as_it_is() {
+async fn inspection_reports_build_store_content_and_open_ports() {
     let world = World::started(3);
     world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(4) });
     let kwbase = kwbase(&world);
@@ -139,7 +139,7 @@ async fn a_host_is_seen_as_it_is() {
 }
 
 #[tokio::test]
-async fn errors_of_the_command_line_keep_their_meaning() {
+async fn command_errors_map_to_the_right_error_kinds() {
     let world = World::started(4);
     let kwbase = kwbase(&world);
     let via = gateway(&world, 1);
@@ -186,7 +186,7 @@ async fn a_command_that_hangs_ends_at_its_deadline() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_told_apart_from_a_refusal() {
+async fn lost_answer_is_reported_as_connection_lost() {
     let world = World::started(4);
     let lossy = Faulty::new(&world, Arc::new(world.transport())).with(
         Call::Run,
@@ -244,7 +244,7 @@ impl NodeLifecycle for Firewall {
 }
 
 #[tokio::test]
-async fn a_node_whose_brpc_port_is_dropped_has_not_joined() {
+async fn scale_out_stops_if_the_new_nodes_brpc_port_is_blocked() {
     let world = World::started(4);
     world.add_host(SimHost::numbered(5));
     let (host, mut inventory) = (HostName::new("n5"), world.inventory());

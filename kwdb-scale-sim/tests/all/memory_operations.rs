@@ -87,7 +87,7 @@ fn scale_out(hosts: &[&str]) -> Goal {
 /// KWDB's scaling page requires all nodes to be live only for a scale-in. KWDB repairs a down node's ranges
 /// after half an hour, long after the new node has joined.
 #[tokio::test]
-async fn out_with_a_member_down_does_not_wait_for_its_repair() {
+async fn scale_out_does_not_wait_for_the_repair_of_a_down_member() {
     let world = settled(4);
     world.add_host(SimHost::numbered(5));
     world.cluster().kill_node(&address(4));
@@ -105,7 +105,7 @@ async fn out_with_a_member_down_does_not_wait_for_its_repair() {
 }
 
 #[tokio::test]
-async fn out_in_out_in_on_one_cluster() {
+async fn adds_and_removes_the_same_host_twice() {
     let world = settled(4);
     let began = world.now();
     world.add_host(SimHost::numbered(5));
@@ -125,7 +125,7 @@ async fn out_in_out_in_on_one_cluster() {
 /// Gossip forgets a node's address after two hours, but its last status row keeps it. So the machine's old
 /// data can still be attributed, and the machine can rejoin.
 #[tokio::test]
-async fn a_machine_comes_back_when_the_gossip_has_forgotten_it() {
+async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
     let world = settled(4);
     applied(&world, scale_in(&[4])).await;
     world.advance(Duration::from_secs(3 * 3600));
@@ -148,7 +148,7 @@ async fn a_machine_comes_back_when_the_gossip_has_forgotten_it() {
 }
 
 #[tokio::test]
-async fn two_of_six_leave_at_once() {
+async fn removes_two_of_six_nodes_together() {
     let world = settled(6);
     let proof = applied(&world, scale_in(&[5, 6])).await;
     assert!(!proof.is_empty());
@@ -198,7 +198,7 @@ async fn noticed(seed: u64, pace: Pace) -> (f64, f64) {
 
 /// An empty node is noticed within a second at any pace. Three samples, five seconds apart, then confirm it.
 #[tokio::test]
-async fn emptiness_is_noticed_within_a_second() {
+async fn empty_node_is_noticed_within_a_second() {
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
         for seed in 1..=4 {
             let (seen, proven) = noticed(seed, pace).await;
@@ -222,7 +222,7 @@ fn with_large_ranges(kind: RangeKind, ranges: u32, seconds: u64) -> World {
 /// Copying one range takes longer than the stall timeout, as with time-series ranges that are no longer
 /// split.
 #[tokio::test]
-async fn a_copy_that_goes_on_is_no_stall() {
+async fn long_running_copy_is_not_a_stall() {
     for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
         let world = with_large_ranges(kind, 5, 1300);
         let began = world.now();
@@ -237,7 +237,7 @@ async fn a_copy_that_goes_on_is_no_stall() {
 /// Each copy fails after all data has been sent, as with a full time-series disk. KWDB keeps restarting it,
 /// so learners come and go.
 #[tokio::test]
-async fn a_copy_that_fails_again_and_again_is_a_stall() {
+async fn repeatedly_failing_copy_is_a_stall() {
     let world = with_large_ranges(RangeKind::TimeSeries, 2, 200);
     for node in 1..=4 {
         world.cluster().refuse_series(NodeId(node), true);
@@ -271,7 +271,7 @@ async fn a_copy_that_fails_again_and_again_is_a_stall() {
 
 /// The count is reported separately because relational ranges alone can even out the totals.
 #[tokio::test]
-async fn a_scale_out_tells_how_many_time_series_ranges_the_new_node_has() {
+async fn scale_out_reports_the_new_nodes_time_series_ranges() {
     for moves in [true, false] {
         let world = settled(4);
         let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "readings", 20) };
@@ -294,7 +294,7 @@ async fn a_scale_out_tells_how_many_time_series_ranges_the_new_node_has() {
 
 /// When the fifth node joins, ranges with a factor of five grow from three replicas to five.
 #[tokio::test]
-async fn a_join_is_waited_for_as_long_as_ranges_are_copied() {
+async fn join_waits_as_long_as_ranges_are_being_copied() {
     let world = World::started(4);
     let rate = world.cluster().config().timings.snapshot_bytes_per_second;
     let table = TableSpec { bytes_per_range: rate * 200, ..TableSpec::new("app", "large", 12) };
@@ -312,7 +312,7 @@ async fn a_join_is_waited_for_as_long_as_ranges_are_copied() {
 }
 
 #[tokio::test]
-async fn three_nodes_are_refused() {
+async fn scale_in_of_a_three_node_cluster_is_refused() {
     let world = World::started(3);
     let ports = world.ports();
     let refusal = planned(&world, &ports, scale_in(&[3])).await.unwrap_err();
@@ -320,7 +320,7 @@ async fn three_nodes_are_refused() {
 }
 
 #[tokio::test]
-async fn a_node_of_two_stores_and_a_factor_of_five_leave_in_order() {
+async fn removes_a_two_store_node_while_ranges_shrink_from_five_replicas() {
     let world = settled(4);
     let host = SimHost { stores: vec!["/data/a".into(), "/data/b".into()], ..SimHost::numbered(5) };
     world.add_host(host);
@@ -333,7 +333,7 @@ async fn a_node_of_two_stores_and_a_factor_of_five_leave_in_order() {
 }
 
 #[tokio::test]
-async fn a_survivor_that_dies_in_the_middle_stops_the_scale_in_before_the_stop() {
+async fn leaving_node_is_not_stopped_if_a_remaining_node_dies() {
     let world = settled(5);
     world.when(
         |c| c.replica_count(NodeId(5)) < 20,
@@ -359,7 +359,7 @@ async fn a_survivor_that_dies_in_the_middle_stops_the_scale_in_before_the_stop()
 }
 
 #[tokio::test]
-async fn someone_elses_recommission_is_noticed_before_the_stop() {
+async fn leaving_node_is_not_stopped_if_another_user_recommissions_it() {
     let world = settled(4);
     world.when(|c| c.replica_count(NodeId(4)) < 20, |c| drop(c.recommission(&address(2), &[NodeId(4)])));
     let stopped = stopped(run(&world, world.ports(), scale_in(&[4])).await);
@@ -369,7 +369,7 @@ async fn someone_elses_recommission_is_noticed_before_the_stop() {
 }
 
 #[tokio::test]
-async fn answers_that_get_lost_do_not_get_the_act_done_wrongly() {
+async fn scale_in_finishes_if_the_answer_to_mark_or_stop_is_lost() {
     for call in [Call::Mark, Call::Stop] {
         let world = settled(4);
         let ports = world.ports();
@@ -400,7 +400,7 @@ async fn answers_that_get_lost_do_not_get_the_act_done_wrongly() {
 }
 
 #[tokio::test]
-async fn a_liar_that_shows_no_replicas_does_not_get_a_full_node_stopped() {
+async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
     let world = settled(4);
     let ports = world.ports();
     // One gateway answers every count with zero.
@@ -450,7 +450,7 @@ impl FactSource for Hangs {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gateway_that_hangs_does_not_hold_up_what_others_say() {
+async fn scale_in_finishes_although_one_gateway_hangs() {
     for from in [20, 60] {
         let world = settled(5);
         let ports = world.ports();
@@ -508,7 +508,7 @@ impl DecommissionControl for Statuses {
 }
 
 #[tokio::test]
-async fn emptiness_is_the_servers_own_word_through_two_members_and_nothing_is_marked_again() {
+async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
     for more in [None, Some((NodeId(1), 1)), Some((NodeId(2), 1))] {
         let world = settled(4);
         let ports = world.ports();
@@ -596,7 +596,7 @@ async fn next_count(operation: &mut Operation) -> (u64, u64) {
 }
 
 #[tokio::test]
-async fn progress_goes_on_where_it_was_after_a_resume() {
+async fn progress_keeps_its_total_after_a_resume() {
     let world = settled(5);
     let ports = world.ports();
     let journal = ports.journal.clone();

@@ -13,19 +13,19 @@ use kwdb_scale_sim::memory::World;
 use kwdb_scale_sim::model::{Config, TableSpec};
 
 /// An operation's progress events with their times, and the time at which the last leaving node became empty.
-struct Told {
+struct Timeline {
     events: Vec<(Timestamp, Progress)>,
     empty: Timestamp,
 }
 
-impl Told {
+impl Timeline {
     /// Returns the seconds from when the nodes became empty to the end of the operation.
     fn rest(&self) -> f64 {
         self.events.last().unwrap().0.duration_since(self.empty).as_secs_f64()
     }
 }
 
-async fn scaled_in(seed: u64, nodes: u16, leaving: &[u32]) -> Told {
+async fn scaled_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timeline {
     let world = World::started_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, nodes);
     world.cluster().create_table(TableSpec::new("app", "kv", 40)).unwrap();
     world.advance(Duration::from_secs(1200));
@@ -49,7 +49,7 @@ async fn scaled_in(seed: u64, nodes: u16, leaving: &[u32]) -> Told {
             Advance::Progress => {}
             Advance::Ended(End::Done(_)) => {
                 let empty = leaving.iter().filter_map(|n| world.cluster().empty_since(NodeId(*n)));
-                return Told { empty: empty.max().unwrap(), events };
+                return Timeline { empty: empty.max().unwrap(), events };
             }
             Advance::Ended(end) => panic!("{end:?}"),
         }
@@ -59,7 +59,7 @@ async fn scaled_in(seed: u64, nodes: u16, leaving: &[u32]) -> Told {
 /// The time consists of ten seconds for three samples, the stop, and the wait until the node's liveness has
 /// expired and it has stayed down.
 #[tokio::test]
-async fn what_does_not_depend_on_the_data_takes_half_a_minute_at_most() {
+async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
     for seed in 1..=6 {
         let rest = scaled_in(seed, 5, &[5]).await.rest();
         println!("seed {seed}: {rest:.1} s");
@@ -70,7 +70,7 @@ async fn what_does_not_depend_on_the_data_takes_half_a_minute_at_most() {
 /// The next node is stopped while the first one's liveness is still expiring. Stopping them in sequence takes
 /// 55 s.
 #[tokio::test]
-async fn nodes_that_leave_together_are_stopped_side_by_side() {
+async fn nodes_that_leave_together_are_stopped_concurrently() {
     for seed in 1..=3 {
         let told = scaled_in(seed, 6, &[5, 6]).await;
         println!("seed {seed}: {:.1} s", told.rest());
@@ -85,7 +85,7 @@ async fn nodes_that_leave_together_are_stopped_side_by_side() {
 
 /// An unchanged replica count is not reported again.
 #[tokio::test]
-async fn each_count_is_told_once() {
+async fn unchanged_replica_count_is_not_reported_again() {
     let told = scaled_in(1, 5, &[5]).await;
     let counts = told.events.iter().filter_map(|(_, event)| match event {
         Progress::Replicas { left, .. } => Some(*left),

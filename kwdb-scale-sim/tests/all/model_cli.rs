@@ -19,7 +19,7 @@ fn kwbase(c: &mut Cluster, line: &str) -> CliReply {
 }
 
 #[test]
-fn older_releases_print_zones_and_know_no_brpc() {
+fn older_releases_print_time_zones_and_reject_the_brpc_flag() {
     let mut c = cluster_with(Config::release("V3.1.0"), StartMode::MultiReplica, 3);
     let status = kwbase(&mut c, "node status --insecure --host=127.0.0.1:26257 --format=csv");
     let row = status.stdout.lines().nth(1).unwrap();
@@ -37,7 +37,7 @@ fn older_releases_print_zones_and_know_no_brpc() {
 }
 
 #[test]
-fn without_a_quorum_status_gives_up_and_decommission_does_not() {
+fn without_a_quorum_status_times_out_and_decommission_hangs() {
     let mut c = cluster(3);
     c.kill_node(&address(2));
     c.kill_node(&address(3));
@@ -52,7 +52,7 @@ fn without_a_quorum_status_gives_up_and_decommission_does_not() {
 }
 
 #[test]
-fn a_node_that_waits_says_so_to_the_admin_service() {
+fn uninitialised_node_rejects_quit_and_accepts_init() {
     let mut c = Cluster::new(Config::default());
     c.start_node(start(1, &[1, 2])).unwrap();
     c.advance(seconds(3));
@@ -76,7 +76,7 @@ fn init_waits_for_the_node_to_listen() {
 }
 
 #[test]
-fn certificates_that_do_not_fit() {
+fn wrong_or_missing_certificates_give_kwbase_errors() {
     let lab = Config { security: Security::Ca("lab".to_owned()), ..Config::default() };
     let mut c = Cluster::new(lab);
     c.start_node(NodeStart { security: Security::Ca("lab".to_owned()), ..start(1, &[1]) }).unwrap();
@@ -113,7 +113,7 @@ fn certificates_that_do_not_fit() {
 }
 
 #[test]
-fn a_start_of_another_mode_prints_on_stdout_and_fails() {
+fn start_with_the_wrong_mode_fails_with_a_message_on_stdout() {
     let mut c = cluster(3);
     let line = "start-single-replica --insecure --store=/data/n4 --listen-addr=127.0.0.1:26260 --brpc-addr=:27260 --http-addr=:8083 --join=127.0.0.1:26257 --background";
     let reply = kwbase(&mut c, line);

@@ -35,7 +35,7 @@ fn seconds_until(c: &mut Cluster, limit: u64, done: impl Fn(&Cluster) -> bool) -
 
 /// Observed: from 0 to 40 replicas in 48 s and to 49 in 60 s on the fourth node of a cluster of 78 ranges.
 #[test]
-fn a_fourth_node_fills_in_about_a_minute() {
+fn fourth_node_gets_its_replicas_in_about_a_minute() {
     let mut c = cluster(3);
     c.create_table(TableSpec::new("app", "kv", 21)).unwrap();
     c.advance(Duration::from_secs(12));
@@ -47,7 +47,7 @@ fn a_fourth_node_fills_in_about_a_minute() {
 
 /// Observed: 40 to 55 small replicas leave in 60 to 140 s.
 #[test]
-fn small_replicas_leave_in_one_or_two_minutes() {
+fn decommission_of_a_small_node_takes_one_or_two_minutes() {
     let mut c = cluster(4);
     c.create_table(TableSpec::new("app", "kv", 21)).unwrap();
     c.advance(Duration::from_secs(300));

@@ -120,7 +120,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_same_calls_give_the_same_rows_however_finely_time_is_cut(
+    fn results_do_not_depend_on_the_size_of_time_steps(
         seed in any::<u64>(),
         ops in proptest::collection::vec(op(1..7), 1..25),
     ) {
@@ -138,7 +138,7 @@ proptest! {
     }
 
     #[test]
-    fn descriptors_stay_consistent_whatever_happens(
+    fn range_descriptors_stay_consistent_under_random_operations(
         seed in any::<u64>(),
         ops in proptest::collection::vec(op(1..8), 1..40),
     ) {
@@ -151,7 +151,7 @@ proptest! {
     }
 
     #[test]
-    fn its_own_moves_never_cost_a_quorum_and_a_decommission_with_enough_nodes_ends(
+    fn decommission_with_enough_nodes_finishes_and_keeps_three_replicas(
         seed in any::<u64>(),
         nodes in 4u32..8,
         leaving in proptest::collection::btree_set(2u32..8, 1..4),

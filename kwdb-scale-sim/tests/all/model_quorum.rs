@@ -37,7 +37,7 @@ fn five_nodes() -> (Cluster, BTreeSet<u64>) {
 /// Node 5 is marked by hand, and the remaining node 4 dies a second later. Observed: two minutes later, 46 to
 /// 51 of 57 ranges had two live replicas and the dead one.
 #[test]
-fn a_member_that_dies_while_ranges_shrink_costs_live_replicas() {
+fn kwdb_removes_live_replicas_if_a_member_dies_while_ranges_shrink() {
     let (mut c, five) = five_nodes();
     c.decommission(&address(1), &[NodeId(5)]).unwrap();
     c.advance(seconds(1));
@@ -52,7 +52,7 @@ fn a_member_that_dies_while_ranges_shrink_costs_live_replicas() {
 
 /// Observed: after a recommission ten seconds after the death, the ranges grew again at the scanner's pace.
 #[test]
-fn taking_the_mark_back_gives_the_replicas_back() {
+fn recommission_restores_the_removed_replicas() {
     let (mut c, five) = five_nodes();
     c.decommission(&address(1), &[NodeId(5)]).unwrap();
     c.advance(seconds(1));
@@ -70,7 +70,7 @@ fn taking_the_mark_back_gives_the_replicas_back() {
 /// With two members down, KWDB still removes the live replica on the leaving node, and the range loses its
 /// quorum.
 #[test]
-fn with_two_members_down_ranges_lose_their_quorum() {
+fn decommission_with_two_members_down_loses_the_quorum() {
     let (mut c, _) = five_nodes();
     c.decommission(&address(1), &[NodeId(5)]).unwrap();
     c.kill_node(&address(3));
@@ -82,7 +82,7 @@ fn with_two_members_down_ranges_lose_their_quorum() {
 /// A process that started after a node died has never heard of its stores, and counts their silence only from
 /// its own start.
 #[test]
-fn survivors_that_started_later_do_not_know_the_dead() {
+fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
     let (mut c, five) = five_nodes();
     c.kill_node(&address(4));
     c.advance(seconds(2400));
@@ -109,7 +109,7 @@ fn survivors_that_started_later_do_not_know_the_dead() {
 /// Observed: while `kv.allocator.ts_store_dead_rebalance.enabled` is off, time-series replicas stay on a dead
 /// node, even if it is marked. They do leave a marked node that is running or not yet considered dead.
 #[test]
-fn time_series_replicas_stay_on_the_dead_when_told_so() {
+fn time_series_replicas_stay_on_a_dead_node_while_repair_is_disabled() {
     let mut c = cluster(4);
     c.set_setting("kv.allocator.ts_store_dead_rebalance.enabled", "false").unwrap();
     c.set_setting("server.time_until_store_dead", "75s").unwrap();

@@ -12,7 +12,7 @@ use kwdb_scale_sim::model::{
 use model_support::*;
 
 #[test]
-fn three_nodes_hang_without_a_word_until_a_fourth_comes() {
+fn decommission_on_three_nodes_hangs_silently_until_a_fourth_joins() {
     let mut c = cluster(3);
     c.decommission(&address(1), &[NodeId(3)]).unwrap();
     let held = replicas(&c, 3);
@@ -41,7 +41,7 @@ fn a_new_node_gets_leases_until_it_is_within_five_of_the_mean() {
 }
 
 #[test]
-fn recommission_takes_it_back() {
+fn recommissioned_node_keeps_its_replicas() {
     let mut c = cluster(4);
     c.decommission(&address(1), &[NodeId(4)]).unwrap();
     c.advance(seconds(5));
@@ -53,7 +53,7 @@ fn recommission_takes_it_back() {
 }
 
 #[test]
-fn a_marked_dead_node_is_emptied_at_once_an_unmarked_one_after_half_an_hour() {
+fn dead_node_is_emptied_immediately_if_marked_and_otherwise_after_30_minutes() {
     let mut c = cluster(4);
     c.kill_node(&address(4));
     c.advance(seconds(1500));
@@ -84,7 +84,7 @@ fn five_replicas_shrink_to_three_when_the_fifth_node_leaves() {
 }
 
 #[test]
-fn a_partition_that_excludes_the_only_free_node_hangs_until_discarded() {
+fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded() {
     let mut c = cluster(4);
     let spec = TableSpec { partitions: vec!["a".to_owned()], ..TableSpec::new("app", "pt", 3) };
     c.create_table(spec).unwrap();
@@ -115,7 +115,7 @@ fn a_partition_that_excludes_the_only_free_node_hangs_until_discarded() {
 }
 
 #[test]
-fn single_replica_clusters_neither_move_nor_decommission() {
+fn single_replica_cluster_neither_rebalances_nor_decommissions() {
     let mut c = cluster_with(Config::default(), StartMode::SingleReplica, 3);
     let held: Vec<u64> = (1..=3).map(|n| replicas(&c, n)).collect();
     assert_eq!(held[1..], [0, 0]);
@@ -132,7 +132,7 @@ fn single_replica_clusters_neither_move_nor_decommission() {
 }
 
 #[test]
-fn two_stores_of_a_node_never_hold_one_range() {
+fn two_stores_of_a_node_never_hold_the_same_range() {
     let mut c = cluster(3);
     let stores_of_4 = vec!["a".to_owned(), "b".to_owned()];
     add(&mut c, NodeStart { stores: stores_of_4, ..start(4, &[1]) });
@@ -149,7 +149,7 @@ fn two_stores_of_a_node_never_hold_one_range() {
 }
 
 #[test]
-fn another_start_mode_ends_the_process_and_leaves_a_trap() {
+fn wrong_start_mode_fails_first_but_joins_on_the_second_attempt() {
     let mut c = cluster(3);
     let wrong = || NodeStart { mode: StartMode::SingleReplica, ..start(4, &[1]) };
     c.start_node(wrong()).unwrap();
@@ -186,7 +186,7 @@ fn a_restart_begins_a_new_epoch_even_before_there_is_a_quorum() {
 }
 
 #[test]
-fn dead_seeds_mean_waiting_for_ever() {
+fn node_with_unreachable_join_addresses_waits_forever() {
     let mut c = cluster(3);
     c.start_node(start(4, &[9])).unwrap();
     c.advance(seconds(3600));
@@ -199,7 +199,7 @@ fn dead_seeds_mean_waiting_for_ever() {
 }
 
 #[test]
-fn wrong_certificates_never_join() {
+fn node_with_wrong_or_no_certificates_never_joins() {
     let lab = Config { security: Security::Ca("lab".to_owned()), ..Config::default() };
     let mut c = kwdb_scale_sim::model::Cluster::new(lab);
     let secure = |n: u32, ca: &str| NodeStart { security: Security::Ca(ca.to_owned()), ..start(n, &[1]) };
@@ -215,7 +215,7 @@ fn wrong_certificates_never_join() {
 }
 
 #[test]
-fn an_old_store_brings_the_old_identity_and_a_fresh_one_a_new_id_at_the_same_address() {
+fn old_store_keeps_the_node_id_and_fresh_store_gets_a_new_one() {
     let mut c = cluster(4);
     c.decommission(&address(1), &[NodeId(4)]).unwrap();
     until(&mut c, 600, |c| replicas(c, 4) == 0).unwrap();
@@ -240,7 +240,7 @@ fn an_old_store_brings_the_old_identity_and_a_fresh_one_a_new_id_at_the_same_add
 }
 
 #[test]
-fn rows_of_a_dead_node_age_as_observed() {
+fn gossip_and_liveness_of_a_dead_node_expire_as_on_real_kwdb() {
     let mut c = cluster(4);
     c.kill_node(&address(4));
     let of = |c: &kwdb_scale_sim::model::Cluster| nodes(c, 1).into_iter().find(|n| n.node_id.0 == 4);
@@ -257,7 +257,7 @@ fn rows_of_a_dead_node_age_as_observed() {
 
 /// Seen on V3.2.1: after all others restarted, `gossip_nodes` lacks the removed node and `kv_node_status` keeps it.
 #[test]
-fn gossip_dies_with_the_last_that_heard_it_and_the_status_stays() {
+fn full_restart_drops_a_removed_node_from_gossip_but_keeps_its_status() {
     let mut c = cluster(4);
     c.decommission(&address(1), &[NodeId(4)]).unwrap();
     until(&mut c, 600, |c| replicas(c, 4) == 0).unwrap();
@@ -286,7 +286,7 @@ fn gossip_dies_with_the_last_that_heard_it_and_the_status_stays() {
 }
 
 #[test]
-fn without_a_quorum_nothing_answers_until_it_is_back() {
+fn queries_and_shutdown_hang_until_the_quorum_is_restored() {
     let mut c = cluster(3);
     c.kill_node(&address(2));
     c.kill_node(&address(3));
@@ -321,7 +321,7 @@ fn drained_nodes_refuse_clients_and_stay_members() {
 }
 
 #[test]
-fn a_frozen_node_accepts_and_says_nothing() {
+fn frozen_node_hangs_and_loses_liveness_until_thawed() {
     let mut c = cluster(4);
     c.freeze_node(&address(4), true);
     assert_eq!(c.gateway(&address(4)), Err(QueryError::Hang));
@@ -334,7 +334,7 @@ fn a_frozen_node_accepts_and_says_nothing() {
 }
 
 #[test]
-fn unknown_ids_fail_after_marking_those_before() {
+fn decommission_fails_at_an_unknown_id_but_marks_earlier_ids() {
     let mut c = cluster(4);
     let wrong = c.decommission(&address(1), &[NodeId(4), NodeId(99), NodeId(3)]).unwrap_err();
     assert_eq!(wrong, RpcError::UnknownNode { id: NodeId(99), mark: true });
@@ -368,7 +368,7 @@ fn replicas_spread_over_localities() {
 }
 
 #[test]
-fn init_on_a_node_that_should_join_makes_it_a_stranger() {
+fn init_on_a_joining_node_keeps_it_out_of_the_cluster() {
     let mut c = cluster(3);
     assert_eq!(c.init(&address(1)), Err(RpcError::AlreadyInitialised));
     c.start_node(start(4, &[9])).unwrap();

@@ -17,7 +17,7 @@ use observed_support::{INDEX, Replay, covered, uncovered};
 const UNCOVERED: usize = 110;
 
 #[test]
-fn every_recording_is_answered_or_listed() {
+fn every_recording_is_reproduced_or_listed_as_unsupported() {
     let uncovered = uncovered();
     assert!(uncovered.iter().all(|(_, reason)| reason.len() > 5), "each needs a reason");
     let covered: BTreeSet<String> = covered("").into_iter().map(str::to_owned).collect();

@@ -248,13 +248,13 @@ impl<'a> Machine<'a> {
 }
 
 /// A process in a network namespace.
-struct Found {
+struct HostProcess {
     pid: u32,
     process: Process,
     arguments: Vec<String>,
 }
 
-impl Found {
+impl HostProcess {
     /// Returns the program's name, taken from the first argument.
     fn program(&self) -> &str {
         let first = self.arguments.first().map(String::as_str).unwrap_or_default();
@@ -264,7 +264,7 @@ impl Found {
 }
 
 /// Lists the processes in a network namespace.
-fn processes(namespace: &str) -> impl Iterator<Item = Found> + use<> {
+fn processes(namespace: &str) -> impl Iterator<Item = HostProcess> + use<> {
     let wanted = fs::metadata(network::file(namespace)).map(|file| (file.dev(), file.ino())).ok();
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
     all.filter_map(move |entry| {
@@ -272,7 +272,7 @@ fn processes(namespace: &str) -> impl Iterator<Item = Found> + use<> {
         let process = Process::open(pid)?;
         // Check the namespace after opening the handle, so that both refer to the same process.
         let own = fs::metadata(entry.path().join("ns/net")).ok()?;
-        ((own.dev(), own.ino()) == wanted?).then(|| Found { pid, process, arguments: arguments(pid) })
+        ((own.dev(), own.ino()) == wanted?).then(|| HostProcess { pid, process, arguments: arguments(pid) })
     })
 }
 
@@ -280,7 +280,7 @@ fn processes(namespace: &str) -> impl Iterator<Item = Found> + use<> {
 fn end_all(namespace: &str, what: &str) -> Result<(), LabError> {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let all: Vec<Found> = processes(namespace).collect();
+        let all: Vec<HostProcess> = processes(namespace).collect();
         if all.is_empty() {
             return Ok(());
         }

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_has_one_place_on_its_host() {
+    fn host_file_path_must_be_absolute_and_normalized() {
         for bad in ["etc/x", "/", "/a/../etc/x", ""] {
             let error = HostFile::new(bad, "", 0o644).unwrap_err();
             assert!(error.to_string().contains("absolute"), "{bad}: {error}");

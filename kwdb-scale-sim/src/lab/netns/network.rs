@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subnet_is_free_of_what_the_machine_knows() {
+    fn chosen_subnet_avoids_existing_addresses_and_routes() {
         let text = "2: eth0    inet 192.0.2.2/24 brd 192.0.2.255 scope global eth0\n\
                     default via 192.0.2.1 dev eth0\n10.0.0.0/9 via 192.0.2.1 dev eth0\n10.200.7.0/24 dev x";
         let taken = prefixes(text);
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn names_fit_an_interface() {
+    fn derives_host_addresses_and_namespace_names() {
         let net =
             LabNet { id: "kw01234567".to_owned(), subnet: [10, 1, 2], login: Login::Root, deploy: false };
         assert!(net.id.len() <= 15, "IFNAMSIZ");

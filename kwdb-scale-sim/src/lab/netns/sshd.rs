@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_survive_the_ssh_config() {
+    fn quotes_and_escapes_paths_for_ssh_config() {
         assert_eq!(value(Path::new("/a b/50%/id")), "\"/a b/50%%/id\"");
         assert_eq!(public(Path::new("/a/b.c/id")), Path::new("/a/b.c/id.pub"));
     }

@@ -22,7 +22,7 @@ pub(crate) fn faults() -> [Fault; 6] {
     ]
 }
 
-pub(crate) async fn suffer(scene: &Scene, call: Call, which: Which, fault: Fault) {
+pub(crate) async fn run_with_fault(scene: &Scene, call: Call, which: Which, fault: Fault) {
     let what = format!("{call:?} {which:?} {fault:?}");
     let mut stage = scene.stage();
     let book = Book::default();
@@ -36,14 +36,14 @@ pub(crate) async fn suffer(scene: &Scene, call: Call, which: Which, fault: Fault
         return;
     }
     if matches!(end, End::Stopped(_)) {
-        end = stage.go_on(&book).await;
+        end = stage.resume(&book).await;
     }
     stage.prove_done(&end, &what);
 }
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn each_act_fails_once() {
+async fn replace_finishes_despite_one_fault_in_any_action() {
     let scene = Scene::replace_with_everything().await;
     let mut clean = scene.stage();
     let end = clean.run(&Book::default(), &[]).await.unwrap();
@@ -59,7 +59,7 @@ async fn each_act_fails_once() {
                 // Skip a duplicated start: the executor cannot prevent the port itself from starting a node
                 // twice.
                 if (call, matches!(fault, Fault::Twice)) != (Call::Start, true) {
-                    suffer(&scene, call, Which::Nth(n), fault).await;
+                    run_with_fault(&scene, call, Which::Nth(n), fault).await;
                 }
             }
         }
@@ -67,22 +67,22 @@ async fn each_act_fails_once() {
 }
 
 #[tokio::test]
-async fn each_act_over_old_data_fails_once() {
+async fn scale_out_over_old_data_survives_one_fault_in_clearing_or_inspection() {
     let scene = Scene::come_back().await;
     let mut clean = scene.stage();
     let end = clean.run(&Book::default(), &[]).await.unwrap();
     clean.prove_done(&end, "without faults");
     assert_eq!(clean.calls[&Call::ClearData], 1);
     for fault in faults() {
-        suffer(&scene, Call::ClearData, Which::Nth(1), fault).await;
+        run_with_fault(&scene, Call::ClearData, Which::Nth(1), fault).await;
     }
     for n in 1..=clean.calls[&Call::Inspect] {
-        suffer(&scene, Call::Inspect, Which::Nth(n), faults()[n as usize % 2].clone()).await;
+        run_with_fault(&scene, Call::Inspect, Which::Nth(n), faults()[n as usize % 2].clone()).await;
     }
 }
 
 #[tokio::test]
-async fn some_reads_fail() {
+async fn replace_survives_a_failed_or_delayed_read() {
     let scene = Scene::replace_with_everything().await;
     let mut clean = scene.stage();
     clean.run(&Book::default(), &[]).await.unwrap();
@@ -91,9 +91,9 @@ async fn some_reads_fail() {
         let step = (count / 7).max(1) as usize;
         for (i, n) in (1..=count).step_by(step).enumerate() {
             let fault = faults()[i % 5].clone();
-            suffer(&scene, call, Which::Nth(n), fault).await;
+            run_with_fault(&scene, call, Which::Nth(n), fault).await;
             let fault = faults()[(i + 2) % 5].clone();
-            suffer(&scene, call, Which::Nth(n), fault).await;
+            run_with_fault(&scene, call, Which::Nth(n), fault).await;
         }
     }
 }
@@ -101,7 +101,7 @@ async fn some_reads_fail() {
 /// From some call on, a method always fails. The operation stops by itself, and a resume without faults
 /// finishes it.
 #[tokio::test]
-async fn silence_ends_in_a_stop() {
+async fn operation_stops_when_a_port_keeps_failing_and_can_be_resumed() {
     let scene = Scene::replace_with_everything().await;
     let mut clean = scene.stage();
     clean.run(&Book::default(), &[]).await.unwrap();
@@ -110,14 +110,14 @@ async fn silence_ends_in_a_stop() {
         let step = (count / 5).max(1) as usize;
         for (i, n) in (1..=count).step_by(step).enumerate() {
             let kind = [PortErrorKind::Unreachable, PortErrorKind::Denied][i % 2];
-            suffer(&scene, call, Which::From(n), Fault::Fail(kind)).await;
+            run_with_fault(&scene, call, Which::From(n), Fault::Fail(kind)).await;
         }
     }
 }
 
 /// After the answer to a start is lost, the host is inspected only until the members list the new node.
 #[tokio::test]
-async fn a_host_is_left_alone_once_its_node_has_appeared() {
+async fn host_is_not_inspected_again_once_members_list_its_node() {
     let scene = Scene::out().await;
     let mut looks = Vec::new();
     for unheard in [80, 110] {
@@ -145,7 +145,7 @@ async fn a_host_is_left_alone_once_its_node_has_appeared() {
 
 /// A stop call that never returns is abandoned at its deadline, and a resume finishes.
 #[tokio::test(start_paused = true)]
-async fn a_stop_that_hangs_is_left() {
+async fn hanging_stop_call_times_out_and_a_resume_finishes() {
     let scene = Scene::leave_one().await;
     let mut stage = scene.stage();
     stage.stop_hangs = true;
@@ -153,14 +153,14 @@ async fn a_stop_that_hangs_is_left() {
     let end = stage.run(&book, &[]).await.unwrap();
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
     stage.stop_hangs = false;
-    let end = stage.go_on(&book).await;
+    let end = stage.resume(&book).await;
     stage.prove_done(&end, "answers again");
 }
 
 /// If gossip lacks a member, the number of nodes and so the needed replicas are too low. No node may be
 /// stopped on that basis.
 #[tokio::test]
-async fn gossip_that_lacks_a_member() {
+async fn no_node_is_stopped_while_gossip_lacks_a_member() {
     let scene = Scene::leave_one().await;
     let mut stage = scene.stage();
     let lacking: Edit = Arc::new(|_, answer| {
@@ -176,6 +176,6 @@ async fn gossip_that_lacks_a_member() {
     assert_eq!(stopped.reason, StopReason::GateClosed);
     assert!(stopped.message.contains("does not know") && stopped.message.contains("node 3"), "{stopped:?}");
     assert!(!stage.was_stopped(&book.all().await));
-    let end = stage.go_on(&book).await;
+    let end = stage.resume(&book).await;
     stage.prove_done(&end, "complete again");
 }

@@ -20,7 +20,7 @@ async fn moments(scene: &Scene) -> Vec<Moment> {
     records.chain((1..=book.sleeps()).step_by(step).map(Moment::Sleep)).collect()
 }
 
-pub(crate) async fn give_up_everywhere(scene: Scene) {
+pub(crate) async fn cancel_everywhere(scene: Scene) {
     for moment in moments(&scene).await {
         let which = format!("leave at {moment:?}");
         let mut stage = scene.stage();
@@ -37,7 +37,7 @@ pub(crate) async fn give_up_everywhere(scene: Scene) {
             }
             end => panic!("{which}: {end:?}"),
         }
-        let end = stage.go_on(&book).await;
+        let end = stage.resume(&book).await;
         stage.prove_done(&end, &which);
 
         let which = format!("undo at {moment:?}");
@@ -54,7 +54,7 @@ pub(crate) async fn give_up_everywhere(scene: Scene) {
             stage.world.advance(Duration::from_secs(20));
             stage.restart(4)(&mut stage.world.cluster());
             stage.world.advance(Duration::from_secs(20));
-            end = stage.go_on(&book).await;
+            end = stage.resume(&book).await;
         }
         if stage.was_stopped(&book.all().await) {
             // A node that was told to stop stays removed, and the others are members again. Either way the
@@ -74,24 +74,24 @@ pub(crate) async fn give_up_everywhere(scene: Scene) {
 }
 
 #[tokio::test]
-async fn scale_in_of_two() {
-    give_up_everywhere(Scene::leave_two().await).await;
+async fn scale_in_of_two_can_be_cancelled_or_undone_at_any_point() {
+    cancel_everywhere(Scene::leave_two().await).await;
 }
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn replace() {
-    give_up_everywhere(Scene::replace_with_everything().await).await;
+async fn replace_can_be_cancelled_or_undone_at_any_point() {
+    cancel_everywhere(Scene::replace_with_everything().await).await;
 }
 
 /// Ctrl-C during an undo stops it, and a resume finishes it.
 #[tokio::test]
-async fn an_undo_can_be_left() {
+async fn interrupted_undo_is_finished_by_a_resume() {
     let scene = Scene::leave_one().await;
     let mut stage = scene.stage();
     let book = Book::cancelling(&[(Moment::Sleep(12), Cancel::Undo), (Moment::Record(6), Cancel::Leave)]);
     let end = stage.run(&book, &[]).await.unwrap();
     assert!(matches!(end, End::Stopped(_) | End::Undone(_)), "{end:?}");
-    let end = stage.go_on(&book).await;
+    let end = stage.resume(&book).await;
     stage.prove_undone(&end, "undo, left, resumed");
 }

@@ -14,24 +14,24 @@ use kwdb_scale_core::request::Certificates;
 use kwdb_scale_core::topology::HostName;
 use kwdb_scale_sim::memory::{Call, Fault, Which};
 
-use super::calls::{faults, suffer};
-use super::cancels::give_up_everywhere;
+use super::calls::{faults, run_with_fault};
+use super::cancels::cancel_everywhere;
 use super::crashes::crash_everywhere;
 use super::scene::{Book, CERTIFICATE_CALLS, Moment, Scene};
 
 #[tokio::test]
-async fn crashes() {
+async fn certificate_installation_resumes_after_a_crash_at_any_record() {
     crash_everywhere(Scene::out_with_certificates(false).await).await;
 }
 
 #[tokio::test]
-async fn cancels() {
-    give_up_everywhere(Scene::out_with_certificates(false).await).await;
-    give_up_everywhere(Scene::out_with_certificates(true).await).await;
+async fn certificate_installation_can_be_cancelled_or_undone_at_any_point() {
+    cancel_everywhere(Scene::out_with_certificates(false).await).await;
+    cancel_everywhere(Scene::out_with_certificates(true).await).await;
 }
 
 #[tokio::test]
-async fn each_call_fails() {
+async fn scale_out_survives_one_fault_in_any_certificate_call() {
     let scene = Scene::out_with_certificates(true).await;
     let mut clean = scene.stage();
     let end = clean.run(&Book::default(), &[]).await.unwrap();
@@ -41,7 +41,7 @@ async fn each_call_fails() {
         assert!(count > 0, "{call:?} was never called");
         for n in 1..=count {
             for fault in faults() {
-                suffer(&scene, call, Which::Nth(n), fault).await;
+                run_with_fault(&scene, call, Which::Nth(n), fault).await;
             }
         }
     }
@@ -49,14 +49,14 @@ async fn each_call_fails() {
 
 /// An interrupted installation is finished if the operation continues, and rolled back if it is undone.
 #[tokio::test]
-async fn an_interrupted_installation() {
+async fn interrupted_installation_is_finished_or_rolled_back() {
     for old in [false, true] {
         let scene = Scene::out_with_certificates(old).await;
         let mut stage = scene.stage();
         stage.world.cut_certificates(&HostName::new("n5"));
         let book = Book::default();
         let end = stage.run(&book, &[]).await.unwrap();
-        let end = if matches!(end, End::Stopped(_)) { stage.go_on(&book).await } else { end };
+        let end = if matches!(end, End::Stopped(_)) { stage.resume(&book).await } else { end };
         stage.prove_done(&end, "cut");
 
         let mut stage = scene.stage();
@@ -72,7 +72,7 @@ async fn an_interrupted_installation() {
 
 /// The report says that certificates may have been replaced only if that is really unknown.
 #[tokio::test]
-async fn one_truth_about_certificates_at_a_stop() {
+async fn failure_report_says_whether_certificates_may_have_been_replaced() {
     const OLD: &str = "the certificates of host n5 are unchanged";
     const DOUBT: &str = "the certificates of host n5 may have been replaced; an undo restores them";
     let fail = |kind| (Call::InstallCertificates, Which::All, Fault::Fail(kind));
@@ -109,7 +109,7 @@ fn names_what_is_left(stopped: &Stopped) -> bool {
 /// An undo that cannot restore the old certificates lists the temporary files left, since they may contain
 /// private keys.
 #[tokio::test]
-async fn an_undo_that_fails_names_what_is_left() {
+async fn failed_undo_lists_the_temporary_files_left_behind() {
     let scene = Scene::out_with_certificates(true).await;
     let mut stage = scene.stage();
     stage.world.cut_certificates(&HostName::new("n5"));
@@ -123,7 +123,7 @@ async fn an_undo_that_fails_names_what_is_left() {
 
 /// Once a start was attempted, the node may be running, so an undo keeps its certificates and reports that.
 #[tokio::test]
-async fn an_undo_after_a_start_that_failed_says_what_stays() {
+async fn undo_after_a_failed_start_reports_that_certificates_remain() {
     let scene = Scene::out_with_certificates(false).await;
     let rule = (Call::Start, Which::All, Fault::Fail(PortErrorKind::Other));
     let book = Book::default();
@@ -142,7 +142,7 @@ async fn an_undo_after_a_start_that_failed_says_what_stays() {
 
 /// Valid certificates that are already on the host are not replaced.
 #[tokio::test]
-async fn good_certificates_are_left_alone() {
+async fn valid_existing_certificates_are_not_replaced() {
     let scene = Scene::out_with_certificates(true).await;
     let mut stage = scene.stage();
     let mut host = stage.world.host(&HostName::new("n5")).unwrap();
@@ -157,7 +157,7 @@ async fn good_certificates_are_left_alone() {
 
 /// Another user has started a node on the host since the plan was made. Its certificates must not be touched.
 #[tokio::test]
-async fn a_host_that_is_not_fresh_any_more() {
+async fn stops_if_a_node_was_started_on_the_host_after_planning() {
     let scene = Scene::out_with_certificates(true).await;
     let mut stage = scene.stage();
     let host = stage.world.host(&HostName::new("n5")).unwrap();
@@ -219,7 +219,7 @@ impl CertificateControl for Abandoned {
 
 /// Temporary files of an abandoned operation are removed. Anything else is only reported.
 #[tokio::test]
-async fn what_an_abandoned_operation_left() {
+async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
     let scene = Scene::out_with_certificates(true).await;
     let n5 = HostName::new("n5");
     let mut ledger = Ledger::new(scene.stage().plan.clone());

@@ -26,46 +26,46 @@ pub(crate) async fn crash_everywhere(scene: Scene) {
             if how == Crash::After {
                 stage.world.advance(Duration::from_secs(400));
             }
-            let end = stage.go_on(&book).await;
+            let end = stage.resume(&book).await;
             stage.prove_done(&end, &which);
         }
     }
 }
 
 #[tokio::test]
-async fn scale_out() {
+async fn scale_out_resumes_after_any_crash() {
     crash_everywhere(Scene::out().await).await;
 }
 
 #[tokio::test]
-async fn scale_out_over_old_data() {
+async fn scale_out_over_old_data_resumes_after_any_crash() {
     crash_everywhere(Scene::come_back().await).await;
 }
 
 #[tokio::test]
-async fn scale_in_of_one() {
+async fn scale_in_of_one_node_resumes_after_any_crash() {
     crash_everywhere(Scene::leave_one().await).await;
 }
 
 #[tokio::test]
-async fn scale_in_of_two() {
+async fn scale_in_of_two_nodes_resumes_after_any_crash() {
     crash_everywhere(Scene::leave_two().await).await;
 }
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn replace_with_setting_and_drain() {
+async fn replace_with_setting_and_drain_resumes_after_any_crash() {
     crash_everywhere(Scene::replace_with_everything().await).await;
 }
 
 #[tokio::test]
-async fn scale_in_left_drained() {
+async fn scale_in_that_leaves_the_node_drained_resumes_after_any_crash() {
     crash_everywhere(Scene::leave_drained().await).await;
 }
 
 /// After a crash at any record of an undo, a resume continues the undo.
 #[tokio::test]
-async fn undo() {
+async fn undo_resumes_after_any_crash() {
     let scene = Scene::replace_with_everything().await;
     let cancel = [(Moment::Record(12), Cancel::Undo)];
     let mut stage = scene.stage();
@@ -82,7 +82,7 @@ async fn undo() {
             let end = stage.run(&book, &[]).await.unwrap();
             let End::Stopped(stopped) = end else { panic!("{which}: {end:?}") };
             assert_eq!(stopped.reason, StopReason::Journal, "{which}");
-            let end = stage.go_on(&book).await;
+            let end = stage.resume(&book).await;
             if (n, how) == (13, Crash::Before) {
                 // The crash came before the undo request was journalled, so the operation continues forwards.
                 stage.prove_done(&end, &which);

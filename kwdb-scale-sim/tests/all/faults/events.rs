@@ -34,7 +34,7 @@ async fn acted(book: &Book) -> bool {
 }
 
 #[tokio::test]
-async fn the_leaving_node_dies() {
+async fn scale_in_finishes_if_the_leaving_node_dies() {
     let scene = Scene::leave_one().await;
     for t in TIMES {
         let which = format!("killed at {t} s");
@@ -54,7 +54,7 @@ async fn the_leaving_node_dies() {
 }
 
 #[tokio::test]
-async fn a_staying_node_restarts() {
+async fn scale_in_finishes_if_a_remaining_node_restarts() {
     let scene = Scene::leave_one().await;
     for t in TIMES {
         for victim in [1, 3] {
@@ -78,7 +78,7 @@ async fn a_staying_node_restarts() {
 
 /// While a gateway is down, the leaving node is not stopped. Once the gateway is back, a resume finishes.
 #[tokio::test]
-async fn a_gateway_dies() {
+async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
     let scene = Scene::leave_one().await;
     for t in TIMES {
         let which = format!("gateway killed at {t} s");
@@ -95,7 +95,7 @@ async fn a_gateway_dies() {
                 let back = stage.restart(1);
                 back(&mut stage.world.cluster());
                 stage.world.advance(Duration::from_secs(60));
-                let end = stage.go_on(&book).await;
+                let end = stage.resume(&book).await;
                 stage.prove_done(&end, &which);
             }
             None => assert!(matches!(end, End::Done(_)), "{which}"),
@@ -105,7 +105,7 @@ async fn a_gateway_dies() {
 }
 
 #[tokio::test]
-async fn someone_else_recommissions() {
+async fn node_recommissioned_by_another_user_is_not_marked_again() {
     let scene = Scene::leave_one().await;
     let mut seen = 0;
     for t in (0..120).step_by(6) {
@@ -127,7 +127,7 @@ async fn someone_else_recommissions() {
 
 /// A new node starts at the leaving node's address before the operation reaches its stop step.
 #[tokio::test]
-async fn the_address_is_given_to_another_node() {
+async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
     let scene = Scene::leave_one().await;
     for (t, gap) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (80, 1)] {
         let which = format!("killed at {t} s, another there {gap} s later");
@@ -145,7 +145,7 @@ async fn the_address_is_given_to_another_node() {
         let mut end = stage.run(&book, &[]).await.unwrap();
         stage.nothing_wrong(&which);
         if matches!(end, End::Stopped(_)) {
-            end = stage.go_on(&book).await;
+            end = stage.resume(&book).await;
         }
         stage.nothing_wrong(&which);
         assert!(matches!(end, End::Done(_)), "{which}: {end:?}");
@@ -158,7 +158,7 @@ async fn the_address_is_given_to_another_node() {
 /// A frozen node's port is open while its liveness has expired, so the operation cannot prove that the
 /// listener is that node.
 #[tokio::test]
-async fn the_leaving_node_hangs() {
+async fn frozen_leaving_node_is_not_stopped_until_it_responds() {
     let scene = Scene::leave_one().await;
     let mut stage = scene.stage();
     after(&stage, 20, |c| {
@@ -170,14 +170,14 @@ async fn the_leaving_node_hangs() {
     assert!(!stage.was_stopped(&book.all().await));
     stage.world.cluster().freeze_node(&address(5), false);
     stage.world.advance(Duration::from_secs(30));
-    let end = stage.go_on(&book).await;
+    let end = stage.resume(&book).await;
     stage.prove_done(&end, "thawed");
 }
 
 /// A constraint added after the mark leaves some replicas with no target. The operation stops and lists their
 /// ranges.
 #[tokio::test]
-async fn a_constraint_stalls_the_drain() {
+async fn stall_caused_by_a_new_constraint_lists_the_blocked_ranges() {
     let world = cluster_of(4);
     let spec = TableSpec { partitions: vec!["p0".into(), "p1".into()], ..TableSpec::new("app", "parts", 2) };
     world.cluster().create_table(spec).unwrap();
@@ -209,13 +209,13 @@ async fn a_constraint_stalls_the_drain() {
     for target in &targets {
         assert!(stage.world.cluster().discard_zone(target));
     }
-    let end = stage.go_on(&book).await;
+    let end = stage.resume(&book).await;
     stage.prove_done(&end, "discarded");
 }
 
 /// A stopped node that its supervisor restarts is never reported as removed. Its newer start time reveals it.
 #[tokio::test]
-async fn the_stopped_node_comes_back() {
+async fn node_that_restarts_after_its_stop_is_not_reported_as_removed() {
     let scene = Scene::leave_one().await;
     let mut stage = scene.stage();
     let down = |c: &Cluster| c.process(&address(5)).is_some_and(|p| matches!(p.phase, Phase::Exited { .. }));
@@ -225,6 +225,6 @@ async fn the_stopped_node_comes_back() {
     let end = stage.run(&book, &[]).await.unwrap();
     stage.nothing_wrong("came back");
     assert_eq!(reason(&end), Some(StopReason::GateClosed), "{end:?}");
-    let end = stage.go_on(&book).await;
+    let end = stage.resume(&book).await;
     stage.prove_done(&end, "came back once");
 }

@@ -11,7 +11,7 @@ use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::ZoneTarget;
 
-use super::cancels::give_up_everywhere;
+use super::cancels::cancel_everywhere;
 use super::crashes::crash_everywhere;
 use super::scene::{Book, Scene, cluster_of, ids, is_marked, names};
 
@@ -40,7 +40,7 @@ fn order(plan: &Plan) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn every_node_of_three_is_replaced() {
+async fn replaces_all_three_nodes_with_at_most_four_running() {
     let scene = all_of_three().await;
     assert_eq!(order(&scene.plan), ["+n11", "-1", "+n12", "-2", "+n13", "-3"]);
     assert_eq!(check(&scene.plan, None), []);
@@ -68,7 +68,7 @@ async fn every_node_of_three_is_replaced() {
 
 /// With a batch of two, two hosts join and then two nodes leave.
 #[tokio::test]
-async fn two_at_a_time() {
+async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
     let goal = one_by_one(&[1, 2, 3, 4, 5], &[11, 12, 13, 14, 15]);
     let scene = Scene::new(&with_spares(5, 5), goal, options).await;
@@ -80,7 +80,7 @@ async fn two_at_a_time() {
 }
 
 #[tokio::test]
-async fn members_are_reached_one_by_one() {
+async fn reaches_the_target_membership_by_alternating_joins_and_removals() {
     let goal = Goal::ReachOneByOne { members: names(&[1, 11, 12, 13, 14]) };
     let scene = Scene::new(&with_spares(3, 4), goal, Options::default()).await;
     assert_eq!(order(&scene.plan), ["+n11", "-2", "+n12", "-3", "+n13", "+n14"]);
@@ -92,7 +92,7 @@ async fn members_are_reached_one_by_one() {
 /// Each join raises the number of replicas that ranges with a factor of five need, and each mark lowers it
 /// again.
 #[tokio::test]
-async fn a_factor_of_five_on_four_nodes() {
+async fn replaces_nodes_of_a_four_node_cluster_with_replication_factor_five() {
     let world = with_spares(4, 2);
     world.cluster().configure_zone(ZoneTarget::Database("app".into()), Some(5), None).unwrap();
     world.advance(Duration::from_secs(600));
@@ -104,7 +104,7 @@ async fn a_factor_of_five_on_four_nodes() {
 
 /// The next node to leave dies while the previous one is leaving. No node is stopped until it is back.
 #[tokio::test]
-async fn a_member_that_dies_in_the_middle_is_waited_for() {
+async fn no_node_is_stopped_while_another_member_is_down() {
     let scene = all_of_three().await;
     let mut stage = scene.stage();
     let third = SimHost::numbered(3).address;
@@ -122,7 +122,7 @@ async fn a_member_that_dies_in_the_middle_is_waited_for() {
     assert!(stage.world.cluster().listening(&SimHost::numbered(2).address), "node 2 was stopped");
     stage.restart(3)(&mut stage.world.cluster());
     stage.world.advance(Duration::from_secs(60));
-    let end = stage.go_on(&book).await;
+    let end = stage.resume(&book).await;
     stage.prove_done(&end, "after the death of node 3");
 }
 
@@ -133,12 +133,12 @@ async fn two_of_three() -> Scene {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn crashes() {
+async fn rolling_replace_resumes_after_any_crash() {
     crash_everywhere(two_of_three().await).await;
 }
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn cancels() {
-    give_up_everywhere(two_of_three().await).await;
+async fn rolling_replace_can_be_cancelled_or_undone_at_any_point() {
+    cancel_everywhere(two_of_three().await).await;
 }

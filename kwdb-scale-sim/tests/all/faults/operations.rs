@@ -26,7 +26,7 @@ fn drained() -> Options {
 
 /// A node that was left drained blocks no other operation, and a later scale-in stops it.
 #[tokio::test]
-async fn what_was_left_drained_can_be_finished() {
+async fn node_left_drained_blocks_nothing_and_can_be_stopped_later() {
     let stage = done(&cluster_of(5), scale_in(&[5]), drained()).await;
     let again = planned(&stage.world, scale_in(&[5]), drained()).await.unwrap();
     assert!(again.is_empty(), "it is so already");
@@ -44,7 +44,7 @@ async fn what_was_left_drained_can_be_finished() {
 }
 
 #[tokio::test]
-async fn reaching_a_set_of_members() {
+async fn reach_adds_and_removes_nodes_to_match_the_member_list() {
     let world = cluster_of(4);
     world.add_host(SimHost::numbered(5));
     world.add_host(SimHost::numbered(6));
@@ -58,7 +58,7 @@ async fn reaching_a_set_of_members() {
 }
 
 #[tokio::test]
-async fn two_hosts_join() {
+async fn two_hosts_join_and_both_get_replicas() {
     let world = cluster_of(3);
     world.add_host(SimHost::numbered(4));
     world.add_host(SimHost::numbered(5));
@@ -69,7 +69,7 @@ async fn two_hosts_join() {
 }
 
 #[tokio::test]
-async fn a_node_with_two_stores_leaves() {
+async fn removes_a_node_with_two_stores() {
     let world = World::new(Config::default());
     let hosts = (1..=4).map(|n| {
         let stores = vec![format!("/data/n{n}a"), format!("/data/n{n}b")];
@@ -84,7 +84,7 @@ async fn a_node_with_two_stores_leaves() {
 }
 
 #[tokio::test]
-async fn a_removed_machine_comes_back_at_its_address() {
+async fn wiped_machine_rejoins_at_its_old_address_with_a_new_id() {
     let stage = done(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     assert!(stage.world.cluster().wipe_store(&SimHost::numbered(5).store_key("/data/n5")));
     let stage = done(&stage.world, scale_out(&[5]), Options::default()).await;
@@ -94,7 +94,7 @@ async fn a_removed_machine_comes_back_at_its_address() {
 }
 
 #[tokio::test]
-async fn a_factor_of_five_shrinks() {
+async fn scale_in_below_replication_factor_five_succeeds_with_a_finding() {
     let world = cluster_of(5);
     let target = ZoneTarget::Table { database: "app".into(), table: "kv".into() };
     world.cluster().configure_zone(target, Some(5), None).unwrap();
@@ -105,7 +105,7 @@ async fn a_factor_of_five_shrinks() {
 }
 
 #[tokio::test]
-async fn single_replica_grows() {
+async fn adds_a_node_to_a_single_replica_cluster() {
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 2);
     world.cluster().create_table(TableSpec::new("app", "kv", 6)).unwrap();
     world.advance(Duration::from_secs(60));
@@ -120,7 +120,7 @@ async fn single_replica_grows() {
 
 /// A new node may be the remedy for a dead one, so the scale-out must not wait for the dead node.
 #[tokio::test]
-async fn a_node_joins_while_one_is_down() {
+async fn adds_a_node_while_another_is_dead() {
     let world = cluster_of(4);
     world.cluster().set_setting("server.time_until_store_dead", "75s").unwrap();
     world.cluster().kill_node(&SimHost::numbered(4).address);
@@ -140,7 +140,7 @@ fn reasons(refusal: &Refusal) -> String {
 /// A removed machine rejoins as a new node only if the request clears its old data, and the user gives this
 /// plan's consent token.
 #[tokio::test]
-async fn a_removed_machine_comes_back() {
+async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
     let stage = done(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     let refusal = planned(&stage.world, scale_out(&[5]), Options::default()).await.unwrap_err();
     assert!(reasons(&refusal).contains("/data/n5 of host n5 holds a node's files"), "{refusal}");
@@ -170,7 +170,7 @@ async fn a_removed_machine_comes_back() {
 
 /// Data is not cleared if it belongs to a member, or if its owner is unknown.
 #[tokio::test]
-async fn whose_data_it_is_must_be_known() {
+async fn data_of_a_member_or_an_unknown_owner_is_not_cleared() {
     let world = cluster_of(5);
     let refusal = planned(&world, scale_out(&[5]), moved_aside()).await.map(|p| p.is_empty());
     assert_eq!(refusal, Ok(true), "a member is there already");
@@ -188,7 +188,7 @@ async fn whose_data_it_is_must_be_known() {
 
 /// A removed node that was restarted after planning keeps running, and keeps its data.
 #[tokio::test]
-async fn a_node_that_came_back_by_itself_is_not_cleared() {
+async fn data_of_a_removed_node_that_runs_again_is_not_cleared() {
     let scene = Scene::come_back().await;
     let mut stage = scene.stage();
     stage.restart(5)(&mut stage.world.cluster());

@@ -137,20 +137,20 @@ async fn a_member_dies(queue: bool, step: usize) {
 }
 
 #[tokio::test]
-async fn a_member_dies_while_ranges_shrink() {
+async fn ranges_keep_three_live_replicas_if_a_member_dies_while_they_shrink() {
     a_member_dies(true, 1).await;
 }
 
 /// Without requests to the replicate queue, the servers' scanner sets the pace, so this takes longer.
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_member_dies_while_ranges_shrink_at_the_servers_pace() {
+async fn ranges_keep_three_live_replicas_if_a_member_dies_at_the_scanners_pace() {
     a_member_dies(false, 9).await;
 }
 
 /// If ranges keep their replica count, KWDB only swaps replicas, so a restart is no reason to recommission.
 #[tokio::test]
-async fn a_restart_interrupts_nothing_where_ranges_keep_their_size() {
+async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
     let scene = Scene::new(&cluster_of(7), scale_in(&[7]), Options::default()).await;
     for second in [0, 2, 10, 30] {
         let which = format!("restarted {second} s after the mark");
@@ -171,7 +171,7 @@ async fn a_restart_interrupts_nothing_where_ranges_keep_their_size() {
 /// The operator's process crashes before and after each record while the node is recommissioned and marked
 /// again.
 #[tokio::test]
-async fn a_crash_in_each_state_of_the_guard() {
+async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     let (marked, _) = undisturbed(&scene, true).await;
     let troubled = || {
@@ -198,7 +198,7 @@ async fn a_crash_in_each_state_of_the_guard() {
             let end = stage.run(&book, &[]).await.unwrap();
             assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Journal), "{which}: {end:?}");
             stage.world.advance(Duration::from_secs(if how == Crash::After { 5 } else { 90 }));
-            let end = stage.go_on(&book).await;
+            let end = stage.resume(&book).await;
             stage.prove_done(&end, &which);
             let now = voters(&stage.world);
             assert!(five.iter().all(|r| now.get(r).is_some_and(|(live, _)| *live >= 3)), "{which}");
@@ -209,7 +209,7 @@ async fn a_crash_in_each_state_of_the_guard() {
 /// If the dead member does not return, the operation recommissions the leaving node and eventually stops. It
 /// can be resumed.
 #[tokio::test]
-async fn a_member_that_stays_away_ends_it_resumably() {
+async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     let (marked, _) = undisturbed(&scene, true).await;
     let mut stage = scene.stage();
@@ -225,13 +225,13 @@ async fn a_member_that_stays_away_ends_it_resumably() {
     assert!(!is_marked(&stage.world.cluster(), NodeId(5)));
     stage.restart(2)(&mut stage.world.cluster());
     stage.world.advance(Duration::from_secs(30));
-    let end = stage.go_on(&book).await;
+    let end = stage.resume(&book).await;
     stage.prove_done(&end, "resumed");
 }
 
 /// A leaving node that is itself dead is never recommissioned.
 #[tokio::test]
-async fn a_dead_leaving_node_keeps_its_mark() {
+async fn dead_leaving_node_is_not_recommissioned() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     let (marked, _) = undisturbed(&scene, false).await;
     let stage = scene.stage();
@@ -267,7 +267,7 @@ async fn left(scene: &Scene, queue: bool, times: u32) -> (Stage, Book, End) {
 
 /// The first cancel waits until all ranges have shrunk. A second one exits immediately.
 #[tokio::test]
-async fn leaving_waits_for_ranges_that_shrink() {
+async fn first_cancel_waits_for_shrinking_ranges_and_second_exits_immediately() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     // With the admin RPC, the ranges shrink before a second cancel could arrive.
     for (queue, most) in [(true, 1), (false, 2)] {
@@ -277,7 +277,7 @@ async fn leaving_waits_for_ranges_that_shrink() {
             assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{which}: {end:?}");
             let shrinks = voters(&stage.world).values().filter(|(_, all)| *all > 3).count();
             assert_eq!(shrinks == 0, times == 1, "{which}: {shrinks} ranges are left alone");
-            let end = stage.go_on(&book).await;
+            let end = stage.resume(&book).await;
             stage.prove_done(&end, &which);
         }
     }

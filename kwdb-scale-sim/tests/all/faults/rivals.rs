@@ -99,7 +99,7 @@ fn has_yielded(end: &Option<End>) -> bool {
 
 /// Two users each remove a node. One operation finishes, and the other yields and clears its mark.
 #[tokio::test]
-async fn one_of_two_goes_on() {
+async fn of_two_concurrent_scale_ins_the_one_with_the_lower_node_id_wins() {
     for (nodes, first, second) in [(6, 5, 6), (6, 6, 5), (4, 3, 4), (4, 4, 3)] {
         let world = slow_to_hear(nodes);
         let plans = [plan_of(&world, scale_in(&[first])).await, plan_of(&world, scale_in(&[second])).await];
@@ -125,7 +125,7 @@ async fn one_of_two_goes_on() {
 
 /// The same operation wins, whichever of the two is killed right after its mark and resumed later.
 #[tokio::test]
-async fn it_does_not_matter_who_dies_in_between() {
+async fn same_operation_wins_if_either_crashes_and_resumes() {
     for killed in [0, 1] {
         for away in [3, 40, 400] {
             let which = format!("operator {killed} killed, resumed {away} s later");
@@ -155,7 +155,7 @@ async fn it_does_not_matter_who_dies_in_between() {
 
 /// The two operations have one node in common, which is still removed.
 #[tokio::test]
-async fn sets_that_overlap() {
+async fn node_in_both_concurrent_scale_ins_is_still_removed() {
     for (one, other) in [(&[4, 5][..], &[5, 6][..]), (&[4, 5], &[4, 6])] {
         let which = format!("{one:?} and {other:?}");
         let world = slow_to_hear(7);
@@ -172,7 +172,7 @@ async fn sets_that_overlap() {
 
 /// A node marked by hand never yields. The operation stops and names that node.
 #[tokio::test]
-async fn a_mark_by_hand_is_named() {
+async fn stops_and_names_a_node_that_another_user_decommissions() {
     // Mark it at the same time as ours, or in the middle of the operation.
     for second in [0, 130] {
         let which = format!("marked {second} s after ours");
@@ -205,7 +205,7 @@ async fn a_mark_by_hand_is_named() {
 
 /// Both remove the same node. Neither has to yield, and both finish.
 #[tokio::test]
-async fn the_same_node_twice() {
+async fn concurrent_scale_ins_of_the_same_node_do_not_conflict() {
     let mut both_marked = 0;
     // Depending on timing, the second operation sees the first mark early enough to be refused.
     for delay in 0..8 {

@@ -620,7 +620,7 @@ impl Stage {
     }
 
     /// Resumes without faults, up to three times, until the operation is done or undone.
-    pub(crate) async fn go_on(&mut self, book: &Book) -> End {
+    pub(crate) async fn resume(&mut self, book: &Book) -> End {
         let mut last = None;
         for _ in 0..3 {
             match self.run(&book.reopened(), &[]).await {

@@ -130,7 +130,7 @@ fn saved(together: f64, in_turn: f64) -> f64 {
 }
 
 #[test]
-fn two_of_six_nodes() {
+fn removing_two_of_six_nodes_matches_measurements() {
     let [in_turn, together] = beside(&TWO_IN_TURN, &TWO_TOGETHER, &Timings::default());
     near_in_moves_and_time("one after the other", in_turn, &TWO_IN_TURN);
     near_in_moves_and_time("both in one mark", together, &TWO_TOGETHER);
@@ -146,7 +146,7 @@ fn two_of_six_nodes() {
 /// In these runs the machine was the bottleneck, not the scanner. Seven queues shared it: three of one
 /// cluster and, on average, four of the other.
 #[test]
-fn three_of_six_nodes() {
+fn removing_three_of_six_nodes_matches_measurements() {
     let change = Duration::from_secs_f64(7.0 / MACHINE_MOVES_PER_SECOND);
     let timings =
         Timings { scan_idle: Duration::from_millis(50), change: (change, change), ..Timings::default() };
@@ -158,7 +158,7 @@ fn three_of_six_nodes() {
 }
 
 #[test]
-fn one_of_four_nodes_at_the_scanners_pace() {
+fn removal_at_the_scanners_pace_matches_measurements() {
     let run = &ONE_OF_FOUR;
     let leaving = run.steps[0];
     let mut left = [0.0; ONE_OF_FOUR_LEFT.len()];
@@ -192,7 +192,7 @@ fn to_send(c: &Cluster, stores: &[StoreId]) -> Vec<(u64, NodeId)> {
 }
 
 #[test]
-fn one_of_four_nodes_when_all_its_ranges_are_sent_to_their_queues() {
+fn removal_with_enqueued_ranges_matches_measurements() {
     let run = &ONE_OF_FOUR;
     let leaving = run.steps[0];
     let mut time = 0.0;
@@ -228,7 +228,7 @@ fn one_of_four_nodes_when_all_its_ranges_are_sent_to_their_queues() {
 }
 
 #[test]
-fn a_further_node_fills() {
+fn rebalancing_onto_a_new_node_matches_measurements() {
     let mut times = [0.0; FURTHER_NODE.len()];
     for seed in SEEDS {
         let mut c = settled(seed, Timings::default(), 4, 600);
