@@ -1,7 +1,7 @@
-//! What an X.509 certificate says, as far as scaling cares: whose it is, who signed it, for which names, until when.
+//! The fields of an X.509 certificate that scaling needs: subject, issuer, host names and validity period.
 //!
-//! Reading is all that is done here. Whether a certificate really carries the signature of an authority is proven by
-//! TLS when it is used; [`Certificate::names_as_issuer`] tells a wrong file before anything starts.
+//! This module only parses. It does not verify signatures, which TLS does when the certificate is used.
+//! [`Certificate::names_as_issuer`] detects a wrong file before an operation starts.
 
 use std::net::IpAddr;
 
@@ -19,12 +19,13 @@ use crate::canonical::hex;
 
 /// The user whose client certificate `kwbase node decommission` and `quit` need.
 pub const ROOT: &str = "root";
-/// A certificate that ends sooner is made anew, and an authority that does issues none.
+/// A certificate that expires within this time is reissued. A CA that expires within it issues no
+/// certificates.
 pub const EXPIRES_SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
-/// The name that the KWDB page gives the archive of certificates, and that `deploy.sh join` insists on.
+/// File name of the certificate archive in KWDB's manual. `deploy.sh join` requires this name.
 pub const ARCHIVE: &str = "kaiwudb_certs.tar.gz";
 
-/// What one certificate says.
+/// The parsed fields of a certificate.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Certificate {
     /// Subject, such as `CN=node,O=KWDB`.
@@ -33,16 +34,16 @@ pub struct Certificate {
     pub common_name: Option<String>,
     /// Issuer.
     pub issuer: String,
-    /// DNS names and IP addresses that it is valid for, in its order.
+    /// DNS names and IP addresses for which it is valid, in the order in which it lists them.
     pub names: Vec<String>,
     /// Valid from.
     pub not_before: Timestamp,
     /// Valid until.
     pub not_after: Timestamp,
-    /// Whether it may sign others.
+    /// `true` if it may sign other certificates.
     pub is_ca: bool,
-    /// What it may be used for (extended key usage), as object identifiers; `None` where it does not say, which allows
-    /// everything.
+    /// Its extended key usages, as object identifiers. `None` if it lacks that extension, which allows every
+    /// use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purposes: Option<Vec<String>>,
     /// SHA-256 of its DER form, as 64 lower-case hex digits.
@@ -54,18 +55,18 @@ pub struct Certificate {
     others: Vec<Certificate>,
 }
 
-/// Why a certificate cannot be read.
+/// The error for a certificate that cannot be parsed.
 #[derive(Debug, thiserror::Error)]
 #[error("this is not a PEM certificate: {0}")]
 pub struct CertificateError(x509_cert::der::Error);
 
 impl Certificate {
-    /// `true` if its file holds other certificates too.
+    /// Returns `true` if its file also contains other certificates.
     pub(crate) fn is_of_a_bundle(&self) -> bool {
         !self.others.is_empty()
     }
 
-    /// The first certificate of a PEM text. It remembers the others, as far as they can be read.
+    /// Parses the first certificate of a PEM text. Later certificates are kept with it if they can be parsed.
     ///
     /// ```
     /// use kwdb_scale_core::certificate::Certificate;
@@ -130,7 +131,7 @@ impl Certificate {
         })
     }
 
-    /// Whether it is valid for a host name or an IP address.
+    /// Returns `true` if it is valid for a host name or an IP address.
     pub fn is_for(&self, host: &str) -> bool {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         match host.parse::<IpAddr>() {
@@ -145,12 +146,13 @@ impl Certificate {
         }
     }
 
-    /// Whether a server may show it, by what it says of its purposes.
+    /// Returns `true` if its extended key usage allows a server to present it.
     pub fn may_serve(&self) -> bool {
         self.is_meant_for("1.3.6.1.5.5.7.3.1")
     }
 
-    /// Whether a client may show it, by what it says of its purposes. A node is a client of the others, too.
+    /// Returns `true` if its extended key usage allows a client to present it. Nodes are also clients of each
+    /// other.
     pub fn may_log_in(&self) -> bool {
         self.is_meant_for("1.3.6.1.5.5.7.3.2")
     }
@@ -160,16 +162,18 @@ impl Certificate {
         self.purposes.as_ref().is_none_or(|list| list.iter().any(|p| p == purpose || p == ANY))
     }
 
-    /// Returns `true` if it names `authority`, or another certificate of that one's file, as its issuer. The chain may lead through the
-    /// intermediate CAs in its own file. Compares key identifiers where both certificates have one, and otherwise names.
+    /// Returns `true` if its issuer is `authority` or another certificate in the same file as `authority`.
+    /// The chain may lead through the intermediate CAs in its own file. Compares names, and also key
+    /// identifiers if both certificates have one.
     pub fn names_as_issuer(&self, authority: &Self) -> bool {
         let is_trusted =
             |link: &Self| [authority].into_iter().chain(&authority.others).any(|ca| link.is_issued_by(ca));
-        // A root may lack the issuer's key identifier, and all roots that `kwbase cert` makes have the same name.
+        // Self-signed roots are skipped: a root may lack the issuer's key identifier, and all roots from
+        // `kwbase cert` have the same name.
         let intermediates = || self.others.iter().filter(|ca| ca.issuer != ca.subject);
         let chain =
             std::iter::successors(Some(self), |link| intermediates().find(|ca| link.is_issued_by(ca)));
-        // CAs that name each other would continue the chain for ever.
+        // Limit the length, because CAs that name each other as issuer would form an endless chain.
         chain.take(self.others.len() + 1).any(is_trusted)
     }
 
@@ -200,7 +204,8 @@ fn timestamp(time: x509_cert::time::Time) -> Result<Timestamp, x509_cert::der::E
     Timestamp::from_second(seconds).map_err(|_| x509_cert::der::ErrorKind::DateTime.into())
 }
 
-/// Why a certificate cannot be used as what its file's name says: TLS refuses it. In one line that names the file.
+/// Returns a one-line error if the extended key usage does not allow the role that the file name implies. TLS
+/// would reject such a certificate.
 pub(crate) fn purpose_fault(file: &str, certificate: &Certificate) -> Option<String> {
     let serves = file != "node.crt" || certificate.may_serve();
     let missing = match (serves, certificate.may_log_in()) {
@@ -212,7 +217,7 @@ pub(crate) fn purpose_fault(file: &str, certificate: &Certificate) -> Option<Str
     Some(format!("{file} may not be used as that {missing} (extended key usage)"))
 }
 
-/// The first digits of a fingerprint, for people.
+/// Shortens a fingerprint for display.
 pub fn brief(fingerprint: &str) -> String {
     fingerprint.chars().take(16).collect()
 }
@@ -221,7 +226,7 @@ pub fn brief(fingerprint: &str) -> String {
 mod tests {
     use super::*;
 
-    // Made by `kwbase cert` of KWDB V3.2.1.
+    // The files were created by `kwbase cert` of KWDB V3.2.1.
     fn read(name: &str) -> Certificate {
         let path = format!("{}/tests/data/certs/{name}", env!("CARGO_MANIFEST_DIR"));
         Certificate::from_pem(&std::fs::read_to_string(path).unwrap()).unwrap()
@@ -308,7 +313,7 @@ mod tests {
         for text in ["", "x", half, "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----", "\u{fffd}"] {
             assert!(Certificate::from_pem(text).is_err(), "{text}");
         }
-        // Text before and after it, and Windows line ends, do no harm.
+        // Surrounding text and Windows line endings are ignored.
         let padded = format!("Bag Attributes\n{pem}{pem}").replace('\n', "\r\n");
         assert_eq!(Certificate::from_pem(&padded).unwrap(), read("ca.crt"));
     }

@@ -29,8 +29,9 @@ pub struct Details {
     pub streams: Option<Fact<Vec<StreamRow>>>,
     /// The uncompressed size of every store.
     pub sizes: Option<Fact<Vec<SizeRow>>>,
-    /// Nodes that an operation emptied and then stopped: the [`ended_there`](crate::execute::Ledger::ended_there) of this cluster's
-    /// journals. The cluster cannot tell this, so `observe_details` leaves it empty.
+    /// Nodes that an operation emptied and then stopped: the
+    /// [`ended_there`](crate::execute::Ledger::ended_there) of this cluster's journals. The cluster does not
+    /// record this, so `observe_details` leaves it empty.
     pub stopped: BTreeSet<NodeId>,
     /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one. `observe_details` leaves it
     /// empty.
@@ -106,7 +107,8 @@ impl Details {
     }
 }
 
-/// Returns the answer to a query. An unsupported query has no reply. Neither has one that was skipped after an error, and it is unknown.
+/// Returns the answer to a query, or `None` if the query is unsupported and so has no reply. A query that was
+/// skipped after another one failed has no reply either, but its answer is unknown.
 fn find<T>(replies: &[&Reply], query: &Query, pick: impl Fn(&Rows) -> Option<T>) -> Option<Fact<T>> {
     let reply = replies.iter().find(|reply| reply.query == *query);
     Some(match &reply.or_else(|| replies.iter().find(|reply| reply.result.is_err()))?.result {

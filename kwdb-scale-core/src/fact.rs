@@ -1,4 +1,4 @@
-//! A fact that is known or visibly unknown. There is no third state and no default.
+//! A value that is either known or explicitly unknown. It has no default.
 
 use std::fmt;
 
@@ -12,22 +12,22 @@ use serde::{Deserialize, Serialize};
 pub enum Fact<T> {
     /// The value.
     Known(T),
-    /// Why it could not be had, in one line.
+    /// The reason why the value is unknown, in one line.
     Unknown(String),
 }
 
 impl<T> Fact<T> {
-    /// An unknown fact with its reason.
+    /// Creates an unknown fact with a reason.
     pub fn unknown(why: impl Into<String>) -> Self {
         Self::Unknown(why.into())
     }
 
-    /// `Some` becomes known, `None` unknown for the reason given.
+    /// Converts `Some` to a known fact, and `None` to an unknown one with the reason `why`.
     pub fn from_option(value: Option<T>, why: impl Into<String>) -> Self {
         value.map_or_else(|| Self::Unknown(why.into()), Self::Known)
     }
 
-    /// The value when known.
+    /// Returns the value if it is known.
     pub fn known(&self) -> Option<&T> {
         match self {
             Self::Known(value) => Some(value),
@@ -35,7 +35,7 @@ impl<T> Fact<T> {
         }
     }
 
-    /// Why it is unknown, when it is.
+    /// Returns the reason if the value is unknown.
     pub fn why_unknown(&self) -> Option<&str> {
         match self {
             Self::Known(_) => None,

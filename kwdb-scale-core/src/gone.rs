@@ -1,5 +1,5 @@
-//! Facts about dead nodes whose machines will not come back: who still holds them for alive, which remaining members know
-//! that their stores are dead, and when all of them will.
+//! Facts about dead nodes whose machines will not return: which gateways still see them as live, which
+//! remaining members know that their stores are dead, and when all members will know.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -9,17 +9,19 @@ use crate::policy::TIME_UNTIL_DEAD;
 use crate::time::later;
 use crate::topology::{NodeClass, NodeId};
 
-/// How long a liveness record outlives the last heartbeat at most (9 s, 15 s from V3.2.1).
+/// Maximum time for which a liveness record stays valid after the last heartbeat (9 s, or 15 s since V3.2.1).
 const RECORD_LASTS: SignedDuration = SignedDuration::from_secs(15);
-/// A store gossips its descriptor this often: a member that started later than that before a death may never have got it.
+/// Interval at which a store gossips its descriptor. A member that started less than this before a node died
+/// may never have received the descriptors of that node's stores.
 const STORES_GOSSIP: SignedDuration = SignedDuration::from_secs(60);
 
-/// Returns `true` if the node's liveness record has expired by the clock of the first gateway. Unknown is `false`.
+/// Returns `true` if the node's liveness record has expired by the first gateway's clock, and `false` if that
+/// is unknown.
 pub(crate) fn is_down(obs: &Observation, node: &Node) -> bool {
     matches!((&node.expiration, &obs.server_time), (Fact::Known(end), Fact::Known(now)) if end <= now)
 }
 
-/// Returns every gateway's address by which one of `nodes` is alive, with the node.
+/// Returns a pair of node and gateway address for each gateway that sees one of `nodes` as live.
 pub(crate) fn seen_alive(obs: &Observation, nodes: &[NodeId]) -> Vec<(NodeId, String)> {
     let mut found = Vec::new();
     for id in nodes {
@@ -52,7 +54,7 @@ pub(crate) fn time_until_dead(obs: &Observation) -> Fact<SignedDuration> {
     }
 }
 
-/// Returns when the process of a node started: by gossip, or by the status that the node wrote last.
+/// Returns the start time of a node's process, from gossip or else from the node's last status row.
 pub(crate) fn started_at(node: &Node) -> Fact<Timestamp> {
     let written = || node.stores.values().find_map(|s| s.status.started_at);
     match &node.started_at {
@@ -61,11 +63,13 @@ pub(crate) fn started_at(node: &Node) -> Fact<Timestamp> {
     }
 }
 
-/// Returns the members that do not know the stores of the dead nodes, each with the time from which it holds them for dead.
+/// Returns the members that do not know the stores of the dead nodes, each with the time from which it will
+/// consider them dead.
 ///
-/// A member that started after a death never gets the descriptors of the dead stores. Until `server.time_until_store_dead` has
-/// passed since its start it takes them neither for dead nor for leaving, and removes live replicas where a range has too many
-/// (`getStoreDetailLocked`, store_pool.go). Those whose time has passed are left out.
+/// A member that started after a node died never receives the descriptors of that node's stores. Until
+/// `server.time_until_store_dead` has passed since its start, it considers those stores neither dead nor
+/// decommissioning, and removes live replicas from over-replicated ranges (`getStoreDetailLocked`,
+/// store_pool.go). Members for which that time has passed are omitted.
 pub(crate) fn unaware(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<Timestamp>)> {
     let mut members = started_late(obs, gone);
     members.retain(|(_, until)| {
@@ -74,7 +78,7 @@ pub(crate) fn unaware(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<T
     members
 }
 
-/// Like [`unaware`], with the members whose time has passed.
+/// Like [`unaware`], but includes the members that already consider the stores dead.
 fn started_late(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<Timestamp>)> {
     if gone.is_empty() {
         return Vec::new();
@@ -100,8 +104,8 @@ fn started_late(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<Timesta
         .collect()
 }
 
-/// Returns the time from which every remaining member holds the stores of the dead nodes for dead. Unknown when a fact is
-/// missing.
+/// Returns the time from which every remaining member considers the stores of the dead nodes dead. Unknown if
+/// a fact is missing.
 pub(crate) fn dead_for_all(obs: &Observation, gone: &[NodeId]) -> Fact<Timestamp> {
     let time = match time_until_dead(obs) {
         Fact::Known(time) => time,
@@ -117,7 +121,8 @@ pub(crate) fn dead_for_all(obs: &Observation, gone: &[NodeId]) -> Fact<Timestamp
     latest_of(started_late(obs, gone)).map(|known| known.map_or(latest, |known| latest.max(known)))
 }
 
-/// Returns the time from which the last of the [unaware] members holds the stores of the dead nodes for dead. `None` if there is none.
+/// Returns the time from which all [unaware] members consider the stores of the dead nodes dead, or `None` if
+/// no member is unaware.
 pub(crate) fn known_to_all(obs: &Observation, gone: &[NodeId]) -> Fact<Option<Timestamp>> {
     latest_of(unaware(obs, gone))
 }

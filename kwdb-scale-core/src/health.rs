@@ -1,7 +1,9 @@
-//! Health of ranges, from descriptors × liveness × zones, and the KWDB page's own query beside it.
+//! The health of ranges, computed from their descriptors, node liveness and zones. Also the health query of
+//! KWDB's manual.
 //!
-//! The gauges of the page's query are blind when it matters: no store counts a range without a live replica, and
-//! the wanted count falls as soon as nodes are marked. So ranges are judged here from their descriptors.
+//! The gauges that the manual queries miss the important cases: no store counts a range that has no live
+//! replica, and the required number of replicas falls as soon as nodes are marked as decommissioning. This
+//! module therefore evaluates the range descriptors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +15,12 @@ use crate::observation::{Node, Observation};
 use crate::topology::{NodeClass, NodeId, RangeId, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
-/// Replicas that the allocator wants of a range whose zone says `zone_factor`, with `members` nodes whose
-/// decommissioning bit is not set (dead ones counted).
+/// Returns the number of replicas that the allocator requires for a range whose zone has the replication
+/// factor `zone_factor`. `members` is the number of nodes that are not marked as decommissioning, including
+/// dead ones.
 ///
-/// Source: `GetNeededReplicas`, allocator.go of V3.2.1. A smaller cluster lowers the factor to an odd number, but
-/// not below 3 and not above the zone's.
+/// In a cluster with fewer nodes than the factor, the number falls to an odd one, but not below 3. It never
+/// exceeds the zone's factor (`GetNeededReplicas`, allocator.go of V3.2.1).
 pub fn needed(zone_factor: u32, members: usize) -> u32 {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     if members >= zone_factor {
@@ -27,7 +30,7 @@ pub fn needed(zone_factor: u32, members: usize) -> u32 {
     odd.max(3).min(zone_factor)
 }
 
-/// Nodes that may fail at once without a range of `replicas` losing its quorum.
+/// Returns how many nodes can fail at once before a range with `replicas` replicas loses its quorum.
 pub fn tolerates(replicas: u32) -> u32 {
     replicas.saturating_sub(1) / 2
 }
@@ -38,9 +41,9 @@ pub fn tolerates(replicas: u32) -> u32 {
 pub struct UnderReplicated {
     /// The range.
     pub range: RangeId,
-    /// Live voters.
+    /// Number of live voters.
     pub have: u32,
-    /// Voters that the allocator wants.
+    /// Number of voters that the allocator requires.
     pub need: u32,
 }
 
@@ -48,16 +51,18 @@ pub struct UnderReplicated {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RangeHealth {
-    /// Ranges looked at.
+    /// Number of ranges that were checked.
     pub total: usize,
     /// Ranges without a live quorum of their voters.
     pub unavailable: Vec<RangeId>,
-    /// Ranges with too few live voters. Always empty in single-replica mode, where nothing is ever replicated up.
+    /// Ranges with too few live voters. Always empty in single-replica mode, in which KWDB never adds
+    /// replicas.
     pub under_replicated: Vec<UnderReplicated>,
-    /// Ranges that have too few live voters only if they belong to the zone of one of their table's partitions or
-    /// indexes, which a descriptor does not tell. Not in `under_replicated`.
+    /// Ranges that have too few live voters only if the zone of one of their table's partitions or indexes
+    /// applies to them. A descriptor does not show which zone applies. These ranges are not in
+    /// `under_replicated`.
     pub unclear: Vec<UnderReplicated>,
-    /// Ranges with a learner: a move is under way.
+    /// Number of ranges with a learner, which means that a replica is being copied.
     pub with_learners: usize,
     /// Ranges with a replica on a store that belongs to no known node, or to a node whose liveness is unknown.
     /// Such a replica counts neither as live nor as dead. A replica on a lost store, which its node no longer reports, counts as dead.
@@ -65,17 +70,17 @@ pub struct RangeHealth {
 }
 
 impl RangeHealth {
-    /// Nothing unavailable, nothing under-replicated, nothing unknown.
+    /// Returns `true` if no range is unavailable, under-replicated or unmapped.
     pub fn is_good(&self) -> bool {
         self.unavailable.is_empty() && self.under_replicated.is_empty() && self.unmapped.is_empty()
     }
 }
 
-/// Health of all ranges when the allocator counts `member_count` members. Ranges with a replica on one of the
-/// `ignore` stores (those of leaving nodes) are judged for their quorum only.
+/// Computes the health of all ranges, assuming that the allocator counts `member_count` members. Ranges with
+/// a replica on one of the `ignore` stores (those of leaving nodes) are checked only for their quorum.
 ///
-/// A replica is live when its node's liveness record has not expired, so one on a leaving or draining node is.
-/// Unknown when ranges, zones or the server's time are.
+/// A replica is live if its node's liveness record has not expired, even if the node is leaving or draining.
+/// The result is unknown if the ranges, the zones or the server's time are unknown.
 pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<StoreId>) -> Fact<RangeHealth> {
     let (ranges, rows, now) = match (&obs.ranges, &obs.zones, &obs.server_time) {
         (Fact::Known(ranges), Fact::Known(zones), Fact::Known(now)) => (ranges, zones, *now),
@@ -129,8 +134,8 @@ pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<St
 
 /// Returns the highest store id, if every node has reported its stores.
 ///
-/// Ids only grow, so an older store that no node reports is lost: its node was restarted without that disk. A newer one may just not be
-/// reported yet.
+/// Store ids only increase. A store with a lower id that no node reports is therefore lost: its node was
+/// restarted without that disk. A store with a higher id may just not have been reported yet.
 fn newest_store(obs: &Observation) -> Option<StoreId> {
     let is_complete =
         obs.nodes.values().all(|node| node.class == NodeClass::Removed || !node.stores.is_empty());
@@ -141,13 +146,14 @@ fn newest_store(obs: &Observation) -> Option<StoreId> {
         .filter(|_| is_complete)
 }
 
-/// Returns those of `stores` that are lost.
+/// Returns those of `stores` that their node no longer has. See [`newest_store`].
 pub(crate) fn lost_stores(obs: &Observation, stores: BTreeSet<StoreId>) -> Vec<StoreId> {
     let newest = newest_store(obs);
     stores.into_iter().filter(|store| Some(*store) < newest && obs.node_of_store(*store).is_none()).collect()
 }
 
-/// Liveness of the node of each store; `None` where the record's expiration is unknown.
+/// Maps each store to `true` if its node is live, or to `None` if the expiration of the liveness record is
+/// unknown.
 fn live_stores(obs: &Observation, now: Timestamp) -> BTreeMap<StoreId, Option<bool>> {
     obs.nodes
         .values()
@@ -164,14 +170,16 @@ fn live_stores(obs: &Observation, now: Timestamp) -> BTreeMap<StoreId, Option<bo
 pub struct PageHealth {
     /// Sum of `ranges.unavailable`.
     pub unavailable: u64,
-    /// Sum of `ranges.underreplicated`. Above zero for ever in single-replica mode.
+    /// Sum of `ranges.underreplicated`. Always above zero in single-replica mode.
     pub under_replicated: u64,
 }
 
-/// The KWDB page's query ("There are no unavailable or under-replicated ranges"), limited to live Members, because
-/// the last gauges of dead and removed nodes stay in `kwdb_internal.kv_store_status` for ever.
+/// Evaluates the health query of KWDB's manual ("There are no unavailable or under-replicated ranges"). Only
+/// live members count, because the last gauges of dead and removed nodes stay in
+/// `kwdb_internal.kv_store_status` for ever.
 ///
-/// Unknown when a live Member has no row, a NULL gauge, or a row older than `max_age` by the server's clock.
+/// The result is unknown if a live member has no row, a NULL gauge, or a row older than `max_age` by the
+/// server's clock.
 pub fn page_health(obs: &Observation, max_age: SignedDuration) -> Fact<PageHealth> {
     if let Fact::Unknown(why) = &obs.membership {
         return Fact::Unknown(why.clone());
@@ -192,7 +200,8 @@ pub fn page_health(obs: &Observation, max_age: SignedDuration) -> Fact<PageHealt
     Fact::Known(sums)
 }
 
-/// Live Members whose status is missing, or older than `max_age` by the server's clock; with what is wrong.
+/// Returns the live members whose status is missing or older than `max_age` by the server's clock, each with
+/// a description of the problem.
 pub fn stale_status(obs: &Observation, max_age: SignedDuration) -> Vec<(NodeId, String)> {
     let mut stale = Vec::new();
     for node in live_members(obs) {
@@ -216,7 +225,7 @@ pub fn stale_status(obs: &Observation, max_age: SignedDuration) -> Vec<(NodeId, 
     stale
 }
 
-/// Nodes whose liveness record has not expired.
+/// Returns the members whose liveness record has not expired.
 fn live_members(obs: &Observation) -> impl Iterator<Item = &Node> {
     live_nodes(obs).filter(|n| n.class == NodeClass::Member)
 }
@@ -234,7 +243,7 @@ mod tests {
 
     #[test]
     fn needed_follows_the_allocator() {
-        // zone factor, members, wanted
+        // (replication factor of the zone, members, required replicas)
         for (zone, members, want) in [
             (1, 0, 1),
             (1, 1, 1),

@@ -19,7 +19,7 @@
 //! use kwdb_scale_core::request::{Goal, Inventory, NodeRef, Options, Request};
 //! use kwdb_scale_core::topology::NodeId;
 //!
-//! /// Takes node 4 out of the cluster: everything is moved off it, it is stopped, and the rest is proven healthy.
+//! /// Decommissions node 4, stops it, and verifies that the remaining nodes are healthy.
 //! async fn remove_node_4(ports: Ports, inventory: Inventory) -> Result<(), Box<dyn std::error::Error>> {
 //!     let request = Request {
 //!         operation: Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] },

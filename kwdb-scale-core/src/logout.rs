@@ -5,7 +5,7 @@
 /// Defines the shell function `at_logout`, whose output [`Logout::parse`] reads.
 pub const SCRIPT: &str = include_str!("logout.sh");
 
-/// The fate of a process when its login ends.
+/// What happens to a process when its login session ends.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Logout {
     /// It keeps running.
@@ -13,9 +13,9 @@ pub enum Logout {
     Survives,
     /// It keeps running in a scope of the system's service manager.
     SystemScope,
-    /// It keeps running in a scope of the user's service manager, which lingers.
+    /// It keeps running in a scope of the user's service manager, for which lingering is enabled.
     UserScope,
-    /// It is ended, and the user cannot prevent that.
+    /// It is killed, and the user cannot prevent that.
     Killed,
 }
 
@@ -30,7 +30,8 @@ impl Logout {
         }
     }
 
-    /// Returns the words to put before a command so that it keeps running. The command keeps their process id.
+    /// Returns the arguments to put before a command so that it survives logout. The command keeps the
+    /// process id of that wrapper.
     pub fn prefix(self) -> &'static [&'static str] {
         match self {
             Self::SystemScope => &["systemd-run", "--scope", "--quiet", "--"],

@@ -1,7 +1,7 @@
-//! The facts made of rows: what a cluster is at one moment, with each unknown left visible.
+//! A snapshot of a cluster, built from query results. Facts that could not be read are explicitly unknown.
 //!
-//! [`Observation::build`] is the only way from rows to facts, so that SQL, the simulated cluster and recorded
-//! output share it.
+//! [`Observation::build`] is the only conversion from rows to facts. SQL, the simulated cluster and recorded
+//! output all use it.
 
 mod host_map;
 mod means;
@@ -31,71 +31,73 @@ use crate::words::parse_size;
 /// Schema id of an observation's JSON form.
 pub const SCHEMA: &str = "kwdb-scale.observation/v1";
 
-/// One answer, or why there was none.
+/// The result of one query through one gateway.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Reply {
-    /// The node that was asked.
+    /// SQL address of the node that was queried.
     pub gateway: Address,
-    /// What was asked.
+    /// The query.
     pub query: Query,
-    /// The answer or the error in one line.
+    /// The answer, or a one-line error.
     pub result: Result<Answer, String>,
 }
 
-/// A cluster at one moment.
+/// A snapshot of a cluster.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Observation {
     /// [`SCHEMA`].
     pub schema: String,
-    /// SQL address of the node through which it was made.
+    /// SQL address of the node that was queried (the first gateway).
     pub gateway: Address,
-    /// That node's own id.
+    /// The gateway's node id.
     pub gateway_node: Fact<NodeId>,
-    /// That node's clock when it answered the liveness question; unknown when it did not.
+    /// The gateway's clock when it answered the liveness query. Unknown if that query failed.
     pub server_time: Fact<Timestamp>,
     /// Identity of the cluster.
     pub cluster_id: Fact<ClusterId>,
-    /// Whether the connected user has the admin role.
+    /// `true` if the connected user has the admin role.
     pub is_admin: Fact<bool>,
-    /// Every node that ever joined, Removed ones included.
+    /// Every node that ever joined, including removed ones.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Whether the table of nodes is complete: unknown when liveness could not be read.
+    /// Known if `nodes` is complete. Unknown if the liveness records could not be read.
     pub membership: Fact<()>,
     /// Every range descriptor.
     pub ranges: Fact<Vec<RangeRow>>,
     /// Every zone configuration.
     pub zones: Fact<Vec<ZoneRow>>,
-    /// The settings of [`full_survey`] that were answered. A name that the server does not know is
-    /// absent from a known map.
+    /// The values of the settings that [`full_survey`] queries. A setting that the server does not have is
+    /// absent from the map.
     pub settings: Fact<BTreeMap<String, String>>,
-    /// Jobs that have not ended. Exports are left out if every node reports that it runs none: KWDB lists an interrupted one for ever.
+    /// Unfinished jobs. Exports are omitted if every node reports that it runs none, because KWDB lists an
+    /// interrupted export for ever.
     pub jobs: Fact<Vec<JobRow>>,
-    /// What other gateways see of liveness.
+    /// The liveness records as other gateways see them.
     pub other_views: Vec<View>,
-    /// What was found on hosts that were looked at, or why it could not be.
+    /// The facts of each inspected host, or the reason why its inspection failed.
     pub hosts: BTreeMap<HostName, Fact<HostFacts>>,
-    /// Which addresses answer from which hosts, for the hosts that shall join; empty when it was not tried.
+    /// Results of the connection tests for joining hosts. Empty if none were run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reach: Vec<Reach>,
-    /// Who issues certificates for hosts that join; `None` where the request does not [concern](crate::request::Request::concerns_authority)
-    /// them, or nobody is configured.
+    /// The CA that issues certificates for joining hosts. `None` if the request does not
+    /// [concern](crate::request::Request::concerns_authority) it, or if none is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<Fact<AuthorityFacts>>,
-    /// With what nodes will be marked and stopped; `None` when nobody said, which is held for kwbase on hosts.
+    /// How nodes will be marked and stopped. `None` means `kwbase` commands on hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub means: Option<Means>,
-    /// Hosts where a node is stopped by what owns its process, on the host itself.
+    /// Hosts whose node is stopped on the host itself, through the owner of its process (such as a systemd
+    /// unit or a container).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub owned: BTreeSet<HostName>,
 }
 
-/// What an address is for.
+/// The service that listens at an address.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Service {
-    /// Between nodes, and SQL unless that has an address of its own.
+    /// Traffic between nodes, and SQL unless that has a separate address.
     Rpc,
-    /// SQL at an address of its own.
+    /// SQL at a separate address.
     Sql,
     /// Time-series data between nodes.
     Brpc,
@@ -111,16 +113,16 @@ impl std::fmt::Display for Service {
     }
 }
 
-/// What came of an attempt to connect from a host to an address.
+/// The result of an attempt to connect from a host to an address.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Reach {
-    /// From where.
+    /// The host that connected.
     pub from: HostName,
-    /// To where.
+    /// The target address.
     pub to: Address,
-    /// What the address is for.
+    /// The service at that address.
     pub service: Service,
-    /// Open, closed (somebody refused, so there is a way), or no answer.
+    /// Open, closed (the connection was refused, so a route exists), or no response.
     pub state: Fact<PortState>,
 }
 
@@ -136,11 +138,14 @@ pub struct View {
     pub cluster_id: Fact<ClusterId>,
     /// The gateway's clock.
     pub server_time: Fact<Timestamp>,
-    /// Liveness by this gateway.
+    /// The liveness records that this gateway reports.
     pub liveness: Fact<Vec<LivenessRow>>,
-    /// By how much its clock is surely ahead (or, negative, behind) of the first gateway's: how far its answer lies
-    /// outside the first gateway's answers before and after it. Zero when it lies between them. Unknown without
-    /// both.
+    /// Lower bound of the offset between this gateway's clock and the first gateway's, positive if this one
+    /// is ahead.
+    ///
+    /// The first gateway is queried before and after this one. The offset is the distance by which this
+    /// gateway's time lies outside that interval, and zero inside it. Unknown if an answer that is needed is
+    /// missing.
     pub skew: Fact<SignedDuration>,
 }
 
@@ -149,21 +154,23 @@ pub struct View {
 pub struct Node {
     /// Its id.
     pub id: NodeId,
-    /// Derived; see [`NodeClass`].
+    /// Its class, derived from the liveness record and the replica count.
     pub class: NodeClass,
-    /// Liveness record not expired (and not upgrading): `is_available` of `node status`.
+    /// `true` if its liveness record has not expired and it is not upgrading (`is_available` in `node
+    /// status`).
     pub is_available: Fact<bool>,
-    /// Heard by gossip: `is_live` of `node status`.
+    /// `true` if gossip reports it as live (`is_live` in `node status`).
     pub is_live: Fact<bool>,
-    /// The decommissioning bit.
+    /// `true` if it is marked as decommissioning.
     pub decommissioning: Fact<bool>,
-    /// Shutting down.
+    /// `true` if it is shutting down.
     pub draining: Fact<bool>,
-    /// Being upgraded.
+    /// `true` if it is being upgraded.
     pub upgrading: Fact<bool>,
     /// When the liveness record expires.
     pub expiration: Fact<Timestamp>,
-    /// Advertised RPC address: by gossip, or, where that has forgotten the node, by the status that the node wrote last.
+    /// Advertised RPC address, from gossip, or from the node's last status row if gossip no longer lists the
+    /// node.
     pub address: Fact<Address>,
     /// Advertised SQL address.
     pub sql_address: Fact<Address>,
@@ -173,11 +180,11 @@ pub struct Node {
     pub start_mode: Fact<StartMode>,
     /// Build tag.
     pub build: Fact<String>,
-    /// Incarnation.
+    /// Start time of its process.
     pub started_at: Fact<Timestamp>,
-    /// Its stores; empty when no status row was found, which is not the same as having none.
+    /// Its stores. Empty if no status row was found, although the node may still have stores.
     pub stores: BTreeMap<StoreId, Store>,
-    /// Ranges that name one of its stores, learners counted, by descriptors.
+    /// Number of its replicas, including learners, according to the range descriptors.
     pub replicas: Fact<u64>,
 }
 
@@ -188,12 +195,12 @@ pub struct Store {
     pub id: StoreId,
     /// The status row.
     pub status: StoreRow,
-    /// Ranges that name it, learners counted, by descriptors.
+    /// Number of its replicas, including learners, according to the range descriptors.
     pub replicas: Fact<u64>,
 }
 
 impl Node {
-    /// The release, parsed from the build tag.
+    /// Returns the release, parsed from the build tag.
     pub fn version(&self) -> Fact<Version> {
         match &self.build {
             Fact::Known(tag) => match Version::parse(tag) {
@@ -204,15 +211,16 @@ impl Node {
         }
     }
 
-    /// Marked, running and empty: nothing of it moves any more. It was left so ([`Finish::LeaveDrained`]), or it was
-    /// removed and started again on its old store.
+    /// Returns `true` if the node is marked as decommissioning, has no replicas, and is still running. Either
+    /// it was left running ([`Finish::LeaveDrained`]), or it was removed and then restarted on its old store.
     ///
     /// [`Finish::LeaveDrained`]: crate::request::Finish::LeaveDrained
     pub fn is_drained(&self) -> bool {
         self.class == NodeClass::Leaving && self.replicas == Fact::Known(0)
     }
 
-    /// Returns `true` if the node's liveness record has expired, marked or not: its descriptor may have left the gossip.
+    /// Returns `true` if the node is dead, or is leaving and its liveness record has expired. Gossip may no
+    /// longer have its descriptor.
     pub(crate) fn is_silent(&self) -> bool {
         self.class == NodeClass::Dead
             || self.class == NodeClass::Leaving
@@ -220,7 +228,7 @@ impl Node {
                 && self.upgrading == Fact::Known(false)
     }
 
-    /// Live and available by everything that is known: `is_available` and `is_live` both true.
+    /// Returns `true` if both `is_available` and `is_live` are true.
     pub fn is_healthy(&self) -> Fact<bool> {
         match (&self.is_available, &self.is_live) {
             (Fact::Known(false), _) | (_, Fact::Known(false)) => Fact::Known(false),
@@ -230,7 +238,7 @@ impl Node {
     }
 }
 
-/// The questions of a full observation, for the first gateway.
+/// Returns the queries of a full observation, for the first gateway.
 pub fn full_survey() -> Vec<Query> {
     vec![
         Query::Cluster,
@@ -250,7 +258,7 @@ pub fn full_survey() -> Vec<Query> {
     ]
 }
 
-/// The questions for each further gateway.
+/// Returns the queries for each additional gateway.
 pub fn view_survey() -> Vec<Query> {
     vec![Query::Cluster, Query::Liveness]
 }
@@ -293,16 +301,17 @@ macro_rules! find {
 }
 
 impl Observation {
-    /// Reads an observation that was written as JSON; fields that a later minor version added are passed over.
+    /// Parses an observation from JSON. Fields that a later minor version added are ignored.
     ///
     /// # Errors
-    /// [`ReadError`]: another major version, or no observation.
+    /// Returns [`ReadError`] if the text has another major version or is not an observation.
     pub fn from_json(text: &str) -> Result<Self, ReadError> {
         schema::read(text, SCHEMA)
     }
 
-    /// Makes facts of rows, given in the order of asking. `primary` is the gateway whose answers count; answers of others become
-    /// [`other_views`](Self::other_views). `hosts` is what was found on hosts.
+    /// Builds an observation from `replies`, which must be in the order in which the queries were sent. The
+    /// facts come from the gateway `primary`, and the replies of other gateways become
+    /// [`other_views`](Self::other_views). `hosts` contains the results of inspecting hosts.
     pub fn build(primary: &Address, replies: &[Reply], hosts: BTreeMap<HostName, Fact<HostFacts>>) -> Self {
         let cluster = find!(replies, primary, Cluster).value;
         let liveness = find!(replies, primary, Liveness);
@@ -324,7 +333,7 @@ impl Observation {
             ),
             _ => BTreeMap::new(),
         };
-        // The gateway runs the query itself, so an answer without rows is incomplete.
+        // The gateway lists at least this query itself, so an empty answer is incomplete.
         let runs_no_export = find!(replies, primary, Statements).value.known().is_some_and(|rows| {
             let is_removed = |id| node_table.get(id).is_some_and(|node| node.class == NodeClass::Removed);
             !rows.is_empty()
@@ -361,27 +370,28 @@ impl Observation {
         }
     }
 
-    /// Nodes of a class.
+    /// Returns the nodes of a class.
     pub fn of_class(&self, class: NodeClass) -> impl Iterator<Item = &Node> {
         self.nodes.values().filter(move |n| n.class == class)
     }
 
-    /// Nodes whose decommissioning bit is surely not set, live, dead or of unknown life: what the allocator counts.
+    /// Returns the cluster size that the allocator uses: the number of nodes, live or not, that are known not
+    /// to be marked as decommissioning.
     pub fn counted_members(&self) -> usize {
         self.nodes.values().filter(|n| n.decommissioning == Fact::Known(false)).count()
     }
 
-    /// Ids of live Members.
+    /// Returns the ids of the live members.
     pub fn members(&self) -> BTreeSet<NodeId> {
         self.of_class(NodeClass::Member).map(|n| n.id).collect()
     }
 
-    /// The node that owns a store.
+    /// Returns the node that owns a store.
     pub fn node_of_store(&self, store: StoreId) -> Option<&Node> {
         self.nodes.values().find(|n| n.stores.contains_key(&store))
     }
 
-    /// Nodes that are not Removed and advertise `address`. More than one is a conflict; Removed nodes never count.
+    /// Returns the nodes that advertise `address`, except removed ones. More than one is a conflict.
     pub fn at_address(&self, address: &Address) -> Vec<&Node> {
         self.nodes
             .values()
@@ -389,8 +399,8 @@ impl Observation {
             .collect()
     }
 
-    /// The one start mode of all nodes that are not Removed. A dead node whose descriptor has left the gossip (two
-    /// hours after its death) has no say.
+    /// Returns the start mode that all nodes except removed ones share. Unknown if they differ. A dead node
+    /// is ignored once gossip has dropped its descriptor, two hours after its death.
     pub fn start_mode(&self) -> Fact<StartMode> {
         let mut found: Option<&StartMode> = None;
         for node in self.nodes.values().filter(|n| n.class != NodeClass::Removed) {
@@ -407,8 +417,8 @@ impl Observation {
         Fact::from_option(found.cloned(), "no node is known")
     }
 
-    /// The lowest release among nodes that are not Removed. A dead node whose descriptor has left the gossip has no
-    /// say.
+    /// Returns the lowest release among all nodes except removed ones. A dead node is ignored once gossip has
+    /// dropped its descriptor.
     pub fn version(&self) -> Fact<Version> {
         let mut lowest: Option<Version> = None;
         for node in self.nodes.values().filter(|n| n.class != NodeClass::Removed) {
@@ -421,7 +431,7 @@ impl Observation {
         Fact::from_option(lowest, "no node is known")
     }
 
-    /// A setting in force: `None` inside a known fact when the server does not know the name.
+    /// Returns the current value of a setting, or `Known(None)` if the server does not have that setting.
     pub fn setting(&self, name: &str) -> Fact<Option<&str>> {
         self.settings.as_ref().map(|all| all.get(name).map(String::as_str))
     }
@@ -441,12 +451,12 @@ impl Observation {
         self.setting(SYNC_PERIOD).map(|period| period.filter(|p| p.chars().any(|c| matches!(c, '1'..='9'))))
     }
 
-    /// `true` if the cluster is known to have time-series ranges.
+    /// Returns `true` if the cluster is known to have time-series ranges.
     pub(crate) fn has_series(&self) -> bool {
         self.ranges.known().is_some_and(|ranges| ranges.iter().any(|r| r.kind == RangeKind::TimeSeries))
     }
 
-    /// The node as a gateway, when its addresses are known.
+    /// Returns the node as a gateway, if its address is known.
     pub fn gateway_of(&self, node: &Node, inventory: &Inventory) -> Option<Gateway> {
         let address = node.address.known()?.clone();
         let sql_address = node.sql_address.known().cloned().unwrap_or_else(|| address.clone());
@@ -454,7 +464,7 @@ impl Observation {
         Some(Gateway { node: node.id, address, sql_address, host })
     }
 
-    /// The range with this id.
+    /// Returns the range with this id.
     pub fn range(&self, id: RangeId) -> Option<&RangeRow> {
         self.ranges.known()?.iter().find(|r| r.range_id == id)
     }
@@ -491,7 +501,7 @@ fn build_view(primary: &Address, gateway: Address, replies: &[Reply]) -> View {
     }
 }
 
-/// Replies are in the order of asking, one after another.
+/// Computes [`View::skew`]. Assumes that the queries ran one after another, in the order of `replies`.
 fn skew(primary: &Address, gateway: &Address, replies: &[Reply]) -> Fact<SignedDuration> {
     let why = "the first gateway did not answer before and after";
     let time = |r: &Reply| r.result.as_ref().ok().map(|a| a.server_time);
@@ -530,8 +540,8 @@ fn build_nodes(
         };
         let own_stores: Vec<&StoreRow> =
             stores.known().into_iter().flat_map(|rows| rows.iter().filter(|s| s.node_id == id)).collect();
-        // The gossip forgets a node two hours after its end, or when all others restart; what the node wrote of itself
-        // stays.
+        // Gossip drops a node two hours after it stops, or when all other nodes restart. Its status row
+        // remains.
         let told = detail.and_then(|d| d.address.clone());
         let address = told.or_else(|| own_stores.iter().find_map(|s| s.node_address.clone()));
         let replicas = node_replicas(id, &own_stores, &stores, &owned, &counts);
@@ -574,8 +584,8 @@ fn build_nodes(
     table
 }
 
-/// Replicas of a node by descriptors. A node without a status row has none only when every store that any
-/// descriptor names is known to be another node's.
+/// Counts a node's replicas in the range descriptors. For a node without a status row, the count is zero only
+/// if every store in the descriptors is known to belong to another node. Otherwise it is unknown.
 fn node_replicas(
     id: NodeId,
     own: &[&StoreRow],

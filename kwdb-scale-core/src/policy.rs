@@ -9,7 +9,7 @@ use crate::words::parse_size;
 /// Minimum number of remaining nodes. KWDB's manual requires "a minimum of 3 nodes", but the server does not enforce it.
 pub const MIN_MEMBERS: usize = 3;
 
-/// [`Policy::min_disk_percent`] unless given.
+/// Default of [`Policy::min_disk_percent`].
 const MIN_DISK_PERCENT: u32 = 50;
 
 /// Name of the setting that turns the rebalancing of time-series ranges on or off.
@@ -64,10 +64,11 @@ pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
     }
 }
 
-/// Default of [`Policy::stays_down`]: systemd starts a unit with `Restart=` again after 0.1 s unless told otherwise.
+/// Default of [`Policy::stays_down`]. By default, systemd restarts a unit with `Restart=` after 0.1 s.
 const STAYS_DOWN: SignedDuration = SignedDuration::from_secs(5);
 
-/// The default is not written, so that plans made before this wait was known keep their form and id.
+/// The default is not serialized, so that plans from releases without this field keep their JSON and their
+/// id.
 fn is_stays_down(wait: &SignedDuration) -> bool {
     *wait == STAYS_DOWN
 }
@@ -146,7 +147,7 @@ impl Default for Policy {
     }
 }
 
-/// Left out of the JSON form, which is older than the field.
+/// The default is not serialized, so that plans from releases without this field keep their JSON.
 fn is_default_disk_percent(percent: &u32) -> bool {
     *percent == MIN_DISK_PERCENT
 }

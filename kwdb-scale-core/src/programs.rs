@@ -1,7 +1,7 @@
-//! Writes programs that tests run at once.
+//! Writes executable files that tests run immediately.
 //!
-//! Linux runs no file that is open for writing, and a child that another test starts has ours open for a moment. So `install`
-//! writes the file.
+//! Linux refuses to execute a file that is open for writing, and a child process that another test spawns
+//! briefly inherits our open files. A separate `install` process therefore writes the file.
 
 use std::io::{self, Write as _};
 use std::path::Path;

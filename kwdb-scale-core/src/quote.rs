@@ -1,14 +1,15 @@
-//! The one function through which an argument becomes part of a shell text.
+//! Quotes arguments for a shell. All shell quoting goes through this module.
 //!
-//! Commands are run by argv. A shell text exists for people to read and copy, and for transports (such as SSH)
-//! whose far end has no argv.
+//! Commands are run as argument vectors. A command line is needed only for display, and for transports such
+//! as SSH that cannot pass an argument vector.
 
-/// Quotes one argument for a POSIX shell so that the shell gives back exactly the same bytes.
+/// Quotes one argument so that a POSIX shell parses it back to exactly the same bytes.
 ///
-/// A word of harmless characters stays as it is; anything else stands in single quotes. An argument cannot hold a
-/// NUL byte on any POSIX system; one that does is quoted like the rest and refused by whoever runs it.
+/// An argument that has only safe characters is returned unchanged. Any other is put in single quotes. POSIX
+/// does not allow a NUL byte in an argument: such an argument is quoted as usual, and fails when the command
+/// is run.
 pub fn quote(arg: &str) -> String {
-    // `=` is harmless only behind a flag: `a=b` as the first word would be an assignment.
+    // `=` is safe only in a flag: `a=b` as the first word would be an assignment.
     let flag = arg.starts_with("--");
     let harmless = |c: char| {
         c.is_ascii_alphanumeric()
@@ -21,7 +22,7 @@ pub fn quote(arg: &str) -> String {
     format!("'{}'", arg.replace('\'', r"'\''"))
 }
 
-/// Quotes every argument and joins them with blanks.
+/// Quotes every argument and joins them with spaces.
 pub fn line<S: AsRef<str>>(argv: impl IntoIterator<Item = S>) -> String {
     argv.into_iter().map(|arg| quote(arg.as_ref())).collect::<Vec<_>>().join(" ")
 }

@@ -28,7 +28,7 @@ pub struct Rate(u64);
 pub struct RateError;
 
 impl Rate {
-    /// Returns `None` below 1 MiB and above 1 TiB.
+    /// Creates a rate. Returns `None` below 1 MiB and above 1 TiB.
     pub fn new(bytes_per_second: u64) -> Option<Self> {
         let shown = parse_size(&size(bytes_per_second))?;
         (1 << 20..=1 << 40).contains(&shown).then_some(Self(shown))

@@ -1,9 +1,9 @@
-//! The closed set of questions that a [`FactSource`](crate::ports::FactSource) answers, and the typed rows of the
-//! answers.
+//! The fixed set of queries that a [`FactSource`](crate::ports::FactSource) answers, and the typed rows of
+//! the answers.
 //!
-//! Rows are the seam between KWDB and this library: SQL, the simulated cluster and recorded output all deliver
-//! them, and core alone makes an [`Observation`](crate::observation::Observation) of them. A column that is SQL
-//! NULL, or that a release does not have, is `None`: unknown, never zero.
+//! Rows are the interface between KWDB and this library. SQL, the simulated cluster and recorded output all
+//! produce them, and only this crate turns them into an [`Observation`](crate::observation::Observation). A
+//! column that is SQL NULL, or that a release does not have, is `None`, which means unknown and never zero.
 
 use std::collections::BTreeSet;
 
@@ -15,48 +15,52 @@ use crate::host_facts::text;
 use crate::start_command::SharedFlags;
 use crate::topology::{Address, ClusterId, Locality, NodeId, RangeId, StartMode, StoreId};
 
-/// One question out of the closed set.
+/// A query about the cluster.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Query {
-    /// Cluster id, the gateway's own node id and build, and whether the user has the admin role
-    /// (`kwdb_internal.node_build_info`, readable by anyone; `kwdb_internal.is_admin()`).
+    /// The cluster id, the gateway's node id and build, and whether the user has the admin role. Reads
+    /// `kwdb_internal.node_build_info`, which needs no privileges, and `kwdb_internal.is_admin()`.
     Cluster,
     /// `kwdb_internal.gossip_liveness`: one row for every node that ever joined.
     Liveness,
     /// `kwdb_internal.gossip_nodes`: addresses, localities, builds and start modes of nodes known by gossip.
     Nodes,
-    /// `kwdb_internal.kv_store_status` with the health metrics, and from `kv_node_status` when the node wrote them and
-    /// at which address.
+    /// `kwdb_internal.kv_store_status` with the health metrics, joined with the update time and the node's
+    /// address from `kv_node_status`.
     Stores,
     /// Every range of `kwdb_internal.ranges_no_leases` (a scan of the meta ranges).
     Ranges,
-    /// For each of these stores how many ranges name it, learners counted (a scan of the meta ranges, counted at
-    /// the server). A store that no range names is answered with zero, so that its absence can be told apart.
+    /// The number of replicas on each of these stores, including learners. The server counts them in a scan
+    /// of the meta ranges. A store without replicas gets a row with zero, so that a missing row is not
+    /// mistaken for an empty store.
     ReplicaCounts(Vec<StoreId>),
-    /// Up to `limit` ranges that name one of `stores`: those with a learner first, then those with the lowest ids.
+    /// Up to `limit` ranges with a replica on one of `stores`: those with a learner first, then those with
+    /// the lowest ids.
     RangesOn {
-        /// The stores asked about.
+        /// The stores whose ranges are listed.
         stores: Vec<StoreId>,
-        /// At most so many rows.
+        /// Maximum number of rows.
         limit: u32,
     },
-    /// The lease holders of up to `limit` relational ranges that name one of `stores` and have no learner, which is a copy under way,
-    /// lowest range id first (`kwdb_internal.lease_holder(start_key)`: one request for each of these ranges, unlike the view `ranges`, which
-    /// asks for all).
+    /// The lease holders of up to `limit` relational ranges with a replica on one of `stores`, lowest range
+    /// id first. Ranges with a learner (a copy in progress) are skipped.
+    /// `kwdb_internal.lease_holder(start_key)` sends one request for each selected range, whereas the view
+    /// `ranges` sends one for every range.
     LeasesOn {
-        /// The stores asked about.
+        /// The stores whose ranges are listed.
         stores: Vec<StoreId>,
-        /// At most so many rows.
+        /// Maximum number of rows.
         limit: u32,
     },
-    /// The lease holders of these ranges, in the same way. A range that has a learner, keeps time-series data, or is not there any more, has no row.
+    /// Like `LeasesOn`, for these ranges. A range has no row if it has a learner, holds time-series data, or
+    /// no longer exists.
     LeasesOf(Vec<RangeId>),
-    /// `kwdb_internal.zones`: every zone configuration with its target; and from `system.zones` the ids of those that it leaves
-    /// out, see [`ZoneRow::is_dropped`].
+    /// Every zone configuration in `kwdb_internal.zones` with its target, and the ids in `system.zones` that
+    /// the view omits. See [`ZoneRow::is_dropped`].
     Zones,
-    /// Jobs that are neither succeeded, failed nor cancelled.
+    /// Jobs that have not succeeded, failed or been cancelled.
     Jobs,
     /// The named cluster settings. A name that the server does not know yields no row.
     Settings(Vec<String>),
@@ -64,8 +68,8 @@ pub enum Query {
     StartFlags,
     /// Every stream, from `kwdb_internal.kwdb_streams`. Releases before V3.0.0 lack that table.
     Streams,
-    /// Up to `limit` ranges with their sizes and lease holders, which costs the server two requests for each. Selects first all ranges with
-    /// a learner, then `ranges`, then those that name one of `stores`.
+    /// Up to `limit` ranges with their sizes and lease holders, which costs the server two requests for each.
+    /// Selects first all ranges with a learner, then `ranges`, then those with a replica on one of `stores`.
     Moves {
         /// The stores whose ranges are listed.
         stores: Vec<StoreId>,
@@ -88,7 +92,8 @@ pub enum Query {
 }
 
 impl Query {
-    /// Returns `true` if a source may fail this query with `Unsupported`: it is newer than some releases of this crate or of KWDB.
+    /// Returns `true` if a source may fail this query with `Unsupported`, because some releases of this crate
+    /// or of KWDB predate it.
     pub(crate) fn is_optional(&self) -> bool {
         matches!(
             self,
@@ -103,7 +108,7 @@ impl Query {
     }
 }
 
-/// The rows that answer a [`Query`]; the variant matches the query's.
+/// The rows that answer a [`Query`]. The variant matches the query.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -149,10 +154,10 @@ impl Rows {
     }
 }
 
-/// An answer, with the gateway that gave it and the server's `now()` of the same statement.
+/// The rows of a query, with the gateway that returned them and the server's `now()` in the same statement.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Answer {
-    /// The node through which the question was put.
+    /// SQL address of the node that was queried.
     pub gateway: Address,
     /// The gateway's clock when it answered.
     pub server_time: Timestamp,
@@ -169,7 +174,7 @@ pub struct ClusterRow {
     pub gateway_node: NodeId,
     /// The gateway's build tag, such as `V3.2.1`.
     pub build: Option<String>,
-    /// Whether the connected user has the admin role; without it the topology tables cannot be read.
+    /// `true` if the connected user has the admin role, which is required to read the topology tables.
     pub is_admin: Option<bool>,
 }
 
@@ -178,7 +183,7 @@ pub struct ClusterRow {
 pub struct LivenessRow {
     /// The node.
     pub node_id: NodeId,
-    /// Epoch of the record; grows when the node lost its record and took it up again.
+    /// Epoch of the record. It increases when the node regains liveness after losing it.
     pub epoch: Option<i64>,
     /// When the record expires, unless renewed. Compare with the server time of the same answer.
     pub expiration: Option<Timestamp>,
@@ -192,7 +197,7 @@ pub struct LivenessRow {
     pub updated_at: Option<Timestamp>,
 }
 
-/// See [`Query::Nodes`]. A node whose descriptor the gateway has not gossiped has no row.
+/// See [`Query::Nodes`]. A node has no row if the gateway's gossip lacks its descriptor.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NodeRow {
     /// The node.
@@ -207,17 +212,18 @@ pub struct NodeRow {
     pub start_mode: Option<StartMode>,
     /// The build tag, such as `V3.2.1`.
     pub build: Option<String>,
-    /// When the process started: the node's incarnation.
+    /// Start time of the node's process.
     pub started_at: Option<Timestamp>,
-    /// Whether the gateway hears the node by gossip (may flap for a moment).
+    /// `true` if the gateway's gossip reports the node as live. May flap briefly.
     pub is_live: Option<bool>,
-    /// Gossiped replica count; lags up to a minute and falls to zero when the node dies. Shown, never believed.
+    /// Gossiped replica count. It lags by up to a minute and falls to zero when the node dies, so it is only
+    /// displayed.
     pub ranges: Option<u64>,
     /// Gossiped lease count.
     pub leases: Option<u64>,
 }
 
-/// See [`Query::Stores`]. Rows of dead and removed nodes are never deleted by KWDB.
+/// See [`Query::Stores`]. KWDB never deletes the rows of dead and removed nodes.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct StoreRow {
     /// The node that owns the store.
@@ -230,7 +236,7 @@ pub struct StoreRow {
     pub available: Option<u64>,
     /// Bytes used by KWDB; zero during the first minute after a start.
     pub used: Option<u64>,
-    /// Replicas by the node's own count; leftovers of moved replicas may still be counted.
+    /// Number of replicas as the node counts them. May include moved replicas that have not been deleted yet.
     pub range_count: Option<u64>,
     /// Leases held.
     pub lease_count: Option<u64>,
@@ -238,22 +244,23 @@ pub struct StoreRow {
     pub ranges_unavailable: Option<u64>,
     /// Gauge `ranges.underreplicated`.
     pub ranges_underreplicated: Option<u64>,
-    /// Gauge `queue.replicate.purgatory`: replicas for which the allocator found no place.
+    /// Gauge `queue.replicate.purgatory`: replicas for which the allocator found no target store.
     pub replicate_purgatory: Option<u64>,
     /// Gauge `queue.replicate.pending`: replicas that wait for the store's replicate queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicate_pending: Option<u64>,
-    /// When the node wrote this status (`kv_node_status.updated_at`; every 10 s while it lives).
+    /// When the node wrote this status (`kv_node_status.updated_at`). A live node writes one every 10 s.
     pub updated_at: Option<Timestamp>,
     /// When the node's process started (`kv_node_status.started_at`).
     pub started_at: Option<Timestamp>,
-    /// The RPC address that the node advertised when it wrote this status (`kv_node_status.address`). It is kept when
-    /// the gossip has forgotten the node: two hours after its end, or at once when all others restart.
+    /// The RPC address that the node advertised when it wrote this status (`kv_node_status.address`). It
+    /// remains after gossip has dropped the node, which happens two hours after the node stops, or when all
+    /// other nodes restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_address: Option<Address>,
 }
 
-/// Which engine keeps a range's data.
+/// The storage engine that holds a range's data.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RangeKind {
@@ -261,7 +268,7 @@ pub enum RangeKind {
     Relational,
     /// `TS_RANGE`.
     TimeSeries,
-    /// A word that this library does not know, or a release without the column.
+    /// A value that this library does not recognise, or a release without the column.
     Unknown,
 }
 
@@ -284,7 +291,7 @@ pub struct RangeRow {
     pub index: Option<String>,
     /// Stores that hold a voting replica.
     pub replicas: Vec<StoreId>,
-    /// Stores that hold a learner: a copy being made.
+    /// Stores that hold a learner, which is a replica that is still being copied.
     pub learners: Vec<StoreId>,
 }
 
@@ -293,16 +300,16 @@ pub struct RangeRow {
 pub struct ReplicaCountRow {
     /// The store.
     pub store_id: StoreId,
-    /// Ranges that name it as a voter or a learner.
+    /// Number of ranges with a voter or a learner on the store.
     pub replicas: u64,
 }
 
 /// See [`Query::Zones`].
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ZoneRow {
-    /// Id of the object the zone belongs to; equals the table id for a table.
+    /// Id of the object that the zone belongs to. For a table, this is the table id.
     pub zone_id: u64,
-    /// Zero for the object itself; else the number of the index or partition.
+    /// Zero for the object itself, otherwise the number of the index or partition.
     pub subzone_id: u64,
     /// Target as SQL writes it, such as `RANGE default` or `PARTITION a OF TABLE app.public.pt`.
     pub target: Option<String>,
@@ -316,15 +323,16 @@ pub struct ZoneRow {
     pub index: Option<String>,
     /// Partition name.
     pub partition: Option<String>,
-    /// The statement that makes the object's own configuration.
+    /// The statement that sets the object's own configuration.
     pub raw_config_sql: Option<String>,
-    /// The same with everything inherited filled in.
+    /// The same statement, including all inherited values.
     pub full_config_sql: Option<String>,
 }
 
 impl ZoneRow {
-    /// Whether it belongs to a table or database that was dropped or truncated. Its ranges stay until their garbage is collected
-    /// (25 hours by default), with a replication factor that the server does not tell any more.
+    /// Returns `true` if the zone belongs to a table or database that was dropped or truncated. Its ranges
+    /// remain until garbage collection (25 hours by default), but the server no longer reports their
+    /// replication factor.
     pub fn is_dropped(&self) -> bool {
         [&self.target, &self.range_name, &self.database, &self.table, &self.full_config_sql]
             .iter()
@@ -383,23 +391,25 @@ pub struct JobRow {
     pub status: String,
     /// The statement or a description of it.
     pub description: Option<String>,
-    /// What made it, where that was no statement: the name of a schedule, such as `scheduled_table_vacuum`.
+    /// The schedule that created the job, such as `scheduled_table_vacuum`. `None` if a statement did.
     pub made_by: Option<String>,
 }
 
-/// Job types that must not run while nodes leave. `SYNC META CACHE` is how DDL on time-series tables shows, `REPLICA
-/// REBALANCE` places replicas by itself. Types such as `TS TXN` run for ever on every cluster, `SCHEMA CHANGE GC` for a day,
-/// statistics all the time.
+/// Job types that must not run while nodes leave. `SYNC META CACHE` is the type of DDL on time-series tables,
+/// and `REPLICA REBALANCE` places replicas itself. Other types are not listed because they are always or
+/// often present: `TS TXN` runs permanently on every cluster, `SCHEMA CHANGE GC` runs for a day, and
+/// statistics are collected all the time.
 const HINDERING: [&str; 7] =
     ["SCHEMA CHANGE", "SYNC META CACHE", "IMPORT", "EXPORT", "BACKUP", "RESTORE", "REPLICA REBALANCE"];
 
-/// How the names of KWDB's own schedules begin (`sql/alter_schedule.go`). Every hour, or more often, they keep time-series
-/// tables in order by jobs whose type is that of DDL.
+/// Prefix of the names of KWDB's built-in schedules (`sql/alter_schedule.go`). They maintain time-series
+/// tables at least once an hour, with jobs that have the same type as DDL.
 const UPKEEP: &str = "scheduled_table_";
 
 impl JobRow {
-    /// Whether membership is better left alone while it runs: a schema change, import, export, backup, restore or
-    /// rebalance that somebody asked for. The hourly upkeep of time-series tables does not hinder.
+    /// Returns `true` if membership should not change while this job runs. That applies to a schema change,
+    /// import, export, backup, restore or rebalance that a user started, but not to the hourly maintenance of
+    /// time-series tables.
     pub fn hinders(&self) -> bool {
         let upkeep = self.made_by.as_deref().is_some_and(|name| name.starts_with(UPKEEP));
         HINDERING.contains(&self.job_type.as_str()) && !upkeep
@@ -486,7 +496,7 @@ impl StreamRow {
     }
 }
 
-/// Returns the name of a stream as SQL takes it, without control characters.
+/// Formats the name of a stream as a SQL identifier, without control characters.
 pub(crate) fn stream_name(name: &str) -> String {
     let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');

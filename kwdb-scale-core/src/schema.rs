@@ -1,31 +1,32 @@
-//! Reading JSON that names its schema: another major version is refused, fields that are not known are passed over.
+//! Parses JSON documents that carry a schema id. Another major version is rejected, and unknown fields are
+//! ignored.
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-/// Why a JSON text cannot be read.
+/// The error for a JSON document that cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// Not JSON, or not of the right shape.
+    /// The text is not JSON, or has the wrong structure.
     #[error("this is not a {schema}: {reason}")]
     Shape {
-        /// The schema that is read here.
+        /// The expected schema id.
         schema: &'static str,
-        /// What is wrong.
+        /// The parser's error.
         reason: serde_json::Error,
     },
-    /// Written by another major version.
+    /// The document was written by another major version.
     #[error("the schema is '{found}', this library reads '{reads}': use a kwdb-scale of that version")]
     Schema {
-        /// Schema id found.
+        /// The document's schema id.
         found: String,
-        /// Schema id that is read here.
+        /// The expected schema id.
         reads: &'static str,
     },
 }
 
-/// Reads a value whose text names `schema`.
+/// Parses a JSON document whose `schema` field must equal `schema`.
 pub(crate) fn read<T: DeserializeOwned>(text: &str, schema: &'static str) -> Result<T, ReadError> {
     #[derive(Deserialize)]
     struct Head {

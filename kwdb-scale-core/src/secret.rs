@@ -1,4 +1,4 @@
-//! A text that must never be shown.
+//! A string that must never be printed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,12 +11,12 @@ use serde::Deserialize;
 pub struct Secret(String);
 
 impl Secret {
-    /// Takes the text in.
+    /// Wraps a secret string.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// The text itself, for the one call that needs it.
+    /// Returns the secret. Call this only where the value is used.
     pub fn expose(&self) -> &str {
         &self.0
     }

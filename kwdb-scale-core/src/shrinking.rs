@@ -1,8 +1,9 @@
-//! Ranges that have more voters than they will need, because nodes are marked.
+//! Ranges that have more voters than they will need, because nodes are marked as decommissioning.
 //!
-//! On a smaller cluster the allocator wants fewer replicas: with a factor of 5, three instead of five as soon as four
-//! nodes without the mark are left. While a range gives up replicas a node that goes down costs more than its own: KWDB
-//! removes only replicas of which it knows that they are live, and keeps the one that is down.
+//! The allocator requires fewer replicas in a smaller cluster. With a replication factor of 5, it requires
+//! three as soon as only four unmarked nodes are left. A node failure is especially dangerous while a range
+//! drops replicas, because KWDB removes only replicas that it knows to be live, and keeps the one on the
+//! failed node.
 
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
@@ -29,19 +30,20 @@ pub struct ShrinkingRange {
     pub need: u32,
 }
 
-/// What marked nodes mean for the number of replicas.
+/// The effect of marked nodes on the required number of replicas.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Shrinking {
     /// `true` if the ranges of some zone need fewer voters than they would without the marks.
     pub concerns_a_zone: bool,
-    /// The ranges that have not given up their surplus voters yet.
+    /// The ranges that have not dropped their surplus voters yet.
     pub ranges: Vec<ShrinkingRange>,
 }
 
-/// Describes how long ranges of these kinds take to drop their surplus replicas. `is_hurried` is `true` if servers can be asked to.
+/// Describes how long ranges of these kinds take to drop their surplus replicas. `is_hurried` is `true` if
+/// servers can be asked to process ranges ahead of their scanner.
 pub(crate) fn time_to_shrink(kinds: impl Iterator<Item = RangeKind>, is_hurried: bool) -> String {
-    /// Measured on a V3.2.1 whose nodes shared two cores.
+    /// Measured on KWDB V3.2.1, with all nodes sharing two cores.
     const RANGES_A_SECOND: i64 = 5;
     let (count, has_series) =
         kinds.fold((0, false), |(count, has), kind| (count + 1, has || kind != RangeKind::Relational));
@@ -54,12 +56,13 @@ pub(crate) fn time_to_shrink(kinds: impl Iterator<Item = RangeKind>, is_hurried:
 
 /// Finds the ranges that have more voters than they need now that nodes are marked.
 ///
-/// A range that had more for another reason, such as a factor that was lowered, is not among them. Removed nodes are left
-/// out: they lowered the need long ago. Unknown when ranges, zones or marks are.
+/// Ranges that are over-replicated for another reason, such as a lowered replication factor, are not
+/// included. Removed nodes are ignored, because they lowered the required number long ago. The result is
+/// unknown if the ranges, zones or marks are.
 ///
 /// ```
 /// # use kwdb_scale_core::{fact::Fact, observation::Observation, shrinking::shrinking};
-/// /// Whether somebody has to watch over the removal of nodes.
+/// /// Returns `true` if the decommission must be monitored.
 /// fn wants_a_watch(observation: &Observation) -> bool {
 ///     !matches!(shrinking(observation), Fact::Known(found) if found.ranges.is_empty())
 /// }
@@ -68,7 +71,7 @@ pub fn shrinking(obs: &Observation) -> Fact<Shrinking> {
     shrinking_from(obs, obs.counted_members() + obs.of_class(NodeClass::Leaving).count())
 }
 
-/// The same for a need that fell from that of `before` members.
+/// Like [`shrinking`], but compares with the replicas that a cluster of `before` members requires.
 pub(crate) fn shrinking_from(obs: &Observation, before: usize) -> Fact<Shrinking> {
     if let Fact::Unknown(why) = &obs.membership {
         return Fact::unknown(format!("which nodes are marked: {why}"));

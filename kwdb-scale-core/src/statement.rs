@@ -1,18 +1,19 @@
-//! The one SQL text for each [`Query`], and its text rows turned into typed [`Rows`] and back.
+//! The SQL text of each [`Query`], and conversions between text rows and typed [`Rows`].
 //!
-//! Pure: nothing is sent here. A transport sends [`sql`] by the *simple* protocol, so that every value comes as
-//! text and no type has to be looked up in the catalogue, and gives what came back to [`parse`]. The simulator
-//! recognises the text with [`query_of`] and answers it with [`encode`].
+//! This module performs no I/O. A transport sends [`sql`] with the *simple* query protocol and passes the
+//! result to [`parse`]. With that protocol every value arrives as text, so no type has to be looked up in the
+//! catalogue. The simulator recognises a statement with [`query_of`] and answers it with [`encode`].
 //!
-//! Every statement has the same form: one row of the server's clock, `LEFT JOIN`ed with the rows asked for.
-//! So the clock is there even when there are no rows; column `present` is then NULL. Every column is cast to
-//! `STRING`. The dialect is that of KWDB 2.2.1 to 3.2.1 (CockroachDB 20.1); all of it is read-only, touches
-//! only `kwdb_internal`, `system.rangelog` and the ids of `system.zones`, and needs the admin role except for [`Query::Cluster`].
+//! Every statement has the same form: one row with the server's clock, `LEFT JOIN`ed with the requested rows.
+//! The result therefore contains the clock even if no rows match, in which case the column `present` is NULL.
+//! Every column is cast to `STRING`. The dialect is that of KWDB 2.2.1 to 3.2.1 (CockroachDB 20.1). All
+//! statements are read-only, and access only `kwdb_internal`, `system.rangelog`, `system.settings` and the
+//! ids in `system.zones`. All except [`Query::Cluster`] require the admin role.
 //!
-//! `kwdb_internal.ranges` is never used: it asks every leaseholder, and hangs on an unavailable range.
-//! `ranges_no_leases` scans the meta ranges only. It lists voters (also incoming ones of a joint configuration)
-//! and learners; an *outgoing* voter of an unfinished joint configuration is in neither list, which is why one
-//! zero count proves nothing and several samples are taken.
+//! `kwdb_internal.ranges` is never used, because it contacts every leaseholder and hangs on an unavailable
+//! range. `ranges_no_leases` scans only the meta ranges. It lists learners and voters, including the incoming
+//! voters of a joint configuration. It omits the *outgoing* voters of an unfinished joint configuration, so a
+//! single count of zero does not prove that a store is empty, and callers take several samples.
 
 mod cell;
 mod row;
@@ -26,7 +27,7 @@ use crate::rows::{Answer, Query, Rows};
 use crate::topology::{Address, RangeId, StoreId};
 use cell::Table;
 
-/// Why an answer could not be understood.
+/// The error for an answer that cannot be parsed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StatementError {
@@ -36,7 +37,7 @@ pub enum StatementError {
         /// [`name`] of the query.
         query: &'static str,
     },
-    /// A column that cannot be done without is not in the answer.
+    /// A required column is missing.
     #[error("{query}: column '{column}' is missing in the answer")]
     MissingColumn {
         /// [`name`] of the query.
@@ -44,7 +45,7 @@ pub enum StatementError {
         /// The column.
         column: String,
     },
-    /// A value that cannot be done without is NULL.
+    /// A required value is NULL.
     #[error("{query}: column '{column}' is NULL")]
     Null {
         /// [`name`] of the query.
@@ -52,29 +53,29 @@ pub enum StatementError {
         /// The column.
         column: String,
     },
-    /// A value that does not have the form it should have.
+    /// A value has the wrong format.
     #[error("{query}: column '{column}' holds '{value}', which is not {expected}")]
     Malformed {
         /// [`name`] of the query.
         query: &'static str,
         /// The column.
         column: String,
-        /// The value, cut when long.
+        /// The value, truncated if it is long.
         value: String,
-        /// What it should have been.
+        /// The expected format.
         expected: &'static str,
     },
-    /// A row that has not as many values as there are columns.
+    /// The number of values in a row differs from the number of columns.
     #[error("{query}: a row has {values} values for {columns} columns")]
     Width {
         /// [`name`] of the query.
         query: &'static str,
-        /// Values in the row.
+        /// Number of values in the row.
         values: usize,
-        /// Columns of the answer.
+        /// Number of columns in the answer.
         columns: usize,
     },
-    /// The user lacks the admin role, and KWDB then leaves rows out of this answer without an error.
+    /// The user lacks the admin role, so KWDB silently omits rows from this answer.
     #[error(
         "{query}: the user does not have the admin role, so rows are left out (cure: GRANT admin TO the user)"
     )]
@@ -94,7 +95,7 @@ impl From<StatementError> for PortError {
     }
 }
 
-/// A short name of the query for messages and logs.
+/// Returns a short name of the query, for messages and logs.
 pub fn name(query: &Query) -> &'static str {
     match query {
         Query::Cluster => "cluster",
@@ -136,7 +137,7 @@ const MOVE_COLUMNS: &[&str] = &[
     "bytes",
 ];
 
-/// The columns of the answer to [`sql`], in order.
+/// Returns the columns of the answer to [`sql`], in order.
 pub fn columns(query: &Query) -> &'static [&'static str] {
     match query {
         Query::Cluster => &["server_time", "present", "cluster_id", "gateway_node", "build", "is_admin"],
@@ -214,7 +215,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
     }
 }
 
-/// The statement, without a semicolon at its end. Only reads.
+/// Returns the read-only statement for a query, without a trailing semicolon.
 pub fn sql(query: &Query) -> String {
     let (rows, order) = match query {
         Query::Cluster => (
@@ -309,8 +310,9 @@ pub fn sql(query: &Query) -> String {
                 "r.range_id",
             )
         }
-        // A replaced replica is logged for the same reason, but is not the newest one of its range. KWDB does not fold now() into a
-        // constraint on the index, so the limit keeps it from scanning the whole log. It is far above the events between two polls.
+        // The last condition excludes replaced replicas, which are logged with the same reason but are not
+        // the newest replica of their range. KWDB does not turn now() into an index constraint, so the LIMIT
+        // prevents a scan of the whole log. The limit is far above the number of events between two polls.
         Query::Abandoned => (
             "SELECT true AS present, \"rangeID\" AS range_id, timestamp AS removed_at \
              FROM (SELECT \"rangeID\", timestamp, info FROM system.rangelog ORDER BY timestamp DESC LIMIT 2000) \
@@ -386,9 +388,9 @@ pub fn sql(query: &Query) -> String {
     text
 }
 
-/// Which query a text made by [`sql`] is; `None` for any other text.
+/// Returns the query for which [`sql`] produces `text`, or `None` for any other text.
 ///
-/// For servers that stand in for KWDB: they need no SQL engine to answer the closed set.
+/// This lets a simulated server answer the queries without a SQL engine.
 pub fn query_of(text: &str) -> Option<Query> {
     let text = text.trim().trim_end_matches(';').trim_end();
     let stores = || listed(text, StoreId);
@@ -430,15 +432,16 @@ pub fn query_of(text: &str) -> Option<Query> {
     candidates.into_iter().find(|query| sql(query) == text)
 }
 
-/// A text as a SQL literal: `it's` becomes `'it''s'`. KWDB reads a backslash in it as it stands.
+/// Quotes a string as a SQL literal: `it's` becomes `'it''s'`. KWDB does not treat a backslash in it as an
+/// escape.
 pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Turns the text rows of an answer into typed rows.
+/// Parses the text rows of an answer into typed rows.
 ///
-/// Columns are found by name; more of them, or another order, does no harm. An absent column and a NULL are
-/// both `None` where the row type allows it.
+/// Columns are found by name, so their order and extra columns do not matter. A missing column and a NULL
+/// both become `None` if the row type allows it.
 pub fn parse<C: AsRef<str>>(
     query: &Query,
     gateway: &Address,
@@ -479,10 +482,10 @@ pub fn parse<C: AsRef<str>>(
     Ok(Answer { gateway: gateway.clone(), server_time, rows })
 }
 
-/// The text rows that [`parse`] turns into `rows`, with the columns of [`columns`].
+/// Encodes `rows` as text rows, with the columns of [`columns`].
 ///
-/// The inverse of [`parse`], for servers that stand in for KWDB; the user has the admin role. Rows of another
-/// query than `query` yield the answer with no rows.
+/// This is the inverse of [`parse`], for simulated servers. It reports that the user has the admin role. If
+/// `rows` does not match `query`, the answer is empty.
 pub fn encode(
     query: &Query,
     rows: &Rows,
@@ -536,9 +539,10 @@ pub fn encode(
     (columns, out)
 }
 
-/// No replica is being copied: a server that is asked to look at a range meanwhile takes the learner away, and the copy with it
-/// (`AllocatorRemoveLearner`, allocator.go). And no time-series range: a copy that is cut off leaves its rows in the target's engine
-/// (store_snapshot.go).
+/// SQL condition for ranges that a server may safely be asked to process. It excludes ranges with a learner,
+/// because the server would remove the learner and so abort the copy (`AllocatorRemoveLearner`,
+/// allocator.go). It excludes time-series ranges, because an interrupted copy leaves its rows in the target's
+/// engine (store_snapshot.go).
 const QUEUEABLE: &str =
     "array_length(learner_replicas, 1) IS NULL AND range_type IS DISTINCT FROM 'TS_RANGE'";
 
@@ -552,7 +556,7 @@ fn ids(ids: impl Iterator<Item = impl ToString>) -> String {
     format!("ARRAY[{list}]::INT8[]")
 }
 
-/// Reads what [`ids`] wrote first in a text.
+/// Parses the first array that [`ids`] wrote in a statement.
 fn listed<N: std::str::FromStr, T>(text: &str, make: fn(N) -> T) -> Option<Vec<T>> {
     let (_, rest) = text.split_once("ARRAY[")?;
     let (list, _) = rest.split_once(']')?;
@@ -560,7 +564,7 @@ fn listed<N: std::str::FromStr, T>(text: &str, make: fn(N) -> T) -> Option<Vec<T
     ids.map(|id| id.parse().ok().map(make)).collect()
 }
 
-/// Reads `'a', 'it''s'` up to the closing bracket.
+/// Parses a list of literals such as `'a', 'it''s'`, up to the closing bracket.
 fn literals(text: &str) -> Option<Vec<String>> {
     let mut out = Vec::new();
     let mut rest = text;

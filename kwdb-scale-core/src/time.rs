@@ -1,8 +1,8 @@
-//! Sums of times that cannot overflow.
+//! Saturating arithmetic on timestamps.
 
 use jiff::{SignedDuration, Timestamp};
 
-/// Returns the time `by` after `at`, or the last one there is.
+/// Returns `at + by`, or `Timestamp::MAX` on overflow.
 pub(crate) fn later(at: Timestamp, by: SignedDuration) -> Timestamp {
     at.checked_add(by).unwrap_or(Timestamp::MAX)
 }

@@ -1,7 +1,7 @@
-//! What a KWDB cluster is made of: identities, addresses, localities, start modes and the class of a member.
+//! The parts of a KWDB cluster: ids, addresses, localities, start modes and the class of a node.
 //!
-//! Everything here is plain data. Identity of a node is cluster id, node id and store ids together, never its
-//! address: after a machine is re-added with a fresh store two liveness rows share one address.
+//! These types are plain data. A node is identified by its cluster id, node id and store ids, never by its
+//! address: after a machine rejoins with a new store, two liveness rows share one address.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -33,18 +33,19 @@ macro_rules! id {
 }
 
 id!(
-    /// Number of a node as `kwbase node status` shows it. Given in order of arrival and never given again.
+    /// The id of a node, as `kwbase node status` shows it. Ids are assigned in the order of joining and never
+    /// reused.
     NodeId(u32),
     "node "
 );
 id!(
-    /// Number of a store. A node has one or more; the `replicas` column of
-    /// `kwdb_internal.ranges_no_leases` holds *store* ids, which need not equal node ids.
+    /// The id of a store. A node has one or more stores. The `replicas` column of
+    /// `kwdb_internal.ranges_no_leases` holds *store* ids, which may differ from node ids.
     StoreId(u32),
     "s"
 );
 id!(
-    /// Number of a range.
+    /// The id of a range.
     RangeId(u64),
     "r"
 );
@@ -66,12 +67,12 @@ macro_rules! text {
         pub struct $name(String);
 
         impl $name {
-            /// Wraps the text as it is.
+            /// Wraps a string without changing it.
             pub fn new(text: impl Into<String>) -> Self {
                 Self(text.into())
             }
 
-            /// The text.
+            /// Returns the string.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -114,18 +115,18 @@ text!(
     ClusterId
 );
 text!(
-    /// The name by which a caller's inventory knows a machine (or a container); not necessarily a DNS name.
+    /// The name of a machine or container in the caller's inventory. It need not be a DNS name.
     HostName
 );
-/// `host:port` as nodes advertise it and as `--host`, `--join` take it.
+/// A `host:port` address, as nodes advertise it and as `--host` and `--join` take it.
 ///
-/// Two of them are equal if they mean the same: host names ignore case, IP addresses compare by value, and KWDB's port counts where
-/// none is written. The text stays as it was given.
+/// Addresses are compared in normalized form: host names ignore case, IP addresses compare by value, and a
+/// missing port means KWDB's default. The original text is kept for display.
 #[derive(Clone, Deserialize)]
 #[serde(from = "String")]
 pub struct Address(
     String,
-    /// The one spelling of what it means, where that is not the text. Addresses are compared all the time.
+    /// The normalized form, if it differs from the text. Cached because addresses are compared often.
     Option<Box<str>>,
 );
 
@@ -192,7 +193,7 @@ impl From<String> for Address {
 }
 
 impl Address {
-    /// Wraps the text as it is.
+    /// Creates an address, keeping the text as given.
     pub fn new(text: impl Into<String>) -> Self {
         let mut address = Self(text.into(), None);
         let (host, port) = with_port(&address);
@@ -201,33 +202,34 @@ impl Address {
         address
     }
 
-    /// The text.
+    /// Returns the text as given.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The part before the last colon, without brackets around an IPv6 address.
+    /// Returns the part before the last colon, without the brackets around an IPv6 address.
     pub fn host(&self) -> &str {
         let host = self.0.rsplit_once(':').map_or(self.0.as_str(), |(h, _)| h);
         host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host)
     }
 
-    /// The part after the last colon as a port number; `None` when it is absent or not a number.
+    /// Returns the port after the last colon, or `None` if it is missing or not a number.
     pub fn port(&self) -> Option<u16> {
         self.0.rsplit_once(':').and_then(|(_, p)| p.parse().ok())
     }
 
-    /// The part before the port as a number; `None` when it is a name, or absent.
+    /// Returns the host as an IP address, or `None` if it is a name or is missing.
     pub(crate) fn ip(&self) -> Option<IpAddr> {
         let whole = self.0.trim_start_matches('[').trim_end_matches(']');
         self.host().parse().or_else(|_| whole.parse()).ok()
     }
 }
 
-/// KWDB's port for RPC and SQL.
+/// KWDB's default port for RPC and SQL.
 pub const PORT: u16 = 26257;
 
-/// What an address means: its host in lower case, or its IP address, and its port, KWDB's where none is given.
+/// Returns the normalized host (a lower-case name or a canonical IP address) and the port, which defaults to
+/// [`PORT`].
 pub(crate) fn with_port(address: &Address) -> (String, u16) {
     let host = if address.port().is_some() { address.host() } else { address.0.trim_end_matches(':') };
     let host = match address.ip() {
@@ -237,12 +239,12 @@ pub(crate) fn with_port(address: &Address) -> (String, u16) {
     (host, address.port().unwrap_or(PORT))
 }
 
-/// Whether the host of an address stands for every address of a machine, and so for none that others could dial.
+/// Returns `true` if `host` is empty or a wildcard such as `0.0.0.0`, which other machines cannot connect to.
 pub(crate) fn is_any(host: &str) -> bool {
     host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_unspecified())
 }
 
-/// Writes an address; one of IPv6 stands in brackets.
+/// Joins a host and a port, with brackets around an IPv6 address.
 pub(crate) fn join_address(host: &str, port: u16) -> Address {
     if host.contains(':') {
         Address::new(format!("[{host}]:{port}"))
@@ -251,7 +253,8 @@ pub(crate) fn join_address(host: &str, port: u16) -> Address {
     }
 }
 
-/// KWDB fills what is missing in an advertised address from the listening one.
+/// Returns the address that a node advertises. Like KWDB, takes a missing host or port from the listen
+/// address.
 pub(crate) fn advertised(advertise: Option<&Address>, listen: Option<&Address>) -> Option<Address> {
     let parts = |a: &Address| {
         let (host, _) = with_port(a);
@@ -262,7 +265,7 @@ pub(crate) fn advertised(advertise: Option<&Address>, listen: Option<&Address>) 
     Some(join_address(&a_host.or(l_host)?, a_port.or(l_port).unwrap_or(PORT)))
 }
 
-/// A node that stays, through which an act is done.
+/// A remaining node through which queries and commands are sent.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Gateway {
     /// The node.
@@ -271,7 +274,7 @@ pub struct Gateway {
     pub address: Address,
     /// Its SQL address (equal to `address` unless `--sql-addr` was given).
     pub sql_address: Address,
-    /// The host it runs on by the caller's inventory, when known: where a command line is run.
+    /// Its host in the caller's inventory, if known. Commands are run on that host.
     pub host: Option<HostName>,
 }
 
@@ -281,7 +284,7 @@ impl fmt::Display for Gateway {
     }
 }
 
-/// Writes `node 4`, or `nodes 4, 5`.
+/// Formats node ids as `node 4` or `nodes 4, 5`.
 pub(crate) fn ids(nodes: &[NodeId]) -> String {
     let list: Vec<String> = nodes.iter().map(|n| n.0.to_string()).collect();
     match list.as_slice() {
@@ -292,7 +295,8 @@ pub(crate) fn ids(nodes: &[NodeId]) -> String {
 
 /// The ordered `key=value` tiers of a node's `--locality`.
 ///
-/// Never empty on KWDB: a node started without the flag gets `region=NODE<id>`, so two nodes seldom share one.
+/// A KWDB node always has one: without the flag it gets `region=NODE<id>`, so two nodes seldom share a
+/// locality.
 #[derive(Clone, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(from = "String", into = "String")]
 pub struct Locality {
@@ -300,12 +304,12 @@ pub struct Locality {
 }
 
 impl Locality {
-    /// The tiers from the widest to the narrowest.
+    /// Returns the tiers, from the widest to the narrowest.
     pub fn tiers(&self) -> &[(String, String)] {
         &self.tiers
     }
 
-    /// Whether the tier `key=value` is one of this locality's.
+    /// Returns `true` if the locality contains the tier `key=value`.
     pub fn has(&self, key: &str, value: &str) -> bool {
         self.tiers.iter().any(|(k, v)| k == key && v == value)
     }
@@ -351,22 +355,23 @@ impl fmt::Display for Locality {
     }
 }
 
-/// The sub-command with which a node runs; all nodes of a cluster must run with the same one.
+/// The `kwbase` subcommand with which a node runs. All nodes of a cluster must use the same one.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(from = "String", into = "String")]
 pub enum StartMode {
-    /// `kwbase start`: several replicas of each range; may be scaled out and in.
+    /// `kwbase start`: each range has several replicas. The cluster can be scaled out and in.
     MultiReplica,
-    /// `kwbase start-single-replica`: one replica of each user range; may be scaled out, never in.
+    /// `kwbase start-single-replica`: each user range has one replica. The cluster can be scaled out, but not
+    /// in.
     SingleReplica,
-    /// `kwbase start-single-node`: a cluster of one that never grows.
+    /// `kwbase start-single-node`: a single node, which cannot be scaled.
     SingleNode,
-    /// A word that this library does not know. Never treated as one of the others.
+    /// A value that this library does not recognise. It is never treated as one of the other modes.
     Unknown(String),
 }
 
 impl StartMode {
-    /// The sub-command of `kwbase`, which is also what `start_mode` shows.
+    /// Returns the subcommand of `kwbase`, which is also the value of the column `start_mode`.
     pub fn as_str(&self) -> &str {
         match self {
             Self::MultiReplica => "start",
@@ -406,22 +411,22 @@ impl fmt::Display for StartMode {
     }
 }
 
-/// What a liveness row stands for. KWDB keeps only a `decommissioning` bit, so the class is derived.
+/// The membership state of a node. KWDB stores only a `decommissioning` bit, so the class is derived.
 ///
-/// Removed rows stay for ever; they take part in no check, count, sum or address look-up.
+/// The liveness rows of removed nodes stay for ever. Checks, counts and address look-ups ignore them.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeClass {
-    /// The bit is not set and the record has not expired.
+    /// The node is not marked as decommissioning, and its liveness record has not expired.
     Member,
-    /// The bit is set, and the node is live or still holds replicas by range descriptors.
+    /// The node is marked, and is live or still has replicas according to the range descriptors.
     Leaving,
-    /// The bit is set, the record has expired and no range descriptor names one of its stores.
+    /// The node is marked, its liveness record has expired, and no range descriptor lists one of its stores.
     Removed,
-    /// The bit is not set and the record has expired: a member that is down.
+    /// The node is not marked, and its liveness record has expired: a member that is down.
     Dead,
-    /// The facts do not allow a class, for example a set bit on an expired row while the ranges could not be
-    /// read.
+    /// The class cannot be determined, for example for a marked node with an expired record if the ranges
+    /// could not be read.
     Unknown,
 }
 

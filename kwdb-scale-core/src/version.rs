@@ -1,7 +1,7 @@
-//! What each KWDB release can do: its number, and the row of the release table that applies to it.
+//! KWDB release numbers, and the capabilities of each release.
 //!
-//! Source: the tags V2.0.4 to V3.2.1 of KWDB. Releases before 2.2.1 refuse to decommission (and 2.2.0 to join)
-//! when built from the open source, so they are not supported.
+//! The source is KWDB's tags V2.0.4 to V3.2.1. Releases before 2.2.1 are not supported: their open-source
+//! builds refuse to decommission, and 2.2.0 also refuses to join.
 
 use std::fmt;
 
@@ -19,7 +19,7 @@ pub struct Version {
     pub patch: u16,
 }
 
-/// A text that is no release number.
+/// The error for a text that is not a release number.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("'{0}' is not a KWDB release number (such as V3.2.1)")]
 pub struct NotAVersion(pub String);
@@ -27,10 +27,10 @@ pub struct NotAVersion(pub String);
 impl Version {
     /// The oldest release whose open-source build can both join and decommission.
     pub const OLDEST: Self = Self::new(2, 2, 1);
-    /// The newest release that the release table knows.
+    /// The newest release whose capabilities are known.
     pub const NEWEST: Self = Self::new(3, 2, 1);
 
-    /// `V{major}.{minor}.{patch}`.
+    /// Creates the version `V{major}.{minor}.{patch}`.
     pub const fn new(major: u16, minor: u16, patch: u16) -> Self {
         Self { major, minor, patch }
     }
@@ -67,17 +67,17 @@ impl fmt::Display for Version {
     }
 }
 
-/// What a release can do, as far as scaling needs to know.
+/// The features and defaults of a release that affect scaling.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Capabilities {
-    /// `start` and `start-single-replica` know and demand `--brpc-addr` (from V3.0.0).
+    /// `start` and `start-single-replica` require `--brpc-addr` (from V3.0.0).
     pub brpc_addr: bool,
     /// `kv.allocator.ts_store_dead_rebalance.enabled` exists (from V3.0.0).
     pub ts_store_dead_rebalance: bool,
     /// The manual warns that queries may be incomplete during scaling (up to V3.1).
     pub queries_may_be_incomplete: bool,
-    /// Seconds until the liveness record of a silent node expires (9 before V3.2.1, then 15).
+    /// Seconds until the liveness record of an unresponsive node expires (9 before V3.2.1, then 15).
     pub liveness_expiry_secs: u32,
     /// Default of `kv.snapshot_recovery.max_rate` in MiB/s.
     pub snapshot_mib_per_s: u32,
@@ -85,17 +85,19 @@ pub struct Capabilities {
     pub(crate) time_budget_secs: u32,
     /// Default of `ts.raft_log.sync_period`, which exists from V3.0.0.
     pub(crate) sync_period_secs: u32,
-    /// `deploy.sh join` knows `--tls` (from V2.1.0; `join` and `decommission` themselves are in every tag from V2.0.4).
+    /// `deploy.sh join` accepts `--tls` (from V2.1.0). `join` and `decommission` themselves exist in every
+    /// tag from V2.0.4.
     pub deploy_join_tls: bool,
-    /// `deploy.sh join` waits until the node answers (from V3.1.0). Before, it looks once, three seconds after the start,
-    /// and may say that the join failed although the node joins a moment later: the cluster decides, not the marker.
+    /// `deploy.sh join` waits until the node responds (from V3.1.0). Older releases check once, three seconds
+    /// after the start, and may report a failure although the node joins a moment later. Success is therefore
+    /// read from the cluster, not from the script's output.
     pub deploy_join_waits: bool,
     /// `kw-status` is installed (from V3.1.0).
     pub kw_status: bool,
 }
 
 impl Capabilities {
-    /// The row of the release table for `version`; for a newer or unknown one the newest row.
+    /// Returns the capabilities of `version`. A newer or unknown version gets those of [`Version::NEWEST`].
     pub fn of(version: Option<Version>) -> Self {
         let v = version.unwrap_or(Version::NEWEST);
         Self {

@@ -1,8 +1,8 @@
-//! Durations and sizes as people say them.
+//! Formats durations and sizes for display.
 
 use jiff::SignedDuration;
 
-/// Writes a duration in two units at most: `40 s`, `2 min 5 s`, `3 h 10 min`, `2 d 4 h`.
+/// Formats a duration with at most two units: `40 s`, `2 min 5 s`, `3 h 10 min`, `2 d 4 h`.
 pub fn in_words(duration: SignedDuration) -> String {
     let seconds = duration.as_secs().max(0);
     let (large, small, of, units) = match seconds {
@@ -17,7 +17,7 @@ pub fn in_words(duration: SignedDuration) -> String {
     }
 }
 
-/// Writes an estimate, no more precise than it is: `about 40 s`, `about 2 min`, `about 3 h 10 min`.
+/// Formats a rounded estimate: `about 40 s`, `about 2 min`, `about 3 h 10 min`.
 pub fn about(estimate: SignedDuration) -> String {
     let seconds = estimate.as_secs();
     let step = match seconds {
@@ -32,7 +32,7 @@ pub fn about(estimate: SignedDuration) -> String {
     format!("about {}", in_words(SignedDuration::from_secs(rounded.max(step))))
 }
 
-/// Writes a number of bytes as KWDB does: `512 B`, `1.5 GiB`, `16 MiB`.
+/// Formats a number of bytes as KWDB does: `512 B`, `1.5 GiB`, `16 MiB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
     let Some((unit, power)) = UNITS.iter().find(|(_, power)| bytes >> power > 0) else {

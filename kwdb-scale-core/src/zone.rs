@@ -1,8 +1,9 @@
-//! Zone configurations: how many replicas a range wants and where they may be.
+//! Zone configurations: how many replicas a range needs, and where they may be placed.
 //!
-//! A zone is read from the SQL text that KWDB prints in `kwdb_internal.zones`. Which zone a range belongs to
-//! follows the server (`config.DecodeKeyIntoZoneIDAndSuffix`, `sql.getZoneConfig` of V3.2.1): by the start key,
-//! then table, database, `RANGE default`. The `table_id` column is no help: it is 0 for relational ranges.
+//! Zones are parsed from the SQL text in `kwdb_internal.zones`. A range is matched to its zone as on the
+//! server (`config.DecodeKeyIntoZoneIDAndSuffix`, `sql.getZoneConfig` of V3.2.1): the start key gives the
+//! table, and the zone is that of the table, else of its database, else `RANGE default`. The `table_id`
+//! column cannot be used, because it is 0 for relational ranges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,16 +12,16 @@ use crate::fact::Fact;
 use crate::rows::{RangeRow, ZoneRow};
 use crate::topology::Locality;
 
-/// Highest table id whose zone cannot be set on its own (`keys.MaxSystemConfigDescID`).
+/// Highest id of the system tables that cannot have their own zone (`keys.MaxSystemConfigDescID`).
 const MAX_SYSTEM_CONFIG_ID: u64 = 10;
-/// Ids that are no tables; their key space belongs to database `system` (`keys.PseudoTableIDs`).
+/// Ids that are not real tables. Their key space belongs to database `system` (`keys.PseudoTableIDs`).
 const PSEUDO_TABLES: [u64; 5] = [16, 17, 18, 22, 29];
 /// Id of the zone `RANGE default`.
 const DEFAULT_ZONE: u64 = 0;
 /// Id of database `system`.
 const SYSTEM_DATABASE: u64 = 1;
 
-/// What a zone configuration belongs to.
+/// The object that a zone configuration applies to.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum ZoneObject {
     /// `RANGE default`, `meta`, `liveness`, `system` or `timeseries`.
@@ -37,7 +38,6 @@ pub(crate) enum ZoneObject {
     Unknown,
 }
 
-/// Whether a constraint wants or forbids.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ConstraintKind {
     /// `+key=value`
@@ -49,9 +49,8 @@ pub(crate) enum ConstraintKind {
 /// `+key=value`, `-key=value`, or `+attribute` of a store.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Constraint {
-    /// Wants or forbids.
     pub(crate) kind: ConstraintKind,
-    /// Locality key; empty for a node's or store's attribute.
+    /// Locality key. Empty if the constraint is on an attribute of a node or store.
     pub(crate) key: String,
     /// Locality value, or the attribute.
     pub(crate) value: String,
@@ -69,7 +68,7 @@ impl Constraint {
         (!value.is_empty()).then(|| Self { kind, key: key.to_owned(), value: value.to_owned() })
     }
 
-    /// Whether the tier that it names is one of `locality`'s.
+    /// Returns `true` if `locality` contains this constraint's `key=value` tier.
     pub(crate) fn names(&self, locality: &Locality) -> bool {
         locality.has(&self.key, &self.value)
     }
@@ -91,12 +90,11 @@ impl fmt::Display for Constraint {
     }
 }
 
-/// Constraints that hold together.
+/// Constraints that a store must satisfy together.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ConstraintGroup {
-    /// All of them must hold.
     pub(crate) constraints: Vec<Constraint>,
-    /// For so many replicas; `None` for every replica.
+    /// Number of replicas that the group applies to, or `None` for all replicas.
     pub(crate) count: Option<u32>,
 }
 
@@ -118,26 +116,25 @@ impl ConstraintGroup {
 /// A zone configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Zone {
-    /// Id of the object; the table's for its indexes and partitions.
+    /// Id of the object. For an index or a partition, the id of its table.
     pub(crate) id: u64,
-    /// Zero for the object itself.
+    /// Number of the index or partition, or zero for the object itself.
     pub(crate) subzone: u64,
     /// The target as SQL writes it, such as `PARTITION a OF INDEX app.public.pt@primary`.
     pub(crate) target: String,
-    /// What it belongs to.
     pub(crate) object: ZoneObject,
-    /// Wanted replicas, inherited ones filled in.
+    /// Replication factor, which may be inherited.
     pub(crate) num_replicas: Fact<u32>,
-    /// Constraints of this very zone, without inherited ones (only partitions can have any).
+    /// The zone's own constraints, without inherited ones. Only partitions can have constraints.
     pub(crate) constraints: Fact<Vec<ConstraintGroup>>,
-    /// Lease preferences of this very zone, the first the most wanted.
+    /// The zone's own lease preferences, most preferred first.
     pub(crate) lease_preferences: Fact<Vec<ConstraintGroup>>,
     constraints_literal: Option<String>,
     lease_literal: Option<String>,
 }
 
 impl Zone {
-    /// Reads a row.
+    /// Parses a row of `kwdb_internal.zones`.
     pub(crate) fn of_row(row: &ZoneRow) -> Self {
         let name = |s: &Option<String>| s.clone().filter(|s| !s.is_empty());
         let object = match (name(&row.range_name), name(&row.database), name(&row.table)) {
@@ -182,27 +179,28 @@ impl Zone {
         }
     }
 
-    /// The constraints without what names one of `localities`.
+    /// Returns the constraints that remain after removing those that refer to one of `localities`.
     pub(crate) fn kept(&self, localities: &[&Locality]) -> Vec<ConstraintGroup> {
         self.constraints.known().map(|groups| without(groups, localities)).unwrap_or_default()
     }
 
-    /// The constraints as text, such as `[-region=NODE3]`.
+    /// Returns the constraints as text, such as `[-region=NODE3]`.
     pub(crate) fn constraints_text(&self) -> String {
         self.constraints_literal.as_deref().and_then(unquote).unwrap_or_default()
     }
 
-    /// The statement that takes away what names one of `localities`, and the one that brings the present
-    /// constraints back. With `all`, every constraint is taken away. `None` when the zone has none of its own.
+    /// Returns a statement that removes the constraints that refer to one of `localities`, and one that
+    /// restores them. With `all`, every constraint is removed. Returns `None` if the zone has no constraints
+    /// of its own.
     ///
-    /// Nothing here is ever run by this library.
+    /// The statements are only shown to the operator. This library never runs them.
     pub(crate) fn constraint_cure(&self, localities: &[&Locality], all: bool) -> Option<Cure> {
         let old = self.constraints_literal.as_deref()?;
         let kept = if all { Vec::new() } else { without(self.constraints.known()?, localities) };
         Some(self.cure("constraints", &literal(&print_groups(&kept)), old))
     }
 
-    /// The same for lease preferences.
+    /// Like [`Self::constraint_cure`], for lease preferences.
     pub(crate) fn lease_cure(&self, localities: &[&Locality]) -> Option<Cure> {
         let old = self.lease_literal.as_deref()?;
         let kept = without(self.lease_preferences.known()?, localities);
@@ -216,24 +214,25 @@ impl Zone {
     }
 }
 
-/// Two statements for a person to run.
+/// A pair of SQL statements for the operator to run.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Cure {
-    /// Takes the hindrance away.
+    /// Removes the constraints or preferences that block the change.
     pub(crate) exclude: String,
-    /// Brings the present configuration back.
+    /// Restores the current configuration.
     pub(crate) restore: String,
 }
 
-/// The zones that a range may belong to. More than one where the table has zones for indexes or partitions: a
-/// descriptor does not tell which partition its keys are in.
+/// The zones that may apply to a range. There are several if its table has zones for indexes or partitions,
+/// because a descriptor does not show which partition its keys belong to.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Candidates<'a> {
     /// The zone of the table, the database or the cluster, then those of indexes and partitions.
     pub(crate) zones: Vec<&'a Zone>,
-    /// Least factor among them; 1 where the range's table or database was dropped and its factor is not told any more.
+    /// Lowest replication factor of the zones. 1 if the range's table or database was dropped, because KWDB
+    /// then no longer reports its factor.
     pub(crate) min: u32,
-    /// Greatest factor among them.
+    /// Highest replication factor of the zones.
     pub(crate) max: u32,
 }
 
@@ -241,7 +240,7 @@ pub(crate) struct Candidates<'a> {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct ZoneSet {
     zones: Vec<Zone>,
-    /// Places in `zones` by object id, the object itself before its subzones.
+    /// Indices into `zones` by object id. The object's own zone comes before its subzones.
     by_id: BTreeMap<u64, Vec<usize>>,
     by_range: BTreeMap<String, usize>,
     by_database: BTreeMap<String, usize>,
@@ -250,7 +249,7 @@ pub(crate) struct ZoneSet {
 }
 
 impl ZoneSet {
-    /// Reads all rows.
+    /// Parses all rows of `kwdb_internal.zones`.
     pub(crate) fn build(rows: &[ZoneRow]) -> Self {
         let (dropped, rows): (Vec<&ZoneRow>, Vec<&ZoneRow>) = rows.iter().partition(|row| row.is_dropped());
         let mut zones: Vec<Zone> = rows.into_iter().map(Zone::of_row).collect();
@@ -267,12 +266,12 @@ impl ZoneSet {
         Self { zones, ..set }
     }
 
-    /// All zones by id, without those of dropped objects.
+    /// Returns all zones in order of id, except those of dropped objects.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Zone> {
         self.zones.iter()
     }
 
-    /// The zones that `range` may belong to, or why they cannot be told.
+    /// Returns the zones that may apply to `range`, or the reason why they cannot be determined.
     pub(crate) fn candidates(&self, range: &RangeRow) -> Fact<Candidates<'_>> {
         let (base, table) = match place(range) {
             Some(Place::Named(name)) => (self.named(name).or_else(|| self.default_zone()), None),
@@ -312,8 +311,9 @@ impl ZoneSet {
         Fact::Known(Candidates { zones, min, max })
     }
 
-    /// Whether the range has a factor of its own that is not told any more. A dropped database has no name; which of its tables it
-    /// was the parent of cannot be told.
+    /// Returns `true` if the range may belong to a dropped table or database whose replication factor KWDB no
+    /// longer reports. A dropped database has no name, so any table without a database name is assumed to
+    /// have belonged to it.
     fn is_dropped(&self, table: Option<u64>, range: &RangeRow) -> bool {
         let name = |name: &Option<String>| name.as_deref().is_some_and(|n| !n.is_empty());
         let orphan = name(&range.table) && !name(&range.database) && !self.dropped.is_empty();
@@ -370,7 +370,7 @@ fn place(range: &RangeRow) -> Option<Place> {
     }
 }
 
-/// `name`, value text of each field behind `CONFIGURE ZONE USING`.
+/// Returns the name and the value of each field after `CONFIGURE ZONE USING`.
 fn fields(sql: &str) -> Vec<(String, String)> {
     let Some((_, list)) = sql.rsplit_once("CONFIGURE ZONE USING") else { return Vec::new() };
     split_outside_quotes(list)
@@ -387,7 +387,7 @@ fn field<'a>(fields: &'a [(String, String)], name: &str) -> Option<&'a str> {
 /// Splits at commas that are not inside quotes or brackets.
 fn split_outside_quotes(text: &str) -> Vec<&str> {
     let (mut pieces, mut start, mut quote, mut escaped, mut depth) = (Vec::new(), 0, None, false, 0_i32);
-    // All signs that matter are ASCII.
+    // All delimiters are ASCII, so it is safe to iterate over bytes.
     for (at, c) in text.bytes().enumerate() {
         match quote {
             Some(_) if escaped => escaped = false,
@@ -408,7 +408,7 @@ fn split_outside_quotes(text: &str) -> Vec<&str> {
     pieces.into_iter().map(str::trim).filter(|p| !p.is_empty()).collect()
 }
 
-/// The text of `'…'` or `e'…'` as KWDB prints strings.
+/// Returns the contents of a string literal as KWDB prints it: `'…'` or `e'…'`.
 fn unquote(literal: &str) -> Option<String> {
     let (body, escapes) = match literal.strip_prefix(['e', 'E']) {
         Some(rest) => (rest, true),
@@ -431,7 +431,7 @@ fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// `[+a=b, -c=d]`, `{+a=b: 1, '+a=b,+c=d': 2}` or, for lease preferences, `[[+a=b], [+c=d]]`.
+/// Parses `[+a=b, -c=d]`, `{+a=b: 1, '+a=b,+c=d': 2}` or, for lease preferences, `[[+a=b], [+c=d]]`.
 fn groups(text: &str) -> Option<Vec<ConstraintGroup>> {
     let text = text.trim();
     if let Some(inner) = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')) {
@@ -458,7 +458,8 @@ fn groups(text: &str) -> Option<Vec<ConstraintGroup>> {
     Some(if constraints.is_empty() { Vec::new() } else { vec![ConstraintGroup { constraints, count: None }] })
 }
 
-/// The groups without what names one of `localities`. A counted group that names one goes as a whole.
+/// Removes the constraints that refer to one of `localities`. A group with a replica count is removed
+/// entirely if it has such a constraint.
 fn without(groups: &[ConstraintGroup], localities: &[&Locality]) -> Vec<ConstraintGroup> {
     let named = |c: &Constraint| localities.iter().any(|l| c.names(l));
     groups

@@ -2,8 +2,8 @@ use super::*;
 use crate::rows::RangeKind;
 use crate::topology::{RangeId, StoreId};
 
-/// Rows of `kwdb_internal.zones` as KWDB V3.2.1 printed them (partitions with list, map and joint constraints, quoted
-/// names, inherited factors).
+/// Returns rows of `kwdb_internal.zones` recorded from KWDB V3.2.1. They include list, map and combined
+/// constraints on partitions, quoted names, and inherited replication factors.
 fn observed_zones() -> Vec<ZoneRow> {
     let text = include_str!("../tests/data/observed/zones.csv");
     csv::Reader::from_reader(text.as_bytes())
@@ -66,7 +66,7 @@ fn every_observed_zone_is_understood() {
         assert!(z.lease_preferences.known().is_some(), "{z:?}");
         assert_ne!(z.object, ZoneObject::Unknown);
     }
-    // Inherited from DATABASE system although the table's own configuration does not say.
+    // The table's own configuration has no factor, so it inherits that of DATABASE system.
     assert_eq!(zone(&set, "TABLE system.public.replication_stats").num_replicas, Fact::Known(5));
     assert_eq!(zone(&set, "TABLE \"My DB\".public.\"T 1\"").num_replicas, Fact::Known(5));
 }
@@ -150,8 +150,9 @@ fn observed_ranges_find_their_zones() {
         let candidates = found.known().unwrap();
         *by_target.entry(candidates.zones[0].target.clone()).or_default() += 1;
     }
-    // The server's own report (system.replication_stats) of such a cluster: 35 + 2 ranges of database system (the two
-    // tables with a configuration of their own inherit its factor), 1 meta, 2 system, 1 liveness, 18 of the default.
+    // The counts match `system.replication_stats` of such a cluster: 35 + 2 ranges in database system (the
+    // two tables with their own configuration inherit its factor), 1 meta, 2 system, 1 liveness, and 18 in
+    // the default zone.
     assert_eq!(by_target["DATABASE system"], 33);
     assert_eq!(by_target["TABLE system.public.replication_stats"], 1);
     assert_eq!(by_target["TABLE system.public.replication_constraint_stats"], 1);

@@ -8,8 +8,8 @@ use crate::topology::{Address, HostName, NodeClass};
 
 /// A map between hosts and nodes.
 ///
-/// A host and a node match if the node advertises the host's address. Names are never resolved for this, because the match chooses what is
-/// stopped or wiped.
+/// A host and a node match if the node advertises the host's address. DNS names are never resolved for this,
+/// because the match decides which node is stopped or wiped.
 #[derive(Debug)]
 pub struct HostMap<'a> {
     pub(crate) observation: &'a Observation,
@@ -21,7 +21,7 @@ pub struct HostMap<'a> {
 impl<'a> HostMap<'a> {
     /// Matches the hosts of `inventory` with the observed nodes.
     pub fn new(observation: &'a Observation, inventory: &'a Inventory) -> Self {
-        // If two hosts have one address, the first one counts.
+        // If two hosts have the same address, the first one wins.
         let hosts = inventory.hosts.iter().rev().map(|(name, host)| (&host.address, name)).collect();
         let mut nodes: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for node in observation.nodes.values() {

@@ -9,27 +9,28 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Means {
-    /// KWDB's admin RPC: the nodes themselves are asked, and no host needs kwbase for it.
+    /// KWDB's admin RPC. Requests go directly to the nodes, so no host needs `kwbase`.
     AdminRpc {
-        /// Why, for people.
+        /// The reason for this choice, for display.
         why: String,
-        /// Whether nodes are marked on hosts all the same, as `deploy.sh` wants it.
+        /// `true` if nodes are still marked by commands on hosts, as `deploy.sh` requires.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         marks_on_hosts: bool,
     },
     /// Commands on hosts.
     CommandLine {
-        /// Why, for people.
+        /// The reason for this choice, for display.
         why: String,
-        /// The client certificate that a member refused when the admin RPC was tried, as 64 lower-case hex digits of its
-        /// SHA-256: a host that has the same cannot mark.
+        /// SHA-256 (64 lower-case hex digits) of the client certificate that a member rejected when the admin
+        /// RPC was tried. A host with the same certificate cannot mark nodes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         refused: Option<String>,
     },
 }
 
 impl Means {
-    /// Whether a host of a member that stays, or a control host, has to have kwbase for marks.
+    /// Returns `true` if marking nodes requires `kwbase` on the host of a remaining member or on a control
+    /// host.
     pub fn marks_on_hosts(&self) -> bool {
         match self {
             Self::AdminRpc { marks_on_hosts, .. } => *marks_on_hosts,

@@ -1,4 +1,4 @@
-//! One text value of an answer: how KWDB writes each type as text, read and written.
+//! Parses and formats single values in KWDB's text format.
 
 use std::collections::HashMap;
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::StatementError;
 use crate::topology::StoreId;
 
-/// Text rows with their columns by name.
+/// The text rows of an answer, with an index of the column names.
 pub(super) struct Table<'a> {
     query: &'static str,
     index: HashMap<&'a str, usize>,
@@ -18,7 +18,7 @@ pub(super) struct Table<'a> {
 }
 
 impl<'a> Table<'a> {
-    /// Checks that every row is as wide as the columns are many.
+    /// Fails unless every row has one value for each column.
     pub(super) fn new<C: AsRef<str>>(
         query: &'static str,
         columns: &'a [C],
@@ -31,13 +31,14 @@ impl<'a> Table<'a> {
         Ok(Self { query, index, rows })
     }
 
-    /// The first row, which every answer has.
+    /// Returns the first row. Every valid answer has one, because it carries the server's clock.
     pub(super) fn first(&self) -> Result<Cells<'_>, StatementError> {
         let row = self.rows.first().ok_or(StatementError::NoRows { query: self.query })?;
         Ok(Cells { table: self, row })
     }
 
-    /// Makes something of every row but the one that stands for no rows (`present` is NULL).
+    /// Converts each row with `make`. Skips the placeholder row of an empty answer, in which `present` is
+    /// NULL.
     pub(super) fn each<T>(
         &self,
         make: impl Fn(&Cells<'_>) -> Result<T, StatementError>,
@@ -51,37 +52,36 @@ impl<'a> Table<'a> {
     }
 }
 
-/// One row.
+/// One row, whose values are read by column name.
 pub(super) struct Cells<'a> {
     table: &'a Table<'a>,
     row: &'a [Option<String>],
 }
 
 impl Cells<'_> {
-    /// The text; `None` when NULL or without such a column.
+    /// Returns the value, or `None` if it is NULL or the column is missing.
     pub(super) fn text(&self, column: &str) -> Option<&str> {
         let i = *self.table.index.get(column)?;
         self.row.get(i)?.as_deref()
     }
 
-    /// The text, where the empty text stands for absent.
+    /// Like [`Self::text`], but also returns `None` for an empty string.
     pub(super) fn filled(&self, column: &str) -> Option<String> {
         self.text(column).filter(|text| !text.is_empty()).map(str::to_owned)
     }
 
-    /// The text, which must be there.
+    /// Returns the value. Fails if it is NULL or the column is missing.
     pub(super) fn required(&self, column: &str) -> Result<&str, StatementError> {
         self.text(column).ok_or_else(|| self.absent(column))
     }
 
-    /// A whole number that fits `T`.
+    /// Parses an integer that must fit in `T`.
     pub(super) fn number<T: FromStr>(&self, column: &str) -> Result<Option<T>, StatementError> {
         self.with(column, "a whole number in range", |text| text.parse().ok())
     }
 
-    /// A whole number, which must be there.
-    /// A count; one below zero is no count, so it is unknown. KWDB has been seen to print such for a moment after a
-    /// node was killed and started again.
+    /// Parses a count, and treats a negative one as unknown. KWDB can briefly report negative counts after a
+    /// node was killed and restarted.
     pub(super) fn count(&self, column: &str) -> Result<Option<u64>, StatementError> {
         let number: Option<i128> = self.number(column)?;
         Ok(number.and_then(|n| u64::try_from(n).ok()))
@@ -91,7 +91,7 @@ impl Cells<'_> {
         self.number(column)?.ok_or_else(|| self.absent(column))
     }
 
-    /// `true`, `false`, `t` or `f`.
+    /// Parses `true`, `false`, `t` or `f`.
     pub(super) fn bool(&self, column: &str) -> Result<Option<bool>, StatementError> {
         self.with(column, "a truth value", |text| match text {
             "true" | "t" => Some(true),
@@ -100,7 +100,8 @@ impl Cells<'_> {
         })
     }
 
-    /// `2026-11-23 13:44:29.27795+00:00`; without a zone (a `TIMESTAMP` in some releases and tools) it is UTC.
+    /// Parses a time such as `2026-11-23 13:44:29.27795+00:00`. Assumes UTC if there is no offset, which some
+    /// releases and tools omit for a `TIMESTAMP`.
     pub(super) fn timestamp(&self, column: &str) -> Result<Option<Timestamp>, StatementError> {
         self.with(column, "a time", |text| {
             text.parse().ok().or_else(|| {
@@ -110,7 +111,8 @@ impl Cells<'_> {
         })
     }
 
-    /// `1795438488.808905183,0`: seconds and nanoseconds since 1970, then a logical counter that is dropped.
+    /// Parses a time such as `1795438488.808905183,0`: seconds and nanoseconds since 1970, then a logical
+    /// counter, which is ignored.
     pub(super) fn expiration(&self, column: &str) -> Result<Option<Timestamp>, StatementError> {
         self.with(column, "a time of the form seconds.nanoseconds,logical", |text| {
             let wall = match text.split_once(',') {
@@ -130,7 +132,7 @@ impl Cells<'_> {
         })
     }
 
-    /// `{1,2,3}`, which must be there.
+    /// Parses a required list of store ids such as `{1,2,3}`.
     pub(super) fn ids(&self, column: &str) -> Result<Vec<StoreId>, StatementError> {
         let list = self.with(column, "a list of the form {1,2,3}", |text| {
             let inner = text.strip_prefix('{')?.strip_suffix('}')?;
@@ -167,18 +169,18 @@ impl Cells<'_> {
     }
 }
 
-/// A time as `now()::STRING` and `TIMESTAMP::STRING` write it.
+/// Formats a time as `now()::STRING` and `TIMESTAMP::STRING` do.
 pub(super) fn timestamp(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d %H:%M:%S%.f+00:00").to_string()
 }
 
-/// A time as `gossip_liveness.expiration` is written.
+/// Formats a time like the column `gossip_liveness.expiration`.
 pub(super) fn expiration(time: Timestamp) -> String {
     let nanos = time.as_nanosecond();
     format!("{}.{:09},0", nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000))
 }
 
-/// A list of stores as an `INT8[]` is written.
+/// Formats store ids like an `INT8[]`.
 pub(super) fn ids(stores: &[StoreId]) -> String {
     let list = stores.iter().map(|s| s.0.to_string()).collect::<Vec<_>>().join(",");
     format!("{{{list}}}")

@@ -1,4 +1,5 @@
-//! One row of each query: from its text values, and back to them in the order of the columns.
+//! For each query, a function that parses a row from text values, and one (`*_cells`) that formats it in
+//! column order.
 
 use super::StatementError;
 use super::cell::{self, Cells};
@@ -123,7 +124,8 @@ pub(super) fn store_cells(r: &StoreRow) -> Vec<Option<String>> {
 
 pub(super) fn range(c: &Cells<'_>) -> Result<RangeRow, StatementError> {
     let start_key = c.required("start_pretty")?.to_owned();
-    // The descriptor carries a table id for time-series ranges only; the key says it for the others.
+    // Only the descriptor of a time-series range has a table id. For other ranges, take it from the start
+    // key.
     let table_id = match c.number("table_id")?.unwrap_or(0) {
         0 => start_key.strip_prefix("/Table/").and_then(|k| k.split('/').next()).and_then(|n| n.parse().ok()),
         id => Some(id),
@@ -146,7 +148,7 @@ pub(super) fn range(c: &Cells<'_>) -> Result<RangeRow, StatementError> {
 }
 
 pub(super) fn range_cells(r: &RangeRow) -> Vec<Option<String>> {
-    // KWDB has these columns NOT NULL: absent is the empty text, or zero.
+    // These columns are NOT NULL in KWDB, which uses an empty string or zero for a missing value.
     let or_empty = |text: &Option<String>| Some(text.clone().unwrap_or_default());
     vec![
         Some(r.range_id.0.to_string()),

@@ -1,4 +1,4 @@
-//! Round trips by property, and answers in the form that a real V3.2.1 gave.
+//! Property tests of encoding and parsing, and tests with answers recorded from KWDB V3.2.1.
 
 use proptest::collection::vec;
 use proptest::option;
@@ -255,7 +255,7 @@ fn times_of_every_release() {
     assert_eq!(now, "2026-11-23T13:44:29.277952469Z");
     assert_eq!(row.expiration.unwrap().to_string(), "2026-11-23T12:54:48.808905183Z");
     assert_eq!(row.updated_at.unwrap().to_string(), "2026-11-23T12:54:33.811345Z");
-    // A cast TIMESTAMP has a zone; a cluster's time zone setting shows in now().
+    // A TIMESTAMP cast to a string has an offset, and now() uses the cluster's time zone.
     let (now, row) = read("2026-11-23 21:44:29+08:00", "0,0", "2026-11-23 12:54:33.811345+00:00").unwrap();
     assert_eq!(now, "2026-11-23T13:44:29Z");
     assert_eq!(row.updated_at.unwrap().to_string(), "2026-11-23T12:54:33.811345Z");
@@ -277,7 +277,8 @@ fn unknown_is_not_zero() {
     };
     assert_eq!((rows[0].ranges_unavailable, rows[0].capacity), (None, None));
 
-    // Seen on a node that was killed and started again, for some seconds. Its other cells count.
+    // KWDB reported a negative gauge for a few seconds after a node was killed and restarted. The rest of the
+    // row is still used.
     let row = vec![Some(now.into()), Some("t".into()), Some("1".into()), Some("2".into()), Some("-3".into())];
     let Rows::Stores(rows) = parse(&Query::Stores, &gateway(), &columns, &[row]).unwrap().rows else {
         panic!()
@@ -291,7 +292,7 @@ fn unknown_is_not_zero() {
         parse(&Query::Stores, &gateway(), &columns, &[]),
         Err(StatementError::NoRows { query: "stores" })
     );
-    // A count that is not there is an error, since it has no unknown.
+    // A replica count is not optional, so NULL is an error.
     let columns = ["server_time", "store_id", "replicas"];
     let row = vec![Some(now.into()), Some("2".into()), None];
     let error = parse(&Query::ReplicaCounts(vec![StoreId(2)]), &gateway(), &columns, &[row]).unwrap_err();
@@ -324,7 +325,8 @@ fn the_table_id_of_a_relational_range_is_in_its_key() {
     assert_eq!(read("0", "/Table/SystemConfigSpan/Start"), None);
 }
 
-/// The tables of a recorded `kwbase sql --format=table`: columns and rows, the clock put in front.
+/// Parses table number `pick` of recorded `kwbase sql --format=table` output, and prepends a `server_time`
+/// column.
 fn recorded(text: &str, pick: usize) -> (Vec<String>, Vec<Vec<Option<String>>>) {
     let lines: Vec<&str> = text.lines().collect();
     let rule = lines.iter().enumerate().filter(|(_, l)| l.contains("-+-")).map(|(i, _)| i).nth(pick).unwrap();
