@@ -1,4 +1,4 @@
-//! What a caller can choose to make a finding go away.
+//! Options and settings with which a caller can resolve a finding.
 
 use std::fmt;
 
@@ -16,13 +16,13 @@ pub enum Choice {
     ArchiveCertificates,
     /// [`Finish::LeaveDrained`](crate::request::Finish::LeaveDrained).
     LeaveDrained,
-    /// The program that issues certificates, in the description of the cluster.
+    /// Configure the program that issues certificates.
     IssuingProgram,
-    /// Where the authority's private key lies, in the description of the cluster.
+    /// Configure the location of the CA's private key.
     AuthorityKey,
-    /// The host on which commands run when no other can, in the description of the cluster.
+    /// Configure the control host, which runs commands when no member's host can.
     ControlHost,
-    /// A host, in the description of the cluster.
+    /// Add a host to the configuration.
     DescribeHost,
 }
 
@@ -40,7 +40,7 @@ impl Choice {
         Self::DescribeHost,
     ];
 
-    /// Returns the words that stand for it in cures.
+    /// Returns the phrase that cures use for this choice.
     pub const fn words(self) -> &'static str {
         match self {
             Self::MoveOldData => "move the directory aside",
@@ -56,7 +56,7 @@ impl Choice {
     }
 }
 
-/// As [`words`](Choice::words): cures are written with it.
+/// Writes [`words`](Choice::words).
 impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.words())

@@ -1,4 +1,4 @@
-//! What the checks look at, worked out once.
+//! The input of the checks, with derived values that are computed only once.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,35 +24,34 @@ pub(crate) struct Context<'a> {
     pub(crate) obs: &'a Observation,
     /// The host of each node.
     pub(crate) hosts: HostMap<'a>,
-    /// Further facts. Without them, the checks that need them do not run.
+    /// Facts beyond the observation. If `None`, the checks that need them are skipped.
     pub(crate) details: Option<&'a Details>,
-    /// What was asked.
     pub(crate) request: &'a Request,
-    /// The thresholds.
     pub(crate) policy: &'a Policy,
-    /// What it amounts to.
+    /// The hosts that join and the nodes that leave, resolved from the request.
     pub(crate) change: &'a Change,
-    /// Every zone.
+    /// The parsed zone configurations.
     pub(crate) zones: Fact<ZoneSet>,
-    /// Health of all ranges at the present number of members.
+    /// Health of all ranges, for the current number of members.
     pub(crate) health: Fact<RangeHealth>,
-    /// `true` if the cluster has time-series ranges. Finding that out may scan every range.
+    /// `true` if the cluster has time-series ranges. Cached because computing it may scan every range.
     pub(crate) has_series: bool,
     /// The start mode of the cluster.
     pub(crate) mode: Fact<StartMode>,
     /// The nodes that leave.
     pub(crate) leaving: Vec<&'a Node>,
-    /// Live Members that do not leave.
+    /// Live members that do not leave.
     pub(crate) staying: Vec<&'a Node>,
-    /// Live Members that can be asked when the change begins: where nodes are replaced one by one, also those that leave later.
+    /// Live members that can serve as gateways when the change begins. In a one-by-one replacement, this
+    /// includes nodes that leave in later rounds.
     pub(crate) at_first: Vec<&'a Node>,
     flow: OnceCell<Flow>,
-    /// The replicas of tables on each member of a settled cluster, before and after the change.
+    /// Expected number of table replicas on each member once the cluster is balanced, before and after the
+    /// change.
     settled: OnceCell<[BTreeMap<Member, f64>; 2]>,
 }
 
 impl<'a> Context<'a> {
-    /// Works out who stays and who leaves.
     pub(crate) fn new(
         obs: &'a Observation,
         details: Option<&'a Details>,
@@ -88,7 +87,7 @@ impl<'a> Context<'a> {
             .filter(|config| !config.hosts.is_empty() || !config.seeds.is_empty())
     }
 
-    /// Whether the cluster is known to run in single-replica mode.
+    /// Returns `true` if the cluster is known to run in single-replica mode.
     pub(crate) fn single_replica(&self) -> bool {
         self.mode.known() == Some(&StartMode::SingleReplica)
     }
@@ -98,19 +97,20 @@ impl<'a> Context<'a> {
         self.request.operation.is_gone()
     }
 
-    /// Returns `true` if the caller states that the machine of this leaving node will not come back.
+    /// Returns `true` if this node leaves and the caller states that its machine will not come back.
     pub(crate) fn states_gone(&self, node: &Node) -> bool {
         self.is_gone() && self.change.remove.contains(&node.id)
     }
 
-    /// Returns `true` if the change takes over the mark of this node.
+    /// Returns `true` if this node is already marked as decommissioning, and the change takes that over
+    /// (`--take-over`).
     pub(crate) fn adopts(&self, node: &Node) -> bool {
         self.request.operation.takes_over()
             && node.class == NodeClass::Leaving
             && self.change.remove.contains(&node.id)
     }
 
-    /// Returns the nodes whose mark is taken over and that are up.
+    /// Returns the live nodes whose decommission the change takes over.
     pub(crate) fn adopted_and_up(&self) -> Vec<NodeId> {
         self.leaving
             .iter()
@@ -124,12 +124,13 @@ impl<'a> Context<'a> {
         self.obs.counted_members() + self.leaving.iter().filter(|node| self.adopts(node)).count()
     }
 
-    /// Live Members after the change.
+    /// Returns the number of live members after the change.
     pub(crate) fn live_after(&self) -> usize {
         self.staying.len() + self.change.add.len()
     }
 
-    /// What the allocator counts after the change: nodes without the bit, dead ones too.
+    /// Returns the cluster size that the allocator uses after the change: all unmarked nodes, including dead
+    /// ones.
     pub(crate) fn counted_after(&self) -> usize {
         let counted = self.obs.counted_members();
         let leaving =
@@ -137,17 +138,17 @@ impl<'a> Context<'a> {
         (counted + self.change.add.len()).saturating_sub(leaving)
     }
 
-    /// Localities of the leaving nodes, as far as they are known.
+    /// Returns the known localities of the leaving nodes.
     pub(crate) fn leaving_localities(&self) -> Vec<&'a Locality> {
         self.leaving.iter().filter_map(|n| n.locality.known()).collect()
     }
 
-    /// Stores of the leaving nodes.
     pub(crate) fn leaving_stores(&self) -> BTreeSet<StoreId> {
         self.leaving.iter().flat_map(|n| n.stores.keys().copied()).collect()
     }
 
-    /// Returns where the replicas of the leaving nodes can go. Nothing moves if the ranges or zones are unknown, which other checks refuse.
+    /// Returns where the replicas of the leaving nodes can go. Empty if the ranges or zones are unknown, in
+    /// which case other checks refuse the change.
     pub(super) fn flow(&self) -> &Flow {
         self.flow.get_or_init(|| {
             let (Fact::Known(ranges), Fact::Known(zones)) = (&self.obs.ranges, &self.zones) else {
@@ -175,7 +176,8 @@ impl<'a> Context<'a> {
         Layout::new(self.obs, self.staying.iter().copied(), &self.change.add)
     }
 
-    /// Estimates the bytes with which a new host ends, from the `bytes` that `peers` have together now.
+    /// Estimates the bytes that a new host will hold once the cluster is balanced, given that `peers` now
+    /// hold `bytes` in total.
     pub(super) fn bytes_on_new_host(&self, host: &HostName, peers: &[&Node], bytes: u64) -> Option<u64> {
         let [before, after] = self.settled.get_or_init(|| {
             let known = self.obs.ranges.known().zip(self.zones.known());
@@ -190,7 +192,6 @@ impl<'a> Context<'a> {
         (theirs > 0.0).then(|| (bytes as f64 * own / theirs).round() as u64)
     }
 
-    /// The disks of the nodes.
     pub(crate) fn disks(&self) -> Disks<'_> {
         Disks::new(&self.hosts)
     }

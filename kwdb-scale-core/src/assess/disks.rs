@@ -1,7 +1,9 @@
-//! The disks of a node: those of its stores by KWDB's figures, and that of its time-series data by its host.
+//! The disks of a node. KWDB reports the usage of its stores, and its host reports that of the time-series
+//! disk.
 //!
-//! KWDB's figures mislead where time-series data lies outside the store (`computeCapacity`, storage/mvcc.go). `used` leaves that data
-//! out, and `capacity` and `available` are sums of both file systems, or leave out one that is mounted below the store.
+//! KWDB's figures are misleading if time-series data is outside the store (`computeCapacity`,
+//! storage/mvcc.go). `used` omits that data. `capacity` and `available` either add up both file systems, or
+//! omit one that is mounted below the store.
 
 use std::path::Path;
 
@@ -11,24 +13,27 @@ use crate::observation::{HostMap, Node, Observation};
 use crate::rows::StoreRow;
 use crate::topology::{HostName, NodeClass, StoreId, with_port};
 
-/// The disk of a store as the allocator sees it: what others keep there counts as not there (`FractionUsed`, roachpb/metadata.go).
+/// The disk of a store as the allocator sees it: space that other programs use counts as neither used nor
+/// available (`FractionUsed`, roachpb/metadata.go).
 #[derive(Clone, Copy)]
 pub(crate) struct Disk {
-    /// Bytes of the node's files.
+    /// Bytes that the node's files use.
     pub(crate) used: u64,
-    /// Bytes that they may take in all.
+    /// Bytes that the node's files may use in total: `used` plus the free space.
     pub(crate) room: u64,
-    /// Bytes of the whole disk.
+    /// Size of the whole disk in bytes.
     pub(crate) size: u64,
 }
 
 impl Disk {
-    /// Returns `None` if a figure is unknown. `own` is the file system of the store alone, where KWDB adds another one to it.
+    /// Returns `None` if a figure is unknown. `own` is the store's own file system. It caps KWDB's figures if
+    /// those include a second file system.
     fn of(row: &StoreRow, own: Option<&Space>) -> Option<Self> {
         let size = row.capacity?.min(own.map_or(u64::MAX, |space| space.size));
         let free = row.available?.min(own.map_or(u64::MAX, |space| space.free));
         let disk = match row.used? {
-            // In the first minute of a process, or behind a link. All that is not free counts then.
+            // KWDB reports 0 in the first minute after a start, and for a store that is a symbolic link.
+            // Count all occupied space instead.
             0 => Self { used: size.saturating_sub(free), room: size, size },
             used => Self { used, room: free.saturating_add(used), size },
         };
@@ -50,14 +55,15 @@ impl Disk {
     }
 }
 
-/// Returns `true` if a store still reports no bytes although it has had time to measure them, which takes a minute. KWDB does not follow a
-/// store directory that is a symbolic link (`computeCapacity`, storage/mvcc.go).
+/// Returns `true` if a store still reports 0 used bytes, although the minute that KWDB needs to measure them
+/// has passed. KWDB does not follow a store directory that is a symbolic link (`computeCapacity`,
+/// storage/mvcc.go).
 pub(crate) fn is_never_measured(row: &StoreRow) -> bool {
     let age = row.updated_at.zip(row.started_at).map(|(updated, started)| updated.duration_since(started));
     row.used == Some(0) && age.is_some_and(|age| age.as_mins() >= 2)
 }
 
-/// A directory of time-series data that KWDB's figures leave out, and its file system.
+/// A time-series directory that KWDB's usage figures omit, with its file system.
 pub(crate) struct SeriesDisk<'a> {
     pub(crate) host: &'a HostName,
     pub(crate) directory: &'a str,
@@ -67,7 +73,7 @@ pub(crate) struct SeriesDisk<'a> {
 }
 
 impl SeriesDisk<'_> {
-    /// All that is on the file system counts: nothing tells the time-series data apart.
+    /// Counts all used space of the file system, because the size of the time-series data alone is not known.
     pub(crate) fn disk(&self) -> Disk {
         let Space { size, free, .. } = *self.space;
         Disk { used: size.saturating_sub(free), room: size, size }
@@ -86,24 +92,25 @@ impl<'a> Disks<'a> {
         Self { obs: hosts.observation, hosts }
     }
 
-    /// Returns each store of a node with its disk, or with `None` where a figure is unknown.
+    /// Returns each store of a node with its disk, which is `None` if a figure is unknown.
     pub(crate) fn of_stores(self, node: &Node) -> Vec<(StoreId, Option<Disk>)> {
         let is_apart = matches!(self.of_series(node), Ok(Some(disk)) if disk.is_own);
         let told = self.host(node).ok().filter(|_| is_apart);
-        // A node numbers its stores in the order of its command line.
+        // A node assigns store ids in the order of its `--store` flags.
         let mut spaces = told.into_iter().flat_map(|(_, _, all)| used_for(all, DirectoryUse::Store));
         let disk = |row| Disk::of(row, spaces.next().and_then(|f| f.space.known()));
         node.stores.keys().copied().zip(node.stores.values().map(|store| &store.status).map(disk)).collect()
     }
 
-    /// Returns the time-series disk of a node. `None` where the data lies in the first store, whose figures count it.
+    /// Returns the time-series disk of a node, or `None` if that data is inside the first store and so
+    /// included in KWDB's figures.
     ///
     /// # Errors
-    /// Why that is unknown.
+    /// Returns the reason if the disk is unknown.
     pub(crate) fn of_series(self, node: &Node) -> Result<Option<SeriesDisk<'a>>, String> {
         let (host, facts, all) = self.host(node)?;
         let first = facts.stores.first();
-        // The disk of a directory that is not the node's says nothing.
+        // If the configured store is not this node's, the host's figures are for the wrong disk.
         if let Some(store) = first.filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
             return Err(format!("host {host}: its configured store {} does not exist", store.path));
         }
@@ -112,7 +119,7 @@ impl<'a> Disks<'a> {
         {
             return Err(format!("host {host}: its configured store is that of {}", other.id));
         }
-        // Only the first directory holds such data (server/config.go).
+        // KWDB writes time-series data only to the first directory (server/config.go).
         let Some(series) = used_for(all, DirectoryUse::TimeSeries).next() else {
             return match first.and_then(StoreFacts::series_mount) {
                 Some(mount) => {
@@ -133,10 +140,11 @@ impl<'a> Disks<'a> {
         Ok((!is_counted).then_some(disk))
     }
 
-    /// Returns the disk to which a new node on `host` would write time-series data, also if that is the disk of its store.
+    /// Returns the disk to which a new node on `host` would write time-series data, even if that is the disk
+    /// of its store.
     ///
     /// # Errors
-    /// Why that is unknown.
+    /// Returns the reason if the disk is unknown.
     pub(crate) fn of_new_host(self, host: &'a HostName) -> Result<SeriesDisk<'a>, String> {
         let (_, all) = self.file_systems(host)?;
         let first = used_for(all, DirectoryUse::TimeSeries).chain(used_for(all, DirectoryUse::Store)).next();
@@ -150,32 +158,35 @@ impl<'a> Disks<'a> {
         Ok(SeriesDisk { host, directory, space, is_own: stores.all(|store| store.mount != space.mount) })
     }
 
-    /// Counts those of `nodes` whose time-series data lies on the same file system of the same machine as that of `node`. At least 1.
+    /// Counts the `nodes` that keep time-series data on the same file system and machine as `node`. Returns
+    /// at least 1.
     pub(crate) fn sharing<'n>(self, node: &Node, nodes: impl IntoIterator<Item = &'n Node>) -> u64 {
         let disk = |node: &Node| self.of_series(node).ok().flatten();
         disk(node).map_or(1, |own| self.count_same(&own, nodes.into_iter().filter_map(disk)))
     }
 
-    /// Counts those of `disks` that are the same file system of the same machine as `own`. At least 1.
+    /// Counts the `disks` that are the same file system on the same machine as `own`. Returns at least 1.
     pub(crate) fn count_same(self, own: &SeriesDisk<'_>, disks: impl Iterator<Item = SeriesDisk<'a>>) -> u64 {
         let machine = |disk: &SeriesDisk<'_>| {
             self.hosts.inventory.hosts.get(disk.host).map(|host| with_port(&host.address).0)
         };
         let Space { source, mount, .. } = own.space;
-        // Every tmpfs has the same source. A device may be mounted in several places.
+        // All tmpfs mounts have the same source, so compare mount points too. A real device is the same
+        // wherever it is mounted.
         let is_same =
             |other: &Space| other.source == *source && (other.mount == *mount || source.starts_with("/dev/"));
         (disks.filter(|other| is_same(other.space) && machine(other) == machine(own)).count() as u64).max(1)
     }
 
-    /// Returns a node's part of all that is on its time-series disk.
+    /// Returns the used bytes of a node's time-series disk, divided evenly among the nodes that share the
+    /// disk.
     pub(crate) fn series_bytes(self, node: &Node, series: &SeriesDisk<'_>) -> u64 {
         let present = self.obs.nodes.values().filter(|other| other.class != NodeClass::Removed);
         series.disk().used / self.sharing(node, present)
     }
 
-    /// Says of each of these nodes why its time-series disk is unknown. Says nothing unless the cluster has such data, or one of them
-    /// such a disk.
+    /// Returns one line for each of `nodes` whose time-series disk is unknown, with the reason. Empty unless
+    /// the cluster has time-series data or one of the nodes has a separate disk for it.
     pub(crate) fn unknown_series(self, nodes: &[&Node]) -> Vec<String> {
         let has_own = |node: &&Node| matches!(self.of_series(node), Ok(Some(disk)) if disk.is_own);
         if !self.obs.has_series() && !nodes.iter().any(has_own) {
@@ -187,7 +198,7 @@ impl<'a> Disks<'a> {
             .collect()
     }
 
-    /// Returns the host of a node and its first store there, if the host was looked at.
+    /// Returns the host of a node and the path of its first store, if the host was inspected.
     pub(crate) fn first_store(self, node: &Node) -> Option<(&'a HostName, &'a str)> {
         let (host, facts, _) = self.host(node).ok()?;
         Some((host, &facts.stores.first()?.path))
@@ -212,7 +223,8 @@ impl<'a> Disks<'a> {
     }
 }
 
-/// The node of the cluster whose directory a store is, by the address that it wrote there. Never a removed one.
+/// Returns the node that uses a store directory, identified by the address that it wrote into the directory.
+/// Ignores removed nodes.
 pub(super) fn node_of<'a>(obs: &'a Observation, store: &StoreFacts) -> Option<&'a Node> {
     obs.at_address(store.advertised.known()?.as_ref()?).pop()
 }

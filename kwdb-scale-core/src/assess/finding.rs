@@ -1,22 +1,22 @@
-//! What a check says.
+//! The results of checks.
 
 use std::fmt;
 
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
-/// The fact of a refusal that only members that are down cause.
+/// The fact named in [`Retry::WhenFactChanges`] if the only cause of a refusal is that members are down.
 pub(super) const MEMBERS_DOWN: &str = "members that are down";
 
-/// How much a finding weighs for the operation at hand.
+/// The severity of a finding for the requested operation.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// To know; nothing to do.
+    /// For information. No action is needed.
     Info,
-    /// The operation may go on; somebody should look.
+    /// The operation may proceed, but the operator should review the finding.
     Warn,
-    /// The operation must not go on.
+    /// The operation must not proceed.
     Refuse,
 }
 
@@ -30,42 +30,42 @@ impl fmt::Display for Severity {
     }
 }
 
-/// When it makes sense to ask again.
+/// When a refused request is worth retrying.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Retry {
-    /// After so long; the condition passes by itself.
+    /// After this delay, because the condition clears by itself.
     After(SignedDuration),
     /// When the named fact changes.
     WhenFactChanges(String),
-    /// When a person has done something.
+    /// After the operator has intervened.
     NeedsPerson,
     /// Never: the request itself is impossible on this cluster.
     Never,
 }
 
-/// One thing that a check found.
+/// One result of a check.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Finding {
-    /// Which check, by its stable name such as `members-alive`.
+    /// The stable name of the check, such as `members-alive`.
     pub check: String,
-    /// How much it weighs.
+    /// Its severity.
     pub severity: Severity,
     /// One sentence that names the input and the reason.
     pub message: String,
-    /// The facts it rests on, one a line.
+    /// The facts that support it, one per line.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub evidence: Vec<String>,
-    /// What to do about it, where something can be done.
+    /// How to resolve it, if that is possible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cure: Option<String>,
-    /// When to ask again; `None` for findings that are no refusal.
+    /// When to retry. `None` unless the finding is a refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
 }
 
 impl Finding {
-    /// A finding without evidence, cure or retry.
+    /// Creates a finding without evidence, cure or retry.
     pub fn new(check: &str, severity: Severity, message: impl Into<String>) -> Self {
         Self {
             check: check.to_owned(),
@@ -77,8 +77,8 @@ impl Finding {
         }
     }
 
-    /// Returns `true` if waiting may help: the refusal names a time, or comes from the cluster's health, which a repair or a restart
-    /// mends.
+    /// Returns `true` if waiting may help: the refusal has a retry delay, or concerns the cluster's health,
+    /// which a repair or a restart restores.
     pub fn may_pass(&self) -> bool {
         match &self.retry {
             Some(Retry::After(_)) => true,
@@ -102,14 +102,14 @@ impl Finding {
         self
     }
 
-    /// Says what to do.
+    /// Sets the cure.
     #[must_use]
     pub fn cure(mut self, cure: impl Into<String>) -> Self {
         self.cure = Some(cure.into());
         self
     }
 
-    /// Says when to ask again.
+    /// Sets when to retry.
     #[must_use]
     pub fn retry(mut self, retry: Retry) -> Self {
         self.retry = Some(retry);

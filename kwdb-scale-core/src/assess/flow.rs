@@ -1,7 +1,8 @@
 //! Estimates where the data of leaving nodes goes.
 //!
-//! A replica gets a new place only if its range still needs it, and only on a node that has no replica of that range. Among these, the
-//! [`Layout`] chooses. The sizes of ranges are not read, so a node's bytes are divided evenly among its replicas.
+//! A replica is recreated only if its range still needs it, and only on a node that has no replica of that
+//! range. The [`Layout`] predicts which of those nodes KWDB chooses. The sizes of ranges are not read, so a
+//! node's bytes are divided evenly among its replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +33,7 @@ impl Data {
     }
 }
 
-/// Bytes on a leaving node, and the ranges that they belong to.
+/// Bytes on a leaving node, and the kinds of ranges that they belong to.
 pub(crate) struct Load {
     pub(crate) node: NodeId,
     pub(crate) bytes: u64,
@@ -59,13 +60,16 @@ pub(crate) struct Flow {
 #[derive(Debug)]
 struct Replica {
     data: Data,
-    /// The probability that it gets a new place instead of being dropped.
+    /// The probability that it is recreated on another node instead of being dropped.
     placed: f64,
-    /// The number of nodes that can take it, if each of them must take a replica of its range.
+    /// The number of nodes that can take it, if so few remain that each of them must take a replica of its
+    /// range.
     forced_takers: Option<usize>,
-    /// For each group of the layout, the probability that a node that can take it does.
+    /// For each locality group of the layout, the probability that a given eligible node of the group
+    /// receives it.
     chances: Arc<[f64]>,
-    /// The remaining nodes that cannot take it, with their groups.
+    /// The remaining nodes that already have a replica of its range and so cannot take it, each with its
+    /// locality group.
     holders: Vec<(NodeId, usize)>,
 }
 
@@ -147,7 +151,8 @@ pub(crate) fn table_factors(ranges: &[RangeRow], zones: &ZoneSet) -> Factors {
     count_factors(ranges.iter().filter(|range| !has_tables || Data::of(range) != Data::System), zones)
 }
 
-/// Counts ranges by their replication factor. Where that is unknown, it is taken to be the number of replicas.
+/// Counts ranges by their replication factor. A range's current number of replicas is used if its factor is
+/// unknown.
 pub(crate) fn count_factors<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>, zones: &ZoneSet) -> Factors {
     let mut factors = Factors::new();
     for range in ranges {
@@ -157,7 +162,7 @@ pub(crate) fn count_factors<'a>(ranges: impl IntoIterator<Item = &'a RangeRow>, 
     factors
 }
 
-/// Counts the time-series replicas of some nodes.
+/// Counts the time-series replicas on `nodes`.
 pub(crate) fn series_replicas(ranges: &[RangeRow], nodes: &[&Node]) -> u64 {
     let stores: BTreeSet<&StoreId> = nodes.iter().flat_map(|node| node.stores.keys()).collect();
     let series = ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries);
@@ -168,16 +173,17 @@ pub(crate) fn series_replicas(ranges: &[RangeRow], nodes: &[&Node]) -> u64 {
 pub(crate) struct Inflow<'a> {
     layout: &'a Layout,
     total: f64,
-    /// For each group, the share of a node that can take every replica.
+    /// For each locality group, what a node would receive if it were eligible for every replica.
     most: Vec<Sum>,
-    /// The part of that share that each remaining node cannot take.
+    /// For each remaining node, the part of `most` that it cannot receive because it already has those
+    /// ranges.
     excluded: BTreeMap<NodeId, Sum>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Sum {
     replicas: usize,
-    /// Those of the replicas for which no other node is more diverse.
+    /// Number of those replicas for which no other node gives better locality diversity.
     preferred: usize,
     expected: f64,
     forced: f64,
@@ -186,9 +192,10 @@ struct Sum {
 /// The bytes that arrive on one node.
 #[derive(Clone, Copy)]
 pub(crate) struct Share {
-    /// The bytes if each replica goes to one of the most diverse nodes. `None` if this node gets replicas only when those are full.
+    /// Expected bytes if each replica goes to one of the nodes with the best locality diversity. `None` if
+    /// this node gets replicas only when those are full.
     pub(crate) expected: Option<u64>,
-    /// The part that no other node can take.
+    /// Bytes that no other node can take.
     pub(crate) forced: u64,
 }
 
@@ -210,7 +217,7 @@ impl Inflow<'_> {
         }
     }
 
-    /// Returns the bytes that get a new place.
+    /// Returns the total bytes that are copied to other nodes.
     pub(crate) fn total(&self) -> u64 {
         self.total.round() as u64
     }

@@ -1,8 +1,10 @@
-//! Predicts which members KWDB gives replicas to: those with the most diverse localities first, and among them the emptiest
-//! (`candidate.compare`, allocator_scorer.go).
+//! Predicts on which members KWDB places replicas. It prefers the members whose localities differ most from
+//! those of the range's other replicas (diversity), and among those the emptiest (`candidate.compare`,
+//! allocator_scorer.go).
 //!
-//! Members that KWDB cannot tell apart form a group, so the cost depends on the number of zones instead of the number of nodes. Nodes with
-//! KWDB's default of one region each are a single group, and so are nodes that all have the same locality.
+//! Members whose localities are equivalent for this purpose form a group, so the cost depends on the number
+//! of zones instead of the number of nodes. Nodes with KWDB's default of one region each form a single group,
+//! and so do nodes that all have the same locality.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +12,12 @@ use crate::health::needed;
 use crate::observation::{Node, Observation};
 use crate::topology::{HostName, Locality, NodeId};
 
-/// The diversity of two localities that differ in their first tier. Every number of tiers up to 16 divides it.
+/// The diversity score of two localities that differ in their first tier. It is divisible by every number of
+/// tiers up to 16, so scores are exact integers.
 const MOST_DIVERSE: u64 = 720_720;
-/// The number of ranges that are placed for each group to find the settled distribution.
+/// Number of range placements that are simulated for each group to estimate the balanced distribution.
 const SAMPLES: usize = 128;
-/// The number of choices that are followed if a range gets several replicas at once.
+/// Maximum number of placement sequences that are explored if a range gets several replicas at once.
 const PATHS: usize = 64;
 
 /// The number of ranges with each replication factor.
@@ -30,7 +33,7 @@ pub(crate) enum Member {
 }
 
 impl Member {
-    /// Pairs nodes and new hosts with their localities, where those are known.
+    /// Pairs nodes and new hosts with their localities, or with `None` if that is unknown.
     pub(crate) fn list<'a>(
         obs: &'a Observation,
         nodes: impl IntoIterator<Item = &'a Node>,
@@ -47,21 +50,22 @@ impl Member {
 pub(crate) struct Layout {
     members: BTreeMap<Member, usize>,
     groups: Vec<Group>,
-    /// The diversity of a member of one group and another member of a second group.
+    /// `diversity[a][b]` is the diversity score of two distinct members from groups `a` and `b`.
     diversity: Vec<Vec<u64>>,
 }
 
 #[derive(Debug)]
 struct Group {
-    /// The tiers that its members share with any other member. In the next tier, each of them is unique.
+    /// The leading locality tiers that its members have in common with at least one other member. Each member
+    /// has a unique value in the next tier.
     shared: Vec<Tier>,
-    /// The number of tiers of its members.
+    /// The number of tiers in its members' localities.
     depth: usize,
     size: usize,
 }
 
 impl Group {
-    /// `DiversityScore`, roachpb/metadata.go.
+    /// Scores how much two groups' localities differ, like `DiversityScore` in roachpb/metadata.go.
     fn diversity(&self, other: &Self) -> u64 {
         let depth = self.depth.min(other.depth) as u64;
         match depth.saturating_sub(common_tiers(&self.shared, &other.shared) as u64) {
@@ -77,7 +81,7 @@ pub(crate) fn common_tiers(a: &[Tier], b: &[Tier]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a.1 == b.1).count()
 }
 
-/// Returns the most leading tiers that a majority of the replicas at these localities share.
+/// Returns the largest number of leading tiers that a majority of these localities have in common.
 pub(crate) fn majority_tiers(localities: &[&[Tier]]) -> usize {
     let of = |own: &&[Tier]| {
         let mut common: Vec<usize> = localities.iter().map(|other| common_tiers(own, other)).collect();
@@ -88,7 +92,8 @@ pub(crate) fn majority_tiers(localities: &[&[Tier]]) -> usize {
 }
 
 impl Layout {
-    /// Groups the nodes and the new hosts. An unknown locality counts as unique, unless all others form one group.
+    /// Groups the nodes and the new hosts. An unknown locality is treated as unique, unless all other members
+    /// form one group.
     pub(crate) fn new<'a>(
         obs: &'a Observation,
         nodes: impl IntoIterator<Item = &'a Node>,
@@ -102,7 +107,7 @@ impl Layout {
             }
         }
         let values = |tiers: &'a [Tier]| tiers.iter().map(|(_, value)| value.as_str()).collect::<Vec<_>>();
-        // A locality shares the most tiers with one of its neighbours in this order.
+        // After sorting, the locality that shares the most leading tiers with a given one is next to it.
         known.sort_by_cached_key(|(_, tiers)| values(tiers));
         let (mut layout, mut indexes) = (Self::default(), BTreeMap::new());
         let mut index_of = |groups: &mut Vec<Group>, shared: &'a [Tier], depth: usize| {
@@ -152,7 +157,8 @@ impl Layout {
         self.groups.get(group).map_or(0, |group| group.size)
     }
 
-    /// Counts the members of a group that can take a replica. `holders` has the group of each replica that a range has.
+    /// Counts the members of a group that have no replica of a range yet. `holders` lists the group of each
+    /// existing replica.
     fn free(&self, group: usize, holders: &[usize]) -> usize {
         self.size(group).saturating_sub(holders.iter().filter(|holder| **holder == group).count())
     }
@@ -161,14 +167,15 @@ impl Layout {
         holders.iter().filter_map(|holder| self.diversity.get(group)?.get(*holder)).sum()
     }
 
-    /// Returns the groups in which a further replica is the most diverse.
+    /// Returns the groups in which another replica would give a range the best diversity.
     fn best(&self, holders: &[usize]) -> Vec<usize> {
         let open = (0..self.groups.len()).filter(|group| self.free(*group, holders) > 0);
         let best = open.clone().map(|group| self.score(group, holders)).max();
         open.filter(|group| Some(self.score(*group, holders)) == best).collect()
     }
 
-    /// Returns for each group the probability that a member without a replica gets one of `count` further replicas of a range.
+    /// Returns, for each group, the probability that a given member without a replica receives one when a
+    /// range gets `count` more.
     pub(super) fn chances(&self, holders: &[usize], count: usize) -> Vec<f64> {
         let mut replicas = vec![0.0; self.groups.len()];
         self.distribute(&mut holders.to_vec(), count, 1.0, PATHS, &mut replicas);
@@ -179,7 +186,8 @@ impl Layout {
             .collect()
     }
 
-    /// Adds the expected replicas of each group, for a sequence of choices that has the probability `weight`.
+    /// Recursively places `count` replicas, and adds each group's expected number to `replicas`. `weight` is
+    /// the probability of the placements so far.
     fn distribute(
         &self,
         holders: &mut Vec<usize>,
@@ -210,7 +218,8 @@ impl Layout {
         }
     }
 
-    /// Returns the groups of the replicas of a new range. `loads` has the replicas that each group has already.
+    /// Places the replicas of a new range, and returns their groups. `loads` is the number of replicas that
+    /// each group already has.
     fn place(&self, replicas: u32, loads: &[f64]) -> Vec<usize> {
         let load = |group: &usize| (loads.get(*group).unwrap_or(&0.0) + 0.5) / self.size(*group) as f64;
         let mut holders = Vec::new();
@@ -228,13 +237,15 @@ impl Layout {
         (holders.len() == replicas as usize).then(|| holders.iter().enumerate().map(score).sum())
     }
 
-    /// Returns the most leading tiers that a majority of the replicas of such a range share.
+    /// Returns the largest number of leading tiers that a majority of a range's replicas share, if `replicas`
+    /// are placed optimally.
     pub(super) fn majority_tiers(&self, replicas: u32) -> usize {
         let groups = self.place(replicas, &[]).into_iter().filter_map(|group| self.groups.get(group));
         majority_tiers(&groups.map(|group| group.shared.as_slice()).collect::<Vec<_>>())
     }
 
-    /// Returns the replicas of each member when KWDB has nothing left to move. `counted` is the number of nodes that the allocator counts.
+    /// Estimates the number of replicas on each member once KWDB has finished rebalancing. `counted` is the
+    /// number of nodes that the allocator counts.
     pub(crate) fn settled(&self, factors: &Factors, counted: usize) -> BTreeMap<Member, f64> {
         let samples = if self.has_zones() { SAMPLES * self.groups.len() } else { 1 };
         let mut loads = vec![0.0; self.groups.len()];

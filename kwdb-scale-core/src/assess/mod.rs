@@ -1,7 +1,8 @@
-//! The catalogue of checks: what must hold, what should, and what is good to know before membership changes.
+//! The checks that run before a membership change. They report refusals, warnings and information.
 //!
-//! [`resolve`] turns a request into a [`Change`] of membership, [`assess_with`] runs every [`Check`] of [`catalogue`] on
-//! it. Both are pure: the same observation, request and policy give the same findings in the same order.
+//! [`resolve`] turns a request into a [`Change`] of membership, and [`assess_with`] runs every [`Check`] of
+//! the [`catalogue`] on it. Both are pure: the same observation, request and policy give the same findings in
+//! the same order.
 
 mod checks;
 mod choice;
@@ -44,11 +45,11 @@ use crate::policy::Policy;
 use crate::request::Request;
 use crate::topology::{HostName, NodeClass, NodeId};
 
-/// Whether nodes join, leave, or both.
+/// The kind of a membership change.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OperationKind {
-    /// The members are as wanted.
+    /// The members already match the request.
     Nothing,
     /// Nodes join, none leaves.
     Out,
@@ -69,10 +70,10 @@ impl fmt::Display for OperationKind {
     }
 }
 
-/// A request resolved on an observation: who joins and who leaves.
+/// The hosts that join and the nodes that leave, resolved from a request and an observation.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Change {
-    /// By whether there is something to add and to remove.
+    /// The kind, derived from `add` and `remove`.
     pub kind: OperationKind,
     /// Hosts on which nodes are started, in the order of joining.
     pub add: Vec<HostName>,
@@ -81,7 +82,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// A change with its kind.
+    /// Creates a change and derives its kind.
     pub fn new(add: Vec<HostName>, mut remove: Vec<NodeId>) -> Self {
         remove.sort_unstable();
         let kind = match (add.is_empty(), remove.is_empty()) {
@@ -93,7 +94,7 @@ impl Change {
         Self { kind, add, remove }
     }
 
-    /// Says in a few words what changes, such as `scale-in of n5 (node 6)`. `name` names a node.
+    /// Describes the change briefly, such as `scale-in of n5 (node 6)`. `name` formats a node.
     pub fn summary(&self, name: impl FnMut(&NodeId) -> String) -> String {
         let leaving = self.remove.iter().map(name).collect::<Vec<_>>().join(", ");
         let joining = self.add.iter().map(HostName::as_str).collect::<Vec<_>>().join(", ");
@@ -106,18 +107,19 @@ impl Change {
     }
 }
 
-/// What all checks say of a change.
+/// The findings of all checks for a change.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Assessment {
     /// The change.
     pub change: Change,
-    /// Refusals first (those for good before all others), then warnings, then information; within each in the order
-    /// of the catalogue.
+    /// Permanent refusals first, then other refusals, warnings and information. Each group is in the order of
+    /// the catalogue.
     pub findings: Vec<Finding>,
     #[serde(skip)]
     remedies: Vec<(Finding, Vec<Remedy>)>,
-    /// The value that a higher rate needs for KWDB's shortest timeout.
+    /// The value for `kv.queue.process.guaranteed_time_budget` that keeps the requested rate from shortening
+    /// the timeouts of copies.
     #[serde(skip)]
     pub(crate) time_budget: Option<String>,
 }
@@ -131,17 +133,17 @@ impl Assessment {
         self.remedies.iter().find(|(found, _)| is_it(found)).map_or(&[], |(_, remedies)| remedies)
     }
 
-    /// Whether any check refuses.
+    /// Returns `true` if any check refuses the change.
     pub fn refused(&self) -> bool {
         self.refusals().next().is_some()
     }
 
-    /// The refusals.
+    /// Returns the refusals.
     pub fn refusals(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|f| f.severity == Severity::Refuse)
     }
 
-    /// The gravest finding of each check that found something.
+    /// Returns the highest severity for each check that has a finding.
     pub fn verdicts(&self) -> BTreeMap<String, Severity> {
         let mut verdicts: BTreeMap<String, Severity> = BTreeMap::new();
         for finding in &self.findings {
@@ -169,7 +171,7 @@ pub fn check_configuration(obs: &Observation, details: &Details, request: &Reque
     run_checks(When::Status, obs, Some(details), request, &Policy::default()).findings
 }
 
-/// Runs the checks of one moment.
+/// Runs the checks that are due at `when`.
 pub(crate) fn run_checks(
     when: When,
     obs: &Observation,
@@ -179,7 +181,8 @@ pub(crate) fn run_checks(
 ) -> Assessment {
     let request = &*for_observation(request, obs);
     let (change, mut all) = match when {
-        // The host may have the address of a dead node that the operation replaces.
+        // Skip resolving the request: the host may have the address of a dead node that the operation
+        // replaces.
         When::Installed => (Change::new(request.operation.joining().to_vec(), Vec::new()), Vec::new()),
         _ => resolve::with_remedies(obs, request),
     };
@@ -204,11 +207,12 @@ pub(crate) fn run_checks(
     Assessment { change, findings, remedies: all, time_budget }
 }
 
-/// Returns `true` if a check needs enough remaining members, and would have them if those that are down came back.
+/// Returns `true` if a check on the number of remaining members would pass once the members that are down
+/// return.
 fn passes_with_all_members(check: &Check, cx: &Context<'_>) -> bool {
     let mut down =
         cx.obs.of_class(NodeClass::Dead).filter(|node| !cx.change.remove.contains(&node.id)).peekable();
-    // After a loss of machines, the other dead nodes may be lost as well.
+    // If some machines are lost, the other dead nodes may be lost too, so do not suggest restarting them.
     if cx.is_gone() || !check.is_about(Subject::Members) || down.peek().is_none() {
         return false;
     }

@@ -1,10 +1,10 @@
-//! Typed cures of findings.
+//! Machine-readable cures for findings.
 
 use super::Choice;
 use crate::observation::Observation;
 use crate::topology::{HostName, NodeClass, NodeId};
 
-/// An action that resolves a finding. [`Finding::cure`](super::Finding::cure) says the same in words.
+/// An action that resolves a finding. [`Finding::cure`](super::Finding::cure) describes it as text.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Remedy {

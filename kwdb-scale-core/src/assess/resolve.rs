@@ -1,4 +1,5 @@
-//! From a request to a change of membership: names become nodes, and what is so already is left out.
+//! Resolves a request to a membership change: looks up the named nodes and hosts, and omits what is already
+//! done.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -10,16 +11,18 @@ use crate::observation::{HostMap, Node, Observation};
 use crate::request::{Finish, Goal, Inventory, NodeRef, Request};
 use crate::topology::{Address, HostName, NodeClass, NodeId};
 
-/// Findings on nodes that are named as leaving.
+/// Name of the check on the nodes that a request names as leaving.
 pub(super) const TARGETS: &str = "targets-known";
-/// Findings on hosts that are named as joining.
+/// Name of the check on the hosts that a request names as joining.
 pub(super) const HOSTS: &str = "hosts-known";
-/// Information about parts of a request that are so already.
+/// Name of the check that reports the parts of a request that are already done.
 pub(super) const ALREADY: &str = "already-so";
 
-/// Names become nodes and hosts; what is so already is left out and said. The findings are of the checks
-/// `targets-known`, `hosts-known` (refusals) and `already-so` (information); a change that comes with a refusal
-/// must not be acted on.
+/// Resolves the names in a request to nodes and hosts. Parts of the request that are already done are omitted
+/// and reported.
+///
+/// The findings belong to the checks `targets-known` and `hosts-known` (refusals) and `already-so`
+/// (information). If there is a refusal, the change must not be carried out.
 pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
     let (change, findings) = with_remedies(obs, &for_observation(request, obs));
     (change, findings.into_iter().map(|(finding, _)| finding).collect())
@@ -98,11 +101,11 @@ struct Resolver<'a> {
     inventory: &'a Inventory,
     hosts: HostMap<'a>,
     finish: Finish,
-    /// The machines of the leaving nodes will not come back.
+    /// `true` if the machines of the leaving nodes will not come back.
     is_gone: bool,
     is_one_by_one: bool,
     has_hooks: bool,
-    /// Dead nodes whose addresses are free for others.
+    /// Dead nodes whose addresses new hosts may reuse.
     gone: Vec<NodeId>,
     findings: Vec<(Finding, Vec<Remedy>)>,
 }
@@ -110,7 +113,8 @@ struct Resolver<'a> {
 enum Occupant<'a> {
     Free,
     Member(&'a Node),
-    /// Somebody is there who is no live member, or several are: refused already.
+    /// The address belongs to several nodes, or to one that is not a live member. The refusal is already
+    /// recorded.
     Refused,
 }
 
@@ -121,7 +125,7 @@ impl<'a> Resolver<'a> {
         self.findings.push((finding, Vec::new()));
     }
 
-    /// Gives the last finding its remedies.
+    /// Attaches remedies to the most recent finding.
     fn suggest(&mut self, remedies: Vec<Remedy>) {
         if let Some((_, last)) = self.findings.last_mut() {
             *last = remedies;
@@ -163,13 +167,14 @@ impl<'a> Resolver<'a> {
         Some(&entry.address)
     }
 
-    /// The host or node of an address, for people who give that in the place of a name.
+    /// Returns the name of the host or node at `address`, for users who pass an address instead of a name.
     fn living_at(&self, address: &Address) -> Option<String> {
         let host = self.inventory.host_at(address).map(ToString::to_string);
         host.or_else(|| self.obs.at_address(address).first().map(|node| node.id.to_string()))
     }
 
-    /// With `dead_too`, a member that is down counts as there.
+    /// Returns the `hosts` that have no member yet. With `dead_too`, a member that is down is accepted
+    /// instead of causing a refusal.
     fn joining(&mut self, hosts: &[HostName], dead_too: bool) -> Vec<HostName> {
         let mut seen = BTreeSet::new();
         let mut add = Vec::new();
@@ -191,7 +196,7 @@ impl<'a> Resolver<'a> {
         add
     }
 
-    /// Who advertises the address of a host that is to have a live member.
+    /// Finds the node that already advertises the address of a joining host.
     fn occupant(&mut self, host: &HostName, address: &Address, dead_too: bool) -> Occupant<'a> {
         let mut there = self.hosts.nodes_on(host);
         there.retain(|n| !self.gone.contains(&n.id));
@@ -210,7 +215,8 @@ impl<'a> Resolver<'a> {
                 "a member that is down",
                 format!("restart {id} with its existing store, or give the host another address"),
             ),
-            // A removed node that was started again on its old store, or one that was left running: it never goes by itself.
+            // It was left running, or restarted on its old store after removal. Waiting does not help,
+            // because it never stops by itself.
             NodeClass::Leaving if first.is_drained() => (
                 "decommissioned and empty, but still running",
                 format!("stop it with a scale-in of {id} first, or recommission it"),
@@ -257,7 +263,7 @@ impl<'a> Resolver<'a> {
                         if self.has_hooks { ", so no hook runs for it" } else { "" }
                     ));
                 }
-                // A check refuses one that runs.
+                // The check `gone-down` refuses the node if it is still running.
                 Some(_) if self.is_gone => remove.push(id),
                 Some(n) if n.is_drained() && self.finish == Finish::LeaveDrained => {
                     self.inform(format!("{id} is already empty, and was left running"));
@@ -290,7 +296,7 @@ impl<'a> Resolver<'a> {
                 let address = self.address(host)?;
                 let mut there = self.hosts.nodes_on(host);
                 if self.is_gone && there.iter().any(|n| is_down(obs, n)) {
-                    // Another machine may have taken the address since.
+                    // A new machine may have taken over the address, so consider only the dead nodes.
                     there.retain(|n| is_down(obs, n));
                 }
                 match there.as_slice() {
@@ -305,7 +311,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// A host at whose address nobody is now: fine if a removed node was there.
+    /// Handles a leaving host that has no node now. Returns the removed node that it last had, or else
+    /// records a refusal.
     fn formerly(&mut self, host: &HostName, address: &Address) -> Option<&'a Node> {
         let obs = self.obs;
         let unnamed: Vec<String> = obs
@@ -352,14 +359,15 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// A node cannot be replaced by itself.
+    /// Refuses to replace a node with its own host.
     fn both_ways(&mut self, hosts: &[HostName], remove: &[NodeId]) {
         for host in hosts {
             for id in self.hosts.nodes_on(host).into_iter().map(|node| node.id) {
                 if remove.contains(&id) {
                     let message = format!("{id} cannot be replaced by its own host {host}");
                     let cure = match self.is_one_by_one {
-                        // Its node writes until it stops, so that nobody could consent to clearing what it leaves.
+                        // The node writes until it stops, so the user cannot yet consent to clearing the
+                        // files that it will leave.
                         true => format!(
                             "name another host now: once {id} has left, {host} can be named in the next plan, with its old data cleared"
                         ),
@@ -373,7 +381,7 @@ impl<'a> Resolver<'a> {
 
     fn reach(&mut self, members: &[HostName]) -> Change {
         let add = self.joining(members, true);
-        // Who is there already needs no word here.
+        // A member list is expected to name existing members, so do not report them.
         self.findings.retain(|(f, _)| f.check != ALREADY);
         let wanted: BTreeSet<&Address> =
             members.iter().filter_map(|h| self.inventory.hosts.get(h)).map(|h| &h.address).collect();
@@ -413,7 +421,7 @@ fn near<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     }
 }
 
-/// One character more, less or other.
+/// Returns `true` if the names differ by at most one inserted, deleted or replaced character.
 fn differs_by_one(one: &str, other: &str) -> bool {
     let (a, b): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
     let start = a.iter().zip(&b).take_while(|(x, y)| x == y).count();

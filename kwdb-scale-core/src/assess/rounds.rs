@@ -1,4 +1,4 @@
-//! In which order nodes join and leave.
+//! The order in which nodes join and leave.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +9,17 @@ use crate::topology::{HostName, NodeId};
 /// Hosts that join, and nodes that leave after that.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Round {
-    /// In the order of joining.
+    /// The hosts, in the order in which they join.
     pub(crate) join: Vec<HostName>,
-    /// Marked together.
+    /// The nodes, which are decommissioned together.
     pub(crate) leave: Vec<NodeId>,
 }
 
-/// Returns the rounds of a change, at least one unless it is empty.
+/// Splits a change into rounds. Returns at least one unless the change is empty.
 ///
-/// As a rule all hosts join in the first, because nodes that leave later would get data only to pass it on. One by one
-/// each round has as many hosts as nodes, until one of the two lists is used up.
+/// Normally all hosts join in the first round, because nodes that leave later would otherwise receive data
+/// only to pass it on. In a one-by-one replacement, each round has as many hosts as nodes, until one of the
+/// two lists is exhausted.
 pub(crate) fn rounds(request: &Request, change: &Change) -> Vec<Round> {
     let at_a_time = request.at_a_time(change.remove.len());
     let joins = match request.operation.is_one_by_one() {
@@ -36,8 +37,9 @@ pub(crate) fn rounds(request: &Request, change: &Change) -> Vec<Round> {
     .collect()
 }
 
-/// Returns those of the nodes that leave which are not to be asked for anything from the start: all of them, or one by one only those
-/// of the first round. The others are members like any other until it is their turn.
+/// Returns the leaving nodes that must not be used as gateways from the start of the operation. Normally that
+/// is all of them. In a one-by-one replacement it is only those of the first round, and the others are
+/// ordinary members until their turn.
 pub(crate) fn leaving_first(request: &Request, removed: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     match request.operation.is_one_by_one() {
         true => removed.iter().take(request.at_a_time(removed.len())).copied().collect(),

@@ -1,9 +1,12 @@
-//! May a node be stopped, and may its disks be wiped? Two questions that are often taken for one, each answered with evidence.
+//! Checks whether nodes can be stopped, and whether their disks can be wiped. These are different questions,
+//! and each answer comes with evidence. An unknown fact makes the answer no.
 //!
-//! [`ok_to_stop`]: would every range keep a quorum if these nodes stopped now? It says nothing of their data, which
-//! may be needed again. [`safe_to_wipe_with`]: are these nodes proven removed, so that nothing of the cluster lives on
-//! their disks? It says nothing of what runs there now, which only their hosts can tell: ask them too, with
-//! [`Answer::with_process`] and [`Answer::with_directories`]. What is not known is a no.
+//! [`ok_to_stop`] checks that every range would keep its quorum if the nodes stopped now. Their data may
+//! still be needed afterwards.
+//!
+//! [`safe_to_wipe_with`] checks that the nodes are removed, so that the cluster needs nothing on their disks.
+//! Only their hosts can report what runs there now, so also call [`Answer::with_process`] and
+//! [`Answer::with_directories`].
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,10 +24,10 @@ use crate::policy::SYNC_PERIOD;
 use crate::rows::RangeRow;
 use crate::topology::{HostName, NodeClass, NodeId, StoreId, ids};
 
-/// Ranges that are named in one line of evidence.
+/// Maximum number of ranges listed in one message.
 const NAMED: usize = 10;
 
-/// Which question was asked.
+/// The question that an [`Answer`] answers.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Question {
@@ -34,27 +37,27 @@ pub enum Question {
     SafeToWipe,
 }
 
-/// The answer to a [`Question`]: yes when nothing speaks against it.
+/// The answer to a [`Question`]. It is yes if there are no objections.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Answer {
     /// The question.
     pub question: Question,
-    /// The nodes it was asked of.
+    /// The nodes that the question is about.
     pub nodes: Vec<NodeId>,
-    /// What speaks against it, each with its cure.
+    /// The reasons why the answer is no, each with its cure.
     pub objections: Vec<Finding>,
-    /// The facts looked at, one a line.
+    /// The facts that were checked, one per line.
     pub evidence: Vec<String>,
 }
 
 impl Answer {
-    /// Whether nothing speaks against it.
+    /// Returns `true` if there are no objections.
     pub fn is_yes(&self) -> bool {
         self.objections.is_empty()
     }
 
-    /// Takes in what the host of one of the nodes says of its process, which no member can tell: one that is cut off is
-    /// removed to them, and comes back.
+    /// Adds the state of a node's process, as its host reports it. The members cannot know this: a node that
+    /// is only cut off from the network looks removed to them, and may return.
     #[must_use]
     pub fn with_process(mut self, node: NodeId, host: &HostName, process: ProcessState) -> Self {
         let fact = format!("process of {node}");
@@ -74,8 +77,8 @@ impl Answer {
         self
     }
 
-    /// Takes in whose the directories of a host of these nodes are now, which no member can tell: a process may use them, or
-    /// another node may have come to them. The answer is also no if they hold exports.
+    /// Adds objections if a process or another node now uses the directories of the nodes' host, or if they
+    /// hold exports. The members cannot know this.
     #[must_use]
     pub fn with_directories(self, observation: &Observation, host: &HostFacts) -> Self {
         let mut answer = self.with_users(observation, host);
@@ -116,7 +119,7 @@ impl Answer {
         );
     }
 
-    /// The nodes that are asked about, as far as the cluster knows them.
+    /// Looks up the nodes of the question. Adds an objection for each id that the cluster does not have.
     fn known<'a>(&mut self, obs: &'a Observation) -> Vec<&'a Node> {
         if let Fact::Unknown(why) = &obs.membership {
             self.unknown("membership", why);
@@ -144,7 +147,7 @@ impl Answer {
 }
 
 impl Question {
-    /// `ok-to-stop` or `safe-to-wipe`.
+    /// Returns `ok-to-stop` or `safe-to-wipe`.
     pub fn name(self) -> &'static str {
         match self {
             Self::OkToStop => "ok-to-stop",
@@ -168,10 +171,10 @@ impl fmt::Display for Answer {
     }
 }
 
-/// Whether every range would keep a live quorum if all of `nodes` stopped now, together.
+/// Answers yes if every range would keep a live quorum when all of `nodes` stop now, together.
 ///
-/// A replica on a draining node counts as gone, for that node is about to stop. The answer holds for the moment of the
-/// observation. It ignores streams: see [`ok_to_stop_with`].
+/// A replica on a draining node counts as lost, because that node is about to stop. The answer is valid for
+/// the moment of the observation. It ignores streams: see [`ok_to_stop_with`].
 ///
 /// ```
 /// use kwdb_scale_core::observation::Observation;
@@ -270,18 +273,20 @@ pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -
     answer
 }
 
-/// Like [`safe_to_wipe_with`], where no node is known to have been stopped gracefully.
+/// Like [`safe_to_wipe_with`], but assumes that no node was stopped gracefully.
 #[deprecated(note = "use `safe_to_wipe_with`")]
 #[doc(hidden)]
 pub fn safe_to_wipe(obs: &Observation, nodes: &[NodeId]) -> Answer {
     safe_to_wipe_with(obs, &Details::default(), nodes)
 }
 
-/// Answers yes if nothing of the cluster lives on the disks of `nodes`: each is Removed (bit set, liveness expired) by every
-/// gateway that was asked, no range names one of its stores, and no range of the cluster is short of a quorum.
+/// Answers yes if the cluster needs nothing on the disks of `nodes`. Every queried gateway must see each node
+/// as removed (marked as decommissioning, liveness expired), no range may have a replica on its stores, and
+/// every range of the cluster must have a quorum.
 ///
-/// Two gateways must have answered where two members are left. While `ts.raft_log.sync_period` is above zero, the answer is no for a node
-/// that is not among [`Details::stopped`]: its disk may hold the only copy of time-series rows.
+/// Two gateways must have answered if at least two members are left. While `ts.raft_log.sync_period` is above
+/// zero, the answer is no for a node that is not in [`Details::stopped`], because its disk may hold the only
+/// copy of time-series rows.
 pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Answer {
     let mut answer = safe_to_move(obs, nodes);
     for message in last_copies(obs, Some(details), &answer.nodes.clone()) {
@@ -293,10 +298,12 @@ pub fn safe_to_wipe_with(obs: &Observation, details: &Details, nodes: &[NodeId])
 pub(crate) const KEEP_LAST_COPY: &str =
     "keep its data; clear it yourself once you have found those rows in the cluster, or given them up";
 
-/// Says of each removed node that may have died why its disk may hold the only copy of time-series rows.
+/// Returns a message for each removed node in `nodes` whose disk may hold the only copy of time-series rows,
+/// because it may have died instead of stopping gracefully.
 ///
-/// A node that was stopped has drained, and a lease moves only after all its writes (cmd_lease_transfer.go). The `draining` bit alone
-/// does not prove that, because KWDB sets it before it moves the leases (server/drain.go).
+/// A node that stopped gracefully has drained, and a lease is transferred only after all its writes
+/// (cmd_lease_transfer.go). The `draining` bit alone does not prove that, because KWDB sets it before it
+/// transfers the leases (server/drain.go).
 pub(crate) fn last_copies(obs: &Observation, details: Option<&Details>, nodes: &[NodeId]) -> Vec<String> {
     let why = match obs.sync_period() {
         _ if !obs.has_series() => return Vec::new(),
@@ -328,7 +335,7 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     if members > 1 && views == 0 {
         answer.unknown("what a second member sees", "only one gateway answered");
     }
-    // Who has lost a quorum may yet need every old disk.
+    // If any range has lost its quorum, recovery may need any of the old disks.
     match range_health(obs, obs.counted_members(), &BTreeSet::new()) {
         Fact::Unknown(why) => answer.unknown("range health", &why),
         Fact::Known(health) => {
@@ -414,7 +421,8 @@ pub(crate) fn exports_message(host: &HostName, path: &str, why_unknown: Option<&
 pub(crate) const LIVED_ON: &str =
     "leave it alone: that node uses this data; if it is not wanted, scale it in first";
 
-/// What speaks against clearing the directories of a host that `nodes` left, by the host itself: each with its cure.
+/// Returns the reasons, from the host's own facts, not to clear the directories that `nodes` left on it. Each
+/// comes with a cure.
 pub(crate) fn directory_objections(
     obs: &Observation,
     nodes: &[NodeId],
@@ -456,7 +464,7 @@ pub(crate) fn directory_objections(
             }
         };
         let at = |node: &&Node| node.address.known() == Some(address);
-        // Whether the nodes that were asked about are removed is judged by the members.
+        // `nodes` are excluded here, because `safe_to_move` asks the members whether those are removed.
         let other = |n: &&Node| !nodes.contains(&n.id) && n.class != NodeClass::Removed;
         let owner = obs.nodes.values().filter(at).find(other);
         if let Some(node) = owner {
@@ -483,7 +491,7 @@ pub(crate) fn directory_objections(
     found
 }
 
-/// That no range names a store of the node: by its count, and by the table of ranges itself.
+/// Objects unless both the node's replica count and the list of ranges show no replica on its stores.
 fn no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.stores.is_empty() {

@@ -2,7 +2,7 @@
 
 use crate::rows::{StreamRow, stream_name};
 
-/// How to change a cluster without losing rows of a stream.
+/// The cure that tells the operator how to change a cluster without losing rows of a stream.
 pub(crate) const SWITCH_STREAMS_OFF: &str = "switch each stream off with ALTER STREAM … SET enable='off', and fill its target \
      after the change (\"Streams\" in docs/operations.md)";
 

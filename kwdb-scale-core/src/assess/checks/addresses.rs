@@ -1,6 +1,7 @@
-//! Checks for configured addresses that match no node, although they may lead to one.
+//! Checks for configured addresses that no node advertises, but that may be another name for a node's
+//! address.
 //!
-//! Resolved names are used here only to warn and to refuse. They never choose what is stopped or wiped.
+//! Resolved DNS names are used only to warn and to refuse. They never decide which node is stopped or wiped.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,11 +16,12 @@ use crate::topology::{Address, HostName, NodeClass};
 const SEVERAL: &str = "a name has several IP addresses";
 const LOOPBACK: &str = "a loopback address does not identify another machine";
 
-/// A host that matches no node by its address, although a node is or may be there.
+/// A host whose address no node advertises, although a node runs there or may do so.
 pub(super) enum Alias<'a> {
-    /// The host shares an IP address with this node. `doubt` is why they may still be two machines.
+    /// The host shares an IP address with this node. `doubt` is a reason why they may still be different
+    /// machines.
     Of { node: &'a Node, advertised: &'a Address, doubt: Option<&'static str> },
-    /// A loopback address hides which of these nodes is there, if any.
+    /// A name resolves to a loopback address, so it is unknown which of these nodes runs on the host, if any.
     Hidden(Vec<&'a Node>),
 }
 
@@ -37,7 +39,7 @@ fn present<'a>(cx: &Context<'a>) -> impl Iterator<Item = &'a Node> {
     cx.obs.nodes.values().filter(|node| node.class != NodeClass::Removed)
 }
 
-/// Compares the hosts that match no node with the nodes of the same port.
+/// Finds aliases by comparing each host that has no node with the nodes that use the same port.
 pub(super) fn aliases<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Address, Alias<'a>)> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     // Debian resolves a machine's own name to 127.0.1.1, which hides the address by which other machines know it.
@@ -46,7 +48,7 @@ pub(super) fn aliases<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Address, A
     for host in cx.hosts.free_hosts() {
         let Some(InventoryHost { address, .. }) = cx.request.inventory.hosts.get(host) else { continue };
         let is_local = config.hosts.get(host).is_some_and(|host| host.is_local);
-        // Two IP addresses were compared already.
+        // If both are IP addresses, `HostMap` has already compared them.
         let may_match =
             |at: &Address| at.port() == address.port() && (ip(at).is_none() || ip(address).is_none());
         let candidates =
@@ -73,16 +75,18 @@ pub(super) fn aliases<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Address, A
     found
 }
 
-/// Returns why a host and a node that share an IP address may still be two machines. `all` are the IP addresses of both.
+/// Returns a reason why a host and a node that share an IP address may still be different machines. `all`
+/// contains the IP addresses of both.
 fn doubt(all: &BTreeSet<IpAddr>, is_local: bool) -> Option<&'static str> {
     if all.iter().any(IpAddr::is_loopback) && !is_local {
         return Some(LOOPBACK);
     }
-    // All loopback addresses are one machine's, such as the two of `localhost`.
+    // Several loopback addresses, such as the IPv4 and IPv6 addresses of `localhost`, still mean one machine.
     (all.len() > 1 && !all.iter().all(IpAddr::is_loopback)).then_some(SEVERAL)
 }
 
-/// Refuses if a node that may be there leaves, or if the request names a host that shares an address with a node. Warns otherwise.
+/// Reports hosts that may be an alias of a node. Refuses if that node leaves, or if the request names a host
+/// that shares an IP address with a node. Warns otherwise.
 pub(super) fn alias(cx: &Context<'_>) -> Vec<Problem> {
     let leaves = |node: &Node| cx.change.remove.contains(&node.id);
     let problem = |(host, address, alias): (&HostName, &Address, Alias<'_>)| {
@@ -118,8 +122,8 @@ pub(super) fn alias(cx: &Context<'_>) -> Vec<Problem> {
     aliases(cx).into_iter().map(problem).collect()
 }
 
-/// Finds seeds that are no member's address or cannot be resolved. A name counts only if it leads to a former member or to a configured
-/// host, because it may be that of a load balancer.
+/// Finds seeds that are not a member's address or cannot be resolved. A DNS name may belong to a load
+/// balancer, so it is reported as stale only if it resolves to a former member or to a configured host.
 pub(super) fn seeds(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
     if cx.obs.membership.known().is_none() || present(cx).any(|node| node.sql_address.known().is_none()) {
@@ -129,7 +133,7 @@ pub(super) fn seeds(cx: &Context<'_>) -> Vec<Problem> {
         seed == at || seed.port() == at.port() && !resolved(config, seed).is_disjoint(&resolved(config, at))
     };
     let is_member = |seed: &Address| {
-        // A node may listen at another address than it advertises.
+        // A node's listen address may differ from its advertised address.
         let listens = |(name, host): (&HostName, &ConfiguredHost)| {
             host.sql_listen_address.as_ref() == Some(seed) && !cx.hosts.nodes_on(name).is_empty()
         };

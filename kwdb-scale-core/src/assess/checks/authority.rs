@@ -1,4 +1,5 @@
-//! Checks on what makes the certificates of hosts that join, when the request asks for any.
+//! Checks on the certificate authority (CA) that issues certificates for joining hosts, if the request asks
+//! for them.
 
 use std::collections::BTreeSet;
 
@@ -12,19 +13,19 @@ use crate::topology::HostName;
 
 const RETRY: &str = "the authority that issues certificates";
 
-/// The end of each cure that needs the CA's key.
+/// Advice that is appended to each cure that needs the CA's key.
 pub(super) const KEY_LOST: &str =
     "without any copy of the CA's key, see \"If the key is lost\" in docs/certificates.md";
 
-/// The certificate of the authority, in a certificate directory.
+/// File name of the CA's certificate in a certificate directory.
 pub(super) const CA: &str = "ca.crt";
 
-/// Whether certificates are to be made for a host.
+/// Returns `true` if the request creates certificates for joining hosts.
 pub(super) fn wanted(cx: &Context<'_>) -> bool {
     !cx.request.options.certificates.is_present() && !cx.change.add.is_empty()
 }
 
-/// Returns the way in which certificates can be made for a host.
+/// Returns the method with which certificates can be created for a host.
 pub(super) fn method_for(host: &HostFacts) -> Choice {
     if host.archive_only { Choice::ArchiveCertificates } else { Choice::IssueCertificates }
 }
@@ -89,7 +90,7 @@ pub(super) fn authority(cx: &Context<'_>) -> Vec<Problem> {
     }
 }
 
-/// `ca.crt` on the hosts that do not join.
+/// Returns the `ca.crt` of each host that is not joining, if it could be read.
 pub(super) fn authorities<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Certificate)> {
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host));
     others
@@ -100,15 +101,15 @@ pub(super) fn authorities<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Certif
         .collect()
 }
 
-/// A host that does not join whose authority is another one, with that one's fingerprint; `None` when one has the same, or none
-/// is known.
+/// Checks the CA `fingerprint` against the hosts that are not joining. If none of them has that CA, returns
+/// one of them and the fingerprint of its CA. Returns `None` if one has it, or if no CA is known.
 pub(super) fn foreign<'a>(cx: &Context<'a>, fingerprint: &str) -> Option<(&'a HostName, &'a str)> {
     let known = authorities(cx);
     let same = known.iter().any(|(_, other)| other.is_or_has(fingerprint));
     known.into_iter().next().filter(|_| !same).map(|(host, ca)| (host, ca.fingerprint.as_str()))
 }
 
-/// What surely is wrong with its key.
+/// Describes the defect of the CA's key, if it is known to have one.
 fn key_damage(facts: &AuthorityFacts) -> Option<&'static str> {
     match facts.key {
         Some(Fact::Known(KeyMatch::Differs)) => Some("its key does not match its certificate"),
@@ -119,7 +120,8 @@ fn key_damage(facts: &AuthorityFacts) -> Option<&'static str> {
     }
 }
 
-/// Why the authority is not the cluster's with a private key that can be used, or may not be.
+/// Returns the problems that prevent confirming that this is the cluster's CA and that its private key is
+/// usable.
 fn doubts(facts: &AuthorityFacts) -> Vec<Problem> {
     let mut found = Vec::new();
     let place = &facts.place;
@@ -176,7 +178,8 @@ fn retry() -> Retry {
     Retry::WhenFactChanges(RETRY.to_owned())
 }
 
-/// Why the authority that was looked at is not proven to be the cluster's with its private key, one a line; empty when it is.
+/// Like [`doubts`], as lines of text, and also reports a key that could not be compared with the certificate.
+/// Empty if the CA and its key are verified.
 pub(super) fn unproven(facts: &AuthorityFacts) -> Vec<String> {
     let place = &facts.place;
     let mut lines: Vec<String> = doubts(facts)

@@ -1,4 +1,4 @@
-//! Checks on the room in the stores of remaining members and new hosts.
+//! Checks on the free space in the stores of remaining members and new hosts.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,13 @@ use crate::request::OldData;
 use crate::rows::StoreRow;
 use crate::topology::{HostName, StoreId};
 
-/// At and above this fraction a store gets no replica (`maxFractionUsedThreshold`).
+/// Disk usage from which a store receives no replicas at all (`maxFractionUsedThreshold`).
 const FULL: f64 = 0.95;
-/// At and above this fraction a store gets no replica for balance (`rebalanceToMaxFractionUsedThreshold`).
+/// Disk usage from which a store receives no replicas by rebalancing (`rebalanceToMaxFractionUsedThreshold`).
 pub(super) const PROJECTED: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
 pub(super) const PROJECTED_PERMILLE: u64 = 925;
 
-/// The stores of the remaining members.
+/// Returns the stores of the remaining members.
 fn staying<'a>(cx: &Context<'a>) -> Vec<(&'a Node, StoreId, Option<Disk>)> {
     let of = |node: &&'a Node| {
         let node = *node;
@@ -54,8 +54,8 @@ pub(super) fn full(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Bytes that move when a node leaves. `used` is 0 in the first minute of a process: then unknown, unless it holds
-/// no replica.
+/// Returns the bytes that move off a leaving store. KWDB reports `used` as 0 in the first minute after a
+/// start, so 0 means unknown unless the store has no replicas.
 fn moving(row: &StoreRow, replicas: &Fact<u64>) -> Option<u64> {
     match (row.used?, replicas) {
         (0, Fact::Known(0)) => Some(0),
@@ -68,12 +68,14 @@ fn leaving<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, StoreId, 
     cx.leaving.iter().flat_map(|n| n.stores.values().map(|s| (*n, s.id, moving(&s.status, &s.replicas))))
 }
 
-/// Returns the bytes in a node's stores. `disk-unknown` names the figures that are missing.
+/// Returns the bytes in a node's stores. Missing figures are skipped, and the check `disk-unknown` reports
+/// them.
 pub(super) fn stored(node: &Node) -> u64 {
     node.stores.values().filter_map(|store| store.status.used).fold(0, u64::saturating_add)
 }
 
-/// Reduces the `bytes` of a dead node by the replicas that KWDB has replaced since its last report.
+/// Reduces the `bytes` of a dead node in proportion to the replicas that KWDB has replaced since the node's
+/// last status.
 pub(super) fn still_there(node: &Node, bytes: u64) -> u64 {
     let reported: u64 = node.stores.values().filter_map(|store| store.status.range_count).sum();
     match (&node.is_live, &node.replicas) {
@@ -93,7 +95,7 @@ pub(super) fn store_load(cx: &Context<'_>, node: &Node) -> Load {
 /// A remaining or a new node that can take some of the data.
 struct Receiver {
     name: String,
-    /// The sum of its stores, unless a figure is unknown.
+    /// The sum of its stores, or `None` if a figure is unknown.
     disk: Option<Disk>,
     share: Share,
 }
@@ -112,7 +114,8 @@ fn new_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
     mounts.into_values().reduce(Disk::and).filter(|disk| disk.room > 0)
 }
 
-/// KWDB places no replica on a store that is full, so a decommission hangs if the others cannot take it.
+/// Checks that the data of the leaving nodes fits on the other nodes. KWDB places no replica on a full store,
+/// so the decommission would hang otherwise.
 pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
     let inflow = cx.flow().inflow(cx.leaving.iter().map(|node| store_load(cx, node)));
     let members = cx.staying.iter().filter_map(|node| {
@@ -153,7 +156,7 @@ pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
         return vec![problem(message, false)];
     }
     let judge = |Receiver { name, disk, share }: &Receiver| {
-        // `disk-full` reports a store that is full already.
+        // The check `disk-full` reports stores that are already full.
         let disk = disk.filter(|disk| disk.fraction() < FULL)?;
         let (now, then) = (percent(disk.fraction()), disk.with(share.expected?).fraction());
         if share.forced > room(disk) {
@@ -174,7 +177,8 @@ pub(super) fn projected(cx: &Context<'_>) -> Vec<Problem> {
     receivers.iter().filter_map(judge).collect()
 }
 
-/// With zones, a new node can get far more than the average: a replica of every range if it is alone in one of three zones.
+/// Checks that each new host has room for its share in a cluster with locality zones. That share can be far
+/// above average: a node that is alone in one of three zones gets a replica of every range.
 pub(super) fn new_stores(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() || !cx.layout_after().has_zones() {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Checks on certificates: those with which a new node would start, and who may read the keys of certificate authorities.
+//! Checks on the certificates of new nodes, members and the caller, and on the permissions of CA keys.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +14,15 @@ use crate::host_facts::{CertificateDirectory, HostFacts, Leftover};
 use crate::installation::give_to;
 use crate::topology::HostName;
 
-/// A certificate that ends sooner is a warning.
+/// A certificate that expires within this time causes a warning.
 const SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
-/// The same for the caller's certificates, which only have to outlast an operation.
+/// Like `SOON`, for the caller's client certificates, which only have to outlast an operation.
 const OWN_SOON: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// The certificates without which a node does not start. kwbase passes over a damaged one of a client (seen on V3.2.1).
+/// The certificates that a node needs to start. kwbase ignores a damaged client certificate (observed on
+/// V3.2.1).
 const OF_NODE: [&str; 2] = ["ca", "node"];
-/// The same with root's, without which no command can log in.
+/// `OF_NODE` plus root's client certificate, which commands need to log in.
 const ALL: [&str; 3] = ["ca", "node", "client.root"];
 
 const CLIENT_CA: &str = "ca-client.crt";
@@ -29,9 +30,9 @@ const NODE: &str = "node.crt";
 /// If this exists, the node uses it to connect to other nodes, and `node.crt` only as a server.
 const NODE_CLIENT: &str = "client.node.crt";
 
-/// Secure hosts that shall join with the certificates that are there.
+/// Returns the secure joining hosts that will use their existing certificates.
 fn secure<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
-    // Where the plan itself puts certificates onto a new host, those that are there now do not matter.
+    // If the plan installs certificates on the new hosts, the existing ones do not matter.
     if authority::wanted(cx) {
         return Vec::new();
     }
@@ -39,7 +40,8 @@ fn secure<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     machines(cx).into_iter().filter(stay).collect()
 }
 
-/// Hosts onto which the plan cannot put certificates, because something else is where their directory is to be.
+/// Finds hosts on which the plan cannot install certificates, because the path of the certificate directory
+/// is not a directory.
 fn in_the_way(cx: &Context<'_>) -> Vec<Problem> {
     let wanted = if authority::wanted(cx) { machines(cx) } else { Vec::new() };
     let blocked = wanted.into_iter().filter_map(|new| {
@@ -159,7 +161,7 @@ fn faults(cx: &Context<'_>, new: Joining<'_>, dir: &CertificateDirectory) -> Vec
     lines.extend(
         [(CA, &ca), (NODE, &node)].into_iter().filter_map(|(name, c)| out_of_date(cx, name, c.known()?)),
     );
-    // kwbase looks at the key of each certificate but the authorities'.
+    // kwbase checks the permissions of each certificate's key, except those of CA keys.
     let too_open = dir.files.iter().filter(|f| {
         let pair = f.name.strip_suffix(".key").filter(|stem| !stem.starts_with("ca"));
         pair.is_some_and(|stem| dir.file(&format!("{stem}.crt")).is_some()) && f.mode & 0o077 != 0
@@ -177,7 +179,7 @@ fn name_fault(file: &str, certificate: &Certificate) -> Option<String> {
         .then(|| format!("{file} has the common name '{name}', but kwbase requires 'node'"))
 }
 
-/// That a certificate is not valid now.
+/// Returns a message if a certificate has expired or is not valid yet.
 fn out_of_date(cx: &Context<'_>, name: &str, certificate: &Certificate) -> Option<String> {
     let now = cx.obs.server_time.known()?;
     if certificate.not_after <= *now {
@@ -186,10 +188,11 @@ fn out_of_date(cx: &Context<'_>, name: &str, certificate: &Certificate) -> Optio
     (certificate.not_before > *now).then(|| format!("{name} is not valid before {}", certificate.not_before))
 }
 
-/// Why nobody can log in with root's certificate in the directory of a new host, as far as it was read, one a line.
+/// Returns the known reasons why root's client certificate in a new host's directory cannot be used to log
+/// in.
 pub(super) fn root_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<String> {
     if dir.fault.is_some() {
-        // That is a finding of its own.
+        // Another check reports an unusable directory.
         return Vec::new();
     }
     client_faults(cx, dir, "client.root")
@@ -199,7 +202,7 @@ pub(super) fn root_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<S
 fn client_faults(cx: &Context<'_>, dir: &CertificateDirectory, stem: &str) -> Vec<String> {
     let (file, mut lines) = (format!("{stem}.crt"), dir.damage(&[stem]));
     let Fact::Known(client) = dir.certificate(&file) else { return lines };
-    // kwbase may have a separate CA for clients.
+    // Client certificates may have a separate CA.
     let signer = [CLIENT_CA, CA].into_iter().find(|name| dir.file(name).is_some());
     if let Some((name, Fact::Known(ca))) = signer.map(|name| (name, dir.certificate(name)))
         && !client.names_as_issuer(ca)
@@ -219,7 +222,7 @@ pub(super) fn ending(cx: &Context<'_>) -> Vec<Problem> {
         let lines: Vec<String> = files
             .iter()
             .filter_map(|f| Some((f, f.certificate.as_ref()?.known()?.not_after)))
-            // One that has ended is a finding of its own.
+            // Another check reports certificates that have already expired.
             .filter(|(_, end)| *end > *now && end.duration_since(*now) < SOON)
             .map(|(f, end)| format!("{}: expires at {end}", f.name))
             .collect();
@@ -260,7 +263,7 @@ pub(super) fn open_keys(cx: &Context<'_>) -> Vec<Problem> {
             let keys = dir.files.iter().filter(|f| is_authority_key(&f.name));
             keys.map(|f| (format!("{}/{}", dir.path, f.name), f.mode))
         });
-        // It may well be one of these.
+        // The configured CA key may be one of the files above. `lines` is a set, so it is listed once.
         let configured = facts.machine.as_deref().and_then(|m| m.authority_key.as_ref());
         let configured = configured.and_then(|key| Some((key.path.clone(), key.mode?)));
         for (path, mode) in in_directory.chain(configured).filter(|(_, mode)| mode & 0o007 != 0) {
@@ -279,7 +282,7 @@ pub(super) fn open_keys(cx: &Context<'_>) -> Vec<Problem> {
             lines.insert(format!("host {host}: {} (mode {:03o}{shut})", key.path, key.mode));
         }
     }
-    // It may lie on a machine that is no host of the cluster's: the operator's.
+    // The key may be on a machine outside the cluster, such as the operator's.
     let authority = cx.obs.authority.as_ref().and_then(Fact::known);
     if let Some(key) = authority.and_then(|facts| facts.key_file.as_ref())
         && let Some(mode) = key.mode.filter(|mode| mode & 0o007 != 0)
@@ -300,12 +303,12 @@ fn is_authority_key(name: &str) -> bool {
     matches!(name, "ca.key" | "ca-client.key" | "ca-ui.key" | "tlcp_ca.key")
 }
 
-/// Damage on hosts that shall join, where it is replaced.
+/// Reports damaged certificates on joining hosts that the plan will replace.
 pub(super) fn replaced(cx: &Context<'_>) -> Vec<Problem> {
     if !authority::wanted(cx) {
         return Vec::new();
     }
-    // What is no directory is not replaced.
+    // Skip hosts whose certificate path is not a directory. The plan does not replace that.
     let sound =
         machines(cx).into_iter().filter(|new| new.facts.certificates().is_none_or(|dir| dir.fault.is_none()));
     damaged(sound.map(|new| (new.host, new.facts)))
@@ -341,7 +344,7 @@ fn damaged<'a>(
     })
 }
 
-/// What the checks of this file could not tell of a new host.
+/// Lists the certificate facts of a new host that could not be read.
 pub(super) fn untold(cx: &Context<'_>, facts: &HostFacts) -> Vec<String> {
     let Some(dir) = facts.certificates().filter(|_| facts.secure) else { return Vec::new() };
     let mut lines = Vec::new();

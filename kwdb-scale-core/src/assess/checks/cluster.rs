@@ -1,4 +1,4 @@
-//! Checks on the cluster as a whole and on the gateways through which it was seen.
+//! Checks on the cluster as a whole and on the gateways through which it was observed.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,8 @@ pub(super) fn agree(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Where the other gateway's liveness differs, removed nodes aside.
+/// Lists the differences between another gateway's liveness records and the first gateway's. Ignores removed
+/// nodes.
 fn differences(cx: &Context<'_>, view: &View) -> Vec<String> {
     let (Fact::Known(rows), Fact::Known(their_now)) = (&view.liveness, &view.server_time) else {
         return Vec::new();
@@ -144,7 +145,7 @@ pub(super) fn two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     if answered.len() >= 2 {
         return Vec::new();
     }
-    // Neither time nor a seed helps where the request itself leaves too few.
+    // If the request itself leaves fewer than two members, neither waiting nor another seed helps.
     let is_whole =
         obs.membership.known().is_some() && obs.of_class(NodeClass::Member).count() == obs.counted_members();
     if is_whole && cx.at_first.len() < 2 && !cx.leaving.is_empty() {

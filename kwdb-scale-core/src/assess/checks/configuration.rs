@@ -27,7 +27,7 @@ pub(super) fn missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
     cx.details.into_iter().flat_map(|details| &details.configuration.missing_hooks).map(problem).collect()
 }
 
-/// Finds leaving nodes without a host.
+/// Finds leaving nodes that have no configured host.
 pub(super) fn missing_hosts(cx: &Context<'_>) -> Vec<Problem> {
     if cx.details.is_none() || cx.is_gone() || cx.request.inventory.hosts.is_empty() {
         return Vec::new();
@@ -60,7 +60,8 @@ pub(super) fn series_stores(cx: &Context<'_>) -> Vec<Problem> {
     counts.filter(|(_, series, stores)| *series > 0 && series != stores).map(problem).collect()
 }
 
-/// Finds members that keep time-series data elsewhere than configured. No check has measured those disks.
+/// Finds members whose time-series data is not in the configured directory, so that no check has measured its
+/// disk.
 pub(super) fn unseen_series_disks(cx: &Context<'_>) -> Vec<Problem> {
     let (config, rows) =
         match (cx.configuration(), cx.details.and_then(|details| details.start_flags.as_ref())) {
@@ -87,7 +88,8 @@ pub(super) fn unseen_series_disks(cx: &Context<'_>) -> Vec<Problem> {
     Vec::from_iter((!lines.is_empty()).then(|| problem.evidence(lines)))
 }
 
-/// Returns the flag of a node that puts its time-series data elsewhere than the configuration of its host does.
+/// Returns the node's start flag if it puts time-series data in a different place than the host's
+/// configuration says.
 fn other_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &Mapping) -> Option<String> {
     // A relative path cannot be compared.
     let differs = |runs: &str, configured: &str| {
@@ -104,7 +106,8 @@ fn other_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &Mappi
     }
 }
 
-/// Finds new hosts whose locality has other tiers than most members'. KWDB spreads replicas by the tiers in their order.
+/// Finds new hosts whose locality keys differ from those of most members. KWDB compares localities tier by
+/// tier, in order, when it spreads replicas.
 pub(super) fn other_tiers(cx: &Context<'_>) -> Vec<Problem> {
     let tiers = |locality: &Locality| {
         locality.tiers().iter().map(|(key, _)| key.clone()).collect::<Vec<_>>().join(", ")
@@ -132,7 +135,8 @@ pub(super) fn other_tiers(cx: &Context<'_>) -> Vec<Problem> {
     joining(cx).filter_map(problem).collect()
 }
 
-/// A node that listens on another port than it advertises joins, and is then unreachable.
+/// Finds new nodes that would listen on a different port than they advertise. Such a node joins, but is then
+/// unreachable.
 pub(super) fn other_port(cx: &Context<'_>) -> Vec<Problem> {
     let problem = |(name, host): (&HostName, &ConfiguredHost)| {
         let advertised = cx.request.inventory.hosts.get(name)?.address.port()?;

@@ -1,4 +1,4 @@
-//! Compares the start flags of new nodes with those of the nodes that run.
+//! Compares the start flags of new nodes with those of the running nodes.
 
 use super::Problem;
 use super::subjects::{joining, lacks_unit};
@@ -15,15 +15,16 @@ const RAFT_STORE_SINCE: Version = Version::new(3, 0, 1);
 
 /// A reason not to start a node.
 pub(crate) enum FlagConflict {
-    /// The flags of the members cannot be read now, for this reason.
+    /// The members' flags could not be read. Contains the reason.
     MembersUnknown(String),
     /// The operator has to correct the host.
     Host { message: String, cure: String },
 }
 
-/// Returns the flags of the nodes that run, or `None` if the source does not report them.
+/// Returns the flags of the running nodes, or `None` if the `FactSource` does not report them.
 ///
-/// A node that joined a moment ago has no row yet. It could not have joined with conflicting flags, so the other rows stand for it.
+/// A node that has just joined has no row yet. It could not have joined with conflicting flags, so the other
+/// rows are sufficient.
 fn of_members<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<(NodeId, &'a SharedFlags)>>> {
     let rows = match details.start_flags.as_ref()? {
         Fact::Known(rows) => rows,
@@ -42,7 +43,7 @@ fn of_members<'a>(obs: &Observation, details: &'a Details) -> Option<Fact<Vec<(N
     ))
 }
 
-/// Returns the name that the members require of clients of the admin RPC.
+/// Returns the `--cluster-name` that the members require from clients of the admin RPC, if any.
 pub(super) fn required_name<'a>(cx: &Context<'a>) -> Option<&'a str> {
     let members = of_members(cx.obs, cx.details?)?;
     let strict = members
@@ -53,7 +54,8 @@ pub(super) fn required_name<'a>(cx: &Context<'a>) -> Option<&'a str> {
     strict?.cluster_name.as_deref()
 }
 
-/// Returns the reasons not to start a node on `host`. Flags that a caller's own port does not report are not among them.
+/// Returns the reasons not to start a node on `host`. Empty if the caller's port implementations do not
+/// report start flags.
 pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFacts) -> Vec<FlagConflict> {
     let name = &host.host;
     let (own, members) = match (&host.start_flags, of_members(obs, details)) {

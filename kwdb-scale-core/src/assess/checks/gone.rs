@@ -11,7 +11,8 @@ use crate::observation::Node;
 use crate::policy::{MIN_MEMBERS, SYNC_PERIOD, TIME_UNTIL_DEAD};
 use crate::topology::{NodeClass, NodeId, ids};
 
-/// Dead nodes, and those that leave because their machines are gone: they are removed together.
+/// Returns the dead nodes, including those that are already marked if the request removes lost machines or
+/// takes over their mark. They must be removed together.
 fn dead(cx: &Context<'_>) -> Vec<NodeId> {
     let is_marked =
         |n: &Node| (cx.is_gone() || cx.adopts(n)) && n.class == NodeClass::Leaving && is_down(cx.obs, n);
@@ -20,7 +21,7 @@ fn dead(cx: &Context<'_>) -> Vec<NodeId> {
 
 /// Returns the remedies for a member that is down.
 pub(super) fn remedies(cx: &Context<'_>) -> Vec<Remedy> {
-    // A range without a quorum needs the data of the dead nodes.
+    // Do not suggest removal: a range without a quorum needs the data of the dead nodes.
     if cx.single_replica() || !cx.health.known().is_some_and(|health| health.unavailable.is_empty()) {
         return Vec::new();
     }
@@ -41,12 +42,12 @@ pub(super) fn too_few(cx: &Context<'_>) -> Option<Remedy> {
     }
 }
 
-/// The way out where the machines of dead nodes do not come back: a change that says so.
+/// Returns the cure for dead nodes whose machines are lost: replace them, and state that they are gone.
 pub(super) fn replace(cx: &Context<'_>) -> String {
     way_out(cx, false)
 }
 
-/// The same, and a removal where enough members would remain.
+/// Like [`replace`], but also offers a scale-in if enough members would remain.
 pub(super) fn ways_out(cx: &Context<'_>) -> String {
     way_out(cx, cx.obs.of_class(NodeClass::Member).count() >= MIN_MEMBERS)
 }
@@ -61,7 +62,7 @@ fn way_out(cx: &Context<'_>, may_shrink: bool) -> String {
     format!("replace {} with {by}{or} and state that {gone}", ids(&dead))
 }
 
-/// Why a node that is said to be gone is not.
+/// Finds nodes that the caller declared gone, but that are still running or not known to be down.
 pub(super) fn down(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_gone() {
         return Vec::new();
@@ -98,10 +99,11 @@ pub(super) fn down(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// What the node's host shows of its process. A host that cannot be looked at shows nothing: the caller's word counts then.
+/// Returns evidence from the node's host that its process still runs. Empty if the host could not be
+/// inspected, in which case the caller's statement is trusted.
 fn process(cx: &Context<'_>, node: &Node) -> Vec<String> {
     let Some(host) = cx.hosts.host_of(node) else { return Vec::new() };
-    // Another machine is to get the address.
+    // The host is a new machine that takes over the dead node's address.
     if cx.change.add.contains(host) {
         return Vec::new();
     }
@@ -115,7 +117,7 @@ fn process(cx: &Context<'_>, node: &Node) -> Vec<String> {
     lines
 }
 
-/// Members that stay and did not answer.
+/// Finds remaining members that did not answer the liveness query.
 pub(super) fn unheard(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_gone() {
         return Vec::new();
@@ -134,7 +136,8 @@ pub(super) fn unheard(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-/// When the repair begins on members that do not know the dead stores.
+/// Reports the members that do not know the dead nodes' stores, and the time until which that delays the
+/// repair.
 pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_gone() || cx.leaving.is_empty() {
         return Vec::new();
@@ -161,7 +164,8 @@ pub(super) fn known(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Rows that were acknowledged before another replica had them.
+/// Warns that the dead nodes may hold the only copy of time-series rows, which KWDB acknowledged before
+/// replicating them.
 pub(super) fn last_copy(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_gone() || cx.leaving.is_empty() {
         return Vec::new();

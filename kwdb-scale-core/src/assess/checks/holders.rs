@@ -1,5 +1,5 @@
-//! Checks on what a cluster may not lose with the hosts of leaving nodes: the private key of its certificate authority, and
-//! the installer's list of nodes.
+//! Checks that leaving hosts do not hold the only copy of the CA's private key, or of the installer's list of
+//! nodes.
 
 use super::{Problem, authority};
 use crate::assess::{Choice, Context, Retry};
@@ -10,13 +10,14 @@ use crate::topology::HostName;
 
 const CA_KEY: &str = "ca.key";
 
-/// A file that may hold the private key of the cluster's authority.
+/// A file that may contain the private key of the cluster's CA.
 struct Key<'a> {
     path: String,
     sum: Fact<&'a str>,
 }
 
-/// Those of a host: of its certificate directory, and where the caller says that the key lies. An empty file is none.
+/// Returns the CA keys on a host: `ca.key` in its certificate directory, and the file at the configured
+/// location. Ignores empty files.
 fn authority_keys(facts: &HostFacts) -> Vec<Key<'_>> {
     let mut keys = Vec::new();
     if let Some(dir) = facts.certificates()
@@ -37,15 +38,16 @@ fn authority_keys(facts: &HostFacts) -> Vec<Key<'_>> {
     keys
 }
 
-/// Where the caller says that a host has the authority's key, and it has none, there or in its certificate directory.
+/// Returns the configured path of the CA's key if the key is neither there nor in the host's certificate
+/// directory.
 fn missing_key(facts: &HostFacts) -> Option<&str> {
     let configured = facts.machine.as_deref()?.authority_key.as_ref()?;
     let is_missing = configured.sha256 == Fact::Known(None) && authority_keys(facts).is_empty();
     is_missing.then_some(configured.path.as_str())
 }
 
-/// Why a key of a leaving host is not proven to be on one that stays; `None` when it is. A file of the same name is no
-/// copy unless it is equal.
+/// Returns `None` if a leaving host's key has a verified copy on a machine that remains, and otherwise the
+/// evidence that it has none. A file with the same name counts only if its contents are equal.
 fn kept_nowhere(cx: &Context<'_>, key: &Key<'_>, others: &[(&HostName, &HostFacts)]) -> Option<Vec<String>> {
     let mut lines = issuer_keeps(cx, Some(&key.path)).err()?;
     if let Fact::Unknown(why) = &key.sum {
@@ -70,21 +72,21 @@ fn has_peers(machine: &Machine) -> bool {
     matches!(machine.installed, Fact::Known(Some(_))) && matches!(machine.peers, Fact::Known(Some(_)))
 }
 
-/// The hosts of leaving nodes, without a new machine that takes the place of one that is gone.
+/// Returns the hosts of the leaving nodes, except a new machine that takes over the address of a lost one.
 fn leaving<'a>(cx: &Context<'a>) -> Vec<&'a HostName> {
     let hosts = cx.leaving.iter().filter_map(|n| cx.hosts.host_of(n));
     hosts.filter(|host| !cx.change.add.contains(host)).collect()
 }
 
-/// What is known of hosts that no node leaves.
+/// Returns the facts of the inspected hosts that are not leaving.
 fn staying<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a HostFacts)> {
     let leaving = leaving(cx);
     let stay = cx.obs.hosts.iter().filter(|(host, _)| !leaving.contains(host));
     stay.filter_map(|(host, facts)| Some((host, facts.known()?))).collect()
 }
 
-/// Whether the authority that was looked at has the cluster's key, on a machine that no node leaves and in another file than the one
-/// at `path`; the reasons when that is not proven.
+/// Succeeds if the inspected CA has the cluster's key on a machine that is not leaving, in a file other than
+/// `path`. Otherwise returns the reasons.
 fn issuer_keeps(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>> {
     let facts = match &cx.obs.authority {
         None => return Err(Vec::new()),
@@ -95,7 +97,7 @@ fn issuer_keeps(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>>
     };
     let mut lines = authority::unproven(facts);
     if let Some(file) = &facts.key_file {
-        // The caller's own machine may be the one that the node leaves.
+        // The key is on the caller's own machine, which may also be the machine of the leaving node.
         let own = !cx.request.inventory.hosts.contains_key(&file.host);
         if leaving(cx).contains(&&file.host) {
             lines.push(format!("the CA's key is on host {}, which leaves", file.host));
@@ -106,11 +108,12 @@ fn issuer_keeps(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>>
     if lines.is_empty() { Ok(()) } else { Err(lines) }
 }
 
-/// Whether the authority's key is not lost with hosts that leave unseen; the reasons when that is not known.
+/// Succeeds if the CA's key is known to survive, whatever the leaving hosts hold, or if the cluster is
+/// insecure. Otherwise returns the reasons.
 fn is_kept(cx: &Context<'_>) -> Result<(), Vec<String>> {
     let inventory = &cx.request.inventory;
     let mut known = cx.obs.hosts.values().filter_map(Fact::known).peekable();
-    // Where no host is known it cannot be told whether the cluster has an authority.
+    // Without the facts of any host, it is unknown whether the cluster is secure and so has a CA.
     let insecure = known.peek().is_some() && !known.any(|facts| facts.secure);
     let others = staying(cx);
     let holds = |facts: &HostFacts| {
@@ -124,7 +127,7 @@ fn is_kept(cx: &Context<'_>) -> Result<(), Vec<String>> {
     if cx.obs.authority.is_some() {
         return issuer_keeps(cx, None).map_err(|why| lines.into_iter().chain(why).collect());
     }
-    // Where nobody looked, the caller's word; what a look at the host did not find there is not there.
+    // Trust the configured location of the key, unless that host is leaving, or was inspected and has no key.
     let declared = inventory.authority.as_ref().is_some_and(|host| {
         let seen = others.iter().find(|(other, _)| *other == host);
         !leaving(cx).contains(&host) && seen.is_none_or(|(_, facts)| !authority_keys(facts).is_empty())
@@ -136,8 +139,8 @@ fn is_kept(cx: &Context<'_>) -> Result<(), Vec<String>> {
     Err(lines)
 }
 
-/// Hosts of leaving nodes that could not be looked at and may hold the only key of the authority, each as a problem without a cure.
-/// Those of nodes that are down, or the others.
+/// Returns a problem, without a cure, for each leaving host that could not be inspected and may hold the only
+/// copy of the CA's key. `down` selects either the nodes that are down or the others.
 fn unseen<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
     let Err(lines) = is_kept(cx) else { return Vec::new() };
     let is_down = |n: &Node| cx.is_gone() || n.is_live == Fact::Known(false);
@@ -150,12 +153,13 @@ fn unseen<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
         );
         Some((host, Problem::new(message).evidence(lines.clone())))
     };
-    // The one that is configured to hold it has a finding of its own.
+    // `last_holder` reports the configured CA host separately.
     let told = |host: &&HostName| !cx.is_gone() && cx.request.inventory.authority.as_ref() == Some(*host);
     hosts.filter(|host| !told(host)).filter_map(problem).collect()
 }
 
-/// A dead machine may be gone for good: its node has to stay removable.
+/// Warns about hosts of dead nodes that may hold the only copy of the CA's key. It does not refuse, because
+/// the node of a lost machine must stay removable.
 pub(super) fn unseen_dead(cx: &Context<'_>) -> Vec<Problem> {
     let cure = format!("if the machine can be started again, save its ca.key first; {}", authority::KEY_LOST);
     unseen(cx, true).into_iter().map(|(_, problem)| problem.cure(&cure)).collect()
@@ -177,7 +181,8 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
     for host in &leaving {
         let retry = || Retry::WhenFactChanges("holders of the CA's key and of the NODE file".to_owned());
         let Some(facts) = known(host) else {
-            // The key is lost with the machine, whether its node is removed or not: a warning says so.
+            // If the machine is gone, the key is lost whether or not its node is removed, and `unseen_dead`
+            // only warns.
             if cx.request.inventory.authority.as_ref() == Some(*host) && !cx.is_gone() {
                 let why =
                     cx.obs.hosts.get(*host).and_then(Fact::why_unknown).unwrap_or("it was not inspected");

@@ -1,4 +1,4 @@
-//! Checks on hosts that shall join.
+//! Checks on joining hosts.
 
 use std::net::IpAddr;
 
@@ -25,7 +25,7 @@ pub(super) fn facts(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Hosts of nodes and the control host that could not be looked at.
+/// Finds hosts that are not joining (those of nodes, and the control host) and could not be inspected.
 pub(super) fn others(cx: &Context<'_>) -> Vec<Problem> {
     let gone = |host: &HostName| cx.is_gone() && cx.leaving.iter().any(|n| cx.hosts.host_of(n) == Some(host));
     let others = cx.obs.hosts.iter().filter(|(host, _)| !cx.change.add.contains(host) && !gone(host));
@@ -84,7 +84,7 @@ pub(super) fn ports(cx: &Context<'_>) -> Vec<Problem> {
             Fact::Known(list) if list.is_empty() => {}
             Fact::Known(list) => {
                 let list: Vec<String> = list.iter().map(ToString::to_string).collect();
-                // It may be a member that is described in another way.
+                // The listener may be a member that is configured under another name or address.
                 let nodes = facts.machine.as_deref().and_then(|machine| machine.processes.known());
                 let cure = match nodes.is_some_and(|nodes| !nodes.is_empty()) {
                     true => {
@@ -131,7 +131,7 @@ pub(super) fn secure(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) fn credentials(cx: &Context<'_>) -> Vec<Problem> {
     if super::authority::wanted(cx) {
-        // They are made before the node starts.
+        // The plan creates the certificates before the node starts.
         return Vec::new();
     }
     let joins = joining(cx).into_iter().filter(|(host, _)| !super::script::makes_certificates(cx, host));
@@ -167,8 +167,8 @@ fn is_loopback(address: &Address) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// A node that advertises what nobody can dial joins all the same, and can then neither be proven to have joined nor be taken
-/// out.
+/// Finds new nodes that would advertise a wildcard address such as `0.0.0.0`. Such a node still joins, but
+/// then its join cannot be verified and it cannot be removed.
 pub(super) fn advertised(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
@@ -202,7 +202,7 @@ pub(super) fn address(cx: &Context<'_>) -> Vec<Problem> {
             let problem = if address.port().is_none() {
                 format!("the address of host {host}, {address}, has no port")
             } else if is_any(address.host()) {
-                // Refused by a check of its own.
+                // The check `host-advertised` refuses this.
                 return None;
             } else if let (true, Some(other)) = (is_loopback(address), others_dial) {
                 format!("host {host} would advertise {address}, which {other} cannot connect to")
@@ -214,10 +214,10 @@ pub(super) fn address(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Addresses at which a new node is to listen and its machine has none of: as a rule those of another machine than the one
-/// on which the commands arrive.
+/// Finds listen addresses of a new node that its machine does not have. Usually this means that the commands
+/// reach a different machine than intended.
 pub(super) fn listen_address(cx: &Context<'_>) -> Vec<Problem> {
-    // With deploy.sh a node listens at every address.
+    // A node that deploy.sh starts listens on all addresses.
     let all = machines(cx).into_iter().filter(|new| new.facts.script.is_none());
     all.filter_map(|new| {
         let foreign: Vec<String> = new.machine.cannot_bind().iter().map(ToString::to_string).collect();

@@ -20,7 +20,8 @@ fn zone_name(locality: Option<&Locality>, tiers: usize) -> String {
     }
 }
 
-/// Lists the members before and after, by the widest tier that has several zones and several members in one of them.
+/// Reports the number of members in each zone before and after the change. Zones are formed by the widest
+/// tier that gives several zones, one of which has several members.
 pub(super) fn members(cx: &Context<'_>) -> Vec<Problem> {
     let members = Member::list(cx.obs, cx.members_before(), &cx.change.add);
     let known: Vec<&Locality> = members.iter().filter_map(|(_, locality)| *locality).collect();
@@ -39,7 +40,7 @@ pub(super) fn members(cx: &Context<'_>) -> Vec<Problem> {
         *after += usize::from(!matches!(member, Member::Node(id) if cx.change.remove.contains(id)));
     }
     let mut zones = Vec::from_iter(zones);
-    // A long list is cut, so the zones that change come first.
+    // A long list is truncated, so put the zones that change first.
     zones.sort_by_key(|(_, (before, after))| before == after);
     let list = zones.iter().map(|(zone, (before, after))| format!("{zone} {before} → {after}"));
     vec![Problem::new(format!("members of each zone: {}", some(list, cx.policy.list_ranges).join(", ")))]
@@ -87,7 +88,8 @@ pub(super) fn majority(cx: &Context<'_>) -> Vec<Problem> {
     Vec::from_iter((count > 0).then(|| Problem::new(message).cure(cure)))
 }
 
-/// Finds moves for diversity, which KWDB makes even while balancing is off (`rebalanceCandidates`, allocator_scorer.go).
+/// Reports replica moves that improve locality diversity. KWDB makes them even while balancing is off
+/// (`rebalanceCandidates`, allocator_scorer.go).
 pub(super) fn moves(cx: &Context<'_>) -> Vec<Problem> {
     let all = Layout::new(cx.obs, cx.members_before(), &cx.change.add);
     let counted = cx.counted_before().min(cx.counted_after());

@@ -1,5 +1,5 @@
-//! Checks on the machines of hosts that shall join: installation, processes, disks, limits, clock. Those of
-//! certificates stand in `certificates`, those of the network in `network`.
+//! Checks on the machines of joining hosts: installation, processes, disks, limits and clock. See also the
+//! modules `certificates` and `network`.
 
 use super::Problem;
 use super::subjects::{Joining, lacks_unit, machines};
@@ -14,15 +14,16 @@ use crate::topology::{HostName, NodeClass};
 
 /// The smallest `size=` that kwbase accepts for a store (`MinimumStoreSize`, base/store_spec.go). It does not check the disk itself.
 const LEAST_FREE: u64 = 640 << 20;
-/// Open files that kwbase demands and recommends (server/config_unix.go, storage/rocksdb.go): for each store, and for
-/// connections.
+/// The number of open files that kwbase requires, as (per store, for connections). `FILES_GOOD` is what it
+/// recommends (server/config_unix.go, storage/rocksdb.go).
 const FILES_LEAST: (u64, u64) = (1_700, 256);
 const FILES_GOOD: (u64, u64) = (10_000, 5_000);
-/// What KWDB's service sets `vm.max_map_count` to (kaiwudb_install/utils/kaiwudb_install.sh).
+/// The value of `vm.max_map_count` that KWDB's service sets (kaiwudb_install/utils/kaiwudb_install.sh).
 const MAPS: u64 = 10_000_000;
 
 impl Joining<'_> {
-    /// Whether an installer's record is that of the node that shall start here, and not of another one of the machine.
+    /// Returns `true` if the installer's record describes the new node, and not another node on the same
+    /// machine.
     fn is_installed_as(&self, installed: &Installed) -> bool {
         let bare = installed.method == InstallMethod::Bare && !self.machine.inside;
         let program =
@@ -39,7 +40,7 @@ impl Joining<'_> {
     }
 }
 
-/// The machines of members' hosts that were looked at.
+/// Returns the inspected machines of the live members.
 pub(super) fn members<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Machine)> {
     let members = cx.obs.of_class(NodeClass::Member).filter_map(|n| cx.hosts.host_of(n));
     let mut found: Vec<(&HostName, &Machine)> = Vec::new();
@@ -56,7 +57,7 @@ pub(super) fn members<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Machine)> 
 
 pub(super) fn installed(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    // The script's look holds its installation against the description.
+    // For deploy.sh hosts, the inspection already compares the installation with the configuration.
     for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
         let Some(installed) = new.installed() else { continue };
         let (is, runs) = match (installed.method, new.machine.inside) {
@@ -133,12 +134,13 @@ pub(super) fn running(cx: &Context<'_>) -> Vec<Problem> {
                 )
             })
             .collect();
-        // One that was started in another way is known by the lock of its store alone.
+        // A node that is missing from the process list, because it was started in another way, still holds
+        // its store's lock.
         let told: Vec<u32> = processes.iter().map(|p| p.pid).collect();
         let nodes = new.facts.users.known().into_iter().flatten().filter(|user| user.is_node());
         lines.extend(nodes.filter(|user| !told.contains(&user.pid)).map(ToString::to_string));
-        // What runs on the machine is not what runs inside a container, nor need it be this host's: another node of
-        // the machine has other stores.
+        // Ignore the machine's unit if commands run inside a container, or if the unit runs another node with
+        // different stores.
         if let (Fact::Known(Some(unit)), false) = (&machine.unit, machine.inside)
             && unit.is_up()
         {
@@ -152,7 +154,8 @@ pub(super) fn running(cx: &Context<'_>) -> Vec<Problem> {
         {
             let record = machine.installed.known().and_then(Option::as_ref);
             let installers = !machine.inside && record.is_none_or(|i| new.facts.has_store(&i.data_root));
-            // A container that owns the node is this host's, whatever leads into it.
+            // A container that is configured as the owner always belongs to this host, however commands reach
+            // it.
             if let Owner::Container { name, .. } = &machine.owner {
                 lines.push(format!("container {name} of {} is {}", container.image, container.state));
             } else if installers {
@@ -192,7 +195,8 @@ pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
                 .retry(new.changes("directory of output_file")),
             );
         }
-        // A service starts the node as somebody else, for whom nothing was tried: the rights tell.
+        // A service runs the node as another user, for whom write access was not tested. Use the permission
+        // bits instead.
         let user = machine.service_user().filter(|_| new.facts.by_service);
         if new.facts.by_service && user.is_none() {
             continue;
@@ -284,7 +288,7 @@ fn count(limit: Option<u64>) -> String {
     limit.map_or_else(|| "unlimited".to_owned(), |n| n.to_string())
 }
 
-/// How many open files of a host are needed for its stores.
+/// Returns the number of open files that a host needs: `each` for every store, plus `more`.
 fn files(new: &Joining<'_>, (each, more): (u64, u64)) -> u64 {
     let stores = u64::try_from(new.facts.stores.len()).unwrap_or(u64::MAX);
     stores.saturating_mul(each).saturating_add(more)
@@ -299,7 +303,8 @@ fn too_few(new: &Joining<'_>, wanted: u64) -> Option<u64> {
     limit?.hard.filter(|hard| *hard < wanted)
 }
 
-/// kwbase raises its own limit as far as the hard one allows, so that the soft one does not matter (seen on V3.2.1).
+/// Checks only the hard limit of open files, because kwbase raises its soft limit up to the hard one
+/// (observed on V3.2.1).
 pub(super) fn open_files(cx: &Context<'_>) -> Vec<Problem> {
     let new = machines(cx).into_iter().filter(|new| !new.facts.by_service);
     new.filter_map(|new| {
@@ -320,16 +325,16 @@ pub(super) fn open_files(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn limits(cx: &Context<'_>) -> Vec<Problem> {
-    // Hosts are often alike.
+    // Hosts often have the same limits, so report those together.
     let mut found: Vec<(Vec<String>, Vec<&HostName>)> = Vec::new();
-    // Where the script starts the node, that is the service of its installation, which sets all three at every start.
+    // Skip deploy.sh hosts: the installed service sets all three limits at every start.
     for new in machines(cx).into_iter().filter(|new| new.facts.script.is_none() && !lacks_unit(new.facts)) {
         let (limits, setup) = (&new.machine.limits, &new.facts.setup);
         let locked_memory =
             if new.facts.by_service { setup.locked_memory.as_ref() } else { limits.locked_memory.known() };
         let mut lines = Vec::new();
         let good = files(&new, FILES_GOOD);
-        // Less than the least is a finding of its own.
+        // The check `host-open-files` reports a limit below the minimum.
         if let Some(hard) =
             too_few(&new, good).filter(|h| new.facts.by_service || *h >= files(&new, FILES_LEAST))
         {
@@ -368,12 +373,13 @@ fn milliseconds(distance: jiff::SignedDuration) -> String {
     format!("{} ms", distance.as_millis())
 }
 
-/// New hosts whose clocks surely differ from others' by more than is allowed.
+/// A new host whose clock is known to differ from other clocks by more than the allowed skew.
 struct Skewed<'a> {
     host: &'a HostName,
     far: Vec<String>,
     others: usize,
-    /// A node on such a host ends itself: most of the members' clocks are known, and half of these are far.
+    /// `true` if a node would shut down on this host, because its clock is too far from those of more than
+    /// half of the members.
     ends_itself: bool,
 }
 
@@ -386,7 +392,7 @@ fn skewed<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
     let mut found = Vec::new();
     for new in machines(cx) {
         let Fact::Known(own) = &new.machine.clock else { continue };
-        // The operator's clock takes no part in the cluster: it only stands in where no member's host is known.
+        // The operator's clock does not matter to the cluster. Use it only if no member's clock is known.
         let operator = [("the operator's machine".to_owned(), ClockOffset::OPERATOR)];
         let others = if peers.is_empty() { &operator[..] } else { &peers[..] };
         let far: Vec<String> = others
@@ -427,7 +433,7 @@ pub(super) fn clock(cx: &Context<'_>) -> Vec<Problem> {
     skewed(cx).into_iter().filter(|s| !s.ends_itself).map(|s| clock_problem(cx, s)).collect()
 }
 
-/// A node would end itself there.
+/// Finds new hosts whose clock is so far off that their node would shut down.
 pub(super) fn clock_far(cx: &Context<'_>) -> Vec<Problem> {
     skewed(cx).into_iter().filter(|s| s.ends_itself).map(|s| clock_problem(cx, s)).collect()
 }

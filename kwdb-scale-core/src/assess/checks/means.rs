@@ -1,4 +1,4 @@
-//! Checks on what nodes are marked and stopped with, and on the hosts where that needs kwbase.
+//! Checks on how nodes are marked and stopped, and on the hosts that need kwbase for that.
 
 use super::subjects::marks_on_hosts;
 use super::{Problem, authority, script};
@@ -10,7 +10,8 @@ use crate::port_error::PortErrorKind;
 use crate::request::{Finish, Pace};
 use crate::topology::{HostName, NodeId};
 
-/// Leaving nodes that are stopped on their own hosts, by what owns their processes.
+/// Returns the leaving nodes that are stopped on their own host, by the owner of their process (such as a
+/// unit or a container).
 pub(super) fn owned<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, &'a HostName)> {
     cx.leaving.iter().filter_map(|node| {
         let host = cx.hosts.host_of(node)?;
@@ -19,7 +20,7 @@ pub(super) fn owned<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, 
     })
 }
 
-/// With what nodes are asked, marked and stopped, where that is known: the plan says it.
+/// Reports, for the plan, how nodes are queried, marked and stopped, if that is known.
 pub(super) fn said(cx: &Context<'_>) -> Vec<Problem> {
     let say = |means: &Means| match means {
         _ if cx.is_gone() && !cx.leaving.is_empty() => {
@@ -59,7 +60,7 @@ pub(super) fn said(cx: &Context<'_>) -> Vec<Problem> {
     cx.obs.means.iter().map(|means| Problem::new(say(means)).evidence(more(means))).collect()
 }
 
-/// Why nothing can be asked of the cluster as root from a host; `None` where it can.
+/// Returns the reason why a host cannot run kwbase commands against the cluster as root, or `None` if it can.
 fn why_not(cx: &Context<'_>, facts: &HostFacts) -> Option<String> {
     if let Some(Means::CommandLine { refused: Some(refused), .. }) = &cx.obs.means {
         let dir = facts.certificates();
@@ -80,7 +81,8 @@ fn why_not(cx: &Context<'_>, facts: &HostFacts) -> Option<String> {
     }
 }
 
-/// Nodes that something owns are stopped on their own hosts, by a command that asks the cluster from there.
+/// Checks that the host of each node in [`owned`] can query the cluster, because its stop command does that
+/// first.
 pub(super) fn stopping(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop || cx.is_gone() {
         return Vec::new();
@@ -104,7 +106,7 @@ pub(super) fn stopping(cx: &Context<'_>) -> Vec<Problem> {
                     "install kwbase there, and on a secure cluster also client.root.crt and client.root.key";
                 found.extend(why_not(cx, facts).map(|why| problem(node.id, host, &why, cure)));
             }
-            // A node that is down needs no stop, and its host may be gone for good.
+            // A node that is down does not need to be stopped, and its host may be lost.
             _ if node.is_live == Fact::Known(false) => {}
             Some(Fact::Unknown(why)) => found.push(problem(node.id, host, why, "fix that error")),
             None => found.push(problem(node.id, host, "it was not inspected", "inspect it")),
@@ -125,14 +127,15 @@ pub(super) fn stop_errors(cx: &Context<'_>) -> Vec<Problem> {
     errors.map(problem).collect()
 }
 
-/// One by one no member may stay to the end. Then the hosts of those that leave later mark the first, and the new hosts the last.
+/// Lists the hosts that cannot mark nodes in a one-by-one replacement, in which every old member may leave.
+/// The hosts of nodes that leave later mark the first nodes, and the new hosts mark the last ones.
 fn cannot_mark_in_turn(cx: &Context<'_>) -> Vec<String> {
     let later = cx.at_first.iter().filter_map(|node| cx.hosts.host_of(node));
     let all = later.chain(&cx.change.add);
     let why = |host: &HostName| match cx.obs.hosts.get(host) {
         None => Some("it was not inspected".to_owned()),
         Some(Fact::Unknown(why)) => Some(why.clone()),
-        // Certificates that are asked for are there before anything is marked.
+        // Requested certificates are installed before any node is marked, so only kwbase matters here.
         Some(Fact::Known(facts)) if authority::wanted(cx) && cx.change.add.contains(host) => {
             facts.build.why_unknown().map(|why| format!("no kwbase: {why}"))
         }

@@ -1,4 +1,4 @@
-//! Checks on nodes: alive, in one mode, of one release, enough of them.
+//! Checks that nodes are alive, have the same start mode and release, and that enough of them remain.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::policy::MIN_MEMBERS;
 use crate::topology::{NodeClass, NodeId, StartMode};
 use crate::version::Version;
 
-/// Nodes that take part: all but the removed ones.
+/// Returns all nodes except removed ones.
 fn present<'a>(cx: &Context<'a>) -> impl Iterator<Item = &'a Node> {
     cx.obs.nodes.values().filter(|n| n.class != NodeClass::Removed)
 }
@@ -81,7 +81,8 @@ pub(super) fn alive(cx: &Context<'_>) -> Vec<Problem> {
             _ => {}
         }
     }
-    // A list of members is not reached while one of them is down.
+    // With nothing to change, only warn. The exception is `Goal::Reach`, which is not met while a listed
+    // member is down.
     let is_fulfilled = cx.change.kind == OperationKind::Nothing && cx.request.operation.members().is_none();
     found.into_iter().map(|problem| problem.warn_if(is_fulfilled)).collect()
 }
@@ -90,7 +91,7 @@ fn liveness(node: &Node) -> Vec<String> {
     vec![format!("is_available {}, is_live {}", node.is_available, node.is_live)]
 }
 
-/// The way out where a machine does not come back.
+/// Returns the part of a cure that says what to do if the machine does not come back.
 fn if_gone(cx: &Context<'_>) -> String {
     if cx.single_replica() {
         return "; if its machine will not come back, its data must be restored from a backup".to_owned();
@@ -120,7 +121,7 @@ pub(super) fn draining(cx: &Context<'_>) -> Vec<Problem> {
         .filter(|n| matches!(n.class, NodeClass::Member | NodeClass::Leaving))
         .filter_map(|n| match &n.draining {
             Fact::Known(false) => None,
-            // A drained node that still runs after its scale-in has its own check.
+            // The check `drained-still-running` reports an empty node that still runs after its scale-in.
             Fact::Known(true) if n.is_drained() => None,
             Fact::Known(true) => Some(
                 Problem::new(format!("{} is draining", name(n)))
@@ -150,7 +151,7 @@ pub(super) fn upgrading(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Returns the marked nodes that are empty, or those that are not.
+/// Returns the marked nodes that are drained if `is_empty`, and the other marked nodes if not.
 fn marked(cx: &Context<'_>, is_empty: bool) -> Vec<NodeId> {
     cx.obs.of_class(NodeClass::Leaving).filter(|n| n.is_drained() == is_empty).map(|n| n.id).collect()
 }
@@ -164,7 +165,7 @@ pub(super) fn leaving(cx: &Context<'_>) -> Vec<Problem> {
     };
     cx.obs
         .of_class(NodeClass::Leaving)
-        // A dead one that is marked already is removed all the same.
+        // A dead node that is already marked can still be removed as gone.
         .filter(|n| !(n.is_drained() || cx.adopts(n) || cx.states_gone(n) && is_down(cx.obs, n)))
         .map(|n| {
             Problem::new(format!("{} is already being decommissioned", name(n)))
@@ -259,7 +260,8 @@ pub(super) fn version_uniform(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-/// `true` for a build of a later commit, which `git describe` calls `V3.2.1-28-ga5c90efc1` (kwbase/Makefile).
+/// Returns `true` for a build of a commit after a tag, which `git describe` names like `V3.2.1-28-ga5c90efc1`
+/// (kwbase/Makefile).
 fn is_after_tag(build: &str) -> bool {
     let parts: Vec<&str> = build.split('-').collect();
     parts

@@ -1,5 +1,6 @@
-//! The catalogue. Each row is a check: its name, its severity for each kind of change, what must hold, and where
-//! the rule comes from. `docs/checks.md` repeats the table; a test keeps the two equal.
+//! The catalogue of checks. Each row gives a check's name, its severity for each kind of change, the
+//! condition, and the source of the rule. `docs/checks.md` has the same table, and a test keeps the two
+//! equal.
 
 mod addresses;
 mod authority;
@@ -46,14 +47,14 @@ use super::{Choice, Context, Finding, OperationKind, Remedy, Retry, Severity};
 use crate::fact::Fact;
 use crate::topology::HostName;
 
-/// A check: one thing that must hold, should hold, or is good to know.
+/// A check that produces refusals, warnings or information.
 #[derive(Clone, Copy, Debug)]
 pub struct Check {
     /// Its stable name.
     pub name: &'static str,
-    /// What it looks for.
+    /// The condition that it checks.
     pub what: &'static str,
-    /// Where the rule comes from.
+    /// The source of the rule.
     pub source: &'static str,
     severities: [Option<Severity>; 4],
     inputs: &'static [Input],
@@ -62,7 +63,7 @@ pub struct Check {
     run: fn(&Context<'_>) -> Vec<Problem>,
 }
 
-/// Something that checks need. `execute/inputs.rs` gathers these.
+/// An input that checks need. `execute/inputs.rs` gathers these.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Input {
     /// The SQL part of an observation.
@@ -88,9 +89,9 @@ pub(crate) enum When {
     Plan,
     /// An operation starts, or ends a pause before it marks nodes.
     Start,
-    /// A host was installed, and its node has not been started.
+    /// KWDB was installed on a host, and its node has not been started yet.
     Installed,
-    /// A resumed operation is about to set a new mark.
+    /// A resumed operation is about to mark more nodes as decommissioning.
     Mark,
     /// The status of the cluster is read, without a request.
     Status,
@@ -106,7 +107,7 @@ pub(super) enum Subject {
 }
 
 impl Check {
-    /// Returns `true` if the caller reports the findings of this check.
+    /// Returns `true` if the caller runs this check and reports its findings.
     #[doc(hidden)]
     pub fn is_run_by_caller(&self) -> bool {
         self.inputs.contains(&Input::Caller)
@@ -120,7 +121,8 @@ impl Check {
         self.subject == Some(subject)
     }
 
-    /// How much a finding of this check weighs for a kind of change; `None` where it does not apply.
+    /// Returns the severity of this check's findings for a kind of change, or `None` if the check does not
+    /// apply.
     pub fn severity(&self, kind: OperationKind) -> Option<Severity> {
         let [out, scale_in, replace, nothing] = self.severities;
         match kind {
@@ -131,7 +133,7 @@ impl Check {
         }
     }
 
-    /// Runs it, if it applies to the change.
+    /// Runs the check if it applies to the change.
     pub(crate) fn run(&self, context: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
         let Some(severity) = self.severity(context.change.kind) else { return Vec::new() };
         (self.run)(context)
@@ -145,14 +147,14 @@ impl Check {
     }
 }
 
-/// What a check found, before the table says how much it weighs.
+/// A result of a check, before the catalogue assigns its severity and makes it a [`Finding`].
 struct Problem {
     message: String,
     evidence: Vec<String>,
     cure: Option<String>,
     remedies: Vec<Remedy>,
     retry: Retry,
-    /// `true` for a mild case of a check that can refuse.
+    /// `true` if this problem is only a warning, although its check can refuse.
     only_warns: bool,
 }
 
@@ -168,7 +170,8 @@ impl Problem {
         }
     }
 
-    /// An unknown fact: it weighs what a failed check weighs, for it is no pass.
+    /// Creates a problem for an unknown fact. It has the severity of a failed check, because unknown never
+    /// counts as a pass.
     fn unknown(what: &str, why: &str) -> Self {
         Self::new(format!("{what} is unknown: {why}")).retry(Retry::WhenFactChanges(what.to_owned()))
     }
@@ -192,7 +195,7 @@ impl Problem {
         self.remedies(choices.into_iter().map(Remedy::Choose))
     }
 
-    /// The host has to be fixed, and inspected again.
+    /// Sets the remedy to fixing `host` and inspecting it again.
     fn inspect(self, host: &HostName) -> Self {
         self.retry(Retry::WhenFactChanges(format!("host {host}")))
             .remedies([Remedy::InspectHost(host.clone())])
@@ -239,7 +242,7 @@ macro_rules! table {
     };
 }
 
-/// Stands for checks whose findings come from [`resolve`](super::resolve), the planner or the caller.
+/// Placeholder for checks whose findings come from [`resolve`](super::resolve), the planner or the caller.
 fn elsewhere(_: &Context<'_>) -> Vec<Problem> {
     Vec::new()
 }
@@ -315,7 +318,7 @@ static CATALOGUE: &[Check] = table! {
         "every node runs the same release", "membership does not change during an upgrade";
     "version-known", [WARN WARN WARN NO], [Cluster], [Plan Start], members::version_known,
         "the release is one that was tested", "release table";
-    // How many remain.
+    // The number of remaining members.
     "members-remain", [NO REFUSE REFUSE NO], [Cluster], [Plan Start Mark] Members, members::remain,
         "at least 3 live members remain", PAGE;
     "zone-need", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark] Members, zones::need,
@@ -538,7 +541,7 @@ static CATALOGUE: &[Check] = table! {
         "your own client certificates do not expire within 7 days", "new connections fail with an expired certificate (observed)";
     "locality-tiers", [WARN NO WARN NO], [Cluster Configuration Hosts], [Plan Start Status], configuration::other_tiers,
         "a new host has the same locality tiers as most members, in the same order", "DiversityScore (roachpb/metadata.go)";
-    // The notes of the page.
+    // The notes in KWDB's manual.
     "note-queries", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::queries, "queries may be incomplete meanwhile, by release", PAGE;
     "note-ts-ddl", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::ts_ddl, "DDL of time-series indexes may time out meanwhile", PAGE;
     "note-disk", [INFO INFO INFO NO], [Cluster], [Plan Start], notes::disk, "disk usage may rise meanwhile", PAGE;
@@ -568,12 +571,12 @@ impl Input {
     }
 }
 
-/// Every check.
+/// Returns every check.
 pub fn catalogue() -> &'static [Check] {
     CATALOGUE
 }
 
-/// The first `most` of `items`, and how many more there are.
+/// Formats the first `most` of `items`, followed by "and N more" if there are others.
 fn some<T: std::fmt::Display>(items: impl IntoIterator<Item = T>, most: u32) -> Vec<String> {
     let all: Vec<String> = items.into_iter().map(|i| i.to_string()).collect();
     let most = usize::try_from(most).unwrap_or(usize::MAX);
@@ -585,7 +588,7 @@ fn some<T: std::fmt::Display>(items: impl IntoIterator<Item = T>, most: u32) -> 
     lines
 }
 
-/// The problem that an unknown fact is, or what `f` finds in a known one.
+/// Applies `f` to a known fact. Returns a single problem if the fact is unknown.
 fn known_or<T>(fact: &Fact<T>, what: &str, f: impl FnOnce(&T) -> Vec<Problem>) -> Vec<Problem> {
     match fact {
         Fact::Known(value) => f(value),

@@ -6,7 +6,8 @@ use super::subjects::machines;
 use crate::assess::Context;
 use crate::host_facts::{DirectoryUse, Machine};
 
-/// Returns the first store that is on the root file system. Returns `None` if the file system of a store is unknown.
+/// Returns the first store that is on the root file system, or `Some(None)` if there is none. Returns `None`
+/// if the file system of a store is unknown.
 fn store_on_root(machine: &Machine) -> Option<Option<&str>> {
     let mut on_root = None;
     for store in machine.file_systems.iter().filter(|system| system.purpose == DirectoryUse::Store) {

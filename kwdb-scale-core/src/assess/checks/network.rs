@@ -1,7 +1,7 @@
-//! Checks on the ways between the hosts that shall join and the members.
+//! Checks on the network connections between joining hosts and members.
 //!
-//! Towards a member nothing but an open port will do. Towards a new host, where nothing listens before the start, a
-//! connection that is refused proves the way just as well; only silence is a finding.
+//! A connection to a member must find an open port. Nothing listens on a new host yet, so a refused
+//! connection also proves that it is reachable, and only a lack of response is a problem.
 
 use super::Problem;
 use crate::assess::{Context, Retry};
@@ -15,7 +15,7 @@ fn is_new(cx: &Context<'_>, host: &HostName) -> bool {
     cx.change.add.contains(host)
 }
 
-/// Why a way is no good, if it is known to be none.
+/// Describes a connection test that failed. Returns `None` if it passed or its result is unknown.
 fn fault(cx: &Context<'_>, way: &Reach) -> Option<String> {
     let said = match (way.state.known()?, is_new(cx, &way.from)) {
         (PortState::Open, _) | (PortState::Closed, false) => return None,
@@ -70,7 +70,8 @@ pub(super) fn untested(cx: &Context<'_>) -> Vec<Problem> {
     super::subjects::joining(cx).into_iter().filter_map(|(host, _)| problem(host)).collect()
 }
 
-/// Time-series queries hang if a firewall drops this port. A refused connection may only mean that its configured address is wrong.
+/// Checks the brpc port, because time-series queries hang if a firewall drops its packets. A refused
+/// connection only warns, since the configured address may just be wrong.
 pub(super) fn brpc(cx: &Context<'_>) -> Vec<Problem> {
     let is_dropped =
         |way: &Reach| way.service == Service::Brpc && way.state == Fact::Known(PortState::NoAnswer);
@@ -81,7 +82,7 @@ pub(super) fn brpc(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// What could not be tried for a new host.
+/// Lists the connections from and to a new host that could not be tested.
 pub(super) fn untold(cx: &Context<'_>, host: &HostName) -> Vec<String> {
     let inventory = &cx.request.inventory;
     let own = inventory.hosts.get(host);
@@ -108,7 +109,7 @@ pub(super) fn untold(cx: &Context<'_>, host: &HostName) -> Vec<String> {
     if !Capabilities::of(cx.obs.version().known().copied()).brpc_addr {
         return lines;
     }
-    // The cluster does not tell these addresses; the inventory may.
+    // The cluster does not report brpc addresses, so they can only come from the inventory.
     let undescribed = |node: &Node| {
         let entry = cx.hosts.host_of(node).and_then(|h| inventory.hosts.get(h));
         entry.is_none_or(|e| e.brpc_address.is_none())

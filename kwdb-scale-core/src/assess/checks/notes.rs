@@ -1,4 +1,4 @@
-//! What the KWDB page tells in its notes.
+//! Informational findings, mostly from the notes in KWDB's manual.
 
 use super::Problem;
 use crate::assess::Context;
@@ -80,8 +80,9 @@ pub(super) fn clients(cx: &Context<'_>) -> Vec<Problem> {
     note(format!("a decommissioning node keeps serving SQL; {stop}"))
 }
 
-/// Replicas that will move when nodes with `counts` leave `at_a_time`, of a cluster with `members` live nodes: those of
-/// a batch are spread over all that are left, also over those that leave later.
+/// Estimates the replica moves if nodes with `counts` replicas leave a cluster of `members` live nodes in
+/// batches of `at_a_time`. The replicas of each batch are spread over all other nodes, including those that
+/// leave later.
 fn expected_moves(counts: &[u64], at_a_time: usize, members: usize) -> u64 {
     let mut left = counts.to_vec();
     let (mut members, mut moves) = (members, 0_u64);
@@ -168,13 +169,13 @@ mod tests {
 
     #[test]
     fn batches_move_what_lands_on_nodes_that_leave_later_again() {
-        // A real V3.2.1 with 657 ranges needed 616 moves for two of six nodes together and 717 one after the other; 957
-        // and 1205 for three of six.
+        // Measured on KWDB V3.2.1 with 657 ranges: removing two of six nodes took 616 moves together and 717
+        // one at a time. Three of six took 957 and 1205.
         assert_eq!(expected_moves(&[320, 320], 2, 6), 640);
         assert_eq!(expected_moves(&[320, 320], 1, 6), 704);
         assert_eq!(expected_moves(&[320, 320, 320], 3, 6), 960);
         assert_eq!(expected_moves(&[320, 320, 320], 1, 6), 1184);
-        // The first two, and a half of each third of theirs with the last.
+        // The first batch spreads 600 replicas over four nodes, so the last node has to move 150 more.
         assert_eq!(expected_moves(&[300, 300, 300], 2, 6), 900 + 150);
         assert_eq!(expected_moves(&[], 1, 3), 0);
     }

@@ -1,4 +1,5 @@
-//! Checks on what owns the process of a node: a unit or a container, by whose name it is started and stopped.
+//! Checks on the owner of a node's process: the systemd unit or container through which it is started and
+//! stopped.
 
 use super::{Problem, means, subjects};
 use crate::assess::disks::node_of;
@@ -9,25 +10,26 @@ use crate::observation::Node;
 use crate::request::Finish;
 use crate::topology::{Address, HostName, NodeClass};
 
-/// What owns the nodes of a host.
+/// The configured owner of a host's node, and its state. The state is `Known(None)` if the owner does not
+/// exist.
 struct Owned<'a> {
     owner: &'a Owner,
     there: Fact<Option<There<'a>>>,
 }
 
-/// A unit or container that is there.
+/// The state of an existing unit or container.
 struct There<'a> {
     state: &'a str,
     is_up: bool,
-    /// Its process, where the machine tells it.
+    /// Its main process id, if the host reports it.
     main_pid: Option<u32>,
-    /// The command line by which it starts its node, where that is told.
+    /// The command line with which it starts its node, if known.
     starts: Option<&'a StartLine>,
-    /// What would start it again after a stop, and the cure.
+    /// Describes what would restart it after a stop, and how to prevent that.
     returns: Option<&'a str>,
 }
 
-/// The unit or container of a host.
+/// Returns the configured unit or container of a host, if there is one.
 fn of(facts: &HostFacts) -> Option<Owned<'_>> {
     let machine: &Machine = facts.machine.as_deref()?;
     let there = match &machine.owner {
@@ -54,7 +56,8 @@ fn of(facts: &HostFacts) -> Option<Owned<'_>> {
     Some(Owned { owner: &machine.owner, there })
 }
 
-/// The stores of the node that a process is, where the host's own node is another process of the machine.
+/// If process `main` is another node on the same machine, and the host's own node runs as a separate process,
+/// returns the stores of `main`.
 fn another(facts: &HostFacts, main: u32) -> Option<&[String]> {
     let machine = facts.machine.as_deref().filter(|m| !m.inside)?;
     let processes = machine.processes.known()?;
@@ -63,7 +66,8 @@ fn another(facts: &HostFacts, main: u32) -> Option<&[String]> {
     processes.iter().any(|p| ours(&p)).then_some(&held.stores[..])
 }
 
-/// Why the process of a node is not found that is to be stopped by a signal. `None` where it is, or is stopped in another way.
+/// For a node that is stopped by a signal, returns the reason why its process was not found. Returns `None`
+/// if it was found, or if the node is stopped in another way.
 fn unfound(facts: &HostFacts) -> Option<String> {
     facts.machine.as_deref().filter(|machine| machine.owner == Owner::Pid)?;
     match &facts.users {
@@ -73,12 +77,13 @@ fn unfound(facts: &HostFacts) -> Option<String> {
     }
 }
 
-/// What has the process of a host's node where no owner is described, and how that is described.
+/// Finds a unit or container that runs a host's node although no owner is configured. Returns its name, and
+/// the configuration keys that would declare it.
 fn keeper(facts: &HostFacts) -> Option<(String, String)> {
     let machine = facts.machine.as_deref().filter(|machine| machine.owner.is_quit())?;
     let mut processes = machine.processes.known()?.iter();
     let own = processes.find(|p| facts.runs_as(p))?;
-    // The look may tell of the installer's unit alone.
+    // The inspection may have reported only the installer's unit, and not the unit of each process.
     let unit = machine.unit.known().and_then(Option::as_ref).filter(|_| !machine.inside);
     let installers = unit.filter(|unit| unit.main_pid == Some(own.pid)).map(|_| UNIT);
     if let Some(unit) = installers.or(own.unit.as_deref()) {
@@ -88,13 +93,15 @@ fn keeper(facts: &HostFacts) -> Option<(String, String)> {
     let by_container = "owner = \"container\", its engine and its name (container = \"NAME\")";
     match &own.container {
         Some(id) => Some((format!("container {}", id.get(..12).unwrap_or(id)), by_container.to_owned())),
-        // Behind a prefix the first process is what the container was started for.
+        // If `exec_prefix` leads into a container and the node is process 1 there, the container exists to
+        // run the node.
         None if machine.inside && own.pid == 1 => Some(("the container".to_owned(), by_container.to_owned())),
         None => None,
     }
 }
 
-/// Why the node that one starts would not be the described one, or none of the cluster, and the cure.
+/// Returns a problem and its cure if the unit or container would start a node that differs from the
+/// configuration, or that would not join this cluster.
 fn astray(cx: &Context<'_>, facts: &HostFacts, there: &There<'_>) -> Option<(String, &'static str)> {
     if facts.setup.needs_reload {
         return Some((
@@ -114,7 +121,7 @@ fn astray(cx: &Context<'_>, facts: &HostFacts, there: &There<'_>) -> Option<(Str
     })
 }
 
-/// What is wrong with one that is not there.
+/// Returns a problem if the configured unit or container does not exist, or if its state is unknown.
 fn absent(host: &HostName, owned: &Owned<'_>, cure: &str) -> Option<Problem> {
     let owner = owned.owner;
     let keeper = match owner {
@@ -132,15 +139,16 @@ fn absent(host: &HostName, owned: &Owned<'_>, cure: &str) -> Option<Problem> {
     }
 }
 
-/// What starts a new node must be there, and start the node that is described; what holds a leaving node must run it and
-/// nothing else, and stay stopped later.
+/// Checks the units and containers of joining and leaving nodes. That of a new node must exist and start the
+/// configured node. That of a leaving node must run exactly that node, and must not be restarted after its
+/// stop.
 pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     let retry = |host: &HostName, owner: &Owner| Retry::WhenFactChanges(format!("{owner} of host {host}"));
     for new in
         subjects::machines(cx).into_iter().filter(|new| !subjects::is_installed_by(cx.request, new.facts))
     {
-        // A script that adds the node changes the unit before it starts it, and looks at it itself.
+        // Skip deploy.sh hosts: the script rewrites the unit before starting it, and has its own checks.
         let Some(owned) = of(new.facts).filter(|_| new.facts.script.is_none()) else { continue };
         let create = match owned.owner {
             Owner::Container { .. } => {
@@ -166,7 +174,8 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
         let Some(host) = cx.hosts.host_of(node) else { continue };
         let facts = match cx.obs.hosts.get(host) {
             Some(Fact::Known(facts)) => facts,
-            // Where an owner is described, what it says is a check of its own.
+            // If an owner is configured, the check `stopping-host` reports a host that could not be
+            // inspected.
             Some(Fact::Unknown(why))
                 if node.is_live != Fact::Known(false) && !cx.obs.owned.contains(host) =>
             {
@@ -216,7 +225,7 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
     }
     for (node, host) in means::owned(cx) {
         let facts = cx.obs.hosts.get(host).and_then(Fact::known);
-        // A node that is down needs no stop, and what owned it may be gone for good.
+        // A node that is down does not need to be stopped, and its unit or container may no longer exist.
         let Some(facts) = facts.filter(|_| node.is_live != Fact::Known(false)) else { continue };
         let Some(owned) = of(facts) else { continue };
         let owner = owned.owner;

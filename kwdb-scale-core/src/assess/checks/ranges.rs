@@ -10,7 +10,7 @@ use crate::policy::TIME_UNTIL_DEAD;
 use crate::rows::RangeRow;
 use crate::topology::{NodeId, RangeId, StoreId};
 
-/// Names of ranges, so that each is found once.
+/// An index of ranges by id, used to describe them in messages.
 struct Names<'a>(BTreeMap<RangeId, &'a RangeRow>);
 
 impl<'a> Names<'a> {
@@ -23,7 +23,7 @@ impl<'a> Names<'a> {
         self.0.get(&id).map_or(&[], |r| r.replicas.as_slice())
     }
 
-    /// `r58 (app.kv) on s1, s2, s3`
+    /// Formats a range as `r58 (app.kv) on s1, s2, s3`.
     fn describe(&self, id: RangeId) -> String {
         let Some(row) = self.0.get(&id) else { return id.to_string() };
         let full = |s: &Option<String>| s.clone().filter(|s| !s.is_empty());
@@ -82,7 +82,7 @@ fn short(cx: &Context<'_>, ranges: &[UnderReplicated]) -> Vec<String> {
 
 pub(super) fn replicated(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(health) = &cx.health else { return Vec::new() };
-    // The removal of dead nodes is what repairs them. It wants a live majority, and no more.
+    // Removing dead nodes is what repairs these ranges, and it needs only a live quorum.
     if health.under_replicated.is_empty() || cx.is_gone() {
         return Vec::new();
     }
@@ -106,7 +106,8 @@ pub(super) fn replicated(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-/// Ranges of a dropped or truncated table stay until their garbage is collected, after 25 hours by default. Until then
+/// Reports ranges that may be under-replicated, but whose replication factor is unclear. For example, the
+/// ranges of a dropped or truncated table remain until garbage collection (25 hours by default), but
 /// `kwdb_internal.zones` no longer has their zone.
 pub(super) fn unclear(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(health) = &cx.health else { return Vec::new() };
@@ -159,7 +160,7 @@ pub(super) fn learners(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn page(cx: &Context<'_>) -> Vec<Problem> {
-    // Missing and stale rows are what `fresh` tells.
+    // `fresh` reports missing and stale status rows.
     if !stale_status(cx.obs, cx.policy.max_status_age).is_empty() {
         return Vec::new();
     }
@@ -168,7 +169,8 @@ pub(super) fn page(cx: &Context<'_>) -> Vec<Problem> {
             vec![Problem::unknown("the result of the health query in KWDB's manual", &why).after_secs(15)]
         }
         Fact::Known(sums) => {
-            // Nor do the gauges tell what lacks only the replicas of dead nodes.
+            // Under-replication is expected in single-replica mode and while dead nodes are removed. The
+            // gauges cannot show whether only the dead nodes' replicas are missing.
             let under = if cx.single_replica() || cx.is_gone() { 0 } else { sums.under_replicated };
             if sums.unavailable == 0 && under == 0 {
                 return Vec::new();

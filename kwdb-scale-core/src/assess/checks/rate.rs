@@ -9,7 +9,8 @@ use crate::words::size;
 
 /// KWDB's default for `range_max_bytes`.
 const FULL_RANGE: u64 = 512 << 20;
-/// A copy may take this many times as long as its rate allows (`permittedRangeScanSlowdown`, queue.go).
+/// KWDB's timeout for a copy is this multiple of the time that the copy needs at the configured rate
+/// (`permittedRangeScanSlowdown`, queue.go).
 const SLOWDOWN: u64 = 10;
 
 pub(super) fn lowered(cx: &Context<'_>) -> Vec<Problem> {
@@ -66,15 +67,17 @@ pub(super) fn not_default(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-/// Returns the value of [`TIME_BUDGET`] with which the requested rate shortens no timeout, or `None` if the current one suffices.
+/// Returns a value for [`TIME_BUDGET`] that keeps the requested rate from shortening any timeout, or `None`
+/// if the current value suffices.
 ///
-/// KWDB derives a copy's timeout from the rate. Time-series copies ignore the rate, so they could time out for ever.
+/// KWDB derives a copy's timeout from the rate. Time-series copies ignore the rate, so with a shorter timeout
+/// they could fail on every attempt.
 pub(crate) fn time_budget(cx: &Context<'_>) -> Option<String> {
     let before = cx.obs.rate(REBALANCE_RATE);
     cx.request.operation.extra_options().rate.filter(|rate| rate.bytes_per_second() > before)?;
     let budget: SignedDuration = cx.obs.setting(TIME_BUDGET).known().copied()??.parse().ok()?;
     let sizes = cx.details.and_then(|details| details.sizes.as_ref()?.known());
-    // No range is larger than its store.
+    // Without range sizes, use the largest store as an upper bound.
     let stores = || {
         cx.obs
             .nodes
@@ -85,7 +88,7 @@ pub(crate) fn time_budget(cx: &Context<'_>) -> Option<String> {
     };
     let largest =
         sizes.and_then(|sizes| sizes.iter().filter_map(|row| row.largest_replica).max()).or_else(stores);
-    // Ranges grow during the operation.
+    // Double the size, because ranges grow during the operation.
     let largest = largest.map_or(FULL_RANGE, |bytes| bytes.max(FULL_RANGE)).saturating_mul(2);
     let minutes = (largest / before).saturating_mul(SLOWDOWN).div_ceil(60);
     (minutes.saturating_mul(60) > budget.as_secs().unsigned_abs()).then(|| match minutes {

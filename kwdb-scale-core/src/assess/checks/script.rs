@@ -1,4 +1,4 @@
-//! Checks on hosts where a script of KWDB's, `deploy.sh`, adds and marks nodes.
+//! Checks on hosts where KWDB's `deploy.sh` adds and decommissions nodes.
 
 use super::subjects::{look_again, marks_on_hosts};
 use super::{Problem, authority};
@@ -8,7 +8,7 @@ use crate::fact::Fact;
 use crate::host_facts::ScriptFacts;
 use crate::topology::HostName;
 
-/// The script's facts of a host, where there is one.
+/// Returns the facts about `deploy.sh` on a host, if the host uses it.
 pub(super) fn of<'a>(cx: &Context<'a>, host: &HostName) -> Option<&'a Fact<ScriptFacts>> {
     cx.obs.hosts.get(host)?.known()?.script.as_ref()
 }
@@ -17,8 +17,8 @@ fn problem(message: String, evidence: impl IntoIterator<Item = String>, host: &H
     Problem::new(message).evidence(evidence).inspect(host)
 }
 
-/// Whether `join` makes a new host's certificates itself, of an archive of the cluster's authority that lies there: it deletes
-/// those that are there now.
+/// Returns `true` if `deploy.sh join` will create a new host's certificates from an archive of the cluster's
+/// CA that is already on the host. The script deletes any existing certificates.
 pub(super) fn makes_certificates(cx: &Context<'_>, host: &HostName) -> bool {
     let script = of(cx, host).and_then(Fact::known);
     let archive = script.filter(|s| s.archive == Some(true) && s.archive_fault.is_none());
@@ -28,7 +28,7 @@ pub(super) fn makes_certificates(cx: &Context<'_>, host: &HostName) -> bool {
     }
 }
 
-/// The script's facts where they are known; where they should be and are not, that is a problem.
+/// Like [`of`], but adds a problem to `found` and returns `None` if the facts are unknown.
 fn known<'a>(cx: &Context<'a>, host: &HostName, found: &mut Vec<Problem>) -> Option<&'a ScriptFacts> {
     match of(cx, host)? {
         Fact::Known(script) => Some(script),
@@ -40,7 +40,7 @@ fn known<'a>(cx: &Context<'a>, host: &HostName, found: &mut Vec<Problem>) -> Opt
     }
 }
 
-/// What keeps `join` from adding a node on a new host.
+/// Finds the reasons why `deploy.sh join` cannot add a node on a new host.
 pub(super) fn join(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
@@ -65,8 +65,8 @@ pub(super) fn join(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Why certificates of the cluster cannot be made of the archive that lies on a host already. One that is there is used, and
-/// never replaced, also where certificates are asked for.
+/// Returns a problem if the archive that is already on a host cannot produce certificates for this cluster.
+/// An existing archive is always used and never replaced, even if the request asks for certificates.
 fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Problem> {
     let cure = if authority::wanted(cx) {
         "move it away (installers before V3.1.0 leave one with the host's own CA there); the cluster's archive is then copied there"
@@ -99,7 +99,7 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
             );
             Some(problem(message, [], host).cure(cure).choices(choice))
         }
-        // It would be left alone, unseen.
+        // The existing archive would be used without having been verified.
         Fact::Unknown(why) if authority::wanted(cx) => {
             let what = format!("whether the archive of certificates on host {host} is the cluster's");
             Some(Problem::unknown(&what, why).cure(cure))
@@ -108,19 +108,20 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
     }
 }
 
-/// What could not be told of the archive on a new host.
+/// Returns the reason why the certificate archive on a new host could not be read, if there is one.
 pub(super) fn untold(cx: &Context<'_>, host: &HostName) -> Option<String> {
     let why = of(cx, host)?.known()?.archive_authority.as_ref()?.why_unknown()?;
     Some(format!("what the archive of certificates holds: {why}"))
 }
 
-/// How a host is described whose unit the script made, and whose node something else is to mark.
+/// The cure that configures a host, which `deploy.sh` installed, so that its node is decommissioned without
+/// the script.
 const BY_KWBASE: &str = "configure the host with method = \"kwbase\", without install_dir and the other keys of deploy.sh, and with \
     owner = \"systemd\"";
 
-/// What keeps `decommission` from marking leaving nodes, and no others.
+/// Finds the reasons why `deploy.sh decommission` cannot mark exactly the leaving nodes.
 pub(super) fn mark(cx: &Context<'_>) -> Vec<Problem> {
-    // Nothing is asked of the host of a machine that is gone.
+    // No command runs on a lost machine.
     if !marks_on_hosts(cx) || cx.is_gone() {
         return Vec::new();
     }

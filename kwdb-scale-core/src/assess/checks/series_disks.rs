@@ -1,4 +1,5 @@
-//! Checks on the room for time-series data. KWDB does not protect a disk that holds only such data.
+//! Checks on the free space for time-series data. KWDB does not stop a disk from filling up if it holds only
+//! such data.
 
 use super::Problem;
 use super::capacity::{PROJECTED, PROJECTED_PERMILLE, percent, still_there, store_load, stored};
@@ -18,12 +19,14 @@ fn separate_bytes(cx: &Context<'_>, node: &Node) -> Option<u64> {
     Some(cx.disks().series_bytes(node, &own))
 }
 
-/// Returns the most time-series data that a node can have: all on its separate disk, or else all in its stores.
+/// Returns an upper bound of a node's time-series data: all bytes on its separate disk, or else all bytes in
+/// its stores.
 fn series_bytes(cx: &Context<'_>, node: &Node) -> u64 {
     separate_bytes(cx, node).unwrap_or_else(|| if cx.has_series { stored(node) } else { 0 })
 }
 
-/// Estimates the time-series data of a node whose host cannot be read, from the separate disks of the remaining members.
+/// Estimates the time-series data of a node whose host cannot be inspected, from the bytes per replica on the
+/// separate disks of the remaining members.
 fn like_its_peers(cx: &Context<'_>, node: &Node) -> Option<u64> {
     cx.disks().of_series(node).err()?;
     let (peers, bytes): (Vec<&Node>, Vec<u64>) =
@@ -35,18 +38,19 @@ fn like_its_peers(cx: &Context<'_>, node: &Node) -> Option<u64> {
 
 fn series_load(cx: &Context<'_>, node: &Node) -> Load {
     let bytes = like_its_peers(cx, node).unwrap_or_else(|| still_there(node, series_bytes(cx, node)));
-    // If no range is listed as time-series, assume that the data on such a disk moves like the rest.
+    // If no range is listed as time-series, assume that the data on a time-series disk moves like relational
+    // data.
     Load { node: node.id, bytes, data: if cx.has_series { &[Data::Series] } else { &[Data::Relational] } }
 }
 
 /// The disk to which a node writes time-series data.
 struct Target {
     disk: Disk,
-    /// Its host and directory, or else its node.
+    /// Its host and directory for messages, or the node id if those are unknown.
     place: String,
-    /// The source of the figures.
+    /// The origin of the usage figures, for messages.
     source: String,
-    /// `true` if a store is on it too.
+    /// `true` if a store is on the same disk.
     is_shared: bool,
 }
 
@@ -60,7 +64,7 @@ impl Target {
         }
     }
 
-    /// Returns the most bytes that may be used.
+    /// Returns the maximum number of bytes that may be used.
     fn limit(&self) -> u64 {
         self.disk.room / 1000 * PROJECTED_PERMILLE
     }
@@ -84,13 +88,14 @@ impl Target {
     }
 }
 
-/// Returns `None` where the node gets no time-series data, or its disk is unknown.
+/// Returns the disk that receives a remaining node's time-series data, or `None` if it needs no check or is
+/// unknown.
 fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
     let disks = cx.disks();
     if let Ok(Some(series)) = disks.of_series(node) {
         return (series.is_own || cx.has_series).then(|| Target::of(&series));
     }
-    // KWDB guards the disk of a store, so that new nodes take what it has no room for.
+    // KWDB stops placing replicas on a full store, so new nodes take the data that does not fit.
     if !cx.has_series || !cx.change.add.is_empty() {
         return None;
     }
@@ -104,7 +109,9 @@ fn target(cx: &Context<'_>, node: &Node) -> Option<Target> {
     })
 }
 
-/// A node ends itself when its time-series disk is full. Where KWDB guards that disk, the decommission hangs instead.
+/// Checks that the time-series disks have room for the data that moves. A node shuts down if its separate
+/// time-series disk fills up. If the disk is a store's, KWDB stops using it and the decommission hangs
+/// instead.
 pub(super) fn full(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = if cx.leaving.is_empty() { Vec::new() } else { full_on_members(cx) };
     found.extend(cx.change.add.iter().filter_map(|host| full_on_new_host(cx, host)));
@@ -127,7 +134,7 @@ fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
             .or(may_receive.then_some(0))?;
         let share = each.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
         let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);
-        // Where it is too full as it is, fewer bytes that come are no help.
+        // If the disk is already over the limit, adding nodes to reduce its share does not help.
         let cure = match target.disk.used > target.limit() || !cx.change.add.is_empty() {
             true => "free or add disk space there",
             false => "free or add disk space there, scale out first, or replace instead",
@@ -140,13 +147,15 @@ fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
     cx.staying.iter().filter_map(problem).collect()
 }
 
-/// A new node starts empty, so it takes far more than an even share of what leaves: it ends with as much as the members of its zone.
+/// Checks the time-series disk of a new host. A new node starts empty and ends with as much data as the
+/// members of its zone, which is far more than an even share of the leaving data.
 fn full_on_new_host(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     let disks = cx.disks();
     let series = disks.of_new_host(host).ok()?;
     let after = cx.live_after();
     let mut peers: Vec<&Node> = cx.leaving.iter().copied().filter(|node| !cx.states_gone(node)).collect();
-    // KWDB guards the disk of a store. Other members take what it has no room for, unless every node needs every range.
+    // KWDB stops placing replicas on a full store, and other members take the rest, unless every node needs
+    // every range.
     if !series.is_own && (peers.is_empty() || after > MIN_MEMBERS || !cx.has_series) {
         return None;
     }
@@ -192,7 +201,7 @@ fn balances_series(cx: &Context<'_>) -> bool {
     cx.has_series && !cx.single_replica() && !is_off
 }
 
-/// Nodes whose time-series disk or data cannot be measured, on a cluster that has such data or such disks.
+/// Finds nodes whose time-series disk or data cannot be measured, if the cluster has such data or such disks.
 pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
     let disks = cx.disks();
     let mut found = Vec::new();

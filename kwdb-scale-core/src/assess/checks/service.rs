@@ -10,7 +10,7 @@ use crate::observation::{HostMap, Node, Observation};
 use crate::topology::{Address, HostName, NodeClass};
 use crate::version::Version;
 
-/// Number of addresses that KWDB's manual advises for `--join`, at most.
+/// Maximum number of `--join` addresses that KWDB's manual recommends.
 const JOIN_LIST: usize = 5;
 
 /// Returns the unit that runs the node of a host.
@@ -35,7 +35,8 @@ fn is_enabled(unit: &Unit) -> bool {
     unit.enabled == "enabled"
 }
 
-/// Returns `true` if a unit starts the new node on `host`, and is to be enabled because a member's unit is.
+/// Returns `true` if the plan enables the unit of the new node on `host`, which it does if a member's unit is
+/// enabled.
 pub(crate) fn enables_unit(hosts: &HostMap<'_>, host: &HostName) -> bool {
     let machine = hosts.observation.hosts.get(host).and_then(|facts| facts.known()?.machine.as_deref());
     machine.is_some_and(|machine| matches!(machine.owner, Owner::Systemd { .. }))
@@ -114,7 +115,8 @@ pub(super) fn mounts_segments(obs: &Observation) -> bool {
     obs.version().known().is_some_and(|version| *version < Version::new(3, 0, 0))
 }
 
-/// A node that no service manager starts runs as the login, which must be able to mount.
+/// Before V3.0.0, checks that the login user can run `sudo mount`. A node that no service manager starts runs
+/// as that user.
 pub(super) fn may_mount(cx: &Context<'_>) -> Vec<Problem> {
     if !mounts_segments(cx.obs) {
         return Vec::new();
@@ -137,7 +139,8 @@ pub(super) fn may_mount(cx: &Context<'_>) -> Vec<Problem> {
     problems.collect()
 }
 
-/// A node that runs as root leaves files that the store's owner cannot use.
+/// Finds new nodes that would run as root on a store that another user owns. That user could not use the
+/// files afterwards.
 pub(super) fn store_owner(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in machines(cx).into_iter().filter(|new| !new.facts.by_service && !new.machine.inside) {

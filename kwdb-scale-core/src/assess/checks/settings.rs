@@ -71,7 +71,8 @@ fn value<'a>(observation: &'a Observation, name: &str) -> Result<Option<&'a str>
     }
 }
 
-/// A read-only cluster still moves replicas, but its settings cannot be changed.
+/// Refuses a plan that changes a setting of a read-only cluster. Such a cluster still moves replicas, but
+/// rejects changes to its settings.
 pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
     let name = match cx.obs.setting(READ_ONLY) == Fact::Known(Some("true")) {
         true if switches_rebalance_off(cx.obs, cx.request) == Ok(true) => TS_REBALANCE,
@@ -86,7 +87,8 @@ pub(super) fn writable(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-/// Returns the settings that have the values of a pause. People may set the other two themselves, so only the threshold identifies one.
+/// Returns the settings that have the values with which a pause switches balancing off. Empty unless the
+/// threshold is among them, because operators may set the other two themselves.
 fn paused_settings(cx: &Context<'_>) -> Vec<(&'static str, &'static str)> {
     let is_set = |(name, value): &(&str, &str)| cx.obs.setting(name) == Fact::Known(Some(value));
     let found: Vec<_> = BALANCING_OFF.into_iter().filter(is_set).collect();

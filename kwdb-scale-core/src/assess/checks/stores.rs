@@ -1,4 +1,4 @@
-//! Checks on the stores of hosts that shall join, and on clearing what lies there.
+//! Checks on the store directories of hosts, and on clearing old data from those of joining hosts.
 
 use std::path::Path;
 
@@ -31,7 +31,7 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
         for store in &facts.stores {
             match &store.content {
                 Fact::Known(StoreContent::Absent | StoreContent::Empty) => {}
-                // Judged above: the request clears it.
+                // The request clears this store, and `refusals` checked that above.
                 Fact::Known(StoreContent::InUse(_)) if old.is_some() => {}
                 Fact::Known(StoreContent::InUse(files)) => found.push(in_use(cx, host, store, files)),
                 Fact::Unknown(why) => {
@@ -46,7 +46,7 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Members that run, and would not start again: their stores lack the start mode.
+/// Finds running members that could not restart, because their store lacks the file with the start mode.
 pub(super) fn startable(cx: &Context<'_>) -> Vec<Problem> {
     let lacks = |node: &Node| {
         let host = cx.hosts.host_of(node)?;
@@ -73,7 +73,7 @@ pub(super) fn exports(cx: &Context<'_>) -> Vec<Problem> {
     let hosts = cx.leaving.iter().filter_map(|node| cx.obs.hosts.get(cx.hosts.host_of(node)?)?.known());
     let mut found = Vec::new();
     for facts in hosts {
-        // A lost machine is not expected to answer.
+        // On a lost machine, report only known exports. Unknown ones are expected.
         for (path, why_unknown) in
             facts.exports().into_iter().filter(|(_, why)| why.is_none() || !cx.is_gone())
         {
@@ -90,7 +90,8 @@ fn a_members(host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
         .retry(Retry::WhenFactChanges(format!("store of host {host}")))
 }
 
-/// Says that a node runs on the directories of a host. It may be a member that its store does not name.
+/// Returns a problem if a node is running on a host's directories. It may be a member, even if the address in
+/// its store matches none.
 fn lived_on(cx: &Context<'_>, host: &HostName, path: &str) -> Option<Problem> {
     let users = cx.obs.hosts.get(host)?.known()?.users.known()?;
     let node = users.iter().find(|user| user.lives_on_it())?;
@@ -98,7 +99,7 @@ fn lived_on(cx: &Context<'_>, host: &HostName, path: &str) -> Option<Problem> {
     Some(problem.retry(Retry::WhenFactChanges(format!("store of host {host}"))))
 }
 
-/// A store that holds something, where nobody asked for it to be cleared.
+/// Describes a store that is not empty, if the request does not clear old data.
 fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
     if let Some(node) = node_of(cx.obs, store) {
         return a_members(host, store, node);
@@ -117,7 +118,7 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
     if !below.is_empty() {
         what.push(format!("mounted below it: {}", first_names(&below)));
     }
-    // What is offered must not be refused when it is asked for.
+    // Suggest only an option that would not be refused itself.
     let clears =
         |fate| OldDataOf::there(&cx.hosts, host).is_some_and(|old| refusals(cx, host, &old, fate).is_empty());
     let ways = [(OldData::MoveAside, Choice::MoveOldData), (OldData::Delete, Choice::DeleteOldData)];
@@ -133,14 +134,14 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
         .retry(Retry::WhenFactChanges(format!("store of host {host}")))
 }
 
-/// What lies in a store that no store of KWDB has; `None` when nothing else does.
+/// Returns the entries of a store that are not KWDB's files, or `None` if it has no KWDB files at all.
 fn strange(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String]) -> Option<Vec<String>> {
     let strange: Vec<String> =
         names.iter().filter(|n| is_foreign(cx.obs, host, &store.path, n)).cloned().collect();
     (strange.len() < names.len()).then_some(strange)
 }
 
-/// A store directory that holds no node's files, but somebody's.
+/// Describes a store directory that contains only files that are not KWDB's.
 fn strangers(host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
     Problem::new(format!("store {} of host {host} is not empty, and its files are not KWDB's", store.path))
         .evidence([format!("found: {}", first_names(names))])
@@ -148,7 +149,8 @@ fn strangers(host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
         .retry(Retry::WhenFactChanges(format!("store of host {host}")))
 }
 
-/// A container that does not run cannot be entered, and one that runs is no host for a new node.
+/// Suggests an `exec_prefix` that works while the container is stopped. A stopped container cannot be
+/// entered, and a running one cannot take a new node.
 fn cure_container_at_rest(problem: Problem) -> Problem {
     problem
         .evidence([
@@ -158,28 +160,29 @@ fn cure_container_at_rest(problem: Problem) -> Problem {
         .cure("give the host an exec_prefix that needs no running container")
 }
 
-/// Whether a prefix leads into a container of the node's own that is there and does not run.
+/// Returns `true` if `exec_prefix` leads into the node's own container, and that container exists but is not
+/// running.
 fn is_at_rest(facts: &HostFacts) -> bool {
     let machine = facts.machine.as_deref().filter(|m| m.inside && matches!(m.owner, Owner::Container { .. }));
     let container = machine.and_then(|m| m.container.known()?.as_ref());
     container.is_some_and(|container| !container.is_up())
 }
 
-/// A removed node's data on a host that shall join, where the request clears such data.
+/// Old data in the stores of a joining host, and the removed nodes that may have left it.
 pub(crate) struct OldDataOf<'a> {
-    /// The removed nodes that had the host's address, by id. Empty when the data is not known to be theirs.
+    /// The removed nodes that had the host's address, in order of id. Empty if the data's owner is unknown.
     pub(crate) nodes: Vec<&'a Node>,
     /// The directories that hold a node's files.
     pub(crate) in_use: Vec<&'a StoreFacts>,
 }
 
 impl<'a> OldDataOf<'a> {
-    /// `None` when there is nothing to clear, or the request clears nothing.
+    /// Returns the old data on `host`, or `None` if there is none or the request does not clear old data.
     pub(crate) fn on(hosts: &HostMap<'a>, request: &Request, host: &HostName) -> Option<Self> {
         if request.options.old_data == OldData::Refuse { None } else { Self::there(hosts, host) }
     }
 
-    /// Whether or not the request clears it.
+    /// Like [`Self::on`], but ignores whether the request clears the data.
     fn there(hosts: &HostMap<'a>, host: &HostName) -> Option<Self> {
         let facts = hosts.observation.hosts.get(host)?.known()?;
         let in_use: Vec<&StoreFacts> = facts
@@ -194,8 +197,9 @@ impl<'a> OldDataOf<'a> {
         self.nodes.iter().map(|n| n.id).collect()
     }
 
-    /// To where a directory is moved: beside itself, with the id of the newest of its nodes, and a number where something
-    /// lies there already, such as what was moved away before a start that failed.
+    /// Returns the path to which a store is moved aside: `<store>.node-<id>`, with the id of the newest
+    /// removed node. A number is appended if that path exists, for example after an earlier attempt whose
+    /// start failed.
     pub(crate) fn aside(&self, store: &StoreFacts) -> Option<String> {
         let newest = self.nodes.last()?.id.0;
         let name = format!("{}.node-{newest}", store.path.trim_end_matches('/'));
@@ -204,7 +208,8 @@ impl<'a> OldDataOf<'a> {
     }
 }
 
-/// Why the data on a host must not be cleared in that way. What is offered instead would not be refused.
+/// Returns the reasons why the old data on a host must not be cleared by the method `fate`. Suggests the
+/// other method only if it would not be refused too.
 fn refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldData) -> Vec<Problem> {
     let retry = |problem: Problem| problem.retry(Retry::WhenFactChanges(format!("store of host {host}")));
     let mut found: Vec<Problem> = never_cleared(cx, host, old).into_iter().map(retry).collect();
@@ -227,7 +232,8 @@ fn refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldDat
     found
 }
 
-/// Data that is not known to be a removed node's, directories that are not a node's own, and links.
+/// Finds stores that no method may clear: data that is not known to be a removed node's, system or shared
+/// directories, and symbolic links.
 fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     if old.nodes.is_empty() {
@@ -274,7 +280,7 @@ fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<
     found
 }
 
-/// Names that cannot stand in a plan as they are.
+/// Returns a problem if a store has file names that a plan cannot record exactly.
 fn odd_names(host: &HostName, store: &StoreFacts) -> Option<Problem> {
     let Fact::Known(StoreContent::InUse(names)) = &store.content else { return None };
     let odd: Vec<String> =
@@ -289,7 +295,7 @@ fn odd_names(host: &HostName, store: &StoreFacts) -> Option<Problem> {
     })
 }
 
-/// What speaks against it that the nodes are removed.
+/// Converts the objections of [`may_be_wiped`] to problems.
 fn objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
     let problem = |o: Finding| Problem {
         evidence: o.evidence,
@@ -300,7 +306,8 @@ fn objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Pro
     may_be_wiped(cx, host, old).objections.into_iter().map(problem).collect()
 }
 
-/// The answer of the cluster and of the host itself.
+/// Checks that the cluster no longer needs the old data, and that no process or other node on the host uses
+/// it.
 fn may_be_wiped(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Answer {
     let answer = safe_to_move(cx.obs, &old.ids());
     match cx.obs.hosts.get(host).and_then(Fact::known) {
@@ -309,7 +316,7 @@ fn may_be_wiped(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Answe
     }
 }
 
-/// What hinders this way of clearing and not the other one, and what a person can do.
+/// Returns the obstacles that apply only to the clearing method `fate`, each with a manual cure.
 fn in_the_way(
     cx: &Context<'_>,
     host: &HostName,
@@ -358,8 +365,8 @@ fn in_the_way(
     found
 }
 
-/// Whether an entry of a store is none of KWDB's. Of a time-series directory outside the store nobody says what names it
-/// holds: there nothing is.
+/// Returns `true` if the entry `name` of a store is not one of KWDB's files. Always `false` in a separate
+/// time-series directory, whose file names are not documented.
 pub(crate) fn is_foreign(obs: &Observation, host: &HostName, path: &str, name: &str) -> bool {
     let machine = obs.hosts.get(host).and_then(Fact::known).and_then(|facts| facts.machine.as_deref());
     let is_series = machine.is_some_and(|machine| {
@@ -369,7 +376,8 @@ pub(crate) fn is_foreign(obs: &Observation, host: &HostName, path: &str, name: &
     !is_series && !is_of_a_store(name)
 }
 
-/// Whether a store is known to be a file system of its own; where it is not, the act finds out.
+/// Returns `true` if a store is known to be a mount point. If that is unknown, the command that moves the
+/// store detects it.
 fn is_mounted(obs: &Observation, host: &HostName, store: &StoreFacts) -> bool {
     let machine = obs.hosts.get(host).and_then(Fact::known).and_then(|facts| facts.machine.as_deref());
     let by_space = |f: &FileSystem| {
@@ -378,8 +386,8 @@ fn is_mounted(obs: &Observation, host: &HostName, store: &StoreFacts) -> bool {
     store.is_mounted() || machine.is_some_and(|machine| machine.file_systems.iter().any(by_space))
 }
 
-/// What is mounted below a store hinders either way: it cannot be deleted. It can be moved along, but at the next boot
-/// it is mounted where it was, over what the new node has there.
+/// Refuses to clear a store that has a file system mounted below it. Such a mount cannot be deleted. It can
+/// be moved with the store, but the next boot mounts it at its old path, where it hides the new node's files.
 fn mounted_below(host: &HostName, store: &StoreFacts, fate: OldData) -> Option<Problem> {
     let path = &store.path;
     if let Fact::Unknown(why) = &store.mounts {
@@ -400,8 +408,8 @@ fn mounted_below(host: &HostName, store: &StoreFacts, fate: OldData) -> Option<P
     })
 }
 
-/// Whether a directory may be cleared at all: absolute, without detours, at least two levels deep, and none that every
-/// machine has.
+/// Returns `true` if a directory may ever be cleared. Its path must be absolute, without `.` or `..`, at
+/// least two levels deep, and not a system or home directory.
 fn may_be_cleared(path: &str) -> bool {
     const SHARED: [&str; 14] = [
         "bin", "boot", "dev", "etc", "lib", "lib32", "lib64", "libx32", "proc", "root", "run", "sbin", "sys",
@@ -437,7 +445,7 @@ pub(super) fn old_data(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in joining(cx) {
         let Some(old) = OldDataOf::on(&cx.hosts, cx.request, host) else { continue };
-        // What is refused does not come to it.
+        // Another check refuses this host, so its data will not be cleared.
         if !refusals(cx, host, &old, cx.request.options.old_data).is_empty() {
             continue;
         }

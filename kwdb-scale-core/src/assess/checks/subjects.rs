@@ -1,4 +1,4 @@
-//! The hosts and nodes that checks speak of.
+//! Helpers that select and name the hosts and nodes that checks examine.
 
 use crate::assess::Context;
 use crate::fact::Fact;
@@ -7,12 +7,12 @@ use crate::observation::{Means, Node};
 use crate::request::Request;
 use crate::topology::HostName;
 
-/// What was found on the hosts that shall join, as far as they could be looked at.
+/// Returns the facts of the joining hosts that could be inspected.
 pub(super) fn joining<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a HostFacts)> {
     cx.change.add.iter().filter_map(|host| Some((host, cx.obs.hosts.get(host)?.known()?))).collect()
 }
 
-/// A host that shall join, with what a look at its machine told.
+/// A joining host, with the facts of its machine.
 #[derive(Clone, Copy)]
 pub(super) struct Joining<'a> {
     pub(super) host: &'a HostName,
@@ -20,7 +20,7 @@ pub(super) struct Joining<'a> {
     pub(super) machine: &'a Machine,
 }
 
-/// Returns the hosts that shall join and whose machines could be looked at.
+/// Returns the joining hosts whose machines could be inspected.
 pub(super) fn machines<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
     let all = cx.change.add.iter().filter_map(|host| {
         let facts = cx.obs.hosts.get(host)?.known()?;
@@ -36,7 +36,8 @@ pub(super) fn lacks_unit(facts: &HostFacts) -> bool {
     })
 }
 
-/// Returns `true` if the request installs KWDB on this host. Checks that need the installation run before its first start.
+/// Returns `true` if the request installs KWDB on this host. Checks that need the installation are then
+/// deferred until just before the node's first start.
 pub(crate) fn is_installed_by(request: &Request, facts: &HostFacts) -> bool {
     request.operation.extra_options().install.is_some()
         && facts.machine.as_deref().is_some_and(|machine| {
@@ -44,7 +45,7 @@ pub(crate) fn is_installed_by(request: &Request, facts: &HostFacts) -> bool {
         })
 }
 
-/// `node 4 at 10.0.0.4:26257`
+/// Formats a node as `node 4 at 10.0.0.4:26257`.
 pub(super) fn name(node: &Node) -> String {
     match node.address.known() {
         Some(address) => format!("{} at {address}", node.id),
@@ -52,12 +53,13 @@ pub(super) fn name(node: &Node) -> String {
     }
 }
 
-/// What is wrong the reason says itself.
+/// Returns the cure for a failed inspection. It is generic, because the finding already contains the error.
 pub(super) fn look_again(host: &HostName) -> String {
     format!("fix that error, then check host {host} again")
 }
 
-/// Returns `true` if marks are set by commands on hosts, as far as the caller says.
+/// Returns `true` if nodes are marked by commands on hosts, which is assumed unless the caller reports
+/// otherwise.
 pub(super) fn marks_on_hosts(cx: &Context<'_>) -> bool {
     cx.obs.means.as_ref().is_none_or(Means::marks_on_hosts)
 }

@@ -1,4 +1,4 @@
-//! Checks for a scale-in that adopts the mark of its nodes.
+//! Checks for a scale-in that takes over nodes that are already marked as decommissioning (`--take-over`).
 
 use super::subjects::name;
 use super::{Problem, gone};
@@ -48,7 +48,8 @@ pub(super) fn possible(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns a cure that adds nodes. For a take-over it begins with a recommission, because no node joins while another one is leaving.
+/// Takes a `cure` that adds nodes, and for a take-over prefixes it with a recommission, because no node may
+/// join while another one is leaving.
 pub(super) fn recommission_first(cx: &Context<'_>, cure: &str) -> String {
     match cx.adopted_and_up().as_slice() {
         [] => cure.to_owned(),

@@ -1,4 +1,5 @@
-//! Checks on zones: factors that the members can meet, constraints that let replicas leave.
+//! Checks on zone configurations: enough members must remain for their replication factors, and their
+//! constraints must let replicas leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +59,8 @@ pub(super) fn need(cx: &Context<'_>) -> Vec<Problem> {
     })
 }
 
-/// Zones whose need differs, as `RANGE meta: 5 → 3 replicas, tolerates 2 → 1 failures`.
+/// Lists the zones whose required number of replicas changes, as `RANGE meta: 5 → 3 replicas, tolerates 2 → 1
+/// failures`.
 fn changes(cx: &Context<'_>, differs: fn(u32, u32) -> bool) -> Vec<String> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
     if cx.single_replica() {
@@ -95,7 +97,8 @@ pub(super) fn shrinks(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message + &guarded_phase(cx).unwrap_or_default()).evidence(lines)]
 }
 
-/// Says how long ranges take to drop their replicas, during which an operation must not be left alone.
+/// Describes how long ranges take to drop their surplus replicas. The operation must keep running during that
+/// time, to react if a node fails.
 fn guarded_phase(cx: &Context<'_>) -> Option<String> {
     let (ranges, zones) = (cx.obs.ranges.known().filter(|_| !cx.is_gone())?, cx.zones.known()?);
     let shrinks = |range: &&RangeRow| {
@@ -122,10 +125,11 @@ pub(super) fn grows(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).evidence(lines)]
 }
 
-/// Finds a batch that may hold all replicas of a range that has to shrink.
+/// Finds a batch of leaving nodes that may hold all replicas of a range whose required number of replicas
+/// falls.
 ///
-/// Such a range drops replicas before it gets any new one. When the leaseholder's turn comes, no store may take the lease, and the range
-/// is stuck (`removeDecommissioning`, replicate_queue.go).
+/// Such a range drops replicas before it gets any new one. When only the leaseholder's replica is left to
+/// drop, no store may take the lease, and the range is stuck (`removeDecommissioning`, replicate_queue.go).
 pub(super) fn batch(cx: &Context<'_>) -> Vec<Problem> {
     let (Fact::Known(zones), false) = (&cx.zones, cx.is_gone() || cx.request.operation.is_one_by_one())
     else {
@@ -134,7 +138,7 @@ pub(super) fn batch(cx: &Context<'_>) -> Vec<Problem> {
     let factors: BTreeSet<u32> = zones.iter().filter_map(|zone| zone.num_replicas.known().copied()).collect();
     let marked: Vec<_> =
         cx.leaving.iter().filter(|node| node.class == NodeClass::Member || cx.adopts(node)).collect();
-    // Returns the number of replicas of a range that a batch of this size can strand.
+    // If batches of this size can leave a range stuck, returns that range's number of replicas.
     let stranded = |size: usize| {
         let mut members = cx.counted_after() + marked.len();
         marked.chunks(size).find_map(|batch| {
@@ -155,7 +159,7 @@ pub(super) fn batch(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(format!("remove {most} nodes at a time (--batch {most})"))]
 }
 
-/// A member or a new host, as constraints see it.
+/// A member or a new host, with the properties that zone constraints test.
 struct Candidate<'a> {
     name: String,
     locality: &'a Locality,
@@ -226,7 +230,8 @@ fn hindrance(cx: &Context<'_>, groups: &[ConstraintGroup], factor: u32) -> Optio
     None
 }
 
-/// Whether a range that may be in the zone has a replica on a leaving node; yes when that cannot be told.
+/// Returns `true` if a range that may belong to the zone has a replica on a leaving node, or if that is
+/// unknown.
 fn touched(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> bool {
     let Fact::Known(ranges) = &cx.obs.ranges else { return true };
     let stores = cx.leaving_stores();
@@ -293,8 +298,8 @@ fn cure_text(cure: &Cure) -> String {
     format!("{} (to restore the current one: {})", cure.exclude, cure.restore)
 }
 
-/// From V3.0.0 on KWDB gives up the constraints of a time-series table's partitions, which are by HASHPOINT, where no store meets them
-/// (sql/set_zone_config.go, kvserver/allocator.go).
+/// Returns `true` if KWDB ignores the zone's constraints when no store meets them. Since V3.0.0 it does so
+/// for the HASHPOINT partitions of time-series tables (sql/set_zone_config.go, kvserver/allocator.go).
 fn gives_way(cx: &Context<'_>, zone: &Zone) -> bool {
     let of_table = |r: &RangeRow| r.kind == RangeKind::TimeSeries && r.table_id == Some(zone.id);
     matches!(zone.object, ZoneObject::Partition(_))
@@ -309,7 +314,7 @@ pub(super) fn blocking(cx: &Context<'_>) -> Vec<Problem> {
     })
 }
 
-/// `n4 (region=NODE4)`
+/// Maps the name of each leaving node to its locality.
 fn places(cx: &Context<'_>) -> BTreeMap<String, String> {
     cx.leaving.iter().filter_map(|n| Some((name(n), n.locality.known()?.to_string()))).collect()
 }
