@@ -1,4 +1,4 @@
-//! One synthetic cluster per finding: which checks refuse and warn, and with which words.
+//! One synthetic cluster for each finding, to test which checks refuse or warn, and with which text.
 use crate::support;
 
 use jiff::SignedDuration;
@@ -11,8 +11,7 @@ use kwdb_scale_core::rows::RangeKind;
 use kwdb_scale_core::topology::{Address, NodeId, StartMode, StoreId};
 use support::*;
 
-/// Every refusal and warning with its words. What the checks should say is the test's; how they say it is the
-/// snapshot's.
+/// Asserts which checks refuse and warn, and compares the text of their findings with the snapshot `name`.
 fn expect(name: &str, assessment: &Assessment, refuse: &[&str], warn: &[&str]) {
     assert_eq!(checks(assessment, Severity::Refuse), refuse, "{name}: refusals\n{:#?}", assessment.findings);
     assert_eq!(checks(assessment, Severity::Warn), warn, "{name}: warnings\n{:#?}", assessment.findings);
@@ -54,13 +53,13 @@ fn one_by_one(nodes: &[u32], hosts: &[u32]) -> Goal {
     Goal::ReplaceOneByOne { nodes, hosts: hosts.iter().map(|h| host(*h)).collect() }
 }
 
-/// The machine is gone with its node.
+/// Kills a node and makes its host unreachable.
 fn lose(cluster: &mut Cluster, node: u32) {
     cluster.kill(node);
     cluster.hosts.insert(host(node), Fact::unknown("no route to host"));
 }
 
-// Members above 3 are not asked in these clusters.
+// Only nodes 1 to 3 are queried in these clusters, so `gone-unheard` warns about the others.
 case!(gone_and_dead, 5, |c| { lose(&mut c, 5); c.set("ts.raft_log.sync_period", "10s"); gone(&[5]) }, refuse [], warn ["gone-unheard", "gone-last-copy"]);
 case!(
     gone_and_read_only,
@@ -116,13 +115,13 @@ fn what_is_so_already_is_nothing_to_do() {
         assert!(!assessment.refused(), "{operation:?}: {:#?}", assessment.findings);
         assert!(checks(&assessment, Severity::Warn).is_empty(), "{operation:?}: {:#?}", assessment.findings);
     }
-    // A fulfilled request is not refused for what would hinder a change.
+    // A request with nothing to do is not refused for a problem that would block a change.
     cluster.kill(2);
     let assessment = cluster.assess(scale_out(&[4]));
     assert_eq!(assessment.change.kind, OperationKind::Nothing);
     assert!(!assessment.refused());
     assert_eq!(checks(&assessment, Severity::Warn), ["members-alive"]);
-    // A list of members is not fulfilled while one of them is down.
+    // A member list is not fulfilled while a listed member is down.
     assert_eq!(checks(&cluster.assess(reach(&[1, 2, 3, 4])), Severity::Refuse), ["members-alive"]);
 }
 
@@ -174,7 +173,7 @@ case!(host_misspelt, 4, |c| { Goal::ScaleIn { nodes: vec![NodeRef::Host("H4".int
     refuse ["hosts-known"], warn []);
 case!(host_by_its_address, 4, |c| { Goal::ScaleIn { nodes: vec![NodeRef::parse(&address(4).to_string())] } },
     refuse ["hosts-known"], warn []);
-// Every member leaves, and each is one like any other until its turn comes.
+// All members leave, but each can serve as a gateway until its turn.
 case!(all_of_three_one_by_one, 3, |c| { one_by_one(&[1, 2, 3], &[6, 7, 8]) }, refuse [], warn []);
 case!(one_by_one_with_a_host_that_comes_back, 5, |c| { one_by_one(&[1, 2], &[6, 1]) }, refuse ["hosts-known"], warn []);
 case!(new_host_unknown, 4, |c| { Goal::ScaleOut { hosts: vec!["elsewhere".into()] } },
@@ -301,7 +300,7 @@ case!(release_newer, 4, |c| { c.all_nodes(|n| n.build = Some("V4.0.0".into())); 
 case!(release_unparsable, 4, |c| { c.all_nodes(|n| n.build = Some("unknown".into())); scale_in(&[4]) },
     refuse [], warn ["version-known"]);
 
-// ---- how many remain
+// ---- the number of remaining members
 
 case!(two_would_remain, 3, |c| { scale_in(&[3]) }, refuse ["members-remain", "zone-need"], warn []);
 case!(replace_that_leaves_two, 4, |c| { replace(&[2, 3, 4], &[5]) }, refuse ["two-gateways", "members-remain", "zone-need"], warn []);

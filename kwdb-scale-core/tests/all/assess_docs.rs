@@ -1,10 +1,11 @@
-//! `docs/checks.md` lists the catalogue. `KWDB_SCALE_BLESS=1` writes the table anew.
+//! Tests that `docs/checks.md` matches the catalogue. `KWDB_SCALE_BLESS=1` rewrites its table.
 use std::path::Path;
 
 use kwdb_scale_core::assess::{Check, OperationKind, Severity, catalogue};
 
-/// What KWDB's page "Cluster Scaling" says, and the checks that hold it. Not needed of the page: that the master node reaches the
-/// new one over SSH, because commands and files go through the operator's machine.
+/// Each statement on KWDB's page "Cluster Scaling", with the checks that cover it. The page's requirement
+/// that the master node can reach the new one over SSH has no check, because commands and files go through
+/// the operator's machine.
 const PAGE: &[(&str, &[&str])] = &[
     ("data queries may be temporarily incomplete (manuals up to V3.1)", &["note-queries"]),
     ("DDL of time-series indexes may time out; retry", &["note-ts-ddl"]),
@@ -56,7 +57,7 @@ const PAGE: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The weight of a check. A star marks those that only warn when nodes join and none leaves.
+/// Formats the severity of a check. A star marks checks that refuse, but only warn for a scale-out.
 fn weight(check: &Check) -> String {
     let kinds = [OperationKind::Out, OperationKind::In, OperationKind::Replace];
     let of = kinds.map(|kind| check.severity(kind));

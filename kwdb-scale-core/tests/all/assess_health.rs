@@ -1,4 +1,5 @@
-//! Range health and the page's query on synthetic clusters whose store ids differ from node ids.
+//! Tests range health and the health query of KWDB's manual, on synthetic clusters whose store ids differ
+//! from node ids.
 use crate::support;
 
 use std::collections::BTreeSet;
@@ -45,7 +46,7 @@ fn a_dead_node_takes_both_its_stores() {
 fn a_replica_on_a_leaving_live_node_is_live() {
     let mut cluster = Cluster::new(5);
     cluster.mark(5);
-    // Four members want three of a factor of five; five live voters are more than enough.
+    // With four members, a replication factor of five requires only three replicas, and five are live.
     assert!(health(&cluster, 4, &[]).is_good());
     assert!(health(&cluster, 5, &[]).is_good());
 }
@@ -107,7 +108,7 @@ fn the_pages_query_counts_live_nodes_with_fresh_rows() {
     let sums = *page_health(&cluster.observe(), age).known().unwrap();
     assert_eq!((sums.unavailable, sums.under_replicated), (1, 2));
 
-    // The last gauges of a removed node stay for ever; they do not count.
+    // KWDB keeps the last gauges of a removed node for ever, so they must be ignored.
     let mut removed = Cluster::new(5);
     removed.store_row(5).ranges_underreplicated = Some(40);
     removed.remove(5);
@@ -146,7 +147,7 @@ fn replicas_on_a_replaced_disk_are_missing() {
         refusal.contains("s141 is lost") && refusal.contains("server.time_until_store_dead"),
         "{refusal}"
     );
-    // It may belong to a node that has not written its status yet.
+    // If a node has no status row, the unreported store may be its own, and so does not count as lost.
     cluster.stores.retain(|store| store.node_id.0 != 1);
     assert!(health(&cluster, 4, &[]).under_replicated.is_empty());
 }

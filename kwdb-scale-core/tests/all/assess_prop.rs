@@ -1,5 +1,5 @@
-//! Random clusters and requests: a check refuses exactly when the rows, read by a rule of this test's own, say so;
-//! and what is accepted is safe.
+//! Property tests on random clusters and requests. Each check must refuse exactly when an independent rule in
+//! this file says so, and every accepted change must be safe.
 use crate::random;
 use crate::support;
 
@@ -14,7 +14,7 @@ use proptest::test_runner::TestRunner;
 use random::{Host, Spec, Want, spec};
 use support::*;
 
-/// The rows, read by plain rules.
+/// An independent oracle that evaluates the cluster's rows with simple rules.
 struct Truth<'a> {
     spec: &'a Spec,
     c: &'a Cluster,
@@ -133,7 +133,7 @@ impl<'a> Truth<'a> {
     fn constraint_blocks(&self) -> bool {
         let need = need(self.spec.default_factor, self.counted_after());
         let stayers = self.number(|n| self.stays(n));
-        // The one range of the partitioned table.
+        // Range 8 is the only range of the partitioned table.
         let touched = self.c.ranges[8].replicas.iter().any(|s| self.leaves(self.owner(*s)));
         match self.spec.want {
             None => false,
@@ -141,12 +141,12 @@ impl<'a> Truth<'a> {
                 stayers - u32::from(self.stays(i)) < need && (touched || self.leaves(i))
             }
             Some(Want::Only(i)) => u32::from(self.stays(i)) < need && (touched || self.leaves(i)),
-            // One replica at i, the rest anywhere.
+            // One replica must be on node i, and the others may be anywhere.
             Some(Want::OneAt(i)) => (stayers < need && (touched || self.leaves(i))) || self.leaves(i),
         }
     }
 
-    /// What the named check must refuse, by the rows alone.
+    /// Returns `true` if the named check must refuse, judging by the rows alone.
     fn fails(&self, check: &str) -> bool {
         let single = self.spec.mode == StartMode::SingleReplica;
         let ranges = 0..self.c.ranges.len();
@@ -169,7 +169,7 @@ impl<'a> Truth<'a> {
             }),
             "none-upgrading" => self.any(upgrading),
             "none-leaving" => {
-                // One that is marked and empty is only to be stopped.
+                // A node that is marked and already empty only needs to be stopped, so it is not refused.
                 self.any(|n| self.present(n) && self.marked(n) && self.holds(n))
             }
             "start-mode" => self.spec.mode == StartMode::SingleNode && self.any(|n| self.present(n)),
@@ -214,7 +214,7 @@ impl<'a> Truth<'a> {
     }
 }
 
-/// The allocator's rule once more, by trying.
+/// Reimplements the allocator's rule for the required number of replicas, by brute force.
 fn need(factor: u32, members: u32) -> u32 {
     if members >= factor {
         return factor;
@@ -223,7 +223,7 @@ fn need(factor: u32, members: u32) -> u32 {
     factor.min(odd.max(3))
 }
 
-/// Checks whose findings the generated clusters cannot bring about, or that the request alone decides.
+/// Checks that the generated clusters cannot trigger, or that depend only on the request.
 const OTHERS: &[&str] = &[
     "plan-facts",
     "hooks",
@@ -244,7 +244,7 @@ const OTHERS: &[&str] = &[
     "host-address",
     "host-advertised",
     "certificates-authority",
-    // The generated hosts are not looked at any further; `assess_hosts` has their cases.
+    // The generated hosts have no machine facts. `assess_hosts` tests these checks.
     "host-listen-address",
     "host-mode",
     "install",
@@ -273,10 +273,10 @@ const OTHERS: &[&str] = &[
     "process-owner",
     "disk-projected",
     "ts-disk-full",
-    // `assess` has its cases.
+    // `assess` tests these checks.
     "gone-down",
     "settings-writable",
-    // `configuration` has their cases.
+    // `configuration` tests these checks.
     "host-alias",
     "host-ts-store",
 ];
@@ -321,7 +321,7 @@ fn judge(spec: &Spec) -> Result<Option<bool>, TestCaseError> {
     if assessment.refused() || kind == OperationKind::Nothing {
         return Ok(Some(!assessment.refused()));
     }
-    // What is accepted is safe, whatever the checks are called.
+    // Regardless of the individual checks, an accepted change must be safe.
     for range in 0..c.ranges.len() {
         prop_assert!(truth.live_voters(range) * 2 > u32::try_from(c.ranges[range].replicas.len()).unwrap());
     }

@@ -10,7 +10,8 @@ use crate::support::{Cluster, checks, scale_in};
 
 const TWO: [&str; 2] = ["10.0.0.1:1", "10.0.0.2:1"];
 
-/// Returns the findings on host h at `address`, for a scale-in of node 1. Other hosts have the addresses of `others`.
+/// Returns the `host-alias` findings for a scale-in of node 1. Host h is configured at `address`, other hosts
+/// at `others`, and the nodes advertise `nodes`.
 fn findings(address: &str, is_local: bool, nodes: &[&str], others: &[&str]) -> Vec<String> {
     let mut cluster = Cluster::new(3);
     for (id, at) in (1..).zip(nodes) {

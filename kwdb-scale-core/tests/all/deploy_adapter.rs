@@ -1,5 +1,5 @@
-//! [`DeployScript`] against a mocked transport: a host of the script's is looked at by one command, and what that tells of the
-//! installation is handed on.
+//! Tests [`DeployScript`] with a mock transport. It must inspect a host with a single command, and report the
+//! facts about the installation.
 
 // Helpers of tests may panic like the tests themselves.
 use std::sync::Arc;
@@ -18,14 +18,15 @@ const LOOK: &str = "XS+|XD-|XI+|XL/k/kwbase start --certs-dir=/etc/kaiwudb/certs
                     XN{ argv[]=/k/kwbase start --certs-dir=/etc/kaiwudb/certs --store=/var/lib/kaiwudb ; }|XW+|XMbare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26257\n8080\nkaiwudb\ntls\nfalse\n\
                     10.0.0.4|XP0|XA- ca.crt\n2|XC|XK-|XT+|XH+|XE|";
 
-/// What one look at the host tells. The mock takes one command, and nothing else.
+/// Inspects the host. The mock expects exactly one command, and replies with `answer`.
 async fn inspect(security: Security, answer: Result<String, PortError>) -> Result<HostFacts, PortError> {
     let mut mock = MockHostTransport::new();
     let archive = if security == Security::Insecure { "" } else { "/opt/k" };
     mock.expect_run()
         .withf(move |host, command| {
             let argv: Vec<&str> = command.argv.iter().map(String::as_str).collect();
-            // Its script holds both; the arguments of the look come first.
+            // One script inspects both the installation and the host. The arguments for the installation come
+            // first.
             host.as_str() == "n4"
                 && argv[..2] == ["sh", "-c"]
                 && ["deploy.sh", "Kclock", "archive()"].iter().all(|word| argv[2].contains(word))
@@ -50,7 +51,7 @@ async fn inspect(security: Security, answer: Result<String, PortError>) -> Resul
             let stdout = answer?.replace('|', "\0");
             Ok(CommandOutput { end: CommandEnd::Exit(0), stdout, stderr: String::new(), truncated: false })
         });
-    // Only where the table of sockets was not told.
+    // Ports are probed only if the reply has no socket table.
     mock.expect_probe().returning(|_, _, _| Ok(PortState::NoAnswer));
     let host =
         KwbaseHost { listen_addr: Some(Address::new("10.0.0.4:26257")), ..KwbaseHost::new("n4", security) };
@@ -65,19 +66,19 @@ fn certs() -> Security {
 #[tokio::test]
 async fn a_host_of_the_script_is_looked_at_by_one_command() {
     let facts = inspect(certs(), Ok(format!("Kclock 5.1|{LOOK}{PROBE}"))).await.unwrap();
-    // What the probe tells of every host,
+    // The facts that are reported for every host.
     assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
     assert_eq!(facts.machine.unwrap().user, Fact::Known("ops".into()));
     assert!(facts.archive_only && facts.by_service);
-    // and what the script needs.
+    // The facts that are specific to deploy.sh.
     let script = facts.script.unwrap().known().unwrap().clone();
     assert_eq!(script.address.as_deref(), Some("10.0.0.4"));
     assert!(script.unusable.len() == 1 && script.unusable[0].contains("/opt/k/deploy.sh"), "{script:?}");
     assert_eq!((script.unfit, script.archive), (vec![], Some(true)));
     assert!(script.archive_fault.unwrap().contains("/opt/k/kaiwudb_certs.tar.gz is not an archive"));
 
-    // There the script needs none, and it is not looked for.
+    // On an insecure cluster, deploy.sh needs no certificate archive, so none is searched for.
     let look = LOOK.replace("XA- ca.crt\n2|XC|", "");
     let facts = inspect(Security::Insecure, Ok(format!("Kclock 5.1|{look}{PROBE}"))).await.unwrap();
     let script = facts.script.unwrap().known().unwrap().clone();

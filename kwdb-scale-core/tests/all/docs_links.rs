@@ -1,8 +1,8 @@
-//! Every link between the pages of the manual leads to a file, and to a heading where it names one.
+//! Tests that every link between the manual's pages points to an existing file and heading.
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The pages of the root, of `docs` and of each crate.
+/// Returns the Markdown files in the repository's root, in `docs` and in each crate.
 fn pages(root: &Path) -> Vec<PathBuf> {
     let directories =
         fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir());
@@ -13,7 +13,7 @@ fn pages(root: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// What links to the headings of a page end with, as GitHub makes them.
+/// Returns the anchors that GitHub generates for the headings of a page.
 fn anchors(page: &Path) -> Vec<String> {
     let text = fs::read_to_string(page).unwrap();
     let headings = text.lines().filter(|line| line.starts_with('#'));

@@ -1,10 +1,10 @@
-//! Reads the imports of core, `kwdb-scale` and `kwscale`, and keeps them free of circles.
+//! Tests that the modules of core, `kwdb-scale` and `kwscale` have no import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The files below a directory, as module paths with their texts.
+/// Collects the module path and the source of each file below `dir`, without tests and comments.
 fn modules(dir: &Path, path: &[String], found: &mut Vec<(Vec<String>, String)>) {
     for entry in fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()) {
         let name = entry.file_stem().unwrap().to_str().unwrap().to_owned();
@@ -28,7 +28,7 @@ fn modules(dir: &Path, path: &[String], found: &mut Vec<(Vec<String>, String)>) 
     }
 }
 
-/// What a text of the module `own` names of the crate: absolute paths, as far as they are written out.
+/// Returns the `crate::` and `super::` paths in the source of the module `own`, as absolute paths.
 fn named(own: &[String], text: &str) -> Vec<Vec<String>> {
     let word = |c: char| c.is_alphanumeric() || c == '_';
     let mut found = Vec::new();
@@ -58,7 +58,7 @@ fn named(own: &[String], text: &str) -> Vec<Vec<String>> {
     found
 }
 
-/// Which children of the module `parent` import which.
+/// Maps each child of the module `parent` to the siblings that it imports.
 fn imports(all: &[(Vec<String>, String)], parent: &[String]) -> BTreeMap<String, BTreeSet<String>> {
     let child = |path: &[String]| path.strip_prefix(parent).and_then(|below| below.first()).cloned();
     let children: BTreeSet<String> = all.iter().filter_map(|(path, _)| child(path)).collect();
@@ -71,10 +71,10 @@ fn imports(all: &[(Vec<String>, String)], parent: &[String]) -> BTreeMap<String,
     edges
 }
 
-/// The modules of a circle, if there is one.
+/// Returns the modules that are part of an import cycle or depend on one.
 fn circle(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     let mut left = edges.clone();
-    // Takes away what imports nothing that is left.
+    // Repeatedly remove a module that imports none of the remaining ones.
     while let Some(lowest) =
         left.iter().find(|(_, to)| !to.iter().any(|to| left.contains_key(to))).map(|(from, _)| from.clone())
     {

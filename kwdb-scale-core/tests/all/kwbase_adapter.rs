@@ -1,4 +1,5 @@
-//! [`Kwbase`] against a mocked transport: exactly which command lines run where, and what becomes of the answers.
+//! Tests [`Kwbase`] with a mock transport: which commands run on which host, and how their output is
+//! interpreted.
 
 // Helpers of tests may panic like the tests themselves.
 use std::sync::Arc;
@@ -75,7 +76,7 @@ fn observed(name: &str) -> CommandOutput {
     ended(code.trim().parse().unwrap(), stdout, stderr)
 }
 
-/// Expects one command on a host, and answers it.
+/// Expects the command `line` on the host `on`, and replies with `answer`.
 fn expect_run(mock: &mut MockHostTransport, on: &'static str, line: &'static str, answer: CommandOutput) {
     mock.expect_run()
         .withf(move |host: &HostName, command: &Command| {
@@ -229,7 +230,7 @@ async fn a_transport_s_error_is_passed_on() {
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost);
 }
 
-/// Expects the start's preparation, and lets the start itself end as given.
+/// Expects the commands that prepare a start, and makes the start itself return `spawned`.
 fn expect_start(mock: &mut MockHostTransport, spawned: Spawned) {
     expect_run(mock, "n4", "kwbase version", ended(0, VERSION, ""));
     mock.expect_put()
@@ -266,7 +267,7 @@ async fn start_comes_back_or_goes_on() {
     }
 }
 
-/// kwbase makes the parents of its store; the file that takes its output lies there, too.
+/// kwbase creates the parent directory of its store, but the file for its output is written there first.
 #[tokio::test]
 async fn the_parents_of_a_store_are_made() {
     let absent = |mock: &mut MockHostTransport| {
@@ -357,7 +358,8 @@ async fn drain_and_stop_run_on_a_host_that_stays() {
     kwbase.stop(&stop_node()).await.unwrap();
 }
 
-/// A node may be taken back after the last confirmation. A kwbase that answers from files stands for the survivor's.
+/// A node may be recommissioned after the last confirmation, so the stop checks again. A fake kwbase that
+/// replies from files plays the remaining member.
 #[tokio::test]
 async fn nothing_is_quit_unless_a_survivor_agrees() {
     const MARKED: &str =
@@ -414,9 +416,9 @@ async fn nothing_is_quit_unless_a_survivor_agrees() {
     assert_eq!(quit, "quit --drain-wait=45000ms --host=n4:26257 --insecure\n");
 }
 
-/// What a host tells that listens there.
+/// The output of inspecting a host that listens on the node's port.
 const LISTENS: &str = "T\0L00000000:6691\0Kproc-looked yes\0E\0";
-/// The same when nothing does.
+/// The same for a host that does not listen on that port.
 const NOTHING: &str = "T\0L00000000:1F90\0Kproc-looked yes\0E\0";
 
 #[tokio::test]
@@ -436,7 +438,7 @@ async fn only_a_refused_connection_means_stopped_already() {
     );
     let away = || Err(PortError::new(PortErrorKind::Unreachable, "no"));
     assert_eq!(stop(far, away()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
-    // Its host knows better, or cannot be asked.
+    // The stop fails if the node's host still shows a listener, or is unreachable.
     for told in [Ok(ended(0, LISTENS, "")), away()] {
         let error = stop(refused(), told).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Unreachable);
@@ -458,7 +460,7 @@ async fn the_process_is_asked_of_its_host() {
     for (answer, state) in [
         (Ok(ended(0, LISTENS, "")), ProcessState::Running),
         (Ok(ended(0, NOTHING, "")), ProcessState::Stopped),
-        // Nobody's connection counts then.
+        // If the host is unreachable, no connection test from another host is used instead.
         (away(), ProcessState::Unknown),
     ] {
         let mut mock = MockHostTransport::new();
@@ -480,7 +482,7 @@ async fn where_no_host_tells_the_address_is_tried_from_a_host_that_stays() {
         let answer = || answer.clone();
         for host in [None, Some(HostName::from("n9")), Some("n4".into())] {
             let mut mock = MockHostTransport::new();
-            // A machine without Linux's table of sockets.
+            // The host reports no socket table, as on a system other than Linux.
             mock.expect_run().returning(|_, _| Ok(ended(0, "E\0", "")));
             let told = answer();
             mock.expect_probe()
@@ -494,7 +496,7 @@ async fn where_no_host_tells_the_address_is_tried_from_a_host_that_stays() {
     assert_eq!(kwbase(MockHostTransport::new()).process(&nowhere).await.unwrap(), ProcessState::Unknown);
 }
 
-/// Expects the look at a host, which is one command, and answers it.
+/// Expects the single command that inspects a host, and replies with `answer`.
 fn expect_look(mock: &mut MockHostTransport, answer: CommandOutput) {
     mock.expect_run()
         .withf(|host, command| {
@@ -546,7 +548,7 @@ async fn what_cannot_be_had_is_unknown() {
     for answer in [ended(1, "", "boom"), ended(0, "Sabsent\0E\0", ""), ended(0, "something else\n", "")] {
         let mut mock = MockHostTransport::new();
         expect_look(&mut mock, answer);
-        // A machine without Linux's table of sockets is probed.
+        // Without a socket table in the reply, the ports are probed.
         mock.expect_probe().times(3).returning(|_, _, _| Ok(PortState::NoAnswer));
         let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
         assert!(facts.stores[0].content.known().is_none());
@@ -589,19 +591,19 @@ async fn inside_a_container_everything_goes_through_the_prefix() {
     let look = |answer: CommandOutput| {
         let mut mock = MockHostTransport::new();
         mock.expect_run().times(1).return_once(|_, c| {
-            // The look begins on the machine, and enters the container from there.
+            // The inspection starts on the machine, and enters the container from there.
             assert_eq!(c.argv[..2], ["sh", "-c"]);
             let way = ["docker", "exec", "-i", "kw", "env", "LD_LIBRARY_PATH=/kaiwudb/lib", "sh", "-c"];
-            // After the engines and the container that are looked for.
+            // The prefix follows the names of the container engines and of the container to search for.
             assert_eq!(c.argv[9..17], way);
-            // The locks are the machine's, and the directories are found inside.
+            // Locks are read on the machine, but the store directories are resolved inside the container.
             let way = "docker exec -i kw env 'LD_LIBRARY_PATH=/kaiwudb/lib' sh -c ";
             assert!(
                 c.argv[8].starts_with(way) && c.argv[8].ends_with(" sh /var/lib/kaiwudb"),
                 "{}",
                 c.argv[8]
             );
-            // The output of a start is the machine's.
+            // The directory for the output of a start is on the machine.
             assert_eq!(c.argv[7], "/var/log");
             assert_eq!(
                 c.argv[18..],
@@ -623,7 +625,7 @@ async fn inside_a_container_everything_goes_through_the_prefix() {
     assert_eq!((facts.can_authenticate, facts.secure), (Fact::Known(false), true));
     assert!(facts.machine.unwrap().inside);
 
-    // A container that does not run: what the machine tells is known, and nothing of the inside is.
+    // If the container is not running, the machine's facts are known, and those from inside are unknown.
     let answer =
         ended(0, &format!("{outer}Kclock 1.1\0Z1\0"), "Error response from daemon: No such container: kw\n");
     let facts = look(answer).inspect(&"c1".into()).await.unwrap();
@@ -639,14 +641,15 @@ async fn inside_a_container_everything_goes_through_the_prefix() {
     assert_eq!((machine.user, machine.unit), (Fact::Known("ops".into()), Fact::Known(None)));
     assert!(machine.processes.known().is_none() && machine.certificates.known().is_none());
 
-    // One that broke off in the middle: half of the inside counts for nothing.
+    // If the command inside the container is interrupted, its partial output is discarded.
     let answer = ended(0, &format!("{outer}{inner}Kclock 1.1\0Z137\0"), "");
     let facts = look(answer).inspect(&"c1".into()).await.unwrap();
     assert!(facts.build.known().is_none() && facts.stores[0].content.known().is_none());
     assert!(facts.listening.known().is_none());
 }
 
-/// A plan judges by what the start judges by: the stores, and not the directories that are looked at as stores are.
+/// The plan must compare a unit with the same configuration as the start does. That includes the stores, but
+/// not the time-series directories, although those are inspected like stores.
 #[tokio::test]
 async fn what_owns_a_node_is_told_with_the_description() {
     let looks = async |owner: Owner, prefix: &[&str]| {
@@ -677,12 +680,13 @@ async fn what_owns_a_node_is_told_with_the_description() {
     assert_eq!(looks(Owner::Quit, &[]).await, None);
     assert_eq!(looks(unit, &[]).await, Some(whole.clone()));
     assert_eq!(looks(container(), &["docker", "exec", "-i", "kw"]).await, Some(whole.clone()));
-    // Paths on the command line of a container into which nothing leads are its own.
+    // Without an `exec_prefix`, the paths on a container's command line are internal to it and cannot be
+    // compared.
     let without = Described { stores: Vec::new(), certs_dir: None, ..whole };
     assert_eq!(looks(container(), &[]).await, Some(without));
 }
 
-/// What is advertised may be translated on the way; what is bound must be the machine's.
+/// An advertised address may be behind NAT, but a listen address must belong to the machine.
 #[tokio::test]
 async fn the_addresses_that_a_node_binds_are_held_against_those_of_the_machine() {
     let looks = async |owner: Owner, prefix: &[&str]| {
@@ -707,11 +711,11 @@ async fn the_addresses_that_a_node_binds_are_held_against_those_of_the_machine()
     assert_eq!(looks(Owner::Quit, &[]).await, foreign);
     assert_eq!(looks(Owner::Systemd { unit: "kw".into() }, &[]).await, foreign);
     assert_eq!(looks(container(), &["docker", "exec", "-i", "kw"]).await, foreign);
-    // Nothing looked into it.
+    // Without an `exec_prefix`, the container's addresses were not inspected.
     assert_eq!(looks(container(), &[]).await, []);
 }
 
-/// Through a gateway whose host nobody described no command ran that could go on.
+/// Gateways without a configured host are skipped, because no command can have run there.
 #[tokio::test]
 async fn what_goes_on_is_looked_for_where_it_can_have_begun() {
     let mark = |via: &[Option<&str>]| BegunMark {
@@ -730,7 +734,7 @@ async fn what_goes_on_is_looked_for_where_it_can_have_begun() {
     assert!(error.to_string().contains("no host with kwbase is known"), "{error}");
 }
 
-/// Two of the addresses at which a node is to listen may be one; what is not given is KWDB's default.
+/// Two listen addresses of a node may conflict. Addresses that are not configured have KWDB's defaults.
 #[tokio::test]
 async fn addresses_of_a_node_that_exclude_each_other() {
     type Change = fn(&mut KwbaseHost);
@@ -771,7 +775,7 @@ async fn addresses_of_a_node_that_exclude_each_other() {
     let sql = clashes(V3, |h| h.sql_addr = Some("10.0.0.7:27257".into())).await;
     assert_eq!(sql, ["--sql-addr and --brpc-addr have port 27257"]);
     assert_eq!(clashes(V3, |h| h.http_addr = Some(":0".into())).await, none);
-    // The command line is the unit's.
+    // A unit supplies its own command line, so the configured addresses are not checked.
     let unit: Change = |h| {
         h.listen_addr = Some("10.0.0.7:8080".into());
         h.owner = Owner::Systemd { unit: "kw".into() };

@@ -1,4 +1,4 @@
-//! Every command line of the KWDB page, as argv and text, and what cannot be built.
+//! Tests the arguments and text of every command on KWDB's scaling page, and the errors for invalid commands.
 
 // Helpers of tests may panic like the tests themselves.
 use kwdb_scale_core::kwbase::{
@@ -136,7 +136,7 @@ fn what_would_mean_something_else_cannot_be_built() {
     };
     let no_join = CommandError::NoJoin { host: HostName::new("n4") };
     assert_eq!(start(StartMode::MultiReplica, &[]), no_join);
-    // Its own address, with and without the default port.
+    // The join list has only the node's own address, with and without the default port.
     assert_eq!(start(StartMode::MultiReplica, &["10.0.0.4:26257", "10.0.0.4"]), no_join);
     assert!(matches!(
         start(StartMode::MultiReplica, &["a:1,b:2"]),

@@ -1,5 +1,5 @@
-//! The parsers on the recorded output of a real KWDB V3.2.1. Every file of `data/observed` is read: each parses, or
-//! stands in a short list with the reason.
+//! Tests the parsers on output recorded from KWDB V3.2.1. Every file in `data/observed` must parse, or be
+//! listed here as an exception.
 
 // Helpers of tests may panic like the tests themselves.
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,8 @@ use kwdb_scale_core::ports::{CommandEnd, CommandOutput, DecommissionStatus, Port
 use kwdb_scale_core::rows::{LivenessRow, NodeRow};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 
-/// One recording: first line date, then `$ command`, `--- stdout`, `--- stderr`, `--- exit code: N`.
+/// A recorded command. Its file has a date, then `$ command`, `--- stdout`, `--- stderr` and `--- exit code:
+/// N`.
 struct Recording {
     command: String,
     output: CommandOutput,
@@ -58,7 +59,7 @@ fn all_files() -> BTreeSet<String> {
     files
 }
 
-/// Formats that are for people: this library always asks for csv.
+/// Recordings in human-readable formats. They need not parse, because this library always requests CSV.
 const NOT_FOR_MACHINES: &[&str] = &[
     "20-status-3/format-html.txt",
     "20-status-3/format-raw.txt",
@@ -71,7 +72,7 @@ const NOT_FOR_MACHINES: &[&str] = &[
     "92-final-4-node-check.txt",
 ];
 
-/// Output of a start, kept without the frame of a recording or inside another command's.
+/// Output of `kwbase start`, saved without the recording format or as part of another command's recording.
 const STARTS: &[&str] =
     &["30-scale-out/02-start-node4.txt", "70-secure/05-start4.txt", "80-single-replica/00-cmd.txt"];
 
@@ -102,7 +103,7 @@ fn failures() -> BTreeMap<&'static str, PortErrorKind> {
     ])
 }
 
-/// Fields of a line as plain text, for the comparison with what the parser made of it.
+/// Returns the number in the first column of each line, to cross-check the parsed node ids.
 fn first_fields(text: &str) -> Vec<u32> {
     text.lines().filter_map(|l| l.split([',', '\t']).next()?.parse().ok()).collect()
 }
@@ -116,7 +117,7 @@ fn every_file_parses_or_is_listed() {
         if STARTS.contains(&file.as_str()) {
             continue;
         }
-        // Other tests read the answers of SQL, and the simulation's tests the help texts.
+        // Other tests read the SQL results, and the simulator's tests read the help texts.
         if file.ends_with(".csv") || file.starts_with("help/") {
             continue;
         }
@@ -135,7 +136,8 @@ fn every_file_parses_or_is_listed() {
             assert_eq!(error.kind(), kind, "{file}: {}", error.chain());
             continue;
         }
-        // 124: the recorder ended the command, what it had said until then is to be understood.
+        // Exit code 124 means that the recorder's timeout ended the command. Its partial output must still
+        // parse.
         assert!(matches!(r.output.end, CommandEnd::Exit(0 | 124)), "{file} fails and is not listed");
         if for_people.remove(file.as_str()) {
             let parsed = if verb == "ls" {
@@ -322,7 +324,8 @@ fn starts() {
 
 #[test]
 fn columns_may_drift() {
-    // Moved, added, dropped, NULL, a zone behind the time, quotes, a greeting above and CRLF.
+    // This output has reordered, added and missing columns, a NULL, a time with an offset, quotes, a login
+    // banner and CRLF.
     let text = "Welcome to host n1\r\n\"is_live\",status,started_at,\"id\",address,locality\r\n\
                 true,fine,2026-11-23 12:54:11+00:00,7,NULL,\"region=a,zone=b\"\r\n";
     let rows = parse::node_status(text).unwrap();
@@ -341,7 +344,7 @@ fn what_cannot_be_trusted_is_an_error() {
     assert_eq!(short, ParseError::Fields { line: 3, fields: 2, columns: 3 });
     let word = parse::node_status("id,is_live\n1,perhaps\n").unwrap_err();
     assert!(matches!(word, ParseError::Value { line: 2, column: "is_live", .. }), "{word}");
-    // An unknown count of replicas is not zero.
+    // An unknown replica count is an error, not zero.
     let head = "id,is_live,replicas,is_decommissioning,is_draining\n";
     let null = parse::decommission(&format!("{head}4,true,NULL,true,false\n")).unwrap_err();
     assert_eq!(null, ParseError::Missing { line: 2, column: "replicas" });

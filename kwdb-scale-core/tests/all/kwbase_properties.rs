@@ -1,4 +1,4 @@
-//! Properties: quoting is undone by a real shell, and no text whatever makes a parser panic.
+//! Property tests: a real shell restores quoted arguments, and no input makes a parser panic.
 
 // Helpers of tests may panic like the tests themselves.
 use std::process::Command;
@@ -8,7 +8,7 @@ use kwdb_scale_core::ports::{CommandEnd, CommandOutput};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 use proptest::prelude::*;
 
-/// What a shell makes of `text`, a list of words.
+/// Returns the arguments into which a real shell splits `text`.
 fn words(text: &str) -> Vec<String> {
     let script = format!(r"printf '%s\0' {text}");
     let output = Command::new("sh").args(["-c", &script]).output().unwrap();
@@ -17,12 +17,12 @@ fn words(text: &str) -> Vec<String> {
     all.split_terminator('\0').map(str::to_owned).collect()
 }
 
-/// Words made of what shells treat specially, and of anything but NUL.
+/// Generates arguments from shell metacharacters, or from any characters except NUL.
 fn hostile() -> impl Strategy<Value = String> {
     prop_oneof!["[-'\"\\\\$`!*?~;&|<>(){}\\[\\]#=%^\n\t\r a]{0,12}", "[^\0]{0,12}", "--[a-z]{1,5}=[^\0]{0,6}"]
 }
 
-/// Table-like text: the parsers get past their first check.
+/// Generates table-like text, which gets past the parsers' header check.
 fn tableish() -> impl Strategy<Value = String> {
     let field = "(id|address|is_live|replicas|NULL|true|-?[0-9]{1,21}|2026-11-23 12:54:11(\\.[0-9]{0,10})?|\"|[^\0]{0,4})";
     let line = (proptest::collection::vec(field, 1..6), prop_oneof![Just(","), Just("\t")])

@@ -1,4 +1,4 @@
-//! Plans as people and files see them: text, JSON, ids, differences.
+//! Tests the external forms of plans: text, JSON, ids and differences.
 
 use crate::support;
 
@@ -16,7 +16,8 @@ fn made(cluster: &Cluster, operation: Goal, options: Options) -> Plan {
         .unwrap_or_else(|r| panic!("{}", r.reasons().map(ToString::to_string).collect::<Vec<_>>().join("\n")))
 }
 
-/// The text without its first line, whose id changes with every field that a plan gains.
+/// Returns the plan's text without its first line, because the id in that line changes whenever plans gain a
+/// field.
 fn text(plan: &Plan) -> String {
     plan.to_string().lines().skip(1).collect::<Vec<_>>().join("\n")
 }
@@ -59,7 +60,7 @@ fn the_same_input_gives_the_same_bytes() {
     let cluster = Cluster::new(5);
     let first = made(&cluster, scale_in(&[5]), Options::default()).to_json().unwrap();
     assert_eq!(first, made(&cluster, scale_in(&[5]), Options::default()).to_json().unwrap());
-    // An observation that went through a file gives the same plan too.
+    // An observation that was saved as JSON and read back gives the same plan.
     let file = serde_json::to_string(&cluster.observe()).unwrap();
     let read: Observation = serde_json::from_str(&file).unwrap();
     let again = plan(&read, &cluster.request(scale_in(&[5])), &Policy::default()).unwrap();

@@ -1,4 +1,5 @@
-//! What `ok_to_stop` and `safe_to_wipe` say of altered observations: evidence is what was seen, and what was not seen is a no.
+//! Tests `ok_to_stop` and `safe_to_wipe` on modified observations. Evidence must list only observed facts,
+//! and an unknown fact must make the answer no.
 use crate::support;
 
 use jiff::SignedDuration;
@@ -20,7 +21,7 @@ fn asked(change: impl FnOnce(&mut Observation)) -> Answer {
     cluster.remove(5);
     let mut observation = cluster.observe();
     change(&mut observation);
-    // As an embedder may have kept it.
+    // Round-trip through JSON, as a program that stores observations would.
     let text = serde_json::to_string(&observation).unwrap();
     safe_to_wipe(&Observation::from_json(&text).unwrap(), &[GONE])
 }
@@ -57,7 +58,7 @@ fn what_speaks_against_it_is_no_evidence_for_it() {
     refused(&stores, "which stores node 5 had");
     let ranges = asked(|o| o.ranges = Fact::unknown("the scan failed"));
     refused(&ranges, "the scan failed");
-    // The count says none, and a range names one all the same.
+    // The node's replica count is zero, but a range still has a learner on its store.
     let named = asked(|o| {
         let store = *o.nodes[&GONE].stores.keys().next().unwrap();
         let Fact::Known(ranges) = &mut o.ranges else { return };
@@ -123,7 +124,8 @@ fn a_node_that_died_may_hold_the_only_copy_of_time_series_rows() {
     assert!(with("10s", RangeKind::TimeSeries, true).is_yes());
 }
 
-/// What the host of the removed node adds, which by the members may be wiped.
+/// Starts from a removed node that the members consider safe to wipe, and adds its host's facts after
+/// applying `change`.
 fn with_host(change: impl FnOnce(&mut HostFacts)) -> Answer {
     let mut cluster = Cluster::new(5);
     cluster.remove(5);
@@ -151,7 +153,7 @@ fn a_directory_that_is_in_use_is_not_wiped() {
     let unseen = with_host(|h| h.users = Fact::unknown("a network file system"));
     refused(&unseen, "whether a process uses /data/n5 of host h5 is unknown: a network file system");
     refused(&with_host(|h| h.users = HostFacts::new("h5", false).users), "it was not inspected");
-    // Where nothing lies nothing can be lost.
+    // An empty directory has no data to lose, so unknown users do not matter.
     let empty = with_host(|h| {
         h.stores[0].content = Fact::Known(StoreContent::Empty);
         h.users = Fact::unknown("a network file system");
@@ -174,7 +176,8 @@ fn the_last_node_of_a_directory_must_be_the_removed_one() {
     assert!(with_host(|h| h.stores[0].advertised = Fact::Known(None)).is_yes());
 }
 
-/// Five nodes; ranges have three or five replicas on neighbours.
+/// Runs `ok_to_stop` on a cluster of five nodes, whose ranges have three or five replicas on consecutive
+/// nodes.
 fn stopping(nodes: &[u32], change: impl FnOnce(&mut Cluster)) -> Answer {
     let mut cluster = Cluster::new(5);
     change(&mut cluster);
@@ -196,7 +199,7 @@ fn what_is_down_or_goes_down_counts_as_gone() {
     refused(&stopping(&[5], |c| c.live_row(4).draining = Some(true)), "would have no quorum");
     refused(&stopping(&[5], |c| c.live_row(4).draining = None), "would have no quorum");
     refused(&stopping(&[5], |c| c.live_row(4).expiration = None), "would have no quorum");
-    // Nothing is lost by a stop of what is down already.
+    // Stopping a node that is already down loses nothing.
     let dead = stopping(&[5], |c| c.kill(5));
     assert!(dead.is_yes() && has(&dead, "it sends no heartbeats"), "{dead}");
     let removed = stopping(&[5], |c| c.remove(5));

@@ -1,8 +1,9 @@
-//! The published JSON Schemas say what the types write: real values fit, also when nothing more is allowed than what
-//! the schemas name; every variant of the types is in the schemas and the reverse; readers' rules hold.
+//! Tests that the published JSON Schemas match the serialized types. Real values must validate, even if
+//! unknown properties are forbidden. Types and schemas must have the same variants. Readers must ignore
+//! unknown fields and reject other major versions.
 
 // Helpers of tests may panic like the tests themselves.
-// The hand-made plans of the plan checker's tests.
+// The plans come from the fixtures of the plan checker's tests.
 #[allow(dead_code)]
 use crate::plan_check::fixture;
 use crate::support_machine as machine;
@@ -50,14 +51,14 @@ fn uri(name: &str) -> String {
     format!("file:///schema/{name}-v1.schema.json")
 }
 
-/// Allows nothing but what is named, everywhere.
+/// Makes a schema strict, so that every object forbids the properties that it does not list.
 fn close(value: &mut Value, root: bool) {
     match value {
         Value::Object(map) => {
             if map.contains_key("properties") && !map.contains_key("additionalProperties") {
                 let word =
                     if map.contains_key("oneOf") { "unevaluatedProperties" } else { "additionalProperties" };
-                // A variant of the root does not name what the root names.
+                // The root stays open if its variants add properties that it does not list itself.
                 if !root || word == "unevaluatedProperties" || !map.contains_key("event") {
                     map.insert(word.into(), Value::Bool(false));
                 }
@@ -77,7 +78,7 @@ fn close(value: &mut Value, root: bool) {
     }
 }
 
-/// Validators by name of the schema and strictness; a strict one allows nothing that is not named.
+/// Validators by schema name and strictness. A strict one rejects unknown properties.
 static VALIDATORS: LazyLock<BTreeMap<(&str, bool), Validator>> = LazyLock::new(|| {
     let mut validators = BTreeMap::new();
     for strict in [false, true] {
@@ -99,7 +100,7 @@ static VALIDATORS: LazyLock<BTreeMap<(&str, bool), Validator>> = LazyLock::new(|
     validators
 });
 
-/// What is wrong with `value` by a schema.
+/// Returns the errors from validating `value` against the schema `name`.
 fn faults(name: &str, value: &Value, strict: bool) -> Vec<String> {
     let errors = VALIDATORS[&(name, strict)].iter_errors(value);
     errors.map(|e| format!("{}: {e}", e.instance_path())).collect()
@@ -118,7 +119,7 @@ fn misfits(name: &str, value: &Value) {
     assert!(!faults(name, value, false).is_empty(), "fits {name}: {value:#}");
 }
 
-/// Plans that between them show every step, operation and kind of finding.
+/// Returns plans that together contain every kind of step, goal and finding.
 fn plans() -> Vec<Plan> {
     let mut plans: Vec<Plan> = fixture::all().into_iter().map(|(_, world)| world.plan).collect();
     let retries = [
@@ -335,7 +336,7 @@ fn observations() -> Vec<Observation> {
         all.push(scripted);
     }
     all.push(observed);
-    // Nobody answers.
+    // An observation without any replies.
     all.push(Observation::build(&address(1), &[], BTreeMap::new()));
     all
 }
@@ -488,7 +489,7 @@ fn event_lines() -> Vec<Value> {
     events().iter().map(|e| serde_json::from_str(&e.to_json().unwrap()).unwrap()).collect()
 }
 
-/// Names of an enum's variants, as serde tells them when it meets one that it does not know.
+/// Returns the names of an enum's variants, parsed from serde's error for an unknown variant.
 fn variants<T: DeserializeOwned + std::fmt::Debug>() -> BTreeSet<String> {
     let unknown = "no such variant";
     let said = [json!(unknown), json!({ unknown: {} }), json!({ "event": unknown })]
@@ -500,7 +501,8 @@ fn variants<T: DeserializeOwned + std::fmt::Debug>() -> BTreeSet<String> {
     list.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// Names of the variants in the schema at `pointer`: an `enum`, or a `oneOf` of words and tagged objects.
+/// Returns the names of the variants in the schema at `pointer`, which is an `enum`, or a `oneOf` of strings
+/// and tagged objects.
 fn branches(name: &str, pointer: &str) -> BTreeSet<String> {
     let schema = schema(name);
     let place = schema.pointer(pointer).unwrap_or_else(|| panic!("{name} has no {pointer}"));
@@ -533,7 +535,7 @@ fn schemas_are_valid_and_described() {
     }
 }
 
-/// Properties without a description, but for the tags of variants.
+/// Collects the properties that have no description, except the tags of variants.
 fn undescribed_properties(value: &Value, at: &str, found: &mut Vec<String>) {
     match value {
         Value::Object(map) => {
@@ -618,7 +620,7 @@ fn variants_of_types_and_schemas_agree() {
     assert_eq!(variants::<Cancel>(), how);
 }
 
-/// So that a variant cannot be added to a type and its schema without a value that tries it.
+/// Ensures that a variant cannot be added to a type and its schema without a sample value that tests it.
 #[test]
 fn the_values_show_every_variant() {
     let tags = |values: Vec<Value>| -> BTreeSet<String> {

@@ -1,5 +1,5 @@
-//! What a service does with operations: it spawns them on a runtime of many threads, and calls them in handlers whose
-//! futures must be `Send`. That holds when this compiles.
+//! Compile-time test that operations and their futures are `Send`, so that a service can spawn them on a
+//! multi-threaded runtime.
 
 use std::time::Duration;
 

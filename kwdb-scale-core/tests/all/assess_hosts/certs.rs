@@ -1,4 +1,4 @@
-//! Certificates of hosts, and where the authority's key lies.
+//! Tests the checks on the certificates of hosts and on the location of the CA's key.
 
 use super::*;
 
@@ -59,7 +59,7 @@ fn certificates_that_will_not_do() {
     certificate_of(scene.directory(NEW), "client.root.crt").not_after = soon;
     scene.warns("host-certificates-end", &["client.root.crt: expires at"]);
 
-    // Nobody to compare with: said, and no refusal.
+    // If no member's CA can be read for comparison, that is reported but not refused.
     let mut scene = Scene::secure();
     for node in 1..NEW {
         scene.machine(node).certificates = Fact::unknown("it may not be read");
@@ -114,19 +114,19 @@ fn damaged_certificates() {
         let mut scene = Scene::secure();
         change(scene.directory(NEW));
         scene.refuses("host-certificates", &["h6", words]);
-        // On a member it is a warning: it runs, and does not start again.
+        // On a member, the damage is a warning: the node keeps running, but could not restart.
         let mut scene = Scene::secure();
         change(scene.directory(2));
         scene.warns("certificates-of-members", &["host h2", words]);
         scene.finds(scale_in(&[5]), Severity::Warn, "certificates-of-members", &["host h2", words]);
-        // Where new ones are made it is worth a note.
+        // If new certificates are issued, the damage is only reported as information.
         let mut scene = Scene::secure();
         change(scene.directory(NEW));
         let mut request = scene.cluster.request(scale_out(&[NEW]));
         request.options.certificates = Certificates::Issue;
         let found = assess(&scene.cluster.observe(), &request, &Policy::default()).findings;
         if words.ends_with("no directory") {
-            // It is in the way of what would be made.
+            // A file in place of the directory prevents installing the new certificates.
             assert!(!found.iter().any(|f| f.check == "host-certificates-replaced"), "{found:#?}");
             let refusal = found.iter().find(|f| f.check == "host-certificates").unwrap();
             assert!(refusal.severity == Severity::Refuse && refusal.message.contains(words), "{refusal}");
@@ -137,12 +137,12 @@ fn damaged_certificates() {
         assert!(note.to_string().contains(words), "{note}");
         assert!(!found.iter().any(|f| f.check == "host-certificates"), "{found:#?}");
     }
-    // kwbase starts with a damaged certificate of root, and no command can log in: as where there is none.
+    // A damaged root certificate is treated like a missing one: kwbase starts, but no command can log in.
     let mut scene = Scene::secure();
     broken(scene.directory(NEW), "client.root.crt");
     scene.cluster.host_mut(NEW).can_authenticate = Fact::Known(false);
     scene.warns("host-credentials", &["h6", "client.root.crt: it is empty"]);
-    // What could not be compared is told.
+    // A key that could not be compared with its certificate is reported.
     let mut scene = Scene::secure();
     let node = scene.directory(NEW).files.iter_mut().find(|f| f.name == "node.crt").unwrap();
     node.key = Some(Fact::unknown("the host has no openssl"));
@@ -155,7 +155,7 @@ fn keys_of_the_authority() {
     scene.directory(2).files.push(file("ca.key", 0o644, None));
     scene.warns("ca-key-open", &["host h2: /etc/kaiwudb/certs/ca.key (mode 644)"]);
     scene.finds(scale_in(&[5]), Severity::Warn, "ca-key-open", &["h2"]);
-    // Where the description says that it lies it may be as open.
+    // The permissions of the key at the configured location are checked too.
     let mut scene = Scene::secure();
     let configured = |mode| {
         Some(AuthorityKey { path: "/srv/ca/ca.key".into(), sha256: Fact::Known(Some("a".repeat(64))), mode })
@@ -169,7 +169,7 @@ fn keys_of_the_authority() {
         );
     }
 
-    // The host of the only key may not leave; once another has it too, it may.
+    // The host with the only copy of the key may not leave, until another host has a copy.
     let key = |sum: &str| {
         let mut key = file("ca.key", 0o600, None);
         key.sha256 = Some(Fact::Known(sum.repeat(64)));
@@ -188,8 +188,8 @@ fn keys_of_the_authority() {
     scene.directory(1).files.push(key("a"));
     assert!(!scene.assess(scale_in(&[5])).refused());
     assert!(scene.assess(scale_in(&[1, 5])).refused(), "not both");
-    // What the cure names counts: a member's host, and the control host, which need not have a node. An operator's machine that no
-    // look reaches does not.
+    // A copy counts on a member's host or on the control host, which need not have a node. A copy on a
+    // machine that is not inspected, such as the operator's, does not count.
     scene.directory(1).files.pop();
     scene.cluster.inventory.control = Some(host(NEW));
     scene.directory(NEW).files.push(key("a"));
@@ -200,7 +200,7 @@ fn keys_of_the_authority() {
     scene.finds(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
     scene.cluster.inventory.authority_elsewhere = false;
     scene.directory(1).files.push(key("a"));
-    // Another file of that name is no copy, nor is one that could not be read, nor an empty one.
+    // A file with the same name is not a copy if it differs, is unreadable or is empty.
     *scene.directory(1).files.last_mut().unwrap() = key("b");
     scene.finds(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", "host h1", "is another file"]);
     scene.directory(1).files.last_mut().unwrap().sha256 = Some(Fact::unknown("it may not be read"));
@@ -208,12 +208,12 @@ fn keys_of_the_authority() {
     scene.directory(1).files.last_mut().unwrap().size = 0;
     scene.finds(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
     assert!(!scene.assess(scale_in(&[1])).refused(), "an empty file is no key");
-    // One that leaves unread is compared with none.
+    // If the leaving host's key is unreadable, no copy can be verified.
     *scene.directory(1).files.last_mut().unwrap() = key("a");
     scene.directory(5).files.last_mut().unwrap().sha256 = Some(Fact::unknown("it may not be read"));
     scene.finds(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", "it may not be read"]);
 
-    // The key where the configuration says that it lies.
+    // The key is at the configured location instead of in the certificate directory.
     let mut scene = Scene::secure();
     scene.cluster.inventory.authority = Some(host(5));
     assert!(!scene.assess(scale_in(&[5])).refused(), "it was looked at, and has none");
@@ -230,7 +230,7 @@ fn keys_of_the_authority() {
     scene.cluster.hosts.insert(host(5), Fact::unknown("nobody answers"));
     assert!(checks(&scene.assess(scale_in(&[5])), Severity::Refuse).iter().any(|c| c == "ca-key-last"));
 
-    // It is not where it is said to lie: it may have been moved on the same host.
+    // The key is missing from the configured location, but may have been moved on the same host.
     let mut scene = Scene::secure();
     scene.machine(5).authority_key = configured(Fact::Known(None));
     scene.finds(
@@ -281,7 +281,7 @@ fn a_leaving_host_that_nobody_could_look_at_may_hold_the_only_key() {
     assert!(of(&scene, replace(&[5], &[NEW]), "ca-key-last").is_some());
     assert_eq!(of(&scene, scale_in(&[4]), "ca-key-last"), None, "that one was looked at");
 
-    // One that stays has the key, or is said to have it.
+    // The host may leave if a remaining host has the key, or is configured to have it.
     let key = || {
         let mut key = file("ca.key", 0o600, None);
         key.sha256 = Some(Fact::Known("a".repeat(64)));
@@ -312,19 +312,19 @@ fn a_leaving_host_that_nobody_could_look_at_may_hold_the_only_key() {
     scene.cluster.inventory.authority_elsewhere = true;
     assert_eq!(last(&scene), None);
 
-    // There is no key to lose, or nobody looks at hosts.
+    // No refusal if the cluster is insecure, or if no inspection of the host was attempted.
     assert_eq!(last(&unseen(Scene::new())), None);
     let mut scene = Scene::secure();
     scene.cluster.hosts.remove(&host(5));
     assert_eq!(last(&scene), None);
-    // Where no host is seen, nobody knows that.
+    // If no host can be inspected, it is unknown whether the cluster is insecure.
     let mut scene = Scene::new();
     for facts in scene.cluster.hosts.values_mut() {
         *facts = Fact::unknown("nobody answers");
     }
     assert!(last(&scene).is_some());
 
-    // A dead machine may be gone for good.
+    // A dead node's machine may be lost, so this is only a warning.
     let mut scene = unseen(Scene::secure());
     scene.cluster.kill(5);
     assert_eq!(last(&scene), None);
@@ -334,7 +334,7 @@ fn a_leaving_host_that_nobody_could_look_at_may_hold_the_only_key() {
     assert_eq!(of(&scene, scale_in(&[5]), "ca-key-unseen"), None);
 }
 
-/// The authority of the scene's certificates, on h1, with its own key.
+/// Returns the facts of the CA that issued the scene's certificates, with a matching key on h1.
 fn looked_at(scene: &mut Scene) -> AuthorityFacts {
     let own = certificate_of(scene.directory(1), "ca.crt").fingerprint.clone();
     AuthorityFacts {
@@ -354,7 +354,7 @@ fn looked_at(scene: &mut Scene) -> AuthorityFacts {
     }
 }
 
-/// What is found where the authority was looked at.
+/// Assesses `request` with these facts about the CA.
 fn found(scene: &Scene, authority: Fact<AuthorityFacts>, request: &Request) -> Assessment {
     let mut observed = scene.cluster.observe();
     observed.reach = scene.reach.clone();
@@ -362,7 +362,7 @@ fn found(scene: &Scene, authority: Fact<AuthorityFacts>, request: &Request) -> A
     assess(&observed, request, &Policy::default())
 }
 
-/// The refusals of the check, where the authority was looked at.
+/// Returns the refusals of `check`, given these facts about the CA.
 fn refusals(scene: &Scene, authority: Fact<AuthorityFacts>, request: Request, check: &str) -> Vec<String> {
     let found = found(scene, authority, &request);
     found.refusals().filter(|f| f.check == check).map(ToString::to_string).collect()
@@ -391,7 +391,8 @@ fn an_authority_that_cannot_issue() {
         (|f| f.key = Some(Fact::Known(KeyMatch::Differs)), ["its key does not match its certificate"; 2]),
         (|f| f.key = Some(Fact::Known(KeyMatch::NoKey)), ["not a PEM private key"; 2]),
         (|f| f.can_sign = Fact::Known(false), ["cannot be read on host h1"; 2]),
-        // With the archive they are made on the new host.
+        // With the archive method, certificates are created on the new host, so the CA's host needs no
+        // kwbase.
         (
             |f| f.build = Some(Fact::unknown("kwbase: the program is not there")),
             ["cannot be made on host h1: kwbase", ""],
@@ -427,7 +428,7 @@ fn the_authority_that_was_looked_at_counts_as_far_as_it_is_proven() {
     };
     let cases: [(Change, &str); 7] = [
         (|_| {}, ""),
-        // An embedder's issuer, whose key is in no file.
+        // A custom issuer, whose key is not in a file.
         (|f| (f.key, f.key_file) = (None, None), ""),
         (|f| f.can_sign = Fact::Known(false), "cannot be read on host h1"),
         (|f| f.key = Some(Fact::Known(KeyMatch::Differs)), "its key does not match its certificate"),
@@ -448,7 +449,7 @@ fn the_authority_that_was_looked_at_counts_as_far_as_it_is_proven() {
             } else {
                 scene.directory(5).files.push(key.clone());
             }
-            // What the caller says does not count where somebody looked.
+            // Once the CA was inspected, the caller's claim that the key is elsewhere is ignored.
             scene.cluster.inventory.authority_elsewhere = true;
             let request = scene.cluster.request(scale_in(&[5]));
             let found = refusals(&scene, Fact::Known(facts), request, "ca-key-last");
@@ -463,7 +464,7 @@ fn the_authority_that_was_looked_at_counts_as_far_as_it_is_proven() {
     let request = || scene.cluster.request(scale_in(&[5]));
     let found = refusals(&scene, Fact::unknown("no such file"), request(), "ca-key-last");
     assert!(found.len() == 1 && found[0].contains("no such file"), "{found:?}");
-    // Its file lies on the host that leaves, or may be the very same one.
+    // The CA's key file is on the leaving host, or may be the same file as that host's key.
     for (holder, path, words) in [
         (host(5), "/root/ca/ca.key", "is on host h5, which leaves"),
         ("kwscale".into(), "/etc/kaiwudb/certs/ca.key", "may be the same file"),

@@ -1,11 +1,11 @@
-//! Disks: of stores, and of time-series data alone.
+//! Tests the checks on the disks of stores and on separate time-series disks.
 
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::rows::RangeRow;
 
 use super::*;
 
-/// A file system for time-series data alone, of 1000 GiB, as full as that.
+/// Gives a node a time-series directory on a file system of 1000 GiB, of which `used` GiB are in use.
 fn series(scene: &mut Scene, node: u32, mount: &str, used: u64) {
     let gib = 1 << 30;
     let space =
@@ -14,7 +14,8 @@ fn series(scene: &mut Scene, node: u32, mount: &str, used: u64) {
     scene.machine(node).file_systems.push(FileSystem { directory, purpose, space: Fact::Known(space) });
 }
 
-/// Replaces the ranges of tables with one range on each set of three members, so that all members get equal shares of what leaves.
+/// Replaces the ranges of tables with one range on each set of three members, so that all members get equal
+/// shares of a leaving node's data.
 fn spread_evenly(scene: &mut Scene, kind: RangeKind) {
     let members: Vec<u32> = scene
         .cluster
@@ -42,7 +43,7 @@ fn time_series_disks_that_are_too_full() {
         }
         scene
     };
-    // A quarter of 100 GiB comes to each.
+    // Each remaining member receives a quarter of the leaving node's 100 GiB.
     let scene = with([100, 100, 100, 940, 100]);
     scene.finds(
         scale_in(&[5]),
@@ -52,13 +53,13 @@ fn time_series_disks_that_are_too_full() {
     );
     assert!(!with([100, 100, 100, 900, 100]).assess(scale_in(&[5])).refused());
     assert!(with([100, 100, 100, 901, 100]).assess(scale_in(&[5])).refused());
-    // The one that is full leaves.
+    // The node with the full disk may itself leave.
     assert!(!scene.assess(scale_in(&[4])).refused());
-    // A disk that is shared with the store counts only where there is such data.
+    // A disk that is shared with the store is checked only if the cluster has time-series data.
     let mut shared = Scene::new();
     series(&mut shared, 4, "/", 990);
     assert!(!shared.assess(scale_in(&[5])).refused());
-    // What cannot be told is said, where there is such data.
+    // An unknown disk is reported only if the cluster has time-series data.
     let mut scene = Scene::new();
     scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
     let told = |scene: &Scene| {
@@ -68,12 +69,12 @@ fn time_series_disks_that_are_too_full() {
     assert_eq!(told(&scene), None);
     scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
     assert!(told(&scene).unwrap().contains("node 4: host h4: nobody answers"));
-    // Beside the relational data it is, unless it is a disk of its own.
+    // Time-series data inside the store is unmeasured if a separate disk is mounted there.
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb".into()]);
     assert!(told(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb/78".into()]);
     assert!(told(&scene).unwrap().contains("host h3: /data/n3/tsdb/78 is a separate disk"));
-    // Its way leads to another machine.
+    // The configured store belongs to another node, as if commands reached the wrong machine.
     scene.cluster.host_mut(2).stores[0].advertised = Fact::Known(Some(address(1)));
     let all = told(&scene).unwrap();
     assert!(
@@ -91,7 +92,7 @@ fn time_series_data_that_leaves_a_shared_disk_needs_room_too() {
     scene.finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
 }
 
-/// KWDB's figures of a node's store, in GiB.
+/// Sets the disk figures that KWDB reports for a node's store, in GiB.
 fn figures(scene: &mut Scene, node: u32, capacity: u64, available: u64, used: u64) {
     let row = scene.cluster.stores.iter_mut().find(|row| row.node_id.0 == node).unwrap();
     (row.capacity, row.available, row.used) = (Some(capacity << 30), Some(available << 30), Some(used << 30));
@@ -172,7 +173,7 @@ fn relational_data_must_fit_into_the_stores_that_can_take_it() {
     let verdict = |used: &[u64]| severity(&with(used), scale_in(&[1]), "disk-projected");
     assert_eq!(verdict(&[60, 60, 60, 60]), None);
     assert_eq!(verdict(&[60, 74, 60, 60]), Some(Severity::Warn));
-    // Of four members, one alone can take each range. Of five, another one steps in.
+    // With four members, each range can move to only one node. With five, another node can take it instead.
     assert_eq!(verdict(&[60, 76, 10, 10]), Some(Severity::Refuse));
     assert_eq!(verdict(&[60, 90, 10, 10, 10]), Some(Severity::Warn));
     assert_eq!(verdict(&[80, 80, 80, 80, 80]), Some(Severity::Refuse));
@@ -264,13 +265,13 @@ fn time_series_data_beside_the_store_is_not_in_its_figures() {
     let leaves = scene.assess(scale_in(&[4]));
     let unknown = leaves.findings.iter().find(|f| f.check == "ts-disk-unknown").unwrap();
     assert!(unknown.message.starts_with("how much time-series data leaves host h4 is unknown"), "{unknown}");
-    // Within the store KWDB counts it.
+    // If the directory is inside the store, KWDB's figures include it.
     scene.machine(4).file_systems.last_mut().unwrap().directory = "/data/n4/ts".into();
     assert!(!scene.assess(scale_in(&[5])).refused());
     assert!(scene.assess(scale_in(&[4])).findings.iter().all(|f| f.check != "ts-disk-unknown"));
 }
 
-/// KWDB adds the file system of `--ts-store` to that of the store.
+/// KWDB reports the sum of the file systems of the store and of `--ts-store`.
 #[test]
 fn a_large_time_series_disk_does_not_hide_the_disk_of_the_store() {
     let with = |free: u64| {

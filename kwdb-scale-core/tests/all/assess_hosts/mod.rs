@@ -1,4 +1,4 @@
-//! The checks on what a look at the machines of hosts told, one finding each.
+//! Tests the checks on the facts from inspecting hosts. Each case causes one finding.
 mod certs;
 mod disks;
 mod old_data;
@@ -24,7 +24,7 @@ use support::*;
 const NEW: u32 = 6;
 const STORE: &str = "/data/n6";
 
-/// Five members and a host that shall join, each on a machine of its own; every way between them is open.
+/// Five members and a joining host, each on its own machine. All connections between them work.
 struct Scene {
     cluster: Cluster,
     reach: Vec<Reach>,
@@ -51,7 +51,8 @@ impl Scene {
                 };
                 let open = Fact::Known(PortState::Open);
                 reach.push(Reach { from: host(NEW), to: to(node), service, state: open });
-                // Nothing listens there yet, and that is known because somebody said so.
+                // Nothing listens on the new host yet, so it refuses the connection, which proves that it is
+                // reachable.
                 let refused = Fact::Known(PortState::Closed);
                 reach.push(Reach { from: host(node), to: to(NEW), service, state: refused });
             }
@@ -91,7 +92,8 @@ impl Scene {
         assess(&observation, &self.cluster.request(operation), &Policy::default())
     }
 
-    /// The one finding that there is beside the notes, of that weight, which says each of `words`.
+    /// Asserts that there is exactly one warning, refusal or `host-untold` finding, with this check and
+    /// severity, and that it contains all of `words`.
     #[track_caller]
     fn finds(&self, operation: Goal, severity: Severity, check: &str, words: &[&str]) {
         let assessment = self.assess(operation);
@@ -116,7 +118,7 @@ impl Scene {
     #[track_caller]
     fn refuses(&self, check: &str, words: &[&str]) {
         self.finds(scale_out(&[NEW]), Severity::Refuse, check, words);
-        // The same for one that takes another's place.
+        // A replacement by this host must be refused too.
         let replaced = self.assess(replace(&[5], &[NEW]));
         assert!(replaced.refusals().any(|f| f.check == check), "{:#?}", replaced.findings);
     }
@@ -156,7 +158,7 @@ fn installed_for_something_else() {
     single.refuses("host-mode", &["h6", "start-single-replica", "line 2"]);
     change(&|i| i.security = "tls".into()).refuses("host-mode", &["h6", "installed secure", "line 8: tls"]);
     change(&|i| i.method = InstallMethod::Container).warns("host-installed", &["in a container", "outside"]);
-    // The record of another node of the machine says nothing about this one.
+    // The installer's record for another node on the same machine is ignored.
     let other = change(&|i| {
         i.start_mode = StartMode::SingleNode;
         i.place = "/opt/other".into();
@@ -174,7 +176,7 @@ fn a_unit_that_a_reboot_would_not_start() {
     let mut scene = Scene::new();
     let unit = Unit { enabled: "disabled".into(), ..unit("inactive", None) };
     scene.machine(NEW).unit = Fact::Known(Some(unit));
-    // Nobody starts the node by it.
+    // A disabled unit does not matter unless it starts the node.
     assert!(checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).is_empty());
     scene.cluster.host_mut(NEW).by_service = true;
     scene.warns("host-unit-disabled", &["h6", "reboot"]);
@@ -185,7 +187,7 @@ fn something_runs_there() {
     let mut scene = Scene::new();
     scene.machine(NEW).processes = Fact::Known(vec![process(STORE)]);
     scene.refuses("host-not-running", &["h6", "process 4711", STORE]);
-    // A node with another store is another host's, as on a machine of several.
+    // A process with a different store belongs to another host that shares the machine.
     let other = vec![process("/data/other")];
     scene.machine(NEW).processes = Fact::Known(other.clone());
     assert!(!scene.assess(scale_out(&[NEW])).refused());
@@ -210,7 +212,8 @@ fn something_runs_there() {
         Fact::Known(Some(Container { state: "exited".into(), ..container.clone() }));
     assert!(!scene.assess(scale_out(&[NEW])).refused());
 
-    // A container that owns the node is this host's also where a prefix leads into it, and has to be there.
+    // A container that is the configured owner belongs to this host even with an `exec_prefix`, and it must
+    // exist.
     scene.cluster.host_mut(NEW).by_service = true;
     scene.machine(NEW).inside = true;
     scene.machine(NEW).described = Some(described());
@@ -233,7 +236,7 @@ fn something_runs_there() {
     );
 }
 
-/// A unit that starts nodes as the user kaiwudb.
+/// Returns a unit that starts its node as the user kaiwudb.
 fn unit(active: &str, main_pid: Option<u32>) -> Unit {
     let user = Some("kaiwudb".into());
     Unit {
@@ -273,7 +276,7 @@ fn an_address_of_another_machine() {
         "host-listen-address",
         &["h6", "10.0.0.6:8080", "it has 192.0.2.6", "reach the right machine"],
     );
-    // That of a member's host is of no weight: it listens already.
+    // A member's listen addresses are not checked, because its node already runs.
     binds(&mut scene, &[]);
     scene.machine(5).binds = vec!["10.0.0.6:8080".into()];
     assert!(!scene.assess(scale_out(&[NEW])).refused());
@@ -289,17 +292,17 @@ fn limits_below_those_of_the_service() {
     let files = |hard| Fact::Known(Limit { soft: Some(1024), hard: Some(hard) });
     scene.machine(NEW).limits.open_files = files(1955);
     scene.refuses("host-open-files", &["h6 may open 1955 files", "does not start below 1956"]);
-    // A service has limits of its own.
+    // A service has its own limits, so those of the login do not matter.
     scene.cluster.host_mut(NEW).by_service = true;
     assert!(checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).is_empty());
-    // kwbase raises the soft limit.
+    // The soft limit does not matter, because kwbase raises it.
     scene.cluster.host_mut(NEW).by_service = false;
     scene.machine(NEW).limits.open_files = Fact::Known(Limit { soft: Some(256), hard: Some(1956) });
     scene.warns("host-limits", &["1956; kwbase recommends 15000"]);
     scene.machine(NEW).limits.open_files = files(14_999);
     scene.machine(NEW).limits.max_map_count = Fact::Known(65_530);
     scene.warns("host-limits", &["14999; kwbase recommends 15000", "65530"]);
-    // deploy.sh join starts it by KWDB's service.
+    // deploy.sh join starts the node with KWDB's service, which sets the limits.
     scene.cluster.host_mut(NEW).script = Some(Fact::Unknown("not told".into()));
     assert!(!checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).iter().any(|c| *c == "host-limits"));
     scene.cluster.host_mut(NEW).script = None;
@@ -319,7 +322,8 @@ fn clocks_are_compared_with_the_members_and_their_doubt_is_granted() {
     let mut scene = Scene::new();
     scene.machine(NEW).clock = offset(450, 10);
     scene.refuses("host-clock-far", &["h6", "from 5 of 5 others", "425 ms from host h1"]);
-    // Fewer than half are far, or not enough are known: a node would live.
+    // Only a warning if fewer than half of the members' clocks are known to differ, because the node would
+    // keep running.
     let mut some = Scene::new();
     some.machine(NEW).clock = offset(450, 10);
     for node in 1..=3 {
@@ -332,19 +336,19 @@ fn clocks_are_compared_with_the_members_and_their_doubt_is_granted() {
     some.warns("host-clock", &["h6", "from 2 of 2 others"]);
     scene.machine(NEW).clock = offset(450, 100);
     assert!(checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).is_empty());
-    // All are apart from the operator alike: his clock is wrong, and takes no part.
+    // All hosts differ equally from the operator's clock, which is ignored.
     for node in 1..=NEW {
         scene.machine(node).clock = offset(60_000, 10);
     }
     assert!(checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).is_empty());
-    // Where no member's is known, his stands in.
+    // If no member's clock is known, the operator's is used instead.
     for node in 1..NEW {
         scene.machine(node).clock = Fact::unknown("no clock");
     }
     scene.warns("host-clock", &["operator"]);
 }
 
-/// Those of a fit installation, changed.
+/// Returns the facts of a working `deploy.sh` installation, after applying `change`.
 fn script(change: impl Fn(&mut ScriptFacts)) -> Option<Fact<ScriptFacts>> {
     let mut facts = ScriptFacts {
         unusable: vec![],
@@ -358,7 +362,7 @@ fn script(change: impl Fn(&mut ScriptFacts)) -> Option<Fact<ScriptFacts>> {
     Some(Fact::Known(facts))
 }
 
-/// What lies where `deploy.sh join` opens it, whoever put it there.
+/// Tests the checks on a certificate archive that is already where `deploy.sh join` reads it.
 fn archives_on_hosts_of_the_script() {
     let of = |fingerprint: &str| Some(Fact::Known(fingerprint.to_owned()));
     let mut scene = Scene::secure();
@@ -375,14 +379,15 @@ fn archives_on_hosts_of_the_script() {
             "to another CA (eeeeeeeeeeeeeeee) than on host h",
             "to another CA (eeeeeeeeeeeeeeee) than the cluster's",
         ),
-        // What cannot be seen is used when it is asked for, and never replaced.
+        // An unreadable archive is refused if certificates are requested, because it would be used and not
+        // replaced.
         (
             script(|s| s.archive_authority = Some(Fact::unknown("no tar"))),
             "",
             "is the cluster's is unknown: no tar",
         ),
     ];
-    // Of a good one the script makes the certificates, whatever is there now.
+    // With a valid archive, the script creates the certificates, so the existing ones do not matter.
     let mut bare = Scene::secure();
     bare.cluster.host_mut(NEW).can_authenticate = Fact::Known(false);
     bare.machine(NEW).certificates = Fact::Known(None);
@@ -450,7 +455,7 @@ fn certificate_of<'a>(
     }
 }
 
-/// What the description of a host alone makes impossible is refused before anything is made for it.
+/// A host configuration that cannot work is refused before anything is changed on the host.
 #[test]
 fn a_start_that_its_description_makes_fail() {
     let mut scene = Scene::new();
@@ -492,7 +497,8 @@ fn what_lies_about() {
     scene.machine(3).leftovers = Fact::Known(vec![left]);
     scene.warns("host-leftovers", &["host h3: /tmp/kaiwudb_certs (mode 755, of root)"]);
 
-    // What a killed operation has left, or one that goes on has. A key in there may be open by its own mode.
+    // Temporary files of a killed or running operation. A key among them is reported if its own mode makes it
+    // world-readable.
     let left = |path: &str, mode| Leftover { path: path.into(), mode, owner: "root".into() };
     let dir = "/etc/kaiwudb/certs.new-20260102T030405Z-0a1b2c3d-1";
     let key = format!("{dir}/ca.key");

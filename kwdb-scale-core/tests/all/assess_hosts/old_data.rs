@@ -1,4 +1,4 @@
-//! What lies in the stores of new hosts.
+//! Tests the checks on old data in the stores of new hosts.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn a_mount_point_is_not_moved_aside() {
     }
     assert_eq!(said(&scene, OldData::Delete), "");
 
-    // Nor is one that the user may not rename.
+    // A store that the user may not rename cannot be moved aside either.
     let Fact::Known(space) = &mut scene.machine(5).file_systems[0].space else { panic!() };
     space.mount = "/".into();
     scene.cluster.host_mut(5).stores[0].unmovable = true;
@@ -45,18 +45,18 @@ fn a_mount_point_is_not_moved_aside() {
     );
     scene.cluster.host_mut(5).stores[0].unmovable = false;
 
-    // Nor is one moved to where something is. What was moved there earlier, of another node, is in nobody's way.
+    // Another node's directory that was moved aside earlier does not conflict.
     let beside =
         |scene: &mut Scene, path: &str| scene.cluster.host_mut(5).stores[0].asides = vec![path.into()];
     beside(&mut scene, "/data/n5.node-3");
     assert_eq!(said(&scene, OldData::MoveAside), "");
-    // Of the same node either, as after a start that failed: a number is added.
+    // If the same node's directory was already moved aside, as after a failed start, a number is appended.
     beside(&mut scene, "/data/n5.node-5");
     assert_eq!(said(&scene, OldData::MoveAside), "");
     let aside = |scene: &mut Scene| {
         scene.cluster.host_mut(5).listening = Fact::Known(Vec::new());
         let mut observation = scene.cluster.observe();
-        // What was tried of the other host is as well for this one.
+        // Reuse the scene's connection results of the new host for host 5.
         let ways = scene.reach.iter().filter(|w| w.from != host(5) && w.to.host() != "10.0.0.5").cloned();
         observation.reach = ways.collect();
         for way in &mut observation.reach {
@@ -80,7 +80,8 @@ fn a_mount_point_is_not_moved_aside() {
     assert_eq!(aside(&mut scene), "/data/n5.node-5");
     scene.cluster.host_mut(5).stores[0].asides.clear();
 
-    // One that is mounted over itself is on the file system of the directory above.
+    // A directory that is bind-mounted onto itself is a mount point, although it is on its parent's file
+    // system.
     let Fact::Known(space) = &mut scene.machine(5).file_systems[0].space else { panic!() };
     space.mount = "/".into();
     let mut mounted = |mounts: Fact<Vec<String>>, old_data: OldData| {
@@ -90,7 +91,7 @@ fn a_mount_point_is_not_moved_aside() {
     let at = |places: &[&str]| Fact::Known(places.iter().map(ToString::to_string).collect());
     assert!(mounted(at(&["/data/n5"]), OldData::MoveAside).contains("is a mount point"));
     assert_eq!(mounted(at(&["/data/n5"]), OldData::Delete), "");
-    // Below it neither is possible, and neither is offered.
+    // With a mount below the store, neither moving nor deleting is allowed or suggested.
     for old_data in [OldData::MoveAside, OldData::Delete] {
         let text = mounted(at(&["/data/n5/tsdb", "/data/n5/a/b"]), old_data);
         for word in [
@@ -113,7 +114,7 @@ fn a_mount_point_is_not_moved_aside() {
     assert!(text.contains("mounted below it: /data/n5/tsdb"), "{text}");
     mounted(at(&[]), OldData::Delete);
 
-    // What a link leads to is somebody's to judge.
+    // The target of a symbolic link is left for the operator to clear.
     scene.cluster.host_mut(5).stores[0].leads_to = Some("/big/n5".into());
     for old_data in [OldData::MoveAside, OldData::Delete] {
         let text = said(&scene, old_data);
@@ -144,7 +145,7 @@ fn a_store_holds_a_nodes_files_or_somebody_elses() {
         scene.cluster.host_mut(node).stores[0].content = Fact::Known(StoreContent::InUse(names));
     };
     let mut scene = Scene::new();
-    // Not a node's, so that nothing of kwscale's clears it.
+    // The files are not a node's, so no option clears them.
     holds(&mut scene, NEW, &["precious"]);
     for old_data in [OldData::Refuse, OldData::MoveAside, OldData::Delete] {
         let text = said(&scene, NEW, old_data);
@@ -154,7 +155,7 @@ fn a_store_holds_a_nodes_files_or_somebody_elses() {
         assert!(!is_offered(&text) && !text.contains("a node's files"), "{text}");
         assert_eq!(text.lines().filter(|l| l.contains("host-store-empty")).count(), 1, "{text}");
     }
-    // Whose they are nobody knows: what would be refused is not offered.
+    // The data's owner is unknown, so clearing it would be refused and is not suggested.
     holds(&mut scene, NEW, &["CURRENT", "precious"]);
     let text = said(&scene, NEW, OldData::Refuse);
     for words in
@@ -165,7 +166,7 @@ fn a_store_holds_a_nodes_files_or_somebody_elses() {
     assert!(!is_offered(&text), "{text}");
     assert!(said(&scene, NEW, OldData::MoveAside).contains("their owner is unknown"));
 
-    // A removed node's: the way that works is offered.
+    // For a removed node's data, the method that would succeed is suggested.
     let mut scene = Scene::new();
     scene.cluster.remove(5);
     scene.machine(5).processes = Fact::Known(Vec::new());
@@ -186,7 +187,7 @@ fn a_store_holds_a_nodes_files_or_somebody_elses() {
     assert!(text.contains("not KWDB's") && !is_offered(&text), "{text}");
 }
 
-/// `true` if the text offers to clear the data.
+/// Returns `true` if the text suggests moving or deleting the data.
 fn is_offered(text: &str) -> bool {
     [Choice::MoveOldData, Choice::DeleteOldData].iter().any(|choice| text.contains(choice.words()))
 }
@@ -211,7 +212,8 @@ fn what_is_said_of_old_data_is_one_story() {
     assert_eq!(checks(&found), ["old-data"]);
     assert!(found[0].message.contains("is deleted"), "{}", found[0]);
 
-    // What none of KWDB's stores has hinders the deletion alone: the other way is offered, and nothing is said to be deleted.
+    // Files that are not KWDB's prevent only deletion. Moving aside is suggested, and no finding announces a
+    // deletion.
     let names = ["CURRENT", "precious"].map(str::to_owned).to_vec();
     scene.cluster.host_mut(5).stores[0].content = Fact::Known(StoreContent::InUse(names));
     let found = all(&scene, OldData::Delete);
@@ -219,7 +221,7 @@ fn what_is_said_of_old_data_is_one_story() {
     assert!(cures(&found).ends_with("or move the directory aside"), "{found:?}");
     assert_eq!(checks(&all(&scene, OldData::MoveAside)), ["old-data"]);
 
-    // Where the other way would be refused as well it is not offered, whatever refuses it.
+    // The other method is not suggested if it would be refused too, for whatever reason.
     let again = || Scene { cluster: scene.cluster.clone(), reach: scene.reach.clone() };
     let (mut by_mount, mut below, mut odd, mut unproven) = (again(), again(), again(), again());
     by_mount.cluster.host_mut(5).stores[0].mounts = Fact::Known(vec!["/data/n5".into()]);
@@ -236,7 +238,7 @@ fn what_is_said_of_old_data_is_one_story() {
     }
 }
 
-/// What the check of stores says of a scale-out by a host.
+/// Returns the `host-store-empty` findings for a scale-out by one host.
 fn of_store(scene: &Scene, node: u32, old_data: OldData) -> String {
     let mut request = scene.cluster.request(scale_out(&[node]));
     request.options.old_data = old_data;

@@ -1,4 +1,4 @@
-//! Units and containers that start and stop nodes.
+//! Tests the checks on the units and containers that start and stop nodes.
 
 use super::*;
 
@@ -51,7 +51,8 @@ fn a_unit_whose_node_would_be_none_of_the_cluster() {
     );
 }
 
-/// What the start would refuse the plan refuses, by the same description.
+/// The plan refuses every unit that the start would refuse, because both compare it with the same
+/// configuration.
 #[test]
 fn a_unit_that_would_not_be_started_later() {
     let mut scene = Scene::secure();
@@ -62,7 +63,7 @@ fn a_unit_that_would_not_be_started_later() {
         listen_addr: Some("192.168.0.6:26257".into()),
         ..described()
     });
-    // The directory of the time-series data is looked at as a store is, and is none.
+    // The time-series directory is inspected like a store, but must not appear as a `--store`.
     let series = StoreFacts::new("/data/ts", Fact::Known(StoreContent::Empty));
     scene.cluster.host_mut(NEW).stores.push(series);
     let good = || StartLine { insecure: false, ..joins(&["10.0.0.1:26257"]).unwrap() };
@@ -76,7 +77,7 @@ fn a_unit_that_would_not_be_started_later() {
     scene.refuses("process-owner", &["has --store=/data/ts, but the host is configured with /data/n6"]);
     set(&mut scene, StartLine { join: vec!["192.168.0.6".into()], ..good() });
     scene.refuses("process-owner", &["has --join=192.168.0.6, where no member is alive"]);
-    // Certificates that are still to be made leave the directory as it is described.
+    // The certificate directory must match the configuration even if the certificates do not exist yet.
     scene.machine(NEW).certificates = Fact::Known(None);
     set(&mut scene, StartLine { certs_dir: Some("/certs".into()), ..good() });
     let found = scene.assess(scale_out(&[NEW])).findings;
@@ -104,10 +105,10 @@ fn a_store_that_the_user_of_the_unit_may_not_write() {
         let owner = bad.rights.unwrap().owner;
         scene.refuses("host-writable", &["by kaiwudb, as whom kaiwudb.service runs", STORE, &owner]);
     }
-    // A number may be anybody's name.
+    // A numeric user id may be any user, so nothing is refused.
     scene.machine(NEW).unit = Fact::Known(Some(Unit { user: Some("1001".into()), ..unit("inactive", None) }));
     assert!(!scene.assess(scale_out(&[NEW])).refused());
-    // Nobody starts the node by the unit.
+    // The unit's user does not matter unless the unit starts the node.
     scene.machine(NEW).unit = Fact::Known(Some(unit("inactive", None)));
     scene.cluster.host_mut(NEW).by_service = false;
     assert!(!scene.assess(scale_out(&[NEW])).refused());
@@ -135,18 +136,18 @@ fn what_owns_a_leaving_node() {
         Fact::Known(Some(Unit { active: "inactive".into(), main_pid: None, ..unit.clone() }));
     let inactive = "unit kwbase-5 of host h5 is inactive";
     assert!(refusal(&mut scene).unwrap().contains(inactive));
-    // Whatever marks the node there.
+    // The same applies if deploy.sh marks the node.
     scene.cluster.host_mut(LEAVING).script = script(|_| {});
     assert!(refusal(&mut scene).unwrap().contains(inactive));
     scene.cluster.host_mut(LEAVING).script = None;
 
-    // The unit of another node of the machine.
+    // The configured unit runs another node on the same machine.
     let other = NodeProcess { pid: 99, ..process("/data/other") };
     let by_other = Fact::Known(Some(Unit { main_pid: Some(other.pid), ..unit }));
     scene.machine(LEAVING).unit = by_other;
     scene.machine(LEAVING).processes = Fact::Known(vec![own, other.clone()]);
     assert!(refusal(&mut scene).unwrap().contains("runs another node, that of --store=/data/other"));
-    // Where no process has the store of the description, that may be written in another way.
+    // No refusal if no process has the configured store, because its path may just be spelled differently.
     scene.machine(LEAVING).processes = Fact::Known(vec![other]);
     assert_eq!(refusal(&mut scene), None);
 
@@ -164,7 +165,7 @@ fn what_owns_a_leaving_node() {
     assert!(refusal(&mut scene).unwrap().contains("again after its stop: unit kw5.service owns it"));
 }
 
-/// A node that is stopped by a signal to its process must have one that is found.
+/// A node that is stopped by a signal must have a process that can be found.
 #[test]
 fn a_leaving_node_whose_process_is_not_found() {
     const LEAVING: u32 = 5;
@@ -182,7 +183,7 @@ fn a_leaving_node_whose_process_is_not_found() {
     assert!(refusals(Fact::unknown("denied")).ends_with("denied"));
 }
 
-/// The way to the host leads to another machine, or its description names another member's store.
+/// Commands for the host reach the wrong machine, or its configuration names another member's store.
 #[test]
 fn the_host_of_a_leaving_node_must_confirm_it() {
     for owner in [Owner::Quit, Owner::Pid, Owner::Systemd { unit: "kaiwudb".into() }] {
@@ -202,7 +203,7 @@ fn the_host_of_a_leaving_node_must_confirm_it() {
     }
 }
 
-/// A stop past what starts the node again would not last.
+/// A node that is stopped without its unit or container would be restarted.
 #[test]
 fn a_leaving_node_that_something_keeps_unsaid() {
     const LEAVING: u32 = 5;
@@ -228,7 +229,7 @@ fn a_leaving_node_that_something_keeps_unsaid() {
     let words = ["node 5 belongs to unit kaiwudb.service of host h5", "no owner is configured", "boot"];
     refused(&scene, &words);
     refused(&scene, &["cure: configure host h5 with owner = \"systemd\""]);
-    // One of another name, by the control group of the process.
+    // A unit with another name is found through the control group of the process.
     let scene = set(&|_, process| process.unit = Some("kw-5.service".into()));
     refused(&scene, &["belongs to unit kw-5.service", "owner = \"systemd\" and unit = \"kw-5.service\""]);
     let scene = set(&|_, process| process.container = Some("0123456789abcdef".repeat(4)));
@@ -241,7 +242,8 @@ fn a_leaving_node_that_something_keeps_unsaid() {
     };
     refused(&first(true), &["belongs to the container of host h5", "container = \"NAME\""]);
 
-    // The unit of another node of the machine, and one that was started by hand in a container.
+    // No refusal for the unit of another node on the machine, or for a node that was started by hand in a
+    // container.
     let by_hand = set(&|machine, _| machine.inside = true);
     for scene in [set(&|machine, process| machine.unit = by_unit(process.pid + 1)), by_hand] {
         let assessment = scene.assess(scale_in(&[LEAVING]));

@@ -1,4 +1,5 @@
-//! A leaving node that is cut off from everybody: the others hold its liveness for expired, and its process goes on.
+//! Tests with a leaving node that is cut off from the network: its liveness expires, but its process keeps
+//! running.
 
 use super::*;
 
@@ -6,7 +7,8 @@ fn leaving() -> Goal {
     Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] }
 }
 
-/// A scale-in of node 4 during which it is cut off as soon as it is empty, and reached again after so many looks.
+/// Runs a scale-in of node 4, which is cut off as soon as it is empty. It is reachable again after
+/// `heals_after` polls, if ever.
 fn cut_when_empty(heals_after: Option<usize>) -> (World, End, Vec<Record>) {
     let world = World::new(4);
     let plan = make_plan(&world, leaving());

@@ -1,4 +1,5 @@
-//! An undo after the operator was killed while a host's own script joined it: the node has joined, and the script goes on.
+//! Tests of joins, mostly of an undo after the executor was killed during `deploy.sh join`: the node has
+//! joined, but the script still runs.
 
 use kwdb_scale_core::execute::Certification;
 use kwdb_scale_core::fact::Fact;
@@ -13,7 +14,8 @@ fn facts(joining: Option<Fact<String>>, remains: &[&str]) -> CertificateFacts {
     CertificateFacts { joining, remains, ..CertificateFacts::default() }
 }
 
-/// An operation whose start of a node on a host with new certificates was begun, and how long it had been going on.
+/// Returns a scale-out that has installed certificates on a host, and has journalled the start of its node
+/// without an outcome.
 fn begun(world: &World, method: Certificates) -> Run {
     let mut plan = make_plan(world, Goal::ScaleOut { hosts: vec![host(8)] });
     let join = plan.steps.iter().position(|s| matches!(s, Step::Join { .. })).unwrap();
@@ -42,8 +44,8 @@ fn restores(records: &[Record]) -> usize {
     records.iter().filter(back).count()
 }
 
-/// What looks tell before it is over, and then what it left, until that is taken back. How it ended, and how many times and
-/// how long after the undo began something was taken back.
+/// Undoes a scale-out whose host reports `joining` for `looks` polls, and then the leftover files `left`
+/// until they are restored. Returns the result, the number of restores, and the seconds that the undo took.
 fn undo(joining: Fact<String>, looks: usize, left: &[&str]) -> (End, usize, i64) {
     let mut world = World::new(4);
     let mut run = begun(&world, Certificates::Archive);
@@ -61,11 +63,11 @@ fn undo(joining: Fact<String>, looks: usize, left: &[&str]) -> (End, usize, i64)
 #[test]
 fn undo_waits_for_a_join_that_goes_on_though_its_node_has_joined() {
     let joining = || Fact::Known("deploy.sh join on host h8 (process 17)".to_owned());
-    // The world accuses whoever takes something back while it goes on.
+    // The model panics if certificates are restored while the script still runs.
     let (end, times, _) = undo(joining(), 8, &["/etc/kaiwudb/before-join on host h8"]);
     assert!(matches!(end, End::Undone(_)), "{end:?}");
     assert_eq!(times, 1);
-    // It tidied up by itself.
+    // The script cleaned up after itself, so nothing has to be restored.
     let (end, times, seconds) = undo(joining(), 8, &[]);
     assert!(matches!(end, End::Undone(_)) && times == 0 && seconds > 0, "{times} {seconds} {end:?}");
     let (end, times, _) = undo(joining(), 9999, &["/etc/kaiwudb/before-join on host h8"]);
@@ -77,13 +79,14 @@ fn undo_waits_for_a_join_that_goes_on_though_its_node_has_joined() {
 #[test]
 fn a_join_that_cannot_be_seen_has_its_time() {
     let (end, times, seconds) = undo(Fact::unknown("its /proc is hidden"), 9999, &["/x on host h8"]);
-    // The look says so for ever, so that the end cannot be told: it is taken back once, and that it is left is said.
+    // The script's state stays unknown, so the undo waits, restores once, and then stops without claiming
+    // success.
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
     assert!(times == 1 && seconds >= 20, "{times} after {seconds} s");
 }
 
-/// A node that did not come up, with the new certificates perhaps: once it is seen to run no more, the old ones are put
-/// back; where that cannot be seen, nothing changes under it.
+/// The node failed to start, perhaps because of the new certificates. The old ones are restored once the
+/// start is known to have ended. If that cannot be checked, the new ones stay.
 #[test]
 fn an_undo_puts_certificates_back_when_the_start_failed() {
     for blind in [false, true] {
@@ -107,13 +110,14 @@ fn an_undo_puts_certificates_back_when_the_start_failed() {
         };
         assert_eq!(restores(&records), times, "{lines:?}");
         assert!(lines.iter().any(|line| line.contains(words)), "{lines:?}");
-        // What it made of its store is in the way of the next one.
+        // The undo reports the files that the failed start may have left in the store, because they would
+        // block the next start.
         let stays = |line: &String| line.contains("in the stores of host h8 remain");
         assert_eq!(lines.iter().any(stays), !blind, "{lines:?}");
     }
 }
 
-/// One host joins, one node leaves, and so on, as with one spare machine.
+/// One host joins, one node leaves, and so on, as with a single spare machine.
 #[test]
 fn nodes_come_and_go_in_turn() {
     let world = World::new(5);

@@ -1,5 +1,6 @@
-//! The machine against a small hostile world: whatever happens between two looks, no act breaks a rule, and the
-//! journal always gives back the durable state.
+//! Tests the executor's state machine against a small model cluster with injected faults. Whatever happens
+//! between two polls, no action may break a safety rule, and replaying the journal must reproduce the durable
+//! state.
 
 mod cut;
 mod joins;
@@ -22,7 +23,7 @@ use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 use world::{Queue, World, address, host, make_plan, make_plan_at, make_plan_with};
 
-/// What may happen before a look is answered.
+/// An event that may be injected before a poll is answered.
 #[derive(Clone, Debug)]
 enum Mishap {
     Nothing,
@@ -43,7 +44,8 @@ enum Mishap {
     CancelLeave,
     CancelUndo,
     Queue(Queue),
-    /// The operator is killed in the next act and undoes; a mark is done so many seconds later.
+    /// The executor is killed during the next action, and an undo follows. An interrupted mark takes effect
+    /// this many seconds later.
     OrphanNextAct(u8),
 }
 
@@ -83,7 +85,7 @@ fn queue() -> impl Strategy<Value = Queue> {
     ]
 }
 
-/// Which acts are meant.
+/// A predicate that selects actions.
 type Of = fn(&Act) -> bool;
 
 struct Run {
@@ -94,14 +96,16 @@ struct Run {
     lose: bool,
     fail: bool,
     orphan: Option<u8>,
-    /// From the first such act on, so many seconds long, each fails because its host is away.
+    /// Matching actions fail with an unreachable host for this many seconds, starting with the first one.
     away: Option<(Of, i64)>,
     away_until: Option<jiff::Timestamp>,
-    /// The first leaving node is cut off once it is empty, and reached again after so many looks, if at all.
+    /// If set, the first leaving node is cut off once it is empty. The inner value is the number of polls
+    /// until it is reachable again.
     cut_when_empty: Option<Option<usize>>,
-    /// The operator is killed in the first stop, when the process has ended and its owner has not been told; then this.
+    /// If set, the executor is killed in the first stop, after the process has ended but before its owner is
+    /// disabled. It resumes with this event.
     killed_in_stop: Option<Event>,
-    /// The world as the last look saw it.
+    /// The state of the world at the last poll.
     seen: Option<World>,
     confirmed: BTreeMap<NodeId, u64>,
     waiting_for: String,
@@ -149,7 +153,7 @@ impl Run {
                 let seen = self.seen.as_ref().unwrap();
                 assert!(seen.nodes[&node.0].bit, "stopped without the bit");
                 assert_eq!(seen.replicas(node.0), 0, "stopped with replicas");
-                // An undo only makes sure of a node that is gone already.
+                // An undo may repeat the stop of a node that is already down, without a confirmation.
                 let sure = self.state.ledger.cancel == Some(Cancel::Undo) && !seen.nodes[&node.0].up;
                 assert!(sure || self.confirmed.get(node) == Some(&0), "stopped without confirmation");
                 for (id, n) in &seen.nodes {
@@ -170,7 +174,7 @@ impl Run {
             }
             Act::Recommission { nodes } => {
                 assert!(nodes.iter().all(|n| self.state.ledger.marked.contains(n)));
-                // One that was told to stop is taken back only while it is up.
+                // A node whose stop was begun may be recommissioned only while it is still up.
                 let up = |n: &NodeId| self.world.nodes[&n.0].up;
                 assert!(nodes.iter().all(|n| !self.state.ledger.stopped.contains(n) || up(n)));
             }
@@ -375,7 +379,8 @@ fn a_host_that_is_away_for_a_minute_ends_no_operation() {
         let tries = records.iter().filter(failed).count();
         assert!((4..=10).contains(&tries), "tried again {tries} times in a minute");
 
-        // One that stays away stops it, within minutes, and says how often it was tried.
+        // If the host stays unreachable, the operation stops within minutes and reports the number of
+        // attempts.
         let world = World::new(5);
         let plan = make_plan(&world, scale_in());
         let begun = world.now;
@@ -433,7 +438,7 @@ fn a_standstill_is_explained() {
     assert!(stopped.evidence.iter().any(|line| line.contains("(node 4) stays marked")), "{stopped:?}");
 }
 
-/// How long a scale-in of one node takes, and how often a server is asked to look at a range.
+/// Runs a scale-in of one node at `pace`. Returns its duration in seconds, the final world and the result.
 fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
     let mut world = World::new(4);
     let nodes = vec![NodeRef::Id(NodeId(4))];
@@ -457,7 +462,7 @@ fn servers_are_asked_to_look_sooner() {
         let told = format!("{asked} requests to process a range");
         assert!(world.details.iter().any(|line| line.contains(&told)), "{:?}", world.details);
     }
-    // What the queues say changes nothing of what becomes of it.
+    // The scale-in succeeds whatever the replicate queues reply.
     for queue in [
         Queue::Absent,
         Queue::Silent,
@@ -534,7 +539,7 @@ fn an_outage_is_reported_at_once_with_each_error() {
 fn where_the_queues_fill_servers_are_asked_less() {
     let asked = |filling: bool| {
         let mut world = World::new(4);
-        // Enough for more than one round, before the end is near and looked at often.
+        // Use enough ranges for several rounds of requests, before polling speeds up near the end.
         world.ranges = vec![world.ranges; 40].concat();
         let nodes = vec![NodeRef::Id(NodeId(4))];
         let plan = make_plan_at(Pace::Full, &world, Goal::ScaleIn { nodes });
@@ -547,7 +552,8 @@ fn where_the_queues_fill_servers_are_asked_less() {
     assert!(busy > 0 && busy * 2 <= calm, "{busy} of {calm}");
 }
 
-/// A fifth node makes ranges with a factor of five want two replicas more: each when its scanner comes to it, or at once.
+/// With a fifth node, ranges with a replication factor of five need two more replicas. Each gets them when
+/// the scanner reaches it, or immediately on request.
 #[test]
 fn servers_are_asked_to_look_sooner_for_a_new_node() {
     let scale_out_at = |pace: Pace, queue: Queue| {
@@ -600,7 +606,8 @@ fn drift_is_listed_and_nothing_is_done() {
     assert!(!after.nodes[&5].bit);
 }
 
-/// The preflight finds everything well, and then a member falls silent: that is drift too, not a gate to wait at.
+/// A member dies just after the preflight passed. That counts as drift from the plan and is refused, instead
+/// of being waited for.
 #[test]
 fn a_member_that_dies_just_before_the_first_act_is_drift() {
     let world = World::new(5);
@@ -611,7 +618,7 @@ fn a_member_that_dies_just_before_the_first_act_is_drift() {
     assert!(stopped.evidence.iter().any(|e| e.contains("node 1: class: was member, is dead")), "{stopped:?}");
     assert!(records.contains(&Record::Admitted), "the preflight had passed");
     assert!(!records.iter().any(|r| matches!(r, Record::Intent { .. })) && !after.nodes[&5].bit);
-    // One that comes back in time does no harm.
+    // If the member returns in time, the operation succeeds.
     let world = World::new(5);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
     let script =
@@ -631,7 +638,8 @@ fn undo_takes_the_mark_back() {
     assert!(!world.nodes[&4].bit && world.nodes[&4].up);
 }
 
-/// The operator was killed while a mark was under way: it is done later, and the undo must not come before it.
+/// The executor was killed while a mark was in flight. The mark takes effect later, so the undo must wait for
+/// it.
 #[test]
 fn undo_waits_for_a_mark_that_goes_on() {
     for seconds in [1, 8, 29] {
@@ -646,7 +654,7 @@ fn undo_waits_for_a_mark_that_goes_on() {
     }
 }
 
-/// One that never ends: nothing is claimed.
+/// If the mark does not finish in time, the undo stops without claiming success.
 #[test]
 fn undo_is_not_claimed_while_a_mark_goes_on() {
     let world = World::new(4);
@@ -658,8 +666,8 @@ fn undo_is_not_claimed_while_a_mark_goes_on() {
     assert!(!world.orphans.is_empty());
 }
 
-/// Where it cannot be looked up whether the mark goes on, it is waited for as long as it may take, and then undone; the
-/// wait is not part of the time that the undo has.
+/// If it cannot be checked whether the mark still runs, the undo first waits for the mark's full deadline.
+/// That wait does not count against the undo's own deadline.
 #[test]
 fn undo_waits_where_nothing_can_be_looked_up() {
     let mut world = World::new(4);

@@ -1,4 +1,4 @@
-//! What an undo of an older operation would take back of a newer one's work.
+//! Tests the detection of a newer operation's changes that undoing an older operation would revert.
 
 use super::*;
 

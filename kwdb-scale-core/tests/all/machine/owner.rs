@@ -1,10 +1,11 @@
-//! Nodes that something owns, and would start again; and what of a process is taken for proof.
+//! Tests with nodes that a service manager would restart, and of the evidence that a process has stopped.
 
 use kwdb_scale_core::ports::ProcessState;
 
 use super::*;
 
-/// A scale-in of node 4, which something owns, during which the operator is killed in the stop and goes on with `next`.
+/// Runs a scale-in of node 4, which has a service manager. The executor is killed during the stop, and
+/// resumes with the event `next`.
 fn killed_in_stop(next: Event, away: bool) -> (World, End, Vec<Record>) {
     let mut world = World::new(4);
     world.owned = true;
@@ -56,7 +57,7 @@ fn a_node_that_the_members_hear_of_is_stopped_whatever_is_said_of_its_process() 
 
 #[test]
 fn a_node_that_something_else_starts_again_is_told() {
-    // At once, and while it has to stay down.
+    // The node restarts either immediately, or during the time in which it must stay down.
     for seconds in [1, 4] {
         let mut world = World::new(4);
         world.restarts_after = Some(seconds);

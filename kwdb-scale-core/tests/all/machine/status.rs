@@ -1,4 +1,5 @@
-//! Emptiness by the server's own status, beside the count of range descriptors.
+//! Tests that a node counts as empty only if the server's decommission status agrees with the range
+//! descriptors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,7 @@ fn two_members_say_it_before_a_node_counts_as_empty() {
     }
 }
 
-/// Whichever of the two it is: no range names the node, and the server counts replicas all the same.
+/// No range descriptor lists the node, but one of the two members still reports replicas on it.
 #[test]
 fn one_member_that_counts_more_keeps_the_node_running() {
     for member in [1, 2] {

@@ -1,4 +1,4 @@
-//! A small cluster of the mind: nodes with a bit, ranges of replicas, rows as a gateway would answer them.
+//! A small in-memory model of a cluster. It has nodes and ranges, and answers queries as a gateway would.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ pub(crate) struct Node {
     pub(crate) host: HostName,
 }
 
-/// How the replicate queues take it when they are asked to look at a range.
+/// How the replicate queues respond to a request to process a range.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Queue {
     Absent,
@@ -54,41 +54,42 @@ pub(crate) struct World {
     pub(crate) details: Vec<String>,
     /// Every range is being copied to this node until this time.
     pub(crate) copying: Option<(u32, Timestamp)>,
-    /// Of the only zone.
+    /// Replication factor of the only zone.
     pub(crate) factor: u32,
-    /// Acts that go on although nobody waits for them, with the time when they are done.
+    /// Actions that continue after the executor was killed, each with the time at which it takes effect.
     pub(crate) orphans: Vec<(Timestamp, Order)>,
     pub(crate) silent: BTreeSet<u32>,
-    /// Nodes that run and that nobody can reach, so that the others hold their liveness for expired.
+    /// Nodes that are running but unreachable, so that the others see their liveness as expired.
     pub(crate) cut: BTreeSet<u32>,
-    /// Something owns the processes of nodes.
+    /// `true` if a service manager owns the nodes' processes.
     pub(crate) owned: bool,
-    /// Nodes that were stopped by what owns them, so that nothing starts them again.
+    /// Nodes that were stopped through their service manager, so that it does not restart them.
     pub(crate) disabled: BTreeSet<u32>,
-    /// Something else starts a node again, so many seconds after its stop.
+    /// If set, something restarts a node this many seconds after its stop.
     pub(crate) restarts_after: Option<u8>,
-    /// When it does, and when it did.
+    /// The past or future restart time of each node.
     restarts: BTreeMap<u32, Timestamp>,
-    /// What a process at a leaving node's address tells; else what is true.
+    /// If set, the process state that is reported instead of the real one.
     pub(crate) process: Option<ProcessState>,
-    /// Hosts cannot be reached for an act.
+    /// `true` if stops fail because hosts are unreachable.
     pub(crate) away: bool,
-    /// What goes on cannot be looked up.
+    /// `true` if it cannot be checked whether an earlier action is still running.
     pub(crate) blind: bool,
     pub(crate) queue: Queue,
-    /// How often nodes still say that they are not ready.
+    /// Number of readiness checks that will still report "not ready".
     pub(crate) not_ready: usize,
-    /// The replicate queues fill more and more.
+    /// `true` if the replicate queues grow with every request.
     pub(crate) filling: bool,
-    /// Ranges that servers were asked to look at.
+    /// Ranges that servers were asked to process.
     pub(crate) asked: Vec<RangeId>,
-    /// Replicas that the status through a member counts beyond those of the ranges; `None` when the port has no status.
+    /// For each member, extra replicas that its decommission status reports beyond the real ones. `None` if
+    /// the port has no status.
     pub(crate) status: Option<BTreeMap<u32, u64>>,
-    /// Members whose word on emptiness was asked for in one look.
+    /// Each set of members that a single poll asked for the decommission status.
     pub(crate) status_through: BTreeSet<Vec<u32>>,
-    /// What looks at certificates tell, one after the other, the last for ever.
+    /// The results of successive certificate inspections. The last one repeats.
     pub(crate) certificates: Vec<CertificateFacts>,
-    /// The last of them that was told.
+    /// The result of the most recent certificate inspection.
     told: Option<CertificateFacts>,
     settings: BTreeMap<String, String>,
 }
@@ -137,7 +138,7 @@ impl World {
         }
     }
 
-    /// Whether the other nodes hear of it.
+    /// Returns `true` if the other nodes receive this node's heartbeats.
     fn heard(&self, id: u32) -> bool {
         self.nodes[&id].up && !self.cut.contains(&id)
     }
@@ -146,7 +147,7 @@ impl World {
         self.ranges.iter().filter(|r| r.contains(&n)).count() as u64
     }
 
-    /// One replica leaves a marked node, or is added, when the allocator finds another place.
+    /// Runs one step of the allocator: moves a replica off a marked node, or adds a missing one.
     pub(crate) fn allocate(&mut self) {
         for range in 0..self.ranges.len() {
             if self.moving && self.work_on(range) {
@@ -155,7 +156,7 @@ impl World {
         }
     }
 
-    /// Whether the allocator changed something about a range.
+    /// Lets the allocator process a range. Returns `true` if the range changed.
     fn work_on(&mut self, range: usize) -> bool {
         let mut targets = self.nodes.iter().filter(|(_, n)| n.up && !n.bit).map(|(id, _)| *id);
         let members = self.nodes.values().filter(|n| !n.bit).count();
@@ -173,7 +174,7 @@ impl World {
     fn nudge(&mut self, nudge: &Nudge) -> Nudged {
         self.asked.push(nudge.range);
         match &self.queue {
-            // Went away after it had been there.
+            // The queue was available earlier, and has disappeared since.
             Queue::Absent => return Err((PortErrorKind::Unsupported, "no queue".into())),
             Queue::Silent => return Err((PortErrorKind::Deadline, "no answer".into())),
             Queue::Denies => return Err((PortErrorKind::Denied, "not for you".into())),
@@ -432,7 +433,7 @@ impl World {
         }
     }
 
-    /// The act is done so many seconds from now, and goes on until then.
+    /// Schedules an action to take effect in `seconds`. It counts as running until then.
     pub(crate) fn later(&mut self, seconds: u8, order: Order) {
         let at = self.now.checked_add(SignedDuration::from_secs(seconds.into())).unwrap();
         self.orphans.push((at, order));
@@ -443,7 +444,7 @@ impl World {
         again.unwrap_or_else(|| Timestamp::from_second(1_700_000_000).unwrap())
     }
 
-    /// Does what is due by now.
+    /// Applies the restarts and actions that are due.
     pub(crate) fn catch_up(&mut self) {
         let now = self.now;
         for node in self.restarts.iter().filter(|(_, at)| **at <= now).map(|(node, _)| node) {

@@ -1,4 +1,4 @@
-//! Clusters as rows, and valid plans for them, written by hand.
+//! Synthetic clusters as rows, and valid plans for them that are built without the planner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -43,7 +43,7 @@ pub(crate) fn host(n: u32) -> HostName {
     HostName::new(format!("h{n}"))
 }
 
-/// Ids of stores differ from ids of nodes.
+/// Returns the store id of node `n`, which deliberately differs from the node id.
 pub(crate) fn store(n: u32) -> StoreId {
     StoreId(10 + n)
 }
@@ -161,7 +161,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// `members` live ones, and a Removed one with id 9 at the address of node 1's former life.
+    /// Creates `members` live nodes, and a removed node 9 that had the address of node 1.
     pub(crate) fn new(members: u32, mode: &StartMode) -> Self {
         let ids = 1..=members;
         let mut removed = liveness_row(9);
@@ -192,7 +192,7 @@ impl Cluster {
         }
     }
 
-    /// What is observed of it through node 1.
+    /// Observes the cluster through node 1.
     pub(crate) fn observe(&self, hosts: BTreeMap<HostName, Fact<HostFacts>>) -> Observation {
         let ask = |gateway: u32, query: Query, rows: Rows| {
             let gateway = address(gateway);
@@ -238,7 +238,7 @@ pub(crate) fn inventory(hosts: impl IntoIterator<Item = u32>) -> Inventory {
     }
 }
 
-/// What is found on a host where nothing runs yet.
+/// Returns the facts of a host on which nothing runs yet.
 pub(crate) fn free_host(n: u32) -> Fact<HostFacts> {
     let mut facts = HostFacts::new(host(n), false);
     facts.build = Fact::Known("V3.2.1".into());
@@ -262,12 +262,12 @@ pub(crate) fn join(n: u32, mode: &StartMode, others: &[u32]) -> Step {
     }
 }
 
-/// A plan with what is needed to judge it.
+/// A plan, with the observation that it is checked against.
 #[derive(Clone, Debug)]
 pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) observation: Observation,
-    /// Whether the id is made to fit the content before the plan is judged.
+    /// `true` if the plan's id is recomputed from its content before the plan is checked.
     pub(crate) seal: bool,
 }
 
@@ -276,12 +276,12 @@ impl World {
         self.plan.id = self.plan.content_id().unwrap();
     }
 
-    /// Names of the rules that the plan breaks.
+    /// Returns the names of the rules that the plan violates.
     pub(crate) fn broken(&self) -> BTreeSet<&'static str> {
         check(&self.plan, Some(&self.observation)).iter().map(|v| v.rule).collect()
     }
 
-    /// Everything that the checker says, for messages of tests.
+    /// Formats all violations, for assertion messages.
     pub(crate) fn verdict(&self) -> String {
         check(&self.plan, Some(&self.observation)).iter().map(|v| format!("\n  {v}")).collect()
     }
@@ -374,7 +374,7 @@ pub(crate) fn scale_out() -> World {
     world(4, &mode, operation, Options::default(), (&[5, 6], &[]), steps)
 }
 
-/// Host h5, whose node 9 was removed, comes back; what it left is moved aside.
+/// Host h5 rejoins after its node 9 was removed. The old data is moved aside.
 pub(crate) fn come_back() -> World {
     let mode = StartMode::MultiReplica;
     let steps = vec![
@@ -402,7 +402,7 @@ pub(crate) fn come_back() -> World {
     world
 }
 
-/// An authority that h1 and the operator trust.
+/// Returns a CA that h1 and the operator trust.
 pub(crate) fn authority() -> AuthorityFacts {
     let fingerprint = "ab".repeat(32);
     let trusted = ["host h1", "the operator"].map(|who| (who.to_owned(), Fact::Known(fingerprint.clone())));
@@ -491,7 +491,7 @@ pub(crate) fn leave_drained() -> World {
     world(4, &StartMode::MultiReplica, operation, options, (&[], &[4]), steps)
 }
 
-/// Host h5 takes the place of node 4, with redistribution off for the time.
+/// Host h5 replaces node 4, with redistribution off during the operation.
 pub(crate) fn replace() -> World {
     let mode = StartMode::MultiReplica;
     let steps = vec![
@@ -509,7 +509,7 @@ pub(crate) fn replace() -> World {
     world(4, &mode, operation, options, (&[5], &[4]), steps)
 }
 
-/// Marks nodes as dead: their records ended an hour ago, and the plan knows it.
+/// Makes nodes dead in both the observation and the plan. Their liveness records expired an hour ago.
 fn kill(world: &mut World, ids: &[u32]) {
     for id in ids {
         let node = world.observation.nodes.get_mut(&NodeId(*id)).unwrap();
@@ -577,7 +577,7 @@ pub(crate) fn one_by_one() -> World {
     world
 }
 
-/// The same, asked for by the members that there shall be.
+/// Like [`one_by_one`], but requested as a list of the desired members.
 pub(crate) fn reach_one_by_one() -> World {
     let mut world = one_by_one();
     world.plan.request.operation = Goal::ReachOneByOne { members: [5, 6, 7].map(host).to_vec() };
@@ -585,13 +585,13 @@ pub(crate) fn reach_one_by_one() -> World {
     world
 }
 
-/// Nothing to do: the members are those of the hosts asked for.
+/// An empty plan: the members already match the requested hosts.
 pub(crate) fn nothing() -> World {
     let operation = Goal::Reach { members: vec![host(1), host(2), host(3)] };
     world(3, &StartMode::MultiReplica, operation, Options::default(), (&[], &[]), Vec::new())
 }
 
-/// The members shall be those of h1, h2, h3 and h5; they are those of h1 to h4.
+/// The desired members are h1, h2, h3 and h5. The current ones are h1 to h4.
 pub(crate) fn reach() -> World {
     let mut world = replace();
     world.plan.request.operation = Goal::Reach { members: vec![host(1), host(2), host(3), host(5)] };
@@ -599,7 +599,7 @@ pub(crate) fn reach() -> World {
     world
 }
 
-/// Every valid plan of this file.
+/// Returns every valid plan in this file.
 pub(crate) fn all() -> Vec<(&'static str, World)> {
     vec![
         ("scale_out", scale_out()),

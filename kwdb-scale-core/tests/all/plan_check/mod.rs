@@ -1,5 +1,5 @@
-//! The plan checker: valid plans made by hand break no rule, each way to break one is told by its name, and neither
-//! shuffled steps nor the planner get past it.
+//! Tests the plan checker. Valid plans must violate no rule, and each invalid plan must be reported with the
+//! rule's name. Unsafe orders of steps must fail, and the planner's plans must pass.
 
 // Helpers of tests may panic like the tests themselves.
 pub(crate) mod fixture;

@@ -1,4 +1,4 @@
-//! Each rule fires when it is broken, and no other one does unless the break is one of theirs too.
+//! Mutates valid plans, and tests that the checker reports exactly the rules that each mutation violates.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -17,12 +17,12 @@ use super::fixture::{
     scale_in_one_by_one, scale_out, single_replica_out, store, zone_row,
 };
 
-/// A way to break a valid plan.
+/// A mutation that makes a valid plan invalid.
 struct Break {
     what: &'static str,
     base: fn() -> World,
     how: fn(&mut World),
-    /// Exactly these rules must fire.
+    /// The exact set of rules that must be reported.
     fires: &'static [&'static str],
 }
 
@@ -42,7 +42,7 @@ fn members_mut(world: &mut World) -> (&mut Vec<NodeId>, &mut Vec<NodeId>) {
     }
 }
 
-/// The join list and the address of step `index`.
+/// Returns the join list and the address of step `index`.
 fn join_mut(world: &mut World, index: usize) -> (&mut Vec<Address>, &mut Address) {
     match &mut world.plan.steps[index] {
         Step::Join { join, address, .. } => (join, address),
@@ -50,7 +50,7 @@ fn join_mut(world: &mut World, index: usize) -> (&mut Vec<Address>, &mut Address
     }
 }
 
-/// Directories, nodes and stores of the first step.
+/// Returns the directories, nodes and stores of the first step, which must be `ClearData`.
 fn cleared_mut(world: &mut World) -> (&mut Vec<OldDirectory>, &mut Vec<NodeId>, &mut BTreeSet<StoreId>) {
     match &mut world.plan.steps[0] {
         Step::ClearData { directories, nodes, stores, .. } => (directories, nodes, stores),
@@ -134,7 +134,7 @@ const DOCUMENT: &[Break] = &[
     breaks("a factor not known", scale_in, |w| w.plan.fingerprint.zones.get_mut("RANGE meta").unwrap().num_replicas = Fact::unknown("NULL"), &["zone-need"]),
     breaks("a dead member", scale_in, |w| w.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap().class = NodeClass::Dead, &["all-alive", "verify-complete"]),
     breaks("two remain", scale_in, |w| {
-        // Three members, of which one leaves, in every place that says so.
+        // Make both the plan and the observation describe three members, of which one leaves.
         for n in [4, 5, 6] {
             let id = NodeId(n);
             w.plan.fingerprint.nodes.remove(&id);
@@ -306,7 +306,8 @@ const FACTS: &[Break] = &[
     breaks("somebody else's leaving node", scale_in, |w| { let n = node(w, 9); n.class = NodeClass::Leaving; n.replicas = Fact::Known(2); }, &["observed-alive"]),
     breaks("live members do not suffice", leave_drained, |w| { w.plan.gateways.truncate(2); let n = node(w, 3); n.draining = Fact::Known(true); }, &["observed-alive", "observed-minimum", "observed-zone-need"]),
     breaks("a zone wants more than live", scale_in, |w| {
-        // Six members, two leave: a factor of 5 shrinks to 3 on 4 members; of 3 live ones each holds one.
+        // Two of six members leave, so a replication factor of 5 falls to 3. Only 3 of the remaining 4 are
+        // live.
         let n = node(w, 4); n.class = NodeClass::Dead; n.is_available = Fact::Known(false);
         w.plan.members_after = 5; w.plan.members_before = 6;
         zones(w).push(zone_row(17, "liveness", 5));
@@ -355,18 +356,19 @@ const GONE: &[Break] = &[
 #[test]
 fn what_is_harmless_breaks_no_rule() {
     let mut w = scale_in();
-    // The exclusion of a leaving node is the cure that the KWDB page asks for; node 9 is Removed.
+    // Excluding a leaving node is what KWDB's manual advises. Node 9 is already removed.
     constrain(&mut w, "'[-region=NODE5, -region=NODE6]'");
     constrain(&mut w, "'{+region=NODE9: 1}'");
     constrain(&mut w, "'[+ssd]'");
     assert!(w.broken().is_empty(), "{}", w.verdict());
 
-    // Two nodes satisfied this before, and two do after.
+    // Two nodes satisfy this constraint both before and after the change.
     let mut w = replace();
     constrain(&mut w, "'[-region=NODE2, -region=NODE3]'");
     assert!(w.broken().is_empty(), "{}", w.verdict());
 
-    // A partition without a replica to move, and one of another table with a similar number.
+    // The partition has no replica to move. The range on the leaving node belongs to another table with a
+    // similar id.
     let mut w = scale_in();
     zones(&mut w).push(partition_row("'[+region=NODE5]'"));
     if let Fact::Known(ranges) = &mut w.observation.ranges {
@@ -375,7 +377,7 @@ fn what_is_harmless_breaks_no_rule() {
     }
     assert!(w.broken().is_empty(), "{}", w.verdict());
 
-    // Of three members only one is heard: it has to do for a gateway.
+    // Only one of three members is live in gossip, so a single gateway is accepted.
     let mut w = single_replica_out();
     for n in [2, 3] {
         node(&mut w, n).is_live = Fact::Known(false);
@@ -395,14 +397,14 @@ fn what_is_harmless_breaks_no_rule() {
     w.seal();
     assert!(w.broken().is_empty(), "{}", w.verdict());
 
-    // What is off already need not be switched off.
+    // A setting that is already off needs no step.
     let mut w = single_replica_out();
     w.plan.steps.remove(0);
     w.plan.fingerprint.settings.insert(SETTING.into(), Fact::Known("false".into()));
     w.seal();
     assert!(w.broken().is_empty(), "{}", w.verdict());
 
-    // A dead member is no reason not to add one, and stores that were not looked at are no finding.
+    // A dead member does not prevent a scale-out, and stores that were not inspected violate no rule.
     let mut w = scale_out();
     let n = node(&mut w, 4);
     n.class = NodeClass::Dead;
@@ -469,7 +471,8 @@ fn a_violation_names_step_and_source() {
     );
 }
 
-/// A cluster keeps an address as its node was given it, and the description may have another form.
+/// The cluster reports an address as its node was started with it, and the configuration may spell it
+/// differently.
 #[test]
 fn addresses_are_compared_by_what_they_mean() {
     for (name, mut world) in all() {

@@ -1,4 +1,4 @@
-//! Whatever plan the planner makes on a random cluster, healthy or not, the checker finds nothing wrong with it.
+//! Tests that the checker accepts every plan that the planner makes for a random cluster, healthy or not.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,14 +17,14 @@ use super::fixture::{
     Cluster, address, free_host, host, inventory, partition_row, range_row, store, store_row, zone_row,
 };
 
-/// Something that is not as it should be, or merely unusual. A draining member is not among them: for a scale-out the
-/// planner still takes it for a gateway, which `observed-gateways` rightly tells.
+/// A fault or an unusual property of a cluster. A draining member is not included: for a scale-out, the
+/// planner still chooses it as a gateway, which the rule `observed-gateways` correctly rejects.
 #[derive(Clone, Debug)]
 enum Oddity {
     Dead(u32),
     Upgrading(u32),
     Marked(u32),
-    /// A bit that could not be had: 0 decommissioning, 2 upgrading, 3 expiration.
+    /// A node with a NULL liveness column: 0 for decommissioning, 2 for upgrading, 3 for expiration.
     Null(u32, u8),
     NoDescriptor(u32),
     NotHeard(u32),
@@ -184,7 +184,7 @@ fn options() -> impl Strategy<Value = Options> {
     )
 }
 
-/// A cluster, what is odd about it, and what is asked of it.
+/// The parameters of a random cluster and of the request for it.
 #[derive(Clone, Debug)]
 struct Recipe {
     members: u32,
@@ -194,7 +194,7 @@ struct Recipe {
     options: Options,
 }
 
-/// Clusters of 3 to 8 nodes with up to `oddities` of them.
+/// Generates clusters of 3 to 8 nodes, each with up to `oddities` values of [`Oddity`].
 fn recipes(oddities: usize) -> impl Strategy<Value = Recipe> {
     let mode = prop_oneof![4 => Just(StartMode::MultiReplica), 1 => Just(StartMode::SingleReplica)];
     (3..9_u32, mode, prop::collection::vec(oddity(), 0..=oddities), operation(), options()).prop_map(
@@ -211,7 +211,7 @@ fn names_of_hosts(request: &Request) -> BTreeSet<u32> {
 /// Runs the planner on many clusters; returns how many plans of each kind the checker saw.
 fn run(recipes: impl Strategy<Value = Recipe>, count: u32) -> BTreeMap<String, usize> {
     let seen: RefCell<BTreeMap<String, usize>> = RefCell::default();
-    // The same clusters each time: a rare one shall not fail somebody else's change.
+    // Use a fixed seed, so that a rare case cannot fail the tests of an unrelated change.
     let config = Config { cases: count, failure_persistence: None, ..Config::default() };
     let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     let result = runner.run(&recipes, |recipe| {

@@ -1,4 +1,4 @@
-//! Whatever order the steps are put in, and whatever is left out or doubled, what passes is safe.
+//! Reorders, removes and duplicates steps, and tests that every plan that the checker still accepts is safe.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -11,7 +11,8 @@ use super::fixture::{World, all, scale_in};
 
 static WORLDS: LazyLock<Vec<(&str, World)>> = LazyLock::new(all);
 
-/// What must never happen, told by walking through the steps: an oracle that shares nothing with the rules.
+/// Walks through the steps and describes the first unsafe one. This oracle shares no code with the checker's
+/// rules.
 fn danger(plan: &Plan) -> Option<String> {
     let leaving: BTreeSet<NodeId> = plan.change.remove.iter().copied().collect();
     let (mut marked, mut empty, mut stopped) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
@@ -20,13 +21,13 @@ fn danger(plan: &Plan) -> Option<String> {
     for (i, step) in plan.steps.iter().enumerate() {
         let wrong = proven
             || match step {
-                // One by one a host joins when those marked before have left.
+                // In a one-by-one replacement, a host may join once all marked nodes have stopped.
                 Step::Join { join, .. } if plan.request.operation.is_one_by_one() => {
                     !marked.is_subset(&stopped) || join.is_empty()
                 }
                 Step::Join { join, .. } => !marked.is_empty() || join.is_empty(),
                 Step::Mark { nodes } | Step::MarkGone { nodes } => {
-                    // Two decommissions at once wedge.
+                    // Two overlapping decommissions can block each other.
                     let overlap = !marked.is_subset(&empty);
                     let again = !nodes.iter().all(|n| marked.insert(*n));
                     overlap || again || nodes.is_empty()

@@ -1,4 +1,4 @@
-//! A machine that is fit in every respect.
+//! Facts of a machine that passes every check.
 #![allow(dead_code, reason = "every test takes what it needs")]
 
 use jiff::SignedDuration;
@@ -8,7 +8,8 @@ use kwdb_scale_core::host_facts::*;
 use kwdb_scale_core::owner::Owner;
 use kwdb_scale_core::topology::StartMode;
 
-/// A certificate made by `kwbase cert`, valid for a year around `now` and for `names`.
+/// Loads a certificate that `kwbase cert` created, and makes it valid for `names` and for a year around
+/// `now`.
 pub(crate) fn certificate(name: &str, now: jiff::Timestamp, names: &[&str]) -> Certificate {
     let path = format!("{}/tests/data/certs/{name}", env!("CARGO_MANIFEST_DIR"));
     let mut read = Certificate::from_pem(&std::fs::read_to_string(path).unwrap()).unwrap();

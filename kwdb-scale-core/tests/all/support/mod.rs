@@ -1,5 +1,5 @@
-//! Synthetic clusters: rows that a healthy cluster would answer, for tests to change before they become an
-//! observation. Store ids differ from node ids.
+//! Synthetic clusters: the rows of a healthy cluster, which tests modify and then turn into an observation.
+//! Store ids differ from node ids.
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its part")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use kwdb_scale_core::rows::{
 };
 use kwdb_scale_core::topology::{Address, ClusterId, HostName, NodeId, RangeId, StartMode, StoreId};
 
-/// Hosts of the inventory, whatever the number of nodes.
+/// Number of hosts in the inventory, regardless of the number of nodes.
 pub const HOSTS: u32 = 12;
 const GIB: u64 = 1 << 30;
 
@@ -37,15 +37,15 @@ pub struct Cluster {
     pub zones: Vec<ZoneRow>,
     pub jobs: Vec<JobRow>,
     pub settings: Vec<SettingRow>,
-    /// Questions that fail, with their error.
+    /// Queries that fail, each with its error.
     pub failing: Vec<(&'static str, &'static str)>,
     pub hosts: BTreeMap<HostName, Fact<HostFacts>>,
     pub inventory: Inventory,
-    /// What a view answers instead of the truth.
+    /// Liveness rows that another gateway reports instead of the real ones.
     pub view_liveness: BTreeMap<u32, Vec<LivenessRow>>,
     pub view_cluster: BTreeMap<u32, ClusterId>,
     pub view_offset: BTreeMap<u32, SignedDuration>,
-    /// With what nodes are marked, when somebody says.
+    /// How nodes are marked and stopped, if the test specifies that.
     pub means: Option<Means>,
     pub owned: BTreeSet<HostName>,
 }
@@ -77,7 +77,7 @@ pub fn zone(id: u64, target: &str, range: Option<&str>, database: Option<&str>, 
     }
 }
 
-/// `PARTITION name OF INDEX app.public.pt@primary` of table 79.
+/// Returns the zone of `PARTITION name OF INDEX app.public.pt@primary`, in table 79.
 pub fn partition(subzone: u64, name: &str, factor: u32, fields: &str) -> ZoneRow {
     let target = format!("PARTITION {name} OF INDEX app.public.pt@primary");
     ZoneRow {
@@ -134,7 +134,7 @@ impl Cluster {
                 zone(17, "RANGE system", Some("system"), None, 5),
                 zone(22, "RANGE liveness", Some("liveness"), None, 5),
             ],
-            // What runs on every cluster, now and then: `hinders` passes over it.
+            // Background jobs that occur on every cluster. `JobRow::hinders` ignores them.
             jobs: vec![
                 job("TS TXN", "running"),
                 job("CREATE STATS", "running"),
@@ -171,7 +171,7 @@ impl Cluster {
         cluster
     }
 
-    /// Rows of a live node.
+    /// Adds the rows of a live node.
     pub fn add_node(&mut self, node: u32, per_node: u32) {
         self.liveness.push(LivenessRow {
             node_id: NodeId(node),
@@ -214,12 +214,12 @@ impl Cluster {
         }
     }
 
-    /// Gives every range the replicas that it needs on the nodes that are there.
+    /// Recreates the ranges with their required replicas, spread over all nodes.
     pub fn spread(&mut self) {
         self.spread_with(3);
     }
 
-    /// The same where `RANGE default` says `default_factor`.
+    /// Like [`Self::spread`], with `default_factor` as the replication factor of `RANGE default`.
     pub fn spread_with(&mut self, default_factor: u32) {
         self.zones[0] = zone(0, "RANGE default", Some("default"), None, default_factor);
         let nodes: Vec<u32> = self.liveness.iter().map(|l| l.node_id.0).collect();
@@ -253,7 +253,7 @@ impl Cluster {
             .collect();
     }
 
-    /// The same, on nodes whose status row is there only.
+    /// Like [`Self::spread`], but uses only the nodes that have a status row.
     pub fn spread_known(&mut self) {
         let all = self.liveness.clone();
         self.liveness.retain(|l| self.stores.iter().any(|s| s.node_id == l.node_id));
@@ -273,7 +273,7 @@ impl Cluster {
         self.stores.iter_mut().find(|s| s.node_id.0 == node).unwrap()
     }
 
-    /// The node's record expires and gossip hears it no more.
+    /// Expires the node's liveness record, and makes gossip report it as not live.
     pub fn kill(&mut self, node: u32) {
         let past = self.now - SignedDuration::from_secs(60);
         self.live_row(node).expiration = Some(past);
@@ -283,19 +283,19 @@ impl Cluster {
         }
     }
 
-    /// The node is marked; its replicas stay where they are.
+    /// Marks the node as decommissioning, without moving its replicas.
     pub fn mark(&mut self, node: u32) {
         self.live_row(node).decommissioning = Some(true);
     }
 
-    /// The node was decommissioned and stopped: no range names its stores.
+    /// Makes the node removed: marked, without replicas, and stopped.
     pub fn remove(&mut self, node: u32) {
         self.mark(node);
         self.empty(node);
         self.kill(node);
     }
 
-    /// Moves what the node holds to other nodes.
+    /// Moves the node's replicas to other nodes.
     pub fn empty(&mut self, node: u32) {
         let own: BTreeSet<StoreId> =
             self.stores.iter().filter(|s| s.node_id.0 == node).map(|s| s.store_id).collect();
@@ -440,7 +440,7 @@ pub fn reach(members: &[u32]) -> Goal {
     Goal::Reach { members: members.iter().map(|h| host(*h)).collect() }
 }
 
-/// Names of the checks with a finding of `severity`, each once.
+/// Returns the distinct names of the checks with a finding of `severity`.
 pub fn checks(assessment: &Assessment, severity: Severity) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for finding in assessment.findings.iter().filter(|f| f.severity == severity) {

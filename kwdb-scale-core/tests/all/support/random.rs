@@ -121,7 +121,7 @@ pub fn spec() -> impl Strategy<Value = Spec> {
     (cluster, rest).prop_map(|(cluster, rest)| {
         let (mut states, stores_per_node, default_factor, mode, lost_replicas, want, job, admin) = cluster;
         let (views, stale, gauge, full, host, marking, operation) = rest;
-        // The gateway answers, so it lives.
+        // Node 1 is the gateway, so it must be live.
         if matches!(states[0], State::Dead | State::Removed) {
             states[0] = State::Live;
         }
