@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kwbase_makes_is_read() {
+    fn parses_certificates_created_by_kwbase() {
         let (ca, node, root) = (read("ca.crt"), read("node.crt"), read("client.root.crt"));
         assert!(ca.is_ca && !node.is_ca && ca.names.is_empty());
         assert_eq!(ca.common_name.as_deref(), Some("KWDB CA"));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_addresses_are_matched_as_a_client_does() {
+    fn matches_host_names_and_ip_addresses_like_a_tls_client() {
         let node = read("node.crt");
         for good in ["10.0.0.5", "N5.example.com", "::1", "[::1]", "0:0:0:0:0:0:0:1"] {
             assert!(node.is_for(good), "{good}");
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_of_another_authority_with_the_same_name_is_told_apart() {
+    fn distinguishes_two_cas_with_the_same_name() {
         let (node, ours, other) = (read("node.crt"), read("ca.crt"), read("other-ca.crt"));
         assert_eq!(ours.subject, other.subject);
         assert!(node.names_as_issuer(&ours), "{node:?} {ours:?}");
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn any_certificate_of_a_rotated_authority_may_be_the_issuer() {
+    fn accepts_any_certificate_of_a_rotated_ca_file_as_issuer() {
         let pem = |name: &str| {
             std::fs::read_to_string(format!("{}/tests/data/certs/{name}", env!("CARGO_MANIFEST_DIR")))
                 .unwrap()
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_certificate_is_refused() {
+    fn rejects_text_that_is_not_a_certificate() {
         let pem = std::fs::read_to_string(format!("{}/tests/data/certs/ca.crt", env!("CARGO_MANIFEST_DIR")))
             .unwrap();
         let half = pem.get(..pem.len() / 2).unwrap();

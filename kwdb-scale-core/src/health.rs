@@ -242,7 +242,7 @@ mod tests {
     use super::needed;
 
     #[test]
-    fn needed_follows_the_allocator() {
+    fn required_replicas_match_the_allocators_rule() {
         // (replication factor of the zone, members, required replicas)
         for (zone, members, want) in [
             (1, 0, 1),

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn harmless_words_stay() {
+    fn leaves_safe_arguments_unquoted() {
         assert_eq!(
             line(["kwbase", "start", "--join=a:1,b:2", "--store=/d"]),
             "kwbase start --join=a:1,b:2 --store=/d"
@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_is_quoted() {
+    fn quotes_empty_arguments_and_special_characters() {
         assert_eq!(quote(""), "''");
         assert_eq!(quote("a=b"), "'a=b'");
         assert_eq!(quote("it's"), r"'it'\''s'");

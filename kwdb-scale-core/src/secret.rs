@@ -43,7 +43,7 @@ pub fn redacted(env: &BTreeMap<String, String>) -> BTreeMap<&str, Secret> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn never_shown() {
+    fn display_and_debug_redact_the_secret() {
         let s = super::Secret::new("hunter2");
         assert_eq!(format!("{s} {s:?}"), "[redacted] [redacted]");
     }

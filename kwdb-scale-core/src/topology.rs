@@ -454,14 +454,14 @@ mod tests {
     }
 
     #[test]
-    fn address_parts() {
+    fn splits_an_address_into_host_and_port() {
         assert_eq!(Address::new("[::1]:26257").host(), "::1");
         assert_eq!(Address::new("[::1]:26257").port(), Some(26257));
         assert_eq!(Address::new("h").port(), None);
     }
 
     #[test]
-    fn addresses_compare_by_what_they_mean() {
+    fn addresses_compare_in_normalized_form() {
         let same = |a: &str, b: &str| {
             let (a, b) = (Address::new(a), Address::new(b));
             assert_eq!(a == b, a.cmp(&b).is_eq());

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn newest_row_for_the_unknown() {
+    fn an_unknown_version_gets_the_newest_capabilities() {
         assert_eq!(Capabilities::of(None), Capabilities::of(Some(Version::NEWEST)));
         assert_eq!(Capabilities::of(Some(Version::new(3, 1, 0))).liveness_expiry_secs, 9);
     }

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_said_in_two_units_at_most() {
+    fn formats_durations_with_at_most_two_units() {
         for (seconds, words) in [
             (-3, "0 s"),
             (59, "59 s"),
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_read_and_written_as_kwdb_does() {
+    fn parses_and_formats_sizes_like_kwdb() {
         for (bytes, text) in
             [(512, "512 B"), (16 << 20, "16 MiB"), (1 << 30, "1.0 GiB"), (3 << 29, "1.5 GiB")]
         {

@@ -57,7 +57,7 @@ fn zone<'a>(set: &'a ZoneSet, target: &str) -> &'a Zone {
 }
 
 #[test]
-fn every_observed_zone_is_understood() {
+fn parses_every_recorded_zone() {
     let set = ZoneSet::build(&observed_zones());
     assert_eq!(set.iter().count(), 13);
     for z in set.iter() {
@@ -72,7 +72,7 @@ fn every_observed_zone_is_understood() {
 }
 
 #[test]
-fn observed_constraints() {
+fn parses_and_evaluates_recorded_constraints() {
     let set = ZoneSet::build(&observed_zones());
     let joint = zone(&set, "PARTITION a OF INDEX app.public.pt@primary");
     let groups = joint.constraints.known().unwrap();
@@ -96,7 +96,7 @@ fn observed_constraints() {
 }
 
 #[test]
-fn cures_restore_what_was_printed() {
+fn cure_statements_remove_a_constraint_and_restore_the_original() {
     let set = ZoneSet::build(&observed_zones());
     let (n1, n3) = (Locality::from("region=NODE1"), Locality::from("region=NODE3"));
     let z = zone(&set, "PARTITION \"Pa rt\" OF INDEX \"My DB\".public.pt2@primary");
@@ -121,7 +121,7 @@ fn cures_restore_what_was_printed() {
 }
 
 #[test]
-fn map_form_keeps_what_stays() {
+fn removing_one_counted_constraint_keeps_the_others() {
     let row = ZoneRow {
         zone_id: 79,
         subzone_id: 1,
@@ -141,7 +141,7 @@ fn map_form_keeps_what_stays() {
 }
 
 #[test]
-fn observed_ranges_find_their_zones() {
+fn maps_recorded_ranges_to_their_zones() {
     let zones = observed_zones();
     let set = ZoneSet::build(&zones);
     let mut by_target: std::collections::BTreeMap<String, usize> = std::collections::BTreeMap::new();
@@ -164,7 +164,7 @@ fn observed_ranges_find_their_zones() {
 }
 
 #[test]
-fn a_partitioned_table_has_several_candidates() {
+fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
     let set = ZoneSet::build(&observed_zones());
     let range = RangeRow {
         range_id: RangeId(60),

@@ -442,7 +442,7 @@ mod tests {
     use super::near;
 
     #[test]
-    fn a_name_is_offered_only_where_it_is_the_one_that_was_meant() {
+    fn suggests_a_similar_host_name_only_if_it_is_unambiguous() {
         let known = ["n1", "n2", "n10", "db-west"];
         assert_eq!(near("N1", &known), Some("n1"));
         assert_eq!(near("db-wst", &known), Some("db-west"));

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_join_first_unless_it_goes_one_by_one() {
+    fn all_hosts_join_in_the_first_round_unless_replacing_one_by_one() {
         let hosts = ["a", "b", "c"];
         assert_eq!(of(false, None, &hosts, &[1, 2, 3]), [(3, 3)]);
         assert_eq!(of(false, Some(1), &hosts, &[1, 2, 3]), [(3, 1), (0, 1), (0, 1)]);

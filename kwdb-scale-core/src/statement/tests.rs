@@ -166,7 +166,7 @@ fn answer() -> impl Strategy<Value = (Query, Rows)> {
 
 proptest! {
     #[test]
-    fn what_is_encoded_is_parsed_again((query, rows) in answer(), now in time()) {
+    fn rows_round_trip_through_encode_and_parse((query, rows) in answer(), now in time()) {
         let (columns, cells) = encode(&query, &rows, now);
         prop_assert_eq!(columns, super::columns(&query));
         let answer = parse(&query, &gateway(), columns, &cells).unwrap();
@@ -174,13 +174,13 @@ proptest! {
     }
 
     #[test]
-    fn a_statement_is_recognised((query, _) in answer()) {
+    fn recognises_the_query_from_its_sql((query, _) in answer()) {
         prop_assert_eq!(query_of(&sql(&query)), Some(query.clone()));
         prop_assert_eq!(query_of(&format!("{};", sql(&query))), Some(query));
     }
 
     #[test]
-    fn any_text_is_an_error_or_rows_but_no_panic(
+    fn parsing_an_arbitrary_value_never_panics(
         (query, rows) in answer(), now in time(), junk in ".{0,12}", at in any::<prop::sample::Index>(),
     ) {
         let (columns, mut cells) = encode(&query, &rows, now);
@@ -195,7 +195,7 @@ proptest! {
 }
 
 #[test]
-fn statements_read_as_intended() {
+fn sql_of_every_query_matches_the_snapshot() {
     let text = [
         Query::Cluster,
         Query::Liveness,
@@ -227,7 +227,7 @@ fn statements_read_as_intended() {
 }
 
 #[test]
-fn a_quote_cannot_leave_its_literal() {
+fn escapes_quotes_in_sql_literals() {
     assert_eq!(literal(r"a'; DROP TABLE x; --\"), r"'a''; DROP TABLE x; --\'");
     let query = Query::Settings(vec!["a'] b".into(), "c".into()]);
     assert_eq!(query_of(&sql(&query)), Some(query));
@@ -240,7 +240,7 @@ fn some(cells: &[&str]) -> Vec<Option<String>> {
 }
 
 #[test]
-fn times_of_every_release() {
+fn parses_the_timestamp_formats_of_every_release() {
     let columns = ["server_time", "node_id", "expiration", "updated_at"];
     let read = |now: &str, expiration: &str, updated: &str| {
         let rows = [some(&[now, "1", expiration, updated])];
@@ -268,7 +268,7 @@ fn times_of_every_release() {
 }
 
 #[test]
-fn unknown_is_not_zero() {
+fn null_or_negative_values_are_never_parsed_as_zero() {
     let columns = ["server_time", "present", "node_id", "store_id", "ranges_unavailable"];
     let now = "2026-11-23 13:44:29+00:00";
     let row = vec![Some(now.into()), Some("t".into()), Some("1".into()), Some("2".into()), None];
@@ -300,7 +300,7 @@ fn unknown_is_not_zero() {
 }
 
 #[test]
-fn rows_left_out_for_want_of_the_admin_role_are_an_error() {
+fn zones_query_fails_without_the_admin_role() {
     let columns = ["server_time", "is_admin", "present"];
     let row = vec![Some("2026-11-23 13:44:29+00:00".into()), Some("false".into()), None];
     let error = parse(&Query::Zones, &gateway(), &columns, &[row]).unwrap_err();
@@ -309,7 +309,7 @@ fn rows_left_out_for_want_of_the_admin_role_are_an_error() {
 }
 
 #[test]
-fn the_table_id_of_a_relational_range_is_in_its_key() {
+fn takes_the_table_id_of_a_relational_range_from_its_start_key() {
     let columns = columns(&Query::Ranges);
     let read = |table_id: &str, start: &str| {
         let now = "2026-11-23 13:44:29+00:00";
@@ -346,7 +346,7 @@ fn recorded(text: &str, pick: usize) -> (Vec<String>, Vec<Vec<Option<String>>>) 
 }
 
 #[test]
-fn recorded_nodes() {
+fn parses_recorded_node_rows() {
     let (columns, rows) = recorded(include_str!("../../tests/data/observed/11-gossip_nodes.txt"), 1);
     let Rows::Nodes(rows) = parse(&Query::Nodes, &gateway(), &columns, &rows).unwrap().rows else { panic!() };
     assert_eq!(rows.len(), 3);
@@ -368,7 +368,7 @@ fn recorded_nodes() {
 }
 
 #[test]
-fn recorded_liveness() {
+fn parses_recorded_liveness_rows() {
     let (columns, rows) = recorded(include_str!("../../tests/data/observed/12-gossip_liveness.txt"), 1);
     let Rows::Liveness(rows) = parse(&Query::Liveness, &gateway(), &columns, &rows).unwrap().rows else {
         panic!()
@@ -389,7 +389,7 @@ fn recorded_liveness() {
 }
 
 #[test]
-fn recorded_stores() {
+fn parses_recorded_store_rows() {
     let (columns, rows) = recorded(include_str!("../../tests/data/observed/14-kv_store_status.txt"), 1);
     let Rows::Stores(rows) = parse(&Query::Stores, &gateway(), &columns, &rows).unwrap().rows else {
         panic!()
@@ -401,7 +401,7 @@ fn recorded_stores() {
 }
 
 #[test]
-fn recorded_liveness_of_a_decommissioning_node() {
+fn parses_recorded_liveness_of_a_decommissioning_node() {
     let text = include_str!("../../tests/data/observed/40-decommission-none/03-gossip_liveness.txt");
     let (columns, rows) = recorded(text, 0);
     let Rows::Liveness(rows) = parse(&Query::Liveness, &gateway(), &columns, &rows).unwrap().rows else {

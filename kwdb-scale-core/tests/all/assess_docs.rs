@@ -78,7 +78,7 @@ fn table() -> String {
 }
 
 #[test]
-fn the_documented_table_is_the_catalogue() {
+fn documented_table_of_checks_matches_the_catalogue() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/checks.md");
     let text = std::fs::read_to_string(&path).unwrap();
     let (head, rest) = text.split_once("<!-- table -->\n").unwrap();
@@ -91,7 +91,7 @@ fn the_documented_table_is_the_catalogue() {
 }
 
 #[test]
-fn every_check_is_named_once_and_every_note_of_the_page_has_one() {
+fn check_names_are_unique_and_cover_every_note_in_kwdbs_manual() {
     let mut names: Vec<&str> = catalogue().iter().map(|c| c.name).collect();
     names.sort_unstable();
     let all = names.len();

@@ -19,7 +19,7 @@ fn health(cluster: &Cluster, members: usize, ignore: &[StoreId]) -> RangeHealth 
 }
 
 #[test]
-fn healthy_with_one_store_and_with_two() {
+fn ranges_are_healthy_with_one_or_two_stores_per_node() {
     for per_node in [1, 2] {
         let health = health(&Cluster::with_stores(5, per_node), 5, &[]);
         assert!(health.is_good(), "{health:?}");
@@ -28,7 +28,7 @@ fn healthy_with_one_store_and_with_two() {
 }
 
 #[test]
-fn a_dead_node_takes_both_its_stores() {
+fn replicas_on_every_store_of_a_dead_node_count_as_dead() {
     let mut cluster = Cluster::with_stores(5, 2);
     cluster.ranges.truncate(1);
     cluster.ranges[0].replicas = vec![StoreId(110), StoreId(120), StoreId(131), StoreId(140), StoreId(150)];
@@ -52,7 +52,7 @@ fn a_replica_on_a_leaving_live_node_is_live() {
 }
 
 #[test]
-fn ranges_on_ignored_stores_are_judged_for_quorum_only() {
+fn ranges_on_ignored_stores_are_checked_only_for_quorum() {
     let mut cluster = Cluster::new(5);
     cluster.ranges[6].replicas = vec![StoreId(120), StoreId(150)];
     assert_eq!(health(&cluster, 5, &[]).under_replicated.len(), 1);
@@ -63,7 +63,7 @@ fn ranges_on_ignored_stores_are_judged_for_quorum_only() {
 }
 
 #[test]
-fn unknown_is_neither_zero_nor_healthy() {
+fn missing_facts_never_count_as_healthy() {
     for (what, word) in [("Ranges", "ranges"), ("Zones", "zones"), ("Liveness", "time")] {
         let mut cluster = Cluster::new(4);
         cluster.failing.push((what, "timed out"));
@@ -88,7 +88,7 @@ fn unknown_is_neither_zero_nor_healthy() {
 }
 
 #[test]
-fn single_replica_mode_knows_only_unavailable() {
+fn single_replica_ranges_can_be_unavailable_but_not_under_replicated() {
     let mut cluster = Cluster::new(3);
     cluster.all_nodes(|n| n.start_mode = Some(StartMode::SingleReplica));
     cluster.spread();
@@ -100,7 +100,7 @@ fn single_replica_mode_knows_only_unavailable() {
 }
 
 #[test]
-fn the_pages_query_counts_live_nodes_with_fresh_rows() {
+fn health_query_sums_only_live_members_and_requires_fresh_rows() {
     let age = SignedDuration::from_secs(30);
     let mut cluster = Cluster::with_stores(5, 2);
     cluster.store_row(2).ranges_underreplicated = Some(2);
@@ -129,7 +129,7 @@ fn the_pages_query_counts_live_nodes_with_fresh_rows() {
 }
 
 #[test]
-fn replicas_on_a_replaced_disk_are_missing() {
+fn replicas_on_a_replaced_disk_count_as_lost() {
     let mut cluster = Cluster::with_stores(4, 2);
     let lost = StoreId(141);
     let replicas = cluster.ranges.iter().filter(|range| range.replicas.contains(&lost)).count();
@@ -153,7 +153,7 @@ fn replicas_on_a_replaced_disk_are_missing() {
 }
 
 #[test]
-fn a_batch_may_not_hold_all_replicas_of_a_range_that_shrinks() {
+fn refuses_a_batch_that_may_hold_all_replicas_of_a_shrinking_range() {
     let refusal = |members: u32, remaining: u32, batch: Option<u32>| {
         let cluster = Cluster::new(members);
         let mut request = cluster.request(scale_in(&Vec::from_iter(remaining + 1..=members)));
@@ -170,7 +170,7 @@ fn a_batch_may_not_hold_all_replicas_of_a_range_that_shrinks() {
 }
 
 #[test]
-fn the_effects_of_a_removal_on_sql_are_named() {
+fn reports_side_effects_of_a_scale_in_on_rebalance_and_sql_schedules() {
     let cluster = Cluster::new(4);
     for (finish, drain, expected) in [
         (Finish::Stop, true, &["note-rebalance"][..]),
@@ -189,7 +189,7 @@ fn the_effects_of_a_removal_on_sql_are_named() {
 }
 
 #[test]
-fn a_leaving_node_that_becomes_removed_is_no_drift() {
+fn a_leaving_node_becoming_removed_does_not_invalidate_a_plan() {
     let print = |cluster: &Cluster| Fingerprint::of(&cluster.observe(), &[]);
     let mut cluster = Cluster::new(5);
     let member = print(&cluster);

@@ -337,7 +337,7 @@ fn judge(spec: &Spec) -> Result<Option<bool>, TestCaseError> {
 }
 
 #[test]
-fn refusals_are_justified_and_acceptances_safe() {
+fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
     let mut runner =
         TestRunner::new(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(600) });
     let (accepted, refused) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
@@ -355,7 +355,7 @@ fn refusals_are_justified_and_acceptances_safe() {
 }
 
 #[test]
-fn every_refusal_of_the_generated_clusters_occurs() {
+fn random_clusters_trigger_every_covered_refusal() {
     let mut runner = TestRunner::deterministic();
     let strategy = spec();
     let mut seen: BTreeSet<String> = BTreeSet::new();

@@ -42,7 +42,7 @@ fn findings(address: &str, is_local: bool, nodes: &[&str], others: &[&str]) -> V
 }
 
 #[test]
-fn a_name_with_one_address_is_that_node() {
+fn refuses_a_host_whose_name_resolves_to_the_leaving_node() {
     let expected = "refused: host h has the address db1:1, which is another name of node 1 (10.0.0.1:1)";
     assert_eq!(findings("db1:1", false, &TWO, &[]), [expected]);
     assert!(
@@ -56,7 +56,7 @@ fn a_name_with_one_address_is_that_node() {
 }
 
 #[test]
-fn a_name_with_several_addresses_refuses_only_for_the_leaving_node() {
+fn a_name_with_several_ips_is_refused_for_a_leaving_node_and_warns_for_others() {
     let expected = [("refused", 1), ("warning", 2)].map(|(severity, id)| {
         format!(
             "{severity}: host h has the address pool:1, which may be another name of node {id} (10.0.0.{id}:1): a name has several \
@@ -67,7 +67,7 @@ fn a_name_with_several_addresses_refuses_only_for_the_leaving_node() {
 }
 
 #[test]
-fn a_loopback_address_identifies_only_this_machine() {
+fn a_loopback_address_identifies_a_node_only_on_the_local_machine() {
     let local = ["127.0.0.1:1"];
     assert!(findings("localhost:1", true, &local, &[]).concat().contains("which is another name of node 1"));
     assert!(

@@ -64,7 +64,7 @@ fn certs() -> Security {
 }
 
 #[tokio::test]
-async fn a_host_of_the_script_is_looked_at_by_one_command() {
+async fn inspects_a_deploy_sh_host_with_one_command() {
     let facts = inspect(certs(), Ok(format!("Kclock 5.1|{LOOK}{PROBE}"))).await.unwrap();
     // The facts that are reported for every host.
     assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
@@ -87,7 +87,7 @@ async fn a_host_of_the_script_is_looked_at_by_one_command() {
 }
 
 #[tokio::test]
-async fn an_installation_that_was_not_told_is_unknown() {
+async fn installation_is_unknown_if_the_inspection_is_cut_off_or_fails() {
     for (answer, words) in [
         (Ok(format!("Kclock 5.1|XS+|XD+|{PROBE}")), "inspection of the installation was cut off"),
         (Ok(format!("Kclock 5.1|{LOOK}Kuser ops|")), "the answer of the host was cut off"),

@@ -90,7 +90,7 @@ fn modules_of(name: &str) -> Vec<(Vec<String>, String)> {
 }
 
 #[test]
-fn no_module_imports_one_that_imports_it() {
+fn modules_have_no_import_cycles() {
     ["kwdb-scale-core", "kwdb-scale", "kwscale"].into_iter().for_each(assert_no_circle);
     let hosts =
         imports(&modules_of("kwdb-scale-core"), &[]).into_iter().filter(|(_, to)| to.contains("hosts"));
@@ -115,7 +115,7 @@ fn assert_no_circle(name: &str) {
 }
 
 #[test]
-fn a_circle_is_found() {
+fn detects_an_import_cycle() {
     let module = |path: &str, text: &str| (vec![path.to_owned()], text.to_owned());
     let all = [
         module("a", "use crate::b::X;"),

@@ -91,7 +91,7 @@ fn status(node: u32, replicas: u64, decommissioning: bool) -> DecommissionStatus
 }
 
 #[tokio::test]
-async fn mark_through_the_gateway_s_host() {
+async fn runs_decommission_on_the_gateways_host() {
     let mut mock = MockHostTransport::new();
     mock.expect_run()
         .withf(|host, command| {
@@ -107,7 +107,7 @@ async fn mark_through_the_gateway_s_host() {
 }
 
 #[tokio::test]
-async fn real_answers_of_mark_and_recommission() {
+async fn parses_recorded_decommission_and_recommission_output() {
     let mut mock = MockHostTransport::new();
     let marked = "kwbase node decommission 4 --wait=none --format=csv --host=n1:26257 --insecure";
     expect_run(&mut mock, "n1", marked, observed("43-decommission-finish/06-decommission-4-again-none.txt"));
@@ -121,7 +121,7 @@ async fn real_answers_of_mark_and_recommission() {
 }
 
 #[tokio::test]
-async fn no_id_runs_nothing() {
+async fn an_empty_node_list_fails_without_running_a_command() {
     let kwbase = kwbase(MockHostTransport::new());
     let via = gateway(Some("n1"));
     assert_eq!(kwbase.mark(&via, &[], DEADLINE).await.unwrap_err().kind(), PortErrorKind::Config);
@@ -129,7 +129,7 @@ async fn no_id_runs_nothing() {
 }
 
 #[tokio::test]
-async fn an_answer_without_an_asked_node_is_malformed() {
+async fn output_that_omits_a_requested_node_is_malformed() {
     for stdout in [format!("{HEAD}4,true,54,true,false\n"), HEAD.to_owned(), String::new()] {
         let mut mock = MockHostTransport::new();
         mock.expect_run().times(1).return_once(move |_, _| Ok(ended(0, &stdout, "")));
@@ -139,7 +139,7 @@ async fn an_answer_without_an_asked_node_is_malformed() {
 }
 
 #[tokio::test]
-async fn failures_are_classified() {
+async fn classifies_recorded_failures() {
     for (file, kind) in [
         ("62-five-nodes/01-decommission-4-and-99-wait-none.txt", PortErrorKind::UnknownNode),
         ("80-single-replica/08-decommission-2-none.txt", PortErrorKind::SingleReplica),
@@ -153,7 +153,7 @@ async fn failures_are_classified() {
 }
 
 #[tokio::test]
-async fn texts_that_were_not_recorded() {
+async fn classifies_error_texts_and_exit_codes_without_recordings() {
     for (stderr, kind) in [
         ("ERROR: can not run node decommission when cluster has node UPGRADING", PortErrorKind::Upgrading),
         (
@@ -207,7 +207,7 @@ async fn texts_that_were_not_recorded() {
 }
 
 #[tokio::test]
-async fn the_control_host_stands_in() {
+async fn uses_the_control_host_if_the_gateway_has_no_configured_host() {
     let line = "kwbase node recommission 4 --format=csv --host=n1:26257 --insecure";
     for named in [None, Some("not-described")] {
         let nowhere = kwbase(MockHostTransport::new());
@@ -223,7 +223,7 @@ async fn the_control_host_stands_in() {
 }
 
 #[tokio::test]
-async fn a_transport_s_error_is_passed_on() {
+async fn propagates_a_transport_error() {
     let mut mock = MockHostTransport::new();
     mock.expect_run().return_once(|_, _| Err(PortError::new(PortErrorKind::ConnectionLost, "gone")));
     let error = kwbase(mock).mark(&gateway(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
@@ -256,7 +256,7 @@ fn expect_start(mock: &mut MockHostTransport, spawned: Spawned) {
 }
 
 #[tokio::test]
-async fn start_comes_back_or_goes_on() {
+async fn start_reports_started_or_still_starting() {
     for (spawned, outcome) in [
         (Spawned::Ended(CommandEnd::Exit(0)), StartOutcome::Started),
         (Spawned::Running(4711), StartOutcome::StillStarting(4711)),
@@ -269,7 +269,7 @@ async fn start_comes_back_or_goes_on() {
 
 /// kwbase creates the parent directory of its store, but the file for its output is written there first.
 #[tokio::test]
-async fn the_parents_of_a_store_are_made() {
+async fn start_creates_the_missing_parent_directory_of_a_store() {
     let absent = |mock: &mut MockHostTransport| {
         expect_run(mock, "n4", "kwbase version", ended(0, VERSION, ""));
         let gone = |_: &_, _: &_, _: &_, _: _| {
@@ -292,7 +292,7 @@ async fn the_parents_of_a_store_are_made() {
 }
 
 #[tokio::test]
-async fn a_failed_start_says_why() {
+async fn a_failed_start_reports_the_cause_from_its_output() {
     let printed = "*\n* WARNING: RUNNING IN INSECURE MODE!\n* \n* - Any user, even root, can log in\n*\n\u{1b}[31mERROR: Check start mode \
                    failed! Node start mode is start, should be start-single-replica\u{1b}[0m\n";
     let mut mock = MockHostTransport::new();
@@ -320,7 +320,7 @@ async fn a_failed_start_says_why() {
 }
 
 #[tokio::test]
-async fn start_without_anything_to_join_runs_nothing() {
+async fn start_without_a_join_address_fails_without_running_a_command() {
     let alone = StartNode { join: vec!["n4:26257".into()], ..start_node() };
     let error = kwbase(MockHostTransport::new()).start(&alone).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
@@ -331,7 +331,7 @@ async fn start_without_anything_to_join_runs_nothing() {
 }
 
 #[tokio::test]
-async fn drain_and_stop_run_on_a_host_that_stays() {
+async fn drain_and_stop_run_on_a_remaining_host() {
     let mut mock = MockHostTransport::new();
     let drain = "kwbase node drain --drain-wait=45000ms --format=csv --host=n4:26257 --insecure";
     expect_run(&mut mock, "n1", drain, observed("27-http-drain/02-drain-5.txt"));
@@ -361,7 +361,7 @@ async fn drain_and_stop_run_on_a_host_that_stays() {
 /// A node may be recommissioned after the last confirmation, so the stop checks again. A fake kwbase that
 /// replies from files plays the remaining member.
 #[tokio::test]
-async fn nothing_is_quit_unless_a_survivor_agrees() {
+async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
     const MARKED: &str =
         "id,address,locality,is_decommissioning,is_draining\n4,n4:26257,\"a=1,b=2\",true,false\n";
     let empty = format!("{HEAD}4,true,0,true,false\n");
@@ -422,7 +422,7 @@ const LISTENS: &str = "T\0L00000000:6691\0Kproc-looked yes\0E\0";
 const NOTHING: &str = "T\0L00000000:1F90\0Kproc-looked yes\0E\0";
 
 #[tokio::test]
-async fn only_a_refused_connection_means_stopped_already() {
+async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_listening() {
     let refused = || observed("27-http-drain/06-quit-again-5-down.txt");
     let stop = async |output: CommandOutput, told: Result<CommandOutput, PortError>| {
         let mut mock = MockHostTransport::new();
@@ -455,7 +455,7 @@ async fn only_a_refused_connection_means_stopped_already() {
 }
 
 #[tokio::test]
-async fn the_process_is_asked_of_its_host() {
+async fn reads_the_process_state_from_the_nodes_own_host() {
     let away = || Err(PortError::new(PortErrorKind::Unreachable, "no"));
     for (answer, state) in [
         (Ok(ended(0, LISTENS, "")), ProcessState::Running),
@@ -472,7 +472,7 @@ async fn the_process_is_asked_of_its_host() {
 }
 
 #[tokio::test]
-async fn where_no_host_tells_the_address_is_tried_from_a_host_that_stays() {
+async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report() {
     for (answer, state) in [
         (Ok(PortState::Open), ProcessState::Running),
         (Ok(PortState::Closed), ProcessState::Stopped),
@@ -513,7 +513,7 @@ fn expect_look(mock: &mut MockHostTransport, answer: CommandOutput) {
 }
 
 #[tokio::test]
-async fn a_fresh_host() {
+async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
     let mut mock = MockHostTransport::new();
     let answer = format!(
         "Kclock 5.1\0Kuser ops\0Sabsent\0Kversion-state 0\0Kversion {VERSION}\0T\0L00000000:6699\0E\0Kclock 5.2\0Z0\0"
@@ -532,7 +532,7 @@ async fn a_fresh_host() {
 }
 
 #[tokio::test]
-async fn a_host_in_use() {
+async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
     let mut mock = MockHostTransport::new();
     let answer = "Sdir\0Nkwbase.start_mode\0NCURRENT\0Nkwbase.start_mode\0Kversion-state absent\0T\0L00000000:1F90\0E\0Z0\0";
     expect_look(&mut mock, ended(0, answer, ""));
@@ -544,7 +544,7 @@ async fn a_host_in_use() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_had_is_unknown() {
+async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
     for answer in [ended(1, "", "boom"), ended(0, "Sabsent\0E\0", ""), ended(0, "something else\n", "")] {
         let mut mock = MockHostTransport::new();
         expect_look(&mut mock, answer);
@@ -558,7 +558,7 @@ async fn what_cannot_be_had_is_unknown() {
 }
 
 #[tokio::test]
-async fn what_a_host_reaches_is_probed_from_there_all_at_once() {
+async fn reach_probes_each_address_from_the_host() {
     let mut mock = MockHostTransport::new();
     mock.expect_probe().times(2).withf(|host, _, _| host.as_str() == "n4").returning(|_, to, _| {
         match to.as_str() {
@@ -573,7 +573,7 @@ async fn what_a_host_reaches_is_probed_from_there_all_at_once() {
 }
 
 #[tokio::test]
-async fn a_host_that_does_not_answer_is_an_error() {
+async fn inspecting_an_unreachable_or_unconfigured_host_fails() {
     let mut mock = MockHostTransport::new();
     mock.expect_run().return_once(|_, _| Err(PortError::new(PortErrorKind::Unreachable, "no route")));
     assert_eq!(kwbase(mock).inspect(&"n4".into()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
@@ -582,7 +582,7 @@ async fn a_host_that_does_not_answer_is_an_error() {
 }
 
 #[tokio::test]
-async fn inside_a_container_everything_goes_through_the_prefix() {
+async fn inspects_a_container_through_its_exec_prefix() {
     let mut inside = host("c1");
     inside.exec_prefix = ["docker", "exec", "-i", "kw"].map(String::from).to_vec();
     inside.output_file = Some("/var/log/kw.start.log".into());
@@ -651,7 +651,7 @@ async fn inside_a_container_everything_goes_through_the_prefix() {
 /// The plan must compare a unit with the same configuration as the start does. That includes the stores, but
 /// not the time-series directories, although those are inspected like stores.
 #[tokio::test]
-async fn what_owns_a_node_is_told_with_the_description() {
+async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
     let looks = async |owner: Owner, prefix: &[&str]| {
         let mut mock = MockHostTransport::new();
         let answer = "Kclock 1.0\0Kuser ops\0Kclock 1.1\0Z1\0";
@@ -688,7 +688,7 @@ async fn what_owns_a_node_is_told_with_the_description() {
 
 /// An advertised address may be behind NAT, but a listen address must belong to the machine.
 #[tokio::test]
-async fn the_addresses_that_a_node_binds_are_held_against_those_of_the_machine() {
+async fn finds_listen_addresses_that_the_machine_does_not_have() {
     let looks = async |owner: Owner, prefix: &[&str]| {
         let mut mock = MockHostTransport::new();
         let answer = "Kclock 1.0\0Sabsent\0Kversion-state absent\0Kaddress 127.0.0.0/8\0Kaddress 10.0.0.8/32\0E\0Kclock 1.1\0Z0\0";
@@ -717,7 +717,7 @@ async fn the_addresses_that_a_node_binds_are_held_against_those_of_the_machine()
 
 /// Gateways without a configured host are skipped, because no command can have run there.
 #[tokio::test]
-async fn what_goes_on_is_looked_for_where_it_can_have_begun() {
+async fn searches_only_configured_gateway_hosts_for_a_running_decommission() {
     let mark = |via: &[Option<&str>]| BegunMark {
         nodes: vec![NodeId(4)],
         hosts: vec!["n4".into()],
@@ -736,7 +736,7 @@ async fn what_goes_on_is_looked_for_where_it_can_have_begun() {
 
 /// Two listen addresses of a node may conflict. Addresses that are not configured have KWDB's defaults.
 #[tokio::test]
-async fn addresses_of_a_node_that_exclude_each_other() {
+async fn detects_conflicting_listen_addresses_of_a_node() {
     type Change = fn(&mut KwbaseHost);
     let clashes = async |build: &str, change: Change| {
         let mut mock = MockHostTransport::new();
@@ -784,7 +784,7 @@ async fn addresses_of_a_node_that_exclude_each_other() {
 }
 
 #[test]
-fn hosts_are_checked_and_the_transport_may_be_dynamic() {
+fn constructor_validates_hosts_and_accepts_a_dyn_transport() {
     let twice = Kwbase::new(Arc::new(MockHostTransport::new()), ["n1", "n1"].map(host)).unwrap_err();
     assert_eq!(twice.to_string(), "host n1: name: appears twice; give each host a name of its own");
     let mut broken = host("n1");

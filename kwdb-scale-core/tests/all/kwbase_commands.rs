@@ -29,7 +29,7 @@ fn snapshot(lines: &[CommandLine]) -> String {
 }
 
 #[test]
-fn commands_of_the_page() {
+fn builds_the_commands_of_the_scaling_page() {
     let gateway = Address::new("10.0.0.1:26257");
     let leaving = Address::new("10.0.0.4:26257");
     let mut lines = Vec::new();
@@ -47,7 +47,7 @@ fn commands_of_the_page() {
 }
 
 #[test]
-fn commands_beside_the_page() {
+fn builds_the_commands_that_the_scaling_page_omits() {
     let host = insecure();
     let gateway = Address::new("10.0.0.1:26257");
     let all =
@@ -66,7 +66,7 @@ fn commands_beside_the_page() {
 }
 
 #[test]
-fn a_start_with_everything() {
+fn builds_a_start_command_with_every_option() {
     let text = r#"{
         "name": "box", "program": "/kaiwudb/bin/kwbase", "exec_prefix": ["docker", "exec", "-i", "kw"],
         "security": {"certs": {"certs_dir": "/kaiwudb/certs"}},
@@ -102,7 +102,7 @@ fn a_start_with_everything() {
 }
 
 #[test]
-fn defaults_are_the_page_s() {
+fn host_defaults_match_kwdbs_manual() {
     let host: KwbaseHost = serde_json::from_str(r#"{"name": "n1", "security": "insecure"}"#).unwrap();
     assert_eq!(host, KwbaseHost::new("n1", Security::Insecure));
     host.validate().unwrap();
@@ -116,7 +116,7 @@ fn defaults_are_the_page_s() {
 }
 
 #[test]
-fn brpc_addr_by_release() {
+fn passes_brpc_addr_only_since_v3() {
     let flag = |version: Option<Version>| {
         let line = insecure().start(&StartMode::MultiReplica, &seeds(), version).unwrap();
         line.argv().iter().find(|a| a.starts_with("--brpc-addr")).cloned()
@@ -127,7 +127,7 @@ fn brpc_addr_by_release() {
 }
 
 #[test]
-fn what_would_mean_something_else_cannot_be_built() {
+fn rejects_commands_with_missing_or_malformed_arguments() {
     let host = insecure();
     let gateway = Address::new("10.0.0.1:26257");
     let start = |mode: StartMode, join: &[&str]| {
@@ -156,7 +156,7 @@ fn what_would_mean_something_else_cannot_be_built() {
 }
 
 #[test]
-fn descriptions_that_make_no_sense_name_field_reason_and_cure() {
+fn invalid_host_configuration_reports_field_reason_and_cure() {
     type Spoil = fn(&mut KwbaseHost);
     let cases: [(&str, Spoil); 24] = [
         ("name: is empty", |h| h.name = "".into()),
@@ -202,7 +202,7 @@ fn descriptions_that_make_no_sense_name_field_reason_and_cure() {
 }
 
 #[test]
-fn forbidden_flags_are_those_that_have_a_field() {
+fn rejects_extra_flags_that_the_library_sets_itself() {
     for flag in ["host", "insecure", "certs-dir", "store", "join", "background", "brpc-addr", "url", "format"]
     {
         let mut host = insecure();
@@ -212,7 +212,7 @@ fn forbidden_flags_are_those_that_have_a_field() {
 }
 
 #[test]
-fn environment_goes_with_the_command() {
+fn passes_environment_variables_to_the_command() {
     let mut host = insecure();
     host.env.insert("KWBASE_SCAN_INTERVAL".into(), "5m".into());
     let plain = host.version().command(Duration::from_secs(1));

@@ -109,7 +109,7 @@ fn first_fields(text: &str) -> Vec<u32> {
 }
 
 #[test]
-fn every_file_parses_or_is_listed() {
+fn every_recording_parses_or_is_a_listed_exception() {
     let mut failing = failures();
     let mut for_people: BTreeSet<&str> = NOT_FOR_MACHINES.iter().copied().collect();
     let (mut statuses, mut marks) = (0, 0);
@@ -188,7 +188,7 @@ fn every_file_parses_or_is_listed() {
 }
 
 #[test]
-fn status_to_the_last_column() {
+fn parses_every_column_of_node_status() {
     let rows = parse::node_status(&stdout("20-status-3/--all.csv.txt")).unwrap();
     let row = &rows[1];
     assert_eq!(row.node_id, NodeId(2));
@@ -217,7 +217,7 @@ fn status_to_the_last_column() {
 }
 
 #[test]
-fn csv_and_tsv_say_the_same() {
+fn csv_and_tsv_parse_to_the_same_rows() {
     let csv = parse::node_status(&stdout("20-status-3/format-csv.txt")).unwrap();
     let tsv = parse::node_status(&stdout("20-status-3/format-tsv.txt")).unwrap();
     assert_eq!(csv, tsv);
@@ -233,7 +233,7 @@ fn a_removed_node_stays_in_the_decommission_view() {
 }
 
 #[test]
-fn decommission_tables_in_order_and_the_closing_sentence() {
+fn parses_decommission_progress_tables_and_the_final_message() {
     let out =
         parse::decommission(&stdout("43-decommission-finish/01-decommission-4-wait-all-csv.txt")).unwrap();
     let replicas: Vec<u64> = out.tables.iter().map(|t| t[0].replicas).collect();
@@ -261,7 +261,7 @@ fn decommission_tables_in_order_and_the_closing_sentence() {
 }
 
 #[test]
-fn warnings_are_kept_and_are_no_errors() {
+fn parses_warnings_without_treating_them_as_errors() {
     let said = |f: &str| output::diagnostics(&recording(f).output.stderr);
     let again = said("43-decommission-finish/06-decommission-4-again-none.txt");
     assert_eq!(again.warnings, ["node 4 is already decommissioning or decommissioned"]);
@@ -276,7 +276,7 @@ fn warnings_are_kept_and_are_no_errors() {
 }
 
 #[test]
-fn errors_taken_apart() {
+fn parses_message_sqlstate_and_hint_of_an_error() {
     let said = |f: &str| output::diagnostics(&recording(f).output.stderr);
     let drained = said("62-five-nodes/07c-status-via-drained.txt");
     assert_eq!(drained.error.as_deref(), Some("server is not accepting clients"));
@@ -296,7 +296,7 @@ fn errors_taken_apart() {
 }
 
 #[test]
-fn error_messages_are_one_line_with_everything_in_the_source() {
+fn error_messages_are_one_line_and_their_source_has_the_details() {
     for (file, _) in failures() {
         let r = recording(file);
         let error = classify(&HostName::new("n1"), "node status", &r.output);
@@ -313,7 +313,7 @@ fn error_messages_are_one_line_with_everything_in_the_source() {
 }
 
 #[test]
-fn starts() {
+fn successful_start_output_is_no_failure_and_its_banner_is_hidden() {
     for file in STARTS {
         let text = std::fs::read_to_string(observed().join(file)).unwrap();
         assert_eq!(output::start_failure(&text), None, "{file}");
@@ -323,7 +323,7 @@ fn starts() {
 }
 
 #[test]
-fn columns_may_drift() {
+fn tolerates_reordered_added_and_missing_columns() {
     // This output has reordered, added and missing columns, a NULL, a time with an offset, quotes, a login
     // banner and CRLF.
     let text = "Welcome to host n1\r\n\"is_live\",status,started_at,\"id\",address,locality\r\n\
@@ -337,7 +337,7 @@ fn columns_may_drift() {
 }
 
 #[test]
-fn what_cannot_be_trusted_is_an_error() {
+fn rejects_malformed_or_incomplete_output() {
     let no_header = parse::node_status("ERROR: no\n").unwrap_err();
     assert!(matches!(no_header, ParseError::NoHeader { .. }));
     let short = parse::node_status("id,address,is_live\n1,a:1,true\n2,b:1\n").unwrap_err();
@@ -356,7 +356,7 @@ fn what_cannot_be_trusted_is_an_error() {
 }
 
 #[test]
-fn timestamps_with_and_without_zone() {
+fn parses_timestamps_with_and_without_an_offset() {
     let expected = "2026-11-23T12:54:11.2Z";
     for text in ["2026-11-23 12:54:11.2", "2026-11-23 12:54:11.2+00:00", "2026-11-23 20:54:11.2 +08:00"] {
         assert_eq!(parse::timestamp(text).map(|t| t.to_string()).as_deref(), Some(expected), "{text}");

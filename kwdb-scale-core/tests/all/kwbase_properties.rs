@@ -55,7 +55,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn a_shell_gives_back_what_was_quoted(args in proptest::collection::vec(hostile(), 1..8)) {
+    fn quoted_arguments_round_trip_through_a_real_shell(args in proptest::collection::vec(hostile(), 1..8)) {
         prop_assert_eq!(words(&quote::line(&args)), args);
     }
 }
@@ -78,7 +78,7 @@ proptest! {
     }
 
     #[test]
-    fn rows_come_back_as_they_were_written(
+    fn status_rows_round_trip_through_csv_and_tsv(
         ids in proptest::collection::vec(any::<u32>(), 0..6),
         locality in "[a-z=,\" ]{0,10}",
         separator in prop_oneof![Just(b','), Just(b'\t')],
@@ -94,7 +94,7 @@ proptest! {
     }
 
     #[test]
-    fn no_host_that_validates_builds_a_start_without_join(
+    fn every_start_command_has_a_join_list(
         listen in proptest::option::of("[a-z:0-9,.-]{0,12}"),
         join in proptest::collection::vec("[a-z]{1,2}(:1)?", 0..3),
     ) {
@@ -111,7 +111,7 @@ proptest! {
     }
 
     #[test]
-    fn ids_are_sorted_and_single(nodes in proptest::collection::vec(1u32..9, 1..8)) {
+    fn node_ids_in_a_command_are_sorted_and_deduplicated(nodes in proptest::collection::vec(1u32..9, 1..8)) {
         let host = KwbaseHost::new("h", Security::Insecure);
         let given: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
         let line = host.node_recommission(&Address::new("a:1"), &given).unwrap();

@@ -23,7 +23,7 @@ fn text(plan: &Plan) -> String {
 }
 
 #[test]
-fn texts_of_plans() {
+fn plan_texts_match_the_snapshots() {
     let five = Cluster::new(5);
     let during = Options { redistribution: Redistribution::OffDuring, ..Options::default() };
     insta::assert_snapshot!("scale_out_by_two", text(&made(&five, scale_out(&[6, 7]), during)));
@@ -37,7 +37,7 @@ fn texts_of_plans() {
 }
 
 #[test]
-fn a_node_that_was_left_drained_is_stopped_by_a_plan_of_its_own() {
+fn a_later_scale_in_stops_a_node_that_was_left_drained() {
     let mut five = Cluster::new(5);
     five.mark(5);
     five.empty(5);
@@ -50,13 +50,13 @@ fn a_node_that_was_left_drained_is_stopped_by_a_plan_of_its_own() {
 }
 
 #[test]
-fn a_request_that_is_true_gives_an_empty_plan() {
+fn a_fulfilled_request_gives_an_empty_plan() {
     let plan = made(&Cluster::new(4), reach(&[1, 2, 3, 4]), Options::default());
     assert!(plan.is_empty(), "{plan}");
 }
 
 #[test]
-fn the_same_input_gives_the_same_bytes() {
+fn the_same_input_gives_byte_identical_plans() {
     let cluster = Cluster::new(5);
     let first = made(&cluster, scale_in(&[5]), Options::default()).to_json().unwrap();
     assert_eq!(first, made(&cluster, scale_in(&[5]), Options::default()).to_json().unwrap());
@@ -68,7 +68,7 @@ fn the_same_input_gives_the_same_bytes() {
 }
 
 #[test]
-fn json_is_read_back_and_edits_are_noticed() {
+fn plan_json_round_trips_and_edits_are_detected() {
     let plan = made(&Cluster::new(5), scale_in(&[5]), Options::default());
     let json = plan.to_json().unwrap();
     assert_eq!(Plan::from_json(&json).unwrap(), plan);
@@ -80,7 +80,7 @@ fn json_is_read_back_and_edits_are_noticed() {
 }
 
 #[test]
-fn differences_are_lines() {
+fn diff_shows_removed_and_added_lines() {
     let cluster = Cluster::new(6);
     let one = made(&cluster, scale_in(&[6]), Options::default());
     let two = made(&cluster, scale_in(&[5, 6]), Options::default());

@@ -37,7 +37,7 @@ fn refused(answer: &Answer, objection: &str) {
 }
 
 #[test]
-fn a_removed_node_is_told_by_what_was_seen() {
+fn a_removed_node_is_safe_to_wipe_with_evidence() {
     let answer = asked(|_| {});
     assert!(answer.is_yes(), "{answer}");
     assert!(has(&answer, EMPTY) && has(&answer, MARKED), "{answer}");
@@ -49,7 +49,7 @@ fn a_removed_node_is_told_by_what_was_seen() {
 }
 
 #[test]
-fn what_speaks_against_it_is_no_evidence_for_it() {
+fn wipe_is_refused_if_replicas_remain_or_are_unknown() {
     let count = asked(|o| o.nodes.get_mut(&GONE).unwrap().replicas = Fact::Known(3));
     refused(&count, "3 ranges have a replica on node 5");
     let unknown = asked(|o| o.nodes.get_mut(&GONE).unwrap().replicas = Fact::unknown("nobody counted"));
@@ -71,7 +71,7 @@ fn what_speaks_against_it_is_no_evidence_for_it() {
 }
 
 #[test]
-fn a_class_that_liveness_contradicts_is_no_proof() {
+fn wipe_is_refused_if_liveness_contradicts_the_removal() {
     let bit = asked(|o| o.nodes.get_mut(&GONE).unwrap().decommissioning = Fact::Known(false));
     let unread = asked(|o| o.nodes.get_mut(&GONE).unwrap().decommissioning = Fact::unknown("NULL"));
     let alive = asked(|o| {
@@ -86,7 +86,7 @@ fn a_class_that_liveness_contradicts_is_no_proof() {
 }
 
 #[test]
-fn a_view_that_disagrees_or_none_at_all_refuses() {
+fn wipe_is_refused_if_a_second_gateway_disagrees_or_is_missing() {
     let disagrees = asked(|o| {
         let Fact::Known(rows) = &mut o.other_views[0].liveness else { return };
         rows.iter_mut().find(|r| r.node_id == GONE).unwrap().decommissioning = Some(false);
@@ -104,7 +104,7 @@ fn a_view_that_disagrees_or_none_at_all_refuses() {
 }
 
 #[test]
-fn a_node_that_died_may_hold_the_only_copy_of_time_series_rows() {
+fn wipe_is_refused_if_a_dead_node_may_hold_the_only_time_series_copy() {
     let with = |period: &str, kind: RangeKind, was_stopped: bool| {
         let mut cluster = Cluster::new(5);
         cluster.remove(5);
@@ -139,7 +139,7 @@ fn with_host(change: impl FnOnce(&mut HostFacts)) -> Answer {
 }
 
 #[test]
-fn a_directory_that_is_in_use_is_not_wiped() {
+fn wipe_is_refused_if_a_process_uses_the_directory() {
     let free = with_host(|_| {});
     assert!(free.is_yes() && has(&free, "no process uses the directories of host h5"), "{free}");
     let used =
@@ -162,7 +162,7 @@ fn a_directory_that_is_in_use_is_not_wiped() {
 }
 
 #[test]
-fn the_last_node_of_a_directory_must_be_the_removed_one() {
+fn wipe_is_refused_if_another_node_last_used_the_directory() {
     let by = |address: &str| with_host(|h| h.stores[0].advertised = Fact::Known(Some(address.into())));
     let members = by(address(4).as_str());
     refused(&members, "/data/n5 of host h5 belongs to node 4, which is a live member");
@@ -186,7 +186,7 @@ fn stopping(nodes: &[u32], change: impl FnOnce(&mut Cluster)) -> Answer {
 }
 
 #[test]
-fn one_of_five_may_be_stopped_and_two_neighbours_may_not() {
+fn stop_is_allowed_for_one_of_five_nodes_but_not_for_two_that_share_ranges() {
     let one = stopping(&[5], |_| {});
     assert!(one.is_yes() && has(&one, "9 of 9 ranges keep their quorum"), "{one}");
     refused(&stopping(&[4, 5], |_| {}), "would have no quorum");
@@ -194,7 +194,7 @@ fn one_of_five_may_be_stopped_and_two_neighbours_may_not() {
 }
 
 #[test]
-fn what_is_down_or_goes_down_counts_as_gone() {
+fn dead_or_draining_nodes_do_not_count_towards_a_quorum() {
     refused(&stopping(&[5], |c| c.kill(4)), "would have no quorum");
     refused(&stopping(&[5], |c| c.live_row(4).draining = Some(true)), "would have no quorum");
     refused(&stopping(&[5], |c| c.live_row(4).draining = None), "would have no quorum");
@@ -207,7 +207,7 @@ fn what_is_down_or_goes_down_counts_as_gone() {
 }
 
 #[test]
-fn what_is_not_known_is_no_leave_to_stop() {
+fn stop_is_refused_if_nodes_or_ranges_are_unknown() {
     refused(&stopping(&[], |_| {}), "no node was named");
     refused(&stopping(&[9], |_| {}), "was never in this cluster");
     refused(&stopping(&[5], |c| c.ranges.clear()), "returned no ranges");

@@ -524,7 +524,7 @@ fn branches(name: &str, pointer: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn schemas_are_valid_and_described() {
+fn schemas_are_valid_and_describe_every_property() {
     for name in NAMES {
         let schema = schema(name);
         assert_eq!(jsonschema::meta::validate(&schema).map_err(|e| e.to_string()), Ok(()), "{name}");
@@ -557,7 +557,7 @@ fn undescribed_properties(value: &Value, at: &str, found: &mut Vec<String>) {
 }
 
 #[test]
-fn plans_fit() {
+fn plans_match_their_schema() {
     for plan in plans() {
         let text = plan.to_json().unwrap();
         fits("plan", &serde_json::from_str(&text).unwrap());
@@ -566,17 +566,17 @@ fn plans_fit() {
 }
 
 #[test]
-fn observations_fit() {
+fn observations_match_their_schema() {
     values(&observations()).iter().for_each(|v| fits("observation", v));
 }
 
 #[test]
-fn journal_lines_fit() {
+fn journal_lines_match_their_schema() {
     journal_lines().iter().for_each(|v| fits("journal", v));
 }
 
 #[test]
-fn events_fit() {
+fn events_match_their_schema() {
     event_lines().iter().for_each(|v| fits("event", v));
     for event in events() {
         assert_eq!(Progress::from_json(&event.to_json().unwrap()).unwrap(), event);
@@ -622,7 +622,7 @@ fn variants_of_types_and_schemas_agree() {
 
 /// Ensures that a variant cannot be added to a type and its schema without a sample value that tests it.
 #[test]
-fn the_values_show_every_variant() {
+fn sample_values_cover_every_variant() {
     let tags = |values: Vec<Value>| -> BTreeSet<String> {
         let tag = |v: &Value| match v {
             Value::String(word) => word.clone(),
@@ -720,7 +720,7 @@ fn another_major_version_is_refused() {
 }
 
 #[test]
-fn what_is_wrong_does_not_fit() {
+fn schemas_reject_invalid_documents() {
     let good = serde_json::to_value(&plans()[2]).unwrap();
     type Edit = fn(&mut Value);
     let wrong: [(&str, Edit); 8] = [

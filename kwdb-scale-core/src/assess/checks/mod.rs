@@ -601,7 +601,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_refuses_a_plan_runs_at_the_start_with_its_inputs() {
+    fn every_check_that_can_refuse_a_plan_runs_again_at_the_start() {
         for check in
             CATALOGUE.iter().filter(|check| check.runs(When::Plan) && check.severities.contains(&REFUSE))
         {
@@ -613,7 +613,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resumed_mark_is_not_refused_for_the_stop_or_by_the_caller() {
+    fn resumed_decommission_skips_the_stop_trial_and_custom_checks() {
         assert!(!Input::StopTrial.is_needed(When::Mark) && !Input::Caller.is_needed(When::Mark));
     }
 }

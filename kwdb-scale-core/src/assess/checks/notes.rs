@@ -168,7 +168,7 @@ mod tests {
     use super::expected_moves;
 
     #[test]
-    fn batches_move_what_lands_on_nodes_that_leave_later_again() {
+    fn smaller_batches_need_more_replica_moves() {
         // Measured on KWDB V3.2.1 with 657 ranges: removing two of six nodes took 616 moves together and 717
         // one at a time. Three of six took 957 and 1205.
         assert_eq!(expected_moves(&[320, 320], 2, 6), 640);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn certificates_that_will_not_do() {
+fn refuses_a_new_host_with_unusable_certificates() {
     type Change = fn(&mut CertificateDirectory);
     let remove: Change = |dir| dir.files.retain(|f| f.name != "node.crt");
     let cases: [(Change, &str); 9] = [
@@ -87,7 +87,7 @@ fn a_node_may_have_a_separate_client_certificate() {
 }
 
 #[test]
-fn damaged_certificates() {
+fn damaged_certificates_refuse_a_new_host_and_warn_on_a_member() {
     type Change = fn(&mut CertificateDirectory);
     fn broken(dir: &mut CertificateDirectory, name: &str) {
         let file = dir.files.iter_mut().find(|f| f.name == name).unwrap();
@@ -150,7 +150,7 @@ fn damaged_certificates() {
 }
 
 #[test]
-fn keys_of_the_authority() {
+fn reports_a_world_readable_ca_key_and_refuses_to_remove_its_last_copy() {
     let mut scene = Scene::secure();
     scene.directory(2).files.push(file("ca.key", 0o644, None));
     scene.warns("ca-key-open", &["host h2: /etc/kaiwudb/certs/ca.key (mode 644)"]);
@@ -262,7 +262,7 @@ fn keys_of_the_authority() {
 }
 
 #[test]
-fn a_leaving_host_that_nobody_could_look_at_may_hold_the_only_key() {
+fn refuses_an_uninspected_leaving_host_that_may_hold_the_only_ca_key() {
     let of = |scene: &Scene, operation: Goal, check: &str| {
         let found = scene.assess(operation).findings;
         found.into_iter().find(|f| f.check == check).map(|f| (f.severity, f.to_string()))
@@ -369,7 +369,7 @@ fn refusals(scene: &Scene, authority: Fact<AuthorityFacts>, request: Request, ch
 }
 
 #[test]
-fn an_authority_whose_key_everybody_may_read_where_it_lies() {
+fn warns_about_a_world_readable_ca_key_on_the_operators_machine() {
     let mut scene = Scene::secure();
     for (mode, open) in [(Some(0o644), true), (Some(0o600), false), (None, false)] {
         let mut facts = looked_at(&mut scene);
@@ -384,7 +384,7 @@ fn an_authority_whose_key_everybody_may_read_where_it_lies() {
 }
 
 #[test]
-fn an_authority_that_cannot_issue() {
+fn refuses_if_the_ca_cannot_issue_certificates() {
     type Change = fn(&mut AuthorityFacts);
     let cases: [(Change, [&str; 2]); 5] = [
         (|_| {}, ["", ""]),
@@ -420,7 +420,7 @@ fn an_authority_that_cannot_issue() {
 }
 
 #[test]
-fn the_authority_that_was_looked_at_counts_as_far_as_it_is_proven() {
+fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
     type Change = fn(&mut AuthorityFacts);
     let operators: Change = |f| {
         f.key_file =
@@ -477,7 +477,7 @@ fn the_authority_that_was_looked_at_counts_as_far_as_it_is_proven() {
 }
 
 #[test]
-fn a_certificate_of_root_that_nobody_can_log_in_with() {
+fn warns_about_an_unusable_root_client_certificate() {
     type Change = fn(&mut CertificateDirectory);
     let cases: [(Change, &str); 4] = [
         (|dir| certificate_of(dir, "client.root.crt").issuer = "CN=Else".into(), "but by CN=Else"),

@@ -34,7 +34,7 @@ fn spread_evenly(scene: &mut Scene, kind: RangeKind) {
 }
 
 #[test]
-fn time_series_disks_that_are_too_full() {
+fn refuses_if_a_time_series_disk_would_be_too_full() {
     let with = |used: [u64; 5]| {
         let mut scene = Scene::new();
         spread_evenly(&mut scene, RangeKind::TimeSeries);
@@ -84,7 +84,7 @@ fn time_series_disks_that_are_too_full() {
 }
 
 #[test]
-fn time_series_data_that_leaves_a_shared_disk_needs_room_too() {
+fn time_series_data_from_a_leaving_nodes_store_also_needs_room() {
     let mut scene = Scene::new();
     series(&mut scene, 4, "/ts", 925);
     assert!(!scene.assess(scale_in(&[5])).refused(), "there is no such data");
@@ -149,7 +149,7 @@ fn a_time_series_disk_that_receives_nothing_may_be_full() {
 }
 
 #[test]
-fn a_lost_machine_has_as_much_time_series_data_for_each_replica_as_the_others() {
+fn estimates_time_series_data_of_a_lost_machine_from_its_peers() {
     let with = |used| {
         let mut scene = Scene::new();
         spread_evenly(&mut scene, RangeKind::TimeSeries);
@@ -199,7 +199,7 @@ fn lack_of_room_in_a_store_does_not_block_a_repair() {
 }
 
 #[test]
-fn the_new_host_needs_room_for_all_that_leaves() {
+fn a_replacement_host_needs_room_for_all_data_of_the_leaving_node() {
     let scene = three_and_a_new_host(600, 400);
     scene.finds(
         replace(&[3], &[NEW]),
@@ -226,7 +226,7 @@ fn the_store_of_the_new_host_needs_room_if_no_other_member_can_take_the_data() {
 }
 
 #[test]
-fn a_scale_out_needs_room_for_what_is_balanced_onto_the_new_host() {
+fn a_new_host_needs_room_for_its_rebalanced_share() {
     let mut scene = three_and_a_new_host(960, 300);
     let [refusal] = &lacks_room(&scene, scale_out(&[NEW]))[..] else {
         panic!("full members are no reason to refuse")
@@ -237,7 +237,7 @@ fn a_scale_out_needs_room_for_what_is_balanced_onto_the_new_host() {
 }
 
 #[test]
-fn time_series_data_in_a_store_is_judged_by_the_figures_of_that_store() {
+fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
     let mut scene = Scene::new();
     figures(&mut scene, 4, 1000, 60, 940);
     figures(&mut scene, 5, 1000, 980, 20);
@@ -257,7 +257,7 @@ fn time_series_data_in_a_store_is_judged_by_the_figures_of_that_store() {
 }
 
 #[test]
-fn time_series_data_beside_the_store_is_not_in_its_figures() {
+fn time_series_data_outside_the_store_is_checked_with_the_hosts_usage() {
     let mut scene = Scene::new();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     series(&mut scene, 4, "/", 940);
@@ -273,7 +273,7 @@ fn time_series_data_beside_the_store_is_not_in_its_figures() {
 
 /// KWDB reports the sum of the file systems of the store and of `--ts-store`.
 #[test]
-fn a_large_time_series_disk_does_not_hide_the_disk_of_the_store() {
+fn a_large_time_series_disk_does_not_hide_a_full_store() {
     let with = |free: u64| {
         let mut scene = Scene::new();
         for node in 1..=NEW {
@@ -296,7 +296,7 @@ fn a_large_time_series_disk_does_not_hide_the_disk_of_the_store() {
 }
 
 #[test]
-fn nodes_of_one_machine_share_the_room_of_a_disk() {
+fn nodes_on_one_machine_share_the_free_space_of_a_disk() {
     let with = |on_one_machine: &[u32], used: [u64; 5]| {
         let mut scene = Scene::new();
         spread_evenly(&mut scene, RangeKind::TimeSeries);
@@ -317,7 +317,7 @@ fn nodes_of_one_machine_share_the_room_of_a_disk() {
 }
 
 #[test]
-fn a_store_that_is_not_there_tells_nothing_of_a_disk() {
+fn disk_usage_is_unknown_if_the_configured_store_is_missing() {
     let mut scene = Scene::new();
     series(&mut scene, 4, "/ts", 100);
     scene.cluster.host_mut(3).stores[0].content = Fact::Known(StoreContent::Absent);
@@ -326,7 +326,7 @@ fn a_store_that_is_not_there_tells_nothing_of_a_disk() {
 }
 
 #[test]
-fn disks_and_rights() {
+fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
     let with = |size: u64, free: u64| {
         let mut scene = Scene::new();
         let space = Space { source: "/dev/sdb".into(), mount: "/data".into(), size, free };
@@ -400,7 +400,7 @@ fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
 }
 
 #[test]
-fn a_new_store_on_the_root_file_system_is_unlike_those_on_data_disks() {
+fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
     let mut scene = Scene::new();
     for node in 1..NEW {
         let Fact::Known(space) = &mut scene.machine(node).file_systems[0].space else { panic!() };

@@ -130,7 +130,7 @@ impl Scene {
 }
 
 #[test]
-fn fit_machines_are_nothing_to_speak_of() {
+fn suitable_machines_cause_no_warning() {
     for scene in [Scene::new(), Scene::secure()] {
         for operation in [scale_out(&[NEW]), scale_in(&[5]), replace(&[5], &[NEW])] {
             let assessment = scene.assess(operation);
@@ -146,7 +146,7 @@ fn fit_machines_are_nothing_to_speak_of() {
 }
 
 #[test]
-fn installed_for_something_else() {
+fn reports_an_installation_with_another_mode_security_or_method() {
     let change = |change: &dyn Fn(&mut Installed)| {
         let mut scene = Scene::new();
         let mut installed = installed(STORE);
@@ -172,7 +172,7 @@ fn installed_for_something_else() {
 }
 
 #[test]
-fn a_unit_that_a_reboot_would_not_start() {
+fn warns_about_a_disabled_unit() {
     let mut scene = Scene::new();
     let unit = Unit { enabled: "disabled".into(), ..unit("inactive", None) };
     scene.machine(NEW).unit = Fact::Known(Some(unit));
@@ -183,7 +183,7 @@ fn a_unit_that_a_reboot_would_not_start() {
 }
 
 #[test]
-fn something_runs_there() {
+fn refuses_a_new_host_that_already_runs_kwdb() {
     let mut scene = Scene::new();
     scene.machine(NEW).processes = Fact::Known(vec![process(STORE)]);
     scene.refuses("host-not-running", &["h6", "process 4711", STORE]);
@@ -264,7 +264,7 @@ fn joins(addresses: &[&str]) -> Option<StartLine> {
 }
 
 #[test]
-fn an_address_of_another_machine() {
+fn refuses_a_listen_address_that_the_machine_does_not_have() {
     let mut scene = Scene::new();
     let binds = |scene: &mut Scene, addresses: &[&str]| {
         scene.machine(NEW).binds = addresses.iter().copied().map(Address::new).collect();
@@ -287,7 +287,7 @@ fn an_address_of_another_machine() {
 }
 
 #[test]
-fn limits_below_those_of_the_service() {
+fn reports_resource_limits_below_those_of_kwdbs_service() {
     let mut scene = Scene::new();
     let files = |hard| Fact::Known(Limit { soft: Some(1024), hard: Some(hard) });
     scene.machine(NEW).limits.open_files = files(1955);
@@ -312,7 +312,7 @@ fn limits_below_those_of_the_service() {
 }
 
 #[test]
-fn clocks_are_compared_with_the_members_and_their_doubt_is_granted() {
+fn compares_clocks_with_the_members_allowing_for_uncertainty() {
     let offset = |ms: i64, doubt: i64| {
         Fact::Known(ClockOffset {
             offset: SignedDuration::from_millis(ms),
@@ -434,7 +434,7 @@ fn archives_on_hosts_of_the_script() {
 }
 
 #[test]
-fn hosts_of_members_that_cannot_be_looked_at() {
+fn warns_about_a_members_host_that_cannot_be_inspected() {
     let mut scene = Scene::new();
     let why = "'h4' presented the ssh-ed25519 key SHA256:x, but /root/.ssh/known_hosts line 7 has another: \
                if the key was changed on purpose, correct that line";
@@ -457,7 +457,7 @@ fn certificate_of<'a>(
 
 /// A host configuration that cannot work is refused before anything is changed on the host.
 #[test]
-fn a_start_that_its_description_makes_fail() {
+fn refuses_conflicting_ports_and_an_unwritable_output_file() {
     let mut scene = Scene::new();
     scene.machine(NEW).clashes = vec!["--listen-addr and --brpc-addr have port 26257".into()];
     scene.refuses(
@@ -473,7 +473,7 @@ fn a_start_that_its_description_makes_fail() {
 }
 
 #[test]
-fn a_member_that_would_not_start_again() {
+fn warns_about_a_member_whose_store_lacks_the_start_mode_file() {
     let mut scene = Scene::new();
     let holds = |scene: &mut Scene, names: &[&str]| {
         let store = &mut scene.cluster.host_mut(2).stores[0];
@@ -491,7 +491,7 @@ fn a_member_that_would_not_start_again() {
 }
 
 #[test]
-fn what_lies_about() {
+fn warns_about_leftover_certificate_files() {
     let mut scene = Scene::new();
     let left = Leftover { path: "/tmp/kaiwudb_certs".into(), mode: 0o755, owner: "root".into() };
     scene.machine(3).leftovers = Fact::Known(vec![left]);
@@ -515,7 +515,7 @@ fn what_lies_about() {
 }
 
 #[test]
-fn ways_that_are_shut() {
+fn reports_blocked_connections_between_new_hosts_and_members() {
     let shut = |from: u32, service: Service, state: Fact<PortState>| {
         let mut scene = Scene::new();
         let new = from == NEW;
@@ -552,7 +552,7 @@ fn ways_that_are_shut() {
 }
 
 #[test]
-fn what_could_not_be_told_is_told_once() {
+fn reports_all_unknown_facts_of_a_host_in_one_finding() {
     let mut scene = Scene::new();
     let machine = scene.machine(NEW);
     machine.limits.max_map_count = Fact::unknown("the host did not say");
@@ -586,7 +586,7 @@ fn of_release(build: &str) -> Scene {
 }
 
 #[test]
-fn a_release_that_needs_sudo_is_installed_only_for_root() {
+fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
     for (build, user, is_refused) in
         [("V2.2.2", "kaiwudb", true), ("V2.2.2", "root", false), ("V3.0.0", "kaiwudb", false)]
     {
@@ -611,7 +611,7 @@ fn a_release_that_needs_sudo_is_installed_only_for_root() {
 }
 
 #[test]
-fn only_another_architecture_prevents_a_copy() {
+fn install_is_refused_for_another_architecture_but_not_another_os_version() {
     for (architecture, is_refused) in [(None, false), (Some("riscv64"), true)] {
         let mut scene = of_release("V3.0.0");
         for node in 1..=NEW {
@@ -633,7 +633,7 @@ fn only_another_architecture_prevents_a_copy() {
 }
 
 #[test]
-fn a_release_that_needs_sudo_is_not_started_without_it() {
+fn reports_missing_sudo_only_before_v3() {
     for (build, kind, expected) in [
         ("V2.2.2", RangeKind::TimeSeries, Some(Severity::Refuse)),
         ("V2.2.2", RangeKind::Relational, Some(Severity::Warn)),

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_mount_point_is_not_moved_aside() {
+fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     let mut scene = Scene::new();
     scene.cluster.remove(5);
     scene.machine(5).processes = Fact::Known(Vec::new());
@@ -130,7 +130,7 @@ fn a_mount_point_is_not_moved_aside() {
 }
 
 #[test]
-fn a_store_holds_a_nodes_files_or_somebody_elses() {
+fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
     let said = |scene: &Scene, node: u32, old_data: OldData| {
         let mut observation = scene.cluster.observe();
         observation.reach = scene.reach.clone();
@@ -193,7 +193,7 @@ fn is_offered(text: &str) -> bool {
 }
 
 #[test]
-fn what_is_said_of_old_data_is_one_story() {
+fn findings_about_old_data_do_not_contradict_each_other() {
     let mut scene = Scene::new();
     scene.cluster.remove(5);
     scene.machine(5).processes = Fact::Known(Vec::new());
@@ -247,7 +247,7 @@ fn of_store(scene: &Scene, node: u32, old_data: OldData) -> String {
 }
 
 #[test]
-fn what_a_node_lives_on_is_left_alone() {
+fn never_suggests_clearing_a_store_that_a_node_uses() {
     let with = |change: fn(&mut Cluster)| {
         let mut scene = Scene::new();
         scene.cluster.host_mut(NEW).stores[0].content = scene.cluster.host_mut(4).stores[0].content.clone();
@@ -269,7 +269,7 @@ fn what_a_node_lives_on_is_left_alone() {
 }
 
 #[test]
-fn what_may_be_the_only_copy_of_time_series_rows_is_moved_aside_but_not_deleted() {
+fn a_possible_last_copy_of_time_series_rows_may_be_moved_but_not_deleted() {
     let mut scene = Scene::new();
     scene.cluster.remove(5);
     scene.cluster.ranges[0].kind = RangeKind::TimeSeries;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_unit_whose_node_would_be_none_of_the_cluster() {
+fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
     let mut scene = Scene::new();
     scene.cluster.host_mut(NEW).by_service = true;
     scene.machine(NEW).owner = Owner::Systemd { unit: "kwbase-6".into() };
@@ -54,7 +54,7 @@ fn a_unit_whose_node_would_be_none_of_the_cluster() {
 /// The plan refuses every unit that the start would refuse, because both compare it with the same
 /// configuration.
 #[test]
-fn a_unit_that_would_not_be_started_later() {
+fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
     let mut scene = Scene::secure();
     scene.cluster.host_mut(NEW).by_service = true;
     scene.machine(NEW).owner = Owner::Systemd { unit: "kwbase-6".into() };
@@ -86,7 +86,7 @@ fn a_unit_that_would_not_be_started_later() {
 }
 
 #[test]
-fn a_store_that_the_user_of_the_unit_may_not_write() {
+fn refuses_a_store_that_the_units_user_cannot_write() {
     let rights = |mode, owner: &str, group: &str| {
         let rights = Some(Rights { mode, owner: owner.into(), group: group.into() });
         Writable { directory: STORE.into(), writable: Fact::Known(true), rights }
@@ -115,7 +115,7 @@ fn a_store_that_the_user_of_the_unit_may_not_write() {
 }
 
 #[test]
-fn what_owns_a_leaving_node() {
+fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
     const LEAVING: u32 = 5;
     let refusal = |scene: &mut Scene| -> Option<String> {
         let found = scene.assess(scale_in(&[LEAVING]));
@@ -167,7 +167,7 @@ fn what_owns_a_leaving_node() {
 
 /// A node that is stopped by a signal must have a process that can be found.
 #[test]
-fn a_leaving_node_whose_process_is_not_found() {
+fn refuses_to_stop_a_node_by_signal_if_its_process_is_not_found() {
     const LEAVING: u32 = 5;
     let refusals = |users: Fact<Vec<DirectoryUser>>| {
         let mut scene = Scene::new();
@@ -185,7 +185,7 @@ fn a_leaving_node_whose_process_is_not_found() {
 
 /// Commands for the host reach the wrong machine, or its configuration names another member's store.
 #[test]
-fn the_host_of_a_leaving_node_must_confirm_it() {
+fn refuses_a_leaving_host_whose_store_belongs_to_another_node() {
     for owner in [Owner::Quit, Owner::Pid, Owner::Systemd { unit: "kaiwudb".into() }] {
         let mut scene = Scene::new();
         scene.machine(5).owner = owner;
@@ -205,7 +205,7 @@ fn the_host_of_a_leaving_node_must_confirm_it() {
 
 /// A node that is stopped without its unit or container would be restarted.
 #[test]
-fn a_leaving_node_that_something_keeps_unsaid() {
+fn refuses_to_stop_a_node_whose_unit_or_container_is_not_configured() {
     const LEAVING: u32 = 5;
     let own = process("/data/n5");
     let set = |change: &dyn Fn(&mut Machine, &mut NodeProcess)| {

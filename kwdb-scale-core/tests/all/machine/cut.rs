@@ -18,7 +18,7 @@ fn cut_when_empty(heals_after: Option<usize>) -> (World, End, Vec<Record>) {
 }
 
 #[test]
-fn a_node_that_is_cut_off_is_not_told_to_be_removed() {
+fn a_partitioned_node_is_not_reported_as_removed() {
     let (world, end, _) = cut_when_empty(None);
     assert!(world.nodes[&4].up);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
@@ -33,7 +33,7 @@ fn a_node_that_is_cut_off_is_not_told_to_be_removed() {
 }
 
 #[test]
-fn one_that_is_reached_again_is_stopped() {
+fn a_partitioned_node_is_stopped_once_it_is_reachable_again() {
     let (world, end, _) = cut_when_empty(Some(5));
     assert!(matches!(end, End::Done(_)), "{end:?}");
     prove_end(&world, &[4], &[], &end);

@@ -61,7 +61,7 @@ fn undo(joining: Fact<String>, looks: usize, left: &[&str]) -> (End, usize, i64)
 }
 
 #[test]
-fn undo_waits_for_a_join_that_goes_on_though_its_node_has_joined() {
+fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
     let joining = || Fact::Known("deploy.sh join on host h8 (process 17)".to_owned());
     // The model panics if certificates are restored while the script still runs.
     let (end, times, _) = undo(joining(), 8, &["/etc/kaiwudb/before-join on host h8"]);
@@ -77,7 +77,7 @@ fn undo_waits_for_a_join_that_goes_on_though_its_node_has_joined() {
 }
 
 #[test]
-fn a_join_that_cannot_be_seen_has_its_time() {
+fn undo_waits_before_restoring_if_the_join_script_cannot_be_checked() {
     let (end, times, seconds) = undo(Fact::unknown("its /proc is hidden"), 9999, &["/x on host h8"]);
     // The script's state stays unknown, so the undo waits, restores once, and then stops without claiming
     // success.
@@ -88,7 +88,7 @@ fn a_join_that_cannot_be_seen_has_its_time() {
 /// The node failed to start, perhaps because of the new certificates. The old ones are restored once the
 /// start is known to have ended. If that cannot be checked, the new ones stay.
 #[test]
-fn an_undo_puts_certificates_back_when_the_start_failed() {
+fn undo_restores_certificates_after_a_failed_start() {
     for blind in [false, true] {
         let mut world = World::new(4);
         let mut run = begun(&world, Certificates::Issue);
@@ -119,7 +119,7 @@ fn an_undo_puts_certificates_back_when_the_start_failed() {
 
 /// One host joins, one node leaves, and so on, as with a single spare machine.
 #[test]
-fn nodes_come_and_go_in_turn() {
+fn executes_alternating_joins_and_removals() {
     let world = World::new(5);
     let nodes = [4, 5].map(|n| NodeRef::Id(NodeId(n))).to_vec();
     let options = Options { batch: NonZeroU32::new(1), ..Options::default() };

@@ -360,7 +360,7 @@ fn prove_end(world: &World, leaving: &[u32], joined: &[u32], end: &End) {
 }
 
 #[test]
-fn a_host_that_is_away_for_a_minute_ends_no_operation() {
+fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
     let acts: [Of; 3] = [
         |act| matches!(act, Act::Mark { .. }),
         |act| matches!(act, Act::Confirm { .. }),
@@ -395,7 +395,7 @@ fn a_host_that_is_away_for_a_minute_ends_no_operation() {
 }
 
 #[test]
-fn a_quiet_world_lets_everything_through() {
+fn scale_in_and_scale_out_succeed_without_faults() {
     let world = World::new(5);
     let nodes = vec![NodeRef::Id(NodeId(4)), NodeRef::Host(host(5))];
     let plan = make_plan(&world, Goal::ScaleIn { nodes });
@@ -425,7 +425,7 @@ fn a_quiet_world_lets_everything_through() {
 }
 
 #[test]
-fn a_standstill_is_explained() {
+fn a_stalled_decommission_lists_the_remaining_ranges() {
     let mut world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
     world.moving = false;
@@ -451,7 +451,7 @@ fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
 }
 
 #[test]
-fn servers_are_asked_to_look_sooner() {
+fn requests_to_process_ranges_speed_up_a_scale_in() {
     let (documented, world, end) = scale_in_at(Pace::Server, Queue::Works);
     assert!(world.asked.is_empty() && matches!(end, End::Done(_)), "{end:?}");
     for pace in [Pace::Tail, Pace::Full] {
@@ -478,7 +478,7 @@ fn servers_are_asked_to_look_sooner() {
 }
 
 #[test]
-fn a_node_that_says_that_it_is_not_ready_has_not_joined() {
+fn join_waits_until_the_node_reports_ready() {
     let mut world = World::new(3);
     let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
     world.not_ready = 5;
@@ -536,7 +536,7 @@ fn an_outage_is_reported_at_once_with_each_error() {
 }
 
 #[test]
-fn where_the_queues_fill_servers_are_asked_less() {
+fn sends_fewer_requests_while_the_replicate_queues_grow() {
     let asked = |filling: bool| {
         let mut world = World::new(4);
         // Use enough ranges for several rounds of requests, before polling speeds up near the end.
@@ -555,7 +555,7 @@ fn where_the_queues_fill_servers_are_asked_less() {
 /// With a fifth node, ranges with a replication factor of five need two more replicas. Each gets them when
 /// the scanner reaches it, or immediately on request.
 #[test]
-fn servers_are_asked_to_look_sooner_for_a_new_node() {
+fn requests_to_process_ranges_speed_up_a_scale_out() {
     let scale_out_at = |pace: Pace, queue: Queue| {
         let mut world = World::new(4);
         world.factor = 5;
@@ -580,7 +580,7 @@ fn servers_are_asked_to_look_sooner_for_a_new_node() {
 }
 
 #[test]
-fn a_standstill_is_explained_in_the_servers_words() {
+fn a_stalled_decommission_quotes_the_servers_error() {
     let mut world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
     let words = "0 of 3 live stores are able to take a new replica for the range";
@@ -593,7 +593,7 @@ fn a_standstill_is_explained_in_the_servers_words() {
 }
 
 #[test]
-fn drift_is_listed_and_nothing_is_done() {
+fn refuses_to_start_and_lists_differences_if_the_cluster_changed_since_planning() {
     let world = World::new(5);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
     let mut later = world;
@@ -609,7 +609,7 @@ fn drift_is_listed_and_nothing_is_done() {
 /// A member dies just after the preflight passed. That counts as drift from the plan and is refused, instead
 /// of being waited for.
 #[test]
-fn a_member_that_dies_just_before_the_first_act_is_drift() {
+fn refuses_if_a_member_dies_between_the_preflight_and_the_first_action() {
     let world = World::new(5);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
     let (after, end, records) = Run::new(world, plan).run(&[Mishap::Nothing, Mishap::KillStaying]);
@@ -628,7 +628,7 @@ fn a_member_that_dies_just_before_the_first_act_is_drift() {
 }
 
 #[test]
-fn undo_takes_the_mark_back() {
+fn undo_recommissions_the_node() {
     let world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
     let mishaps: Vec<Mishap> =
@@ -641,7 +641,7 @@ fn undo_takes_the_mark_back() {
 /// The executor was killed while a mark was in flight. The mark takes effect later, so the undo must wait for
 /// it.
 #[test]
-fn undo_waits_for_a_mark_that_goes_on() {
+fn undo_waits_for_a_decommission_command_in_flight() {
     for seconds in [1, 8, 29] {
         let world = World::new(4);
         let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
@@ -656,7 +656,7 @@ fn undo_waits_for_a_mark_that_goes_on() {
 
 /// If the mark does not finish in time, the undo stops without claiming success.
 #[test]
-fn undo_is_not_claimed_while_a_mark_goes_on() {
+fn undo_times_out_if_the_decommission_command_keeps_running() {
     let world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
     let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(200)]);
@@ -669,7 +669,7 @@ fn undo_is_not_claimed_while_a_mark_goes_on() {
 /// If it cannot be checked whether the mark still runs, the undo first waits for the mark's full deadline.
 /// That wait does not count against the undo's own deadline.
 #[test]
-fn undo_waits_where_nothing_can_be_looked_up() {
+fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
     let mut world = World::new(4);
     let mut plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
     plan.policy.join_deadline = plan.policy.act_deadline;
@@ -687,7 +687,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_hostile_world_breaks_no_rule(
+    fn scale_in_breaks_no_safety_rule_under_random_faults(
         mishaps in prop::collection::vec(mishap(), 0..60),
         leave in 1..4_u32,
         batch in prop::option::of((1..3_u32).prop_map(|n| NonZeroU32::new(n).unwrap())),
@@ -703,7 +703,7 @@ proptest! {
     }
 
     #[test]
-    fn replacing_in_a_hostile_world_breaks_no_rule(mishaps in prop::collection::vec(mishap(), 0..60)) {
+    fn replacement_breaks_no_safety_rule_under_random_faults(mishaps in prop::collection::vec(mishap(), 0..60)) {
         let mut world = World::new(4);
         world.owned = mishaps.len() % 2 == 1;
         let nodes = vec![NodeRef::Id(NodeId(4))];

@@ -17,7 +17,7 @@ fn said(older: &Ledger, newer: &Ledger) -> Vec<String> {
 }
 
 #[test]
-fn an_undo_overlaps_with_what_a_newer_operation_has_changed_too() {
+fn undo_conflicts_with_a_newer_operation_that_decommissions_the_same_node() {
     let mark = |nodes: &[u32]| Act::Mark { nodes: nodes.iter().map(|n| NodeId(*n)).collect() };
     let intent = |act| Record::Intent { step: 0, act };
     let mut older = begun(leaving(&[4]));
@@ -33,7 +33,7 @@ fn an_undo_overlaps_with_what_a_newer_operation_has_changed_too() {
 }
 
 #[test]
-fn a_setting_overlaps_as_long_as_the_older_operation_would_put_it_back() {
+fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
     const RATE: &str = "kv.snapshot_rebalance.max_rate";
     let set = |value: &str| {
         let (name, value, old) = (RATE.to_owned(), value.to_owned(), Some("8 MiB".to_owned()));

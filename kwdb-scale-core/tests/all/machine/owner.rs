@@ -17,7 +17,7 @@ fn killed_in_stop(next: Event, away: bool) -> (World, End, Vec<Record>) {
 }
 
 #[test]
-fn the_owner_is_told_after_a_kill_in_the_stop() {
+fn resume_and_undo_disable_the_service_after_a_crash_during_the_stop() {
     let (world, end, _) = killed_in_stop(Event::Start, false);
     assert!(matches!(end, End::Done(_)), "{end:?}");
     prove_end(&world, &[4], &[], &end);
@@ -29,7 +29,7 @@ fn the_owner_is_told_after_a_kill_in_the_stop() {
 }
 
 #[test]
-fn an_owner_that_cannot_be_told_is_said() {
+fn reports_a_service_that_cannot_be_disabled() {
     let (_, end, _) = killed_in_stop(Event::Start, true);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert!(stopped.message.contains("stopping h4 (node 4)"), "{stopped:?}");
@@ -44,7 +44,7 @@ fn an_owner_that_cannot_be_told_is_said() {
 }
 
 #[test]
-fn a_node_that_the_members_hear_of_is_stopped_whatever_is_said_of_its_process() {
+fn stops_a_live_node_even_if_its_process_is_reported_as_stopped_or_unknown() {
     for process in [ProcessState::Stopped, ProcessState::Unknown] {
         let mut world = World::new(4);
         world.process = Some(process);
@@ -56,7 +56,7 @@ fn a_node_that_the_members_hear_of_is_stopped_whatever_is_said_of_its_process() 
 }
 
 #[test]
-fn a_node_that_something_else_starts_again_is_told() {
+fn reports_a_node_that_is_restarted_after_its_stop() {
     // The node restarts either immediately, or during the time in which it must stay down.
     for seconds in [1, 4] {
         let mut world = World::new(4);

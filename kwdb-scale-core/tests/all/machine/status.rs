@@ -13,7 +13,7 @@ fn scale_in(status: Option<BTreeMap<u32, u64>>) -> (World, End, Vec<Record>) {
 }
 
 #[test]
-fn two_members_say_it_before_a_node_counts_as_empty() {
+fn asks_two_members_before_a_node_counts_as_empty() {
     for (status, through) in [(Some(BTreeMap::new()), "asked"), (None, "asked in vain")] {
         let (world, end, records) = scale_in(status);
         assert!(matches!(end, End::Done(_)), "{through}: {end:?}");
@@ -25,7 +25,7 @@ fn two_members_say_it_before_a_node_counts_as_empty() {
 
 /// No range descriptor lists the node, but one of the two members still reports replicas on it.
 #[test]
-fn one_member_that_counts_more_keeps_the_node_running() {
+fn node_is_not_stopped_while_one_member_still_counts_replicas_on_it() {
     for member in [1, 2] {
         let (world, end, records) = scale_in(Some(BTreeMap::from([(member, 3)])));
         let End::Stopped(stopped) = end else { panic!("{end:?}") };

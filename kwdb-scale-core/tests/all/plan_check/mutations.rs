@@ -354,7 +354,7 @@ const GONE: &[Break] = &[
 ];
 
 #[test]
-fn what_is_harmless_breaks_no_rule() {
+fn harmless_variations_of_a_plan_break_no_rule() {
     let mut w = scale_in();
     // Excluding a leaving node is what KWDB's manual advises. Node 9 is already removed.
     constrain(&mut w, "'[-region=NODE5, -region=NODE6]'");
@@ -420,7 +420,7 @@ fn what_is_harmless_breaks_no_rule() {
 }
 
 #[test]
-fn each_break_fires_exactly_its_rules() {
+fn each_mutation_violates_exactly_the_expected_rules() {
     let mut wrong = Vec::new();
     for case in DOCUMENT.iter().chain(STEPS).chain(FACTS).chain(GONE) {
         let mut world = (case.base)();
@@ -437,7 +437,7 @@ fn each_break_fires_exactly_its_rules() {
 }
 
 #[test]
-fn every_rule_has_a_break_of_its_own() {
+fn every_rule_is_covered_by_a_mutation() {
     let all: BTreeSet<&str> = rules().map(|r| r.name).collect();
     let broken: BTreeSet<&str> =
         DOCUMENT.iter().chain(STEPS).chain(FACTS).chain(GONE).flat_map(|b| b.fires.iter().copied()).collect();
@@ -445,7 +445,7 @@ fn every_rule_has_a_break_of_its_own() {
 }
 
 #[test]
-fn rules_on_facts_need_an_observation() {
+fn rules_that_need_an_observation_are_skipped_without_one() {
     for case in FACTS {
         let mut world = (case.base)();
         (case.how)(&mut world);
@@ -474,7 +474,7 @@ fn a_violation_names_step_and_source() {
 /// The cluster reports an address as its node was started with it, and the configuration may spell it
 /// differently.
 #[test]
-fn addresses_are_compared_by_what_they_mean() {
+fn checker_accepts_equivalent_spellings_of_an_address() {
     for (name, mut world) in all() {
         for host in world.plan.request.inventory.hosts.values_mut() {
             let (ip, port) = (host.address.host().to_owned(), host.address.port().unwrap());

@@ -247,7 +247,7 @@ fn kind(plan: &Plan) -> &'static str {
 }
 
 #[test]
-fn plans_for_healthy_clusters_pass() {
+fn plans_for_healthy_clusters_pass_the_checker() {
     let seen = run(recipes(0), 600);
     for kind in ["out", "in", "replace", "nothing", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
@@ -255,7 +255,7 @@ fn plans_for_healthy_clusters_pass() {
 }
 
 #[test]
-fn plans_for_odd_clusters_pass() {
+fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
     let seen = run(recipes(3), 3000);
     for kind in ["out", "in", "replace", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
@@ -263,6 +263,6 @@ fn plans_for_odd_clusters_pass() {
 }
 
 #[test]
-fn the_stores_of_the_clusters_are_not_their_nodes() {
+fn fixture_store_ids_differ_from_node_ids() {
     assert_ne!(store(1).0, 1);
 }

@@ -111,7 +111,7 @@ fn apply(steps: &mut Vec<Step>, edit: &Edit) {
 
 proptest! {
     #[test]
-    fn what_passes_is_safe(which in prop_oneof![7 => 0..7_usize, 2 => Just(12)], edits in prop::collection::vec(edit(), 1..5)) {
+    fn shuffled_plans_that_pass_the_checker_are_safe(which in prop_oneof![7 => 0..7_usize, 2 => Just(12)], edits in prop::collection::vec(edit(), 1..5)) {
         let (name, mut world) = WORLDS[which].clone();
         for edit in &edits {
             apply(&mut world.plan.steps, edit);
@@ -124,7 +124,7 @@ proptest! {
 }
 
 #[test]
-fn a_stop_before_emptiness_never_passes() {
+fn checker_rejects_a_stop_before_the_node_is_empty() {
     for node in [5, 6] {
         for at in 0..2 {
             let mut world = scale_in();
@@ -139,7 +139,7 @@ fn a_stop_before_emptiness_never_passes() {
 }
 
 #[test]
-fn the_oracle_tells_valid_plans_from_each_broken_order() {
+fn oracle_accepts_valid_plans_and_rejects_those_missing_a_step() {
     for (name, world) in WORLDS.iter() {
         assert_eq!(danger(&world.plan), None, "{name}");
         for a in 0..world.plan.steps.len() {
