@@ -263,7 +263,7 @@ pub fn view_survey() -> Vec<Query> {
     vec![Query::Cluster, Query::Liveness]
 }
 
-struct Found<'a, T> {
+struct TimedFact<'a, T> {
     value: Fact<&'a T>,
     time: Fact<Timestamp>,
 }
@@ -274,20 +274,20 @@ fn find<'a, T>(
     what: &str,
     pick: impl Fn(&'a Rows) -> Option<&'a T>,
     asks: impl Fn(&Query) -> bool,
-) -> Found<'a, T> {
+) -> TimedFact<'a, T> {
     let mut why = format!("{what} was not asked of {gateway}");
     for reply in replies.iter().filter(|r| r.gateway == *gateway && asks(&r.query)) {
         match &reply.result {
             Ok(answer) => match pick(&answer.rows) {
                 Some(value) => {
-                    return Found { value: Fact::Known(value), time: Fact::Known(answer.server_time) };
+                    return TimedFact { value: Fact::Known(value), time: Fact::Known(answer.server_time) };
                 }
                 None => why = format!("{gateway} answered {what} with other rows"),
             },
             Err(e) => why = e.clone(),
         }
     }
-    Found { value: Fact::Unknown(why.clone()), time: Fact::Unknown(why) }
+    TimedFact { value: Fact::Unknown(why.clone()), time: Fact::Unknown(why) }
 }
 
 macro_rules! find {
@@ -542,8 +542,8 @@ fn build_nodes(
             stores.known().into_iter().flat_map(|rows| rows.iter().filter(|s| s.node_id == id)).collect();
         // Gossip drops a node two hours after it stops, or when all other nodes restart. Its status row
         // remains.
-        let told = detail.and_then(|d| d.address.clone());
-        let address = told.or_else(|| own_stores.iter().find_map(|s| s.node_address.clone()));
+        let gossiped = detail.and_then(|d| d.address.clone());
+        let address = gossiped.or_else(|| own_stores.iter().find_map(|s| s.node_address.clone()));
         let replicas = node_replicas(id, &own_stores, &stores, &owned, &counts);
         let expired = row.expiration.map(|e| e <= now);
         let upgrading = Fact::from_option(row.upgrading, format!("upgrading of {id} is NULL"));

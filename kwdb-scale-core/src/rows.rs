@@ -399,20 +399,20 @@ pub struct JobRow {
 /// and `REPLICA REBALANCE` places replicas itself. Other types are not listed because they are always or
 /// often present: `TS TXN` runs permanently on every cluster, `SCHEMA CHANGE GC` runs for a day, and
 /// statistics are collected all the time.
-const HINDERING: [&str; 7] =
+const BLOCKING_JOB_TYPES: [&str; 7] =
     ["SCHEMA CHANGE", "SYNC META CACHE", "IMPORT", "EXPORT", "BACKUP", "RESTORE", "REPLICA REBALANCE"];
 
 /// Prefix of the names of KWDB's built-in schedules (`sql/alter_schedule.go`). They maintain time-series
 /// tables at least once an hour, with jobs that have the same type as DDL.
-const UPKEEP: &str = "scheduled_table_";
+const MAINTENANCE_PREFIX: &str = "scheduled_table_";
 
 impl JobRow {
     /// Returns `true` if membership should not change while this job runs. That applies to a schema change,
     /// import, export, backup, restore or rebalance that a user started, but not to the hourly maintenance of
     /// time-series tables.
     pub fn hinders(&self) -> bool {
-        let upkeep = self.made_by.as_deref().is_some_and(|name| name.starts_with(UPKEEP));
-        HINDERING.contains(&self.job_type.as_str()) && !upkeep
+        let upkeep = self.made_by.as_deref().is_some_and(|name| name.starts_with(MAINTENANCE_PREFIX));
+        BLOCKING_JOB_TYPES.contains(&self.job_type.as_str()) && !upkeep
     }
 
     /// Returns `true` for an import or an export that is not paused.

@@ -131,14 +131,14 @@ pub struct Address(
 );
 
 impl Address {
-    fn meaning(&self) -> &str {
+    fn normalized(&self) -> &str {
         self.1.as_deref().unwrap_or(&self.0)
     }
 }
 
 impl PartialEq for Address {
     fn eq(&self, other: &Self) -> bool {
-        self.meaning() == other.meaning()
+        self.normalized() == other.normalized()
     }
 }
 
@@ -152,13 +152,13 @@ impl PartialOrd for Address {
 
 impl Ord for Address {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.meaning().cmp(other.meaning())
+        self.normalized().cmp(other.normalized())
     }
 }
 
 impl Hash for Address {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.meaning().hash(state);
+        self.normalized().hash(state);
     }
 }
 
@@ -197,8 +197,8 @@ impl Address {
     pub fn new(text: impl Into<String>) -> Self {
         let mut address = Self(text.into(), None);
         let (host, port) = with_port(&address);
-        let meaning = format!("{host}:{port}");
-        address.1 = (meaning != address.0).then(|| meaning.into());
+        let normalized = format!("{host}:{port}");
+        address.1 = (normalized != address.0).then(|| normalized.into());
         address
     }
 

@@ -95,9 +95,9 @@ impl<'a> Disks<'a> {
     /// Returns each store of a node with its disk, which is `None` if a figure is unknown.
     pub(crate) fn of_stores(self, node: &Node) -> Vec<(StoreId, Option<Disk>)> {
         let is_apart = matches!(self.of_series(node), Ok(Some(disk)) if disk.is_own);
-        let told = self.host(node).ok().filter(|_| is_apart);
+        let inspected = self.host(node).ok().filter(|_| is_apart);
         // A node assigns store ids in the order of its `--store` flags.
-        let mut spaces = told.into_iter().flat_map(|(_, _, all)| used_for(all, DirectoryUse::Store));
+        let mut spaces = inspected.into_iter().flat_map(|(_, _, all)| used_for(all, DirectoryUse::Store));
         let disk = |row| Disk::of(row, spaces.next().and_then(|f| f.space.known()));
         node.stores.keys().copied().zip(node.stores.values().map(|store| &store.status).map(disk)).collect()
     }

@@ -78,8 +78,8 @@ fn change_of(r: &mut Resolver<'_>, goal: &Goal) -> Change {
         Goal::ScaleIn { nodes } => Change::new(Vec::new(), r.leaving(nodes)),
         Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
             let change = Change::new(r.joining(hosts, false), r.leaving(nodes));
-            r.both_named(nodes, hosts);
-            r.both_ways(hosts, &change.remove);
+            r.require_nodes_and_hosts(nodes, hosts);
+            r.refuse_self_replacement(hosts, &change.remove);
             change
         }
         Goal::ScaleInGone { nodes } => Change::new(Vec::new(), r.leaving(nodes)),
@@ -88,7 +88,7 @@ fn change_of(r: &mut Resolver<'_>, goal: &Goal) -> Change {
             // The new machine may have the address of a dead one.
             r.gone.clone_from(&remove);
             let change = Change::new(r.joining(hosts, false), remove);
-            r.both_named(nodes, hosts);
+            r.require_nodes_and_hosts(nodes, hosts);
             change
         }
         Goal::Reach { members } | Goal::ReachOneByOne { members } => r.reach(members),
@@ -140,7 +140,7 @@ impl<'a> Resolver<'a> {
         let inventory = self.inventory;
         let Some(entry) = inventory.hosts.get(host) else {
             let known: Vec<_> = inventory.hosts.keys().map(HostName::as_str).collect();
-            if let Some(there) = self.living_at(&Address::new(host.as_str())) {
+            if let Some(there) = self.name_at_address(&Address::new(host.as_str())) {
                 let cure = Some(format!("name {there}"));
                 self.refuse(HOSTS, format!("{host} is the address of {there}"), cure, Retry::NeedsPerson);
                 return None;
@@ -168,7 +168,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Returns the name of the host or node at `address`, for users who pass an address instead of a name.
-    fn living_at(&self, address: &Address) -> Option<String> {
+    fn name_at_address(&self, address: &Address) -> Option<String> {
         let host = self.inventory.host_at(address).map(ToString::to_string);
         host.or_else(|| self.obs.at_address(address).first().map(|node| node.id.to_string()))
     }
@@ -301,7 +301,7 @@ impl<'a> Resolver<'a> {
                 }
                 match there.as_slice() {
                     [one] => Some(*one),
-                    [] => self.formerly(host, address),
+                    [] => self.former_node(host, address),
                     several => {
                         self.ambiguous(TARGETS, host, address, several);
                         None
@@ -313,7 +313,7 @@ impl<'a> Resolver<'a> {
 
     /// Handles a leaving host that has no node now. Returns the removed node that it last had, or else
     /// records a refusal.
-    fn formerly(&mut self, host: &HostName, address: &Address) -> Option<&'a Node> {
+    fn former_node(&mut self, host: &HostName, address: &Address) -> Option<&'a Node> {
         let obs = self.obs;
         let unnamed: Vec<String> = obs
             .nodes
@@ -351,7 +351,7 @@ impl<'a> Resolver<'a> {
         list(&all)
     }
 
-    fn both_named(&mut self, nodes: &[NodeRef], hosts: &[HostName]) {
+    fn require_nodes_and_hosts(&mut self, nodes: &[NodeRef], hosts: &[HostName]) {
         if hosts.is_empty() || nodes.is_empty() {
             let message = "a replacement names at least one node that leaves and one host that joins";
             let cure = "ask for a scale-in or a scale-out instead";
@@ -360,7 +360,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Refuses to replace a node with its own host.
-    fn both_ways(&mut self, hosts: &[HostName], remove: &[NodeId]) {
+    fn refuse_self_replacement(&mut self, hosts: &[HostName], remove: &[NodeId]) {
         for host in hosts {
             for id in self.hosts.nodes_on(host).into_iter().map(|node| node.id) {
                 if remove.contains(&id) {

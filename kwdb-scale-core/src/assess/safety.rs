@@ -25,7 +25,7 @@ use crate::rows::RangeRow;
 use crate::topology::{HostName, NodeClass, NodeId, StoreId, ids};
 
 /// Maximum number of ranges listed in one message.
-const NAMED: usize = 10;
+const MAX_LISTED_RANGES: usize = 10;
 
 /// The question that an [`Answer`] answers.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -232,8 +232,8 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
         }
     }
     if !lost.is_empty() {
-        let list: Vec<String> = lost.iter().take(NAMED).map(ToString::to_string).collect();
-        let more = if lost.len() > NAMED { ", …" } else { "" };
+        let list: Vec<String> = lost.iter().take(MAX_LISTED_RANGES).map(ToString::to_string).collect();
+        let more = if lost.len() > MAX_LISTED_RANGES { ", …" } else { "" };
         answer.object(
             format!(
                 "{} of {} ranges would have no quorum among the nodes that are up and not draining: {}{more}",
@@ -418,7 +418,7 @@ pub(crate) fn exports_message(host: &HostName, path: &str, why_unknown: Option<&
     }
 }
 
-pub(crate) const LIVED_ON: &str =
+pub(crate) const IN_USE_CURE: &str =
     "leave it alone: that node uses this data; if it is not wanted, scale it in first";
 
 /// Returns the reasons, from the host's own facts, not to clear the directories that `nodes` left on it. Each
@@ -445,7 +445,7 @@ pub(crate) fn directory_objections(
         )),
         Fact::Known(users) => found.extend(users.iter().map(|user| {
             let cure = if user.lives_on_it() {
-                LIVED_ON
+                IN_USE_CURE
             } else {
                 "find out what that process does, stop it, and try again"
             };
@@ -469,7 +469,7 @@ pub(crate) fn directory_objections(
         let owner = obs.nodes.values().filter(at).find(other);
         if let Some(node) = owner {
             let message = format!("{path} of host {name} belongs to {}, which is {}", node.id, class(node));
-            found.push((message, LIVED_ON));
+            found.push((message, IN_USE_CURE));
         } else if !obs.nodes.values().filter(at).any(|n| nodes.contains(&n.id)) {
             let others =
                 obs.nodes.values().filter(at).map(|n| n.id.to_string()).collect::<Vec<_>>().join(", ");

@@ -536,16 +536,16 @@ fn rpc(marks_on_hosts: bool) -> Means {
 #[test]
 fn reports_how_nodes_are_decommissioned_and_stopped() {
     let mut cluster = Cluster::new(4);
-    let said = |c: &Cluster, operation| {
+    let means_message = |c: &Cluster, operation| {
         let findings = c.assess(operation).findings;
         findings.into_iter().find(|f| f.check == "means").map(|f| f.message)
     };
-    assert_eq!(said(&cluster, scale_in(&[4])), None);
+    assert_eq!(means_message(&cluster, scale_in(&[4])), None);
     cluster.means = Some(rpc(true));
     let text = "nodes are marked, counted and stopped by the admin RPC (node 1 takes it; marks by commands on hosts)";
-    assert_eq!(said(&cluster, scale_in(&[4])).as_deref(), Some(text));
+    assert_eq!(means_message(&cluster, scale_in(&[4])).as_deref(), Some(text));
     let text = "new nodes report their readiness through the admin RPC (node 1 takes it)";
-    assert_eq!(said(&cluster, scale_out(&[5])).as_deref(), Some(text));
+    assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
     cluster.host_mut(4).script = script(&[], &address(4));
     cluster.owned = [host(4)].into();
     let evidence: Vec<String> = cluster
@@ -560,9 +560,9 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
     assert_eq!(evidence, [marked, stopped]);
     cluster.means = Some(Means::CommandLine { why: "as asked".into(), refused: None });
     let text = "whether new nodes are ready is judged by SQL (as asked)";
-    assert_eq!(said(&cluster, scale_out(&[5])).as_deref(), Some(text));
+    assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
     let text = "nodes are marked, counted and stopped by the command line (as asked)";
-    assert_eq!(said(&cluster, scale_in(&[4])).as_deref(), Some(text));
+    assert_eq!(means_message(&cluster, scale_in(&[4])).as_deref(), Some(text));
 }
 
 // ---- disks and settings

@@ -97,10 +97,10 @@ fn check_names_are_unique_and_cover_every_note_in_kwdbs_manual() {
     let all = names.len();
     names.dedup();
     assert_eq!(names.len(), all);
-    for (said, checks) in PAGE {
-        assert!(!checks.is_empty(), "{said}");
+    for (statement, checks) in PAGE {
+        assert!(!checks.is_empty(), "{statement}");
         for name in *checks {
-            assert!(names.contains(name), "{name} is no check: {said}");
+            assert!(names.contains(name), "{name} is no check: {statement}");
         }
     }
 }

@@ -72,7 +72,7 @@ fn imports(all: &[(Vec<String>, String)], parent: &[String]) -> BTreeMap<String,
 }
 
 /// Returns the modules that are part of an import cycle or depend on one.
-fn circle(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+fn cycle(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     let mut left = edges.clone();
     // Repeatedly remove a module that imports none of the remaining ones.
     while let Some(lowest) =
@@ -91,25 +91,25 @@ fn modules_of(name: &str) -> Vec<(Vec<String>, String)> {
 
 #[test]
 fn modules_have_no_import_cycles() {
-    ["kwdb-scale-core", "kwdb-scale", "kwscale"].into_iter().for_each(assert_no_circle);
+    ["kwdb-scale-core", "kwdb-scale", "kwscale"].into_iter().for_each(assert_no_cycle);
     let hosts =
         imports(&modules_of("kwdb-scale-core"), &[]).into_iter().filter(|(_, to)| to.contains("hosts"));
     assert_eq!(hosts.count(), 0, "no other module imports hosts");
 }
 
-fn assert_no_circle(name: &str) {
+fn assert_no_cycle(name: &str) {
     let all = modules_of(name);
     let parents: BTreeSet<&[String]> =
         all.iter().flat_map(|(path, _)| (0..path.len()).filter_map(|depth| path.get(..depth))).collect();
     assert!(imports(&all, &[]).values().any(|to| !to.is_empty()), "no import was found");
     for parent in parents {
         let edges = imports(&all, parent);
-        let found = circle(&edges);
-        let told = found.iter().map(|m| format!("{m} imports {:?}", edges[m])).collect::<Vec<_>>();
+        let found = cycle(&edges);
+        let report = found.iter().map(|m| format!("{m} imports {:?}", edges[m])).collect::<Vec<_>>();
         assert!(
             found.is_empty(),
             "these modules of {name} {parent:?} import each other:\n{}",
-            told.join("\n")
+            report.join("\n")
         );
     }
 }
@@ -123,6 +123,6 @@ fn detects_an_import_cycle() {
         module("c", "fn f() { crate::a::g() }"),
         module("d", "use std::fmt;"),
     ];
-    assert_eq!(circle(&imports(&all, &[])), ["a", "b", "c"]);
-    assert!(circle(&imports(&all[1..], &[])).is_empty());
+    assert_eq!(cycle(&imports(&all, &[])), ["a", "b", "c"]);
+    assert!(cycle(&imports(&all[1..], &[])).is_empty());
 }

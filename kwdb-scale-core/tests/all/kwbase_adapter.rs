@@ -424,10 +424,10 @@ const NOTHING: &str = "T\0L00000000:1F90\0Kproc-looked yes\0E\0";
 #[tokio::test]
 async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_listening() {
     let refused = || observed("27-http-drain/06-quit-again-5-down.txt");
-    let stop = async |output: CommandOutput, told: Result<CommandOutput, PortError>| {
+    let stop = async |output: CommandOutput, host_reply: Result<CommandOutput, PortError>| {
         let mut mock = MockHostTransport::new();
         mock.expect_run().withf(|host, _| host.as_str() == "n1").return_once(move |_, _| Ok(output));
-        mock.expect_run().withf(|host, _| host.as_str() == "n4").return_once(move |_, _| told);
+        mock.expect_run().withf(|host, _| host.as_str() == "n4").return_once(move |_, _| host_reply);
         kwbase(mock).stop(&stop_node()).await
     };
     stop(refused(), Ok(ended(0, NOTHING, ""))).await.unwrap();
@@ -439,8 +439,8 @@ async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_lis
     let away = || Err(PortError::new(PortErrorKind::Unreachable, "no"));
     assert_eq!(stop(far, away()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
     // The stop fails if the node's host still shows a listener, or is unreachable.
-    for told in [Ok(ended(0, LISTENS, "")), away()] {
-        let error = stop(refused(), told).await.unwrap_err();
+    for host_reply in [Ok(ended(0, LISTENS, "")), away()] {
+        let error = stop(refused(), host_reply).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Unreachable);
         let words = "node 4 was not stopped, and host n4 does not say that its process has ended: let n4:26257 be reached";
         assert!(error.to_string().contains(words), "{error}");
@@ -484,11 +484,11 @@ async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report()
             let mut mock = MockHostTransport::new();
             // The host reports no socket table, as on a system other than Linux.
             mock.expect_run().returning(|_, _| Ok(ended(0, "E\0", "")));
-            let told = answer();
+            let host_reply = answer();
             mock.expect_probe()
                 .withf(|host, address, _| host.as_str() == "n1" && address.as_str() == "n4:26257")
                 .times(1)
-                .return_once(move |_, _, _| told);
+                .return_once(move |_, _, _| host_reply);
             assert_eq!(kwbase(mock).process(&StopNode { host, ..stop_node() }).await.unwrap(), state);
         }
     }
@@ -497,7 +497,7 @@ async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report()
 }
 
 /// Expects the single command that inspects a host, and replies with `answer`.
-fn expect_look(mock: &mut MockHostTransport, answer: CommandOutput) {
+fn expect_inspection(mock: &mut MockHostTransport, answer: CommandOutput) {
     mock.expect_run()
         .withf(|host, command| {
             let argv: Vec<&str> = command.argv.iter().map(String::as_str).collect();
@@ -518,7 +518,7 @@ async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
     let answer = format!(
         "Kclock 5.1\0Kuser ops\0Sabsent\0Kversion-state 0\0Kversion {VERSION}\0T\0L00000000:6699\0E\0Kclock 5.2\0Z0\0"
     );
-    expect_look(&mut mock, ended(0, &answer, ""));
+    expect_inspection(&mut mock, ended(0, &answer, ""));
     let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
     assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
     assert_eq!(facts.stores.len(), 1);
@@ -535,7 +535,7 @@ async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
 async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
     let mut mock = MockHostTransport::new();
     let answer = "Sdir\0Nkwbase.start_mode\0NCURRENT\0Nkwbase.start_mode\0Kversion-state absent\0T\0L00000000:1F90\0E\0Z0\0";
-    expect_look(&mut mock, ended(0, answer, ""));
+    expect_inspection(&mut mock, ended(0, answer, ""));
     let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
     let names = ["kwbase.start_mode", "CURRENT"].map(String::from).to_vec();
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::InUse(names)));
@@ -547,7 +547,7 @@ async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
 async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
     for answer in [ended(1, "", "boom"), ended(0, "Sabsent\0E\0", ""), ended(0, "something else\n", "")] {
         let mut mock = MockHostTransport::new();
-        expect_look(&mut mock, answer);
+        expect_inspection(&mut mock, answer);
         // Without a socket table in the reply, the ports are probed.
         mock.expect_probe().times(3).returning(|_, _, _| Ok(PortState::NoAnswer));
         let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();

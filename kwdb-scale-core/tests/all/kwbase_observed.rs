@@ -262,33 +262,33 @@ fn parses_decommission_progress_tables_and_the_final_message() {
 
 #[test]
 fn parses_warnings_without_treating_them_as_errors() {
-    let said = |f: &str| output::diagnostics(&recording(f).output.stderr);
-    let again = said("43-decommission-finish/06-decommission-4-again-none.txt");
+    let parsed_stderr = |f: &str| output::diagnostics(&recording(f).output.stderr);
+    let again = parsed_stderr("43-decommission-finish/06-decommission-4-again-none.txt");
     assert_eq!(again.warnings, ["node 4 is already decommissioning or decommissioned"]);
     assert_eq!(again.error, None);
     assert_eq!(
-        said("40-decommission-none/05-recommission-4-again.txt").warnings,
+        parsed_stderr("40-decommission-none/05-recommission-4-again.txt").warnings,
         ["node 4 is not decommissioned"]
     );
-    let quit = said("43-decommission-finish/09-quit-4.txt");
+    let quit = parsed_stderr("43-decommission-finish/09-quit-4.txt");
     assert!(quit.log[0].contains("cannot reuse client connection"), "{quit:?}");
     assert_eq!((quit.error, quit.warnings.len()), (None, 0));
 }
 
 #[test]
 fn parses_message_sqlstate_and_hint_of_an_error() {
-    let said = |f: &str| output::diagnostics(&recording(f).output.stderr);
-    let drained = said("62-five-nodes/07c-status-via-drained.txt");
+    let parsed_stderr = |f: &str| output::diagnostics(&recording(f).output.stderr);
+    let drained = parsed_stderr("62-five-nodes/07c-status-via-drained.txt");
     assert_eq!(drained.error.as_deref(), Some("server is not accepting clients"));
     assert_eq!(drained.sqlstate.as_deref(), Some("57P01"));
     assert_eq!(drained.failed.as_deref(), Some("node status"));
-    let twice = said("02-init-again.txt");
+    let twice = parsed_stderr("02-init-again.txt");
     assert_eq!(
         twice.error.as_deref(),
         Some("rpc error: code = Unknown desc = cluster has already been initialized")
     );
     assert_eq!(twice.hint.as_deref(), Some("Please ensure all your start commands are using --join."));
-    let dial = said("20-status-3/unreachable.txt").error.unwrap();
+    let dial = parsed_stderr("20-status-3/unreachable.txt").error.unwrap();
     assert!(
         dial.starts_with("cannot dial server.\n") && dial.ends_with("connect: connection refused"),
         "{dial}"
@@ -302,8 +302,8 @@ fn error_messages_are_one_line_and_their_source_has_the_details() {
         let error = classify(&HostName::new("n1"), "node status", &r.output);
         let text = error.to_string();
         assert!(!text.contains('\n') && text.starts_with("kwbase node status on n1: "), "{text}");
-        let said = output::diagnostics(&r.output.stderr).error.unwrap();
-        let first = said.lines().next().unwrap().to_owned();
+        let parsed_stderr = output::diagnostics(&r.output.stderr).error.unwrap();
+        let first = parsed_stderr.lines().next().unwrap().to_owned();
         assert!(error.chain().contains(&first), "{file}: {}", error.chain());
     }
     let partial = recording("62-five-nodes/01-decommission-4-and-99-wait-none.txt");

@@ -212,21 +212,21 @@ fn observations() -> Vec<Observation> {
     }
     if let (Fact::Known(mut full), Fact::Known(mut empty)) = (fixture::free_host(6), fixture::free_host(7)) {
         use kwdb_scale_core::host_facts as facts;
-        let mut told = machine::machine("/data/n6");
-        told.certificates = Fact::Known(Some(machine::certificates(now(), &["n6"])));
+        let mut complete = machine::machine("/data/n6");
+        complete.certificates = Fact::Known(Some(machine::certificates(now(), &["n6"])));
         let mut kept = machine::process("/data/n6");
         (kept.unit, kept.container) = (Some("kw.service".into()), Some("0123abcd".into()));
-        told.processes = Fact::Known(vec![kept]);
-        told.clashes = vec!["--listen-addr and --brpc-addr have port 26257".into()];
-        told.output_fault = Some("the directory /var/log/kw is not there".into());
-        told.leftovers = Fact::Known(vec![facts::Leftover {
+        complete.processes = Fact::Known(vec![kept]);
+        complete.clashes = vec!["--listen-addr and --brpc-addr have port 26257".into()];
+        complete.output_fault = Some("the directory /var/log/kw is not there".into());
+        complete.leftovers = Fact::Known(vec![facts::Leftover {
             path: "/tmp/kaiwudb_certs".into(),
             mode: 0o755,
             owner: "root".into(),
         }]);
-        told.peers =
+        complete.peers =
             Fact::Known(Some(facts::Peers { addresses: vec!["n1".into()], ssh_port: None, ssh_user: None }));
-        told.container = Fact::Known(Some(facts::Container {
+        complete.container = Fact::Known(Some(facts::Container {
             engine: "docker".into(),
             state: "running".into(),
             image: "kwdb".into(),
@@ -242,22 +242,22 @@ fn observations() -> Vec<Observation> {
                 has_variables: true,
             }),
         }));
-        told.writable[0].rights =
+        complete.writable[0].rights =
             Some(facts::Rights { mode: 0o755, owner: "root".into(), group: "root".into() });
-        told.owner = Owner::Container { engine: "docker".into(), name: "kwdb6".into() };
-        told.described = Some(Described {
+        complete.owner = Owner::Container { engine: "docker".into(), name: "kwdb6".into() };
+        complete.described = Some(Described {
             stores: vec!["/data".into()],
             certs_dir: Some("/certs".into()),
             address: Some("n7:26257".into()),
             listen_addr: Some("0.0.0.0:26257".into()),
             locality: Some("region=a".into()),
         });
-        told.authority_key = Some(facts::AuthorityKey {
+        complete.authority_key = Some(facts::AuthorityKey {
             path: "/srv/ca/ca.key".into(),
             sha256: Fact::Known(None),
             mode: Some(0o644),
         });
-        told.binds = vec!["10.0.0.7:26257".into()];
+        complete.binds = vec!["10.0.0.7:26257".into()];
         let mut bare = machine::machine("/data/n7");
         bare.addresses = Fact::unknown("the host has no /proc/net/fib_trie");
         bare.installed = Fact::Known(None);
@@ -265,18 +265,18 @@ fn observations() -> Vec<Observation> {
         bare.certificates = Fact::unknown("it may not be read");
         bare.clock = Fact::unknown("no clock");
         bare.file_systems[0].space = Fact::unknown("df did not answer");
-        (full.machine, empty.machine) = (Some(Box::new(told)), Some(Box::new(bare)));
+        (full.machine, empty.machine) = (Some(Box::new(complete)), Some(Box::new(bare)));
         hosts.extend([(host(10), Fact::Known(full)), (host(11), Fact::Known(empty))]);
     }
     let mut observed = cluster.observe(hosts);
-    let ways = [
+    let connections = [
         (Service::Rpc, Fact::Known(PortState::Open)),
         (Service::Sql, Fact::Known(PortState::Closed)),
         (Service::Brpc, Fact::Known(PortState::NoAnswer)),
         (Service::Brpc, Fact::unknown("no route")),
     ];
     let way = |(service, state)| Reach { from: host(5), to: address(1), service, state };
-    observed.reach = ways.into_iter().map(way).collect();
+    observed.reach = connections.into_iter().map(way).collect();
     let authorities = [
         Fact::Known(fixture::authority()),
         Fact::Known(AuthorityFacts {
@@ -492,12 +492,12 @@ fn event_lines() -> Vec<Value> {
 /// Returns the names of an enum's variants, parsed from serde's error for an unknown variant.
 fn variants<T: DeserializeOwned + std::fmt::Debug>() -> BTreeSet<String> {
     let unknown = "no such variant";
-    let said = [json!(unknown), json!({ unknown: {} }), json!({ "event": unknown })]
+    let serde_error = [json!(unknown), json!({ unknown: {} }), json!({ "event": unknown })]
         .into_iter()
         .filter_map(|v| serde_json::from_value::<T>(v).err().map(|e| e.to_string()))
         .find(|e| e.contains("unknown variant"))
         .expect("an enum");
-    let (_, list) = said.split_once(", expected").unwrap();
+    let (_, list) = serde_error.split_once(", expected").unwrap();
     list.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 

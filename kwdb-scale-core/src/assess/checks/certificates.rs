@@ -42,7 +42,7 @@ fn secure<'a>(cx: &Context<'a>) -> Vec<Joining<'a>> {
 
 /// Finds hosts on which the plan cannot install certificates, because the path of the certificate directory
 /// is not a directory.
-fn in_the_way(cx: &Context<'_>) -> Vec<Problem> {
+fn blocked_directories(cx: &Context<'_>) -> Vec<Problem> {
     let wanted = if authority::wanted(cx) { machines(cx) } else { Vec::new() };
     let blocked = wanted.into_iter().filter_map(|new| {
         let dir = new.facts.certificates().filter(|_| new.facts.secure)?;
@@ -57,7 +57,7 @@ fn in_the_way(cx: &Context<'_>) -> Vec<Problem> {
 }
 
 pub(super) fn usable(cx: &Context<'_>) -> Vec<Problem> {
-    let mut found = in_the_way(cx);
+    let mut found = blocked_directories(cx);
     for new in secure(cx) {
         let retry = || Retry::WhenFactChanges(format!("certificates of host {}", new.host));
         let cure = if new.facts.archive_only {
@@ -309,9 +309,9 @@ pub(super) fn replaced(cx: &Context<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     // Skip hosts whose certificate path is not a directory. The plan does not replace that.
-    let sound =
+    let replaceable =
         machines(cx).into_iter().filter(|new| new.facts.certificates().is_none_or(|dir| dir.fault.is_none()));
-    damaged(sound.map(|new| (new.host, new.facts)))
+    damaged(replaceable.map(|new| (new.host, new.facts)))
         .map(|(host, lines)| {
             Problem::new(format!("the certificates of host {host} are damaged, and will be replaced"))
                 .evidence(lines)
@@ -345,7 +345,7 @@ fn damaged<'a>(
 }
 
 /// Lists the certificate facts of a new host that could not be read.
-pub(super) fn untold(cx: &Context<'_>, facts: &HostFacts) -> Vec<String> {
+pub(super) fn unknown_facts(cx: &Context<'_>, facts: &HostFacts) -> Vec<String> {
     let Some(dir) = facts.certificates().filter(|_| facts.secure) else { return Vec::new() };
     let mut lines = Vec::new();
     for name in [CA, NODE] {

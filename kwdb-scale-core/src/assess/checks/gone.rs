@@ -44,15 +44,15 @@ pub(super) fn too_few(cx: &Context<'_>) -> Option<Remedy> {
 
 /// Returns the cure for dead nodes whose machines are lost: replace them, and state that they are gone.
 pub(super) fn replace(cx: &Context<'_>) -> String {
-    way_out(cx, false)
+    cure_for_dead(cx, false)
 }
 
 /// Like [`replace`], but also offers a scale-in if enough members would remain.
-pub(super) fn ways_out(cx: &Context<'_>) -> String {
-    way_out(cx, cx.obs.of_class(NodeClass::Member).count() >= MIN_MEMBERS)
+pub(super) fn replace_or_remove(cx: &Context<'_>) -> String {
+    cure_for_dead(cx, cx.obs.of_class(NodeClass::Member).count() >= MIN_MEMBERS)
 }
 
-fn way_out(cx: &Context<'_>, may_shrink: bool) -> String {
+fn cure_for_dead(cx: &Context<'_>, may_shrink: bool) -> String {
     let dead = dead(cx);
     let (by, it, gone) = match dead.len() > 1 {
         true => ("new hosts", "them", "their machines are gone"),

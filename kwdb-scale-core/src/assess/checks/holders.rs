@@ -48,7 +48,11 @@ fn missing_key(facts: &HostFacts) -> Option<&str> {
 
 /// Returns `None` if a leaving host's key has a verified copy on a machine that remains, and otherwise the
 /// evidence that it has none. A file with the same name counts only if its contents are equal.
-fn kept_nowhere(cx: &Context<'_>, key: &Key<'_>, others: &[(&HostName, &HostFacts)]) -> Option<Vec<String>> {
+fn missing_copy_evidence(
+    cx: &Context<'_>,
+    key: &Key<'_>,
+    others: &[(&HostName, &HostFacts)],
+) -> Option<Vec<String>> {
     let mut lines = issuer_keeps(cx, Some(&key.path)).err()?;
     if let Fact::Unknown(why) = &key.sum {
         lines.push(format!("{} there: {why}", key.path));
@@ -154,8 +158,9 @@ fn unseen<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
         Some((host, Problem::new(message).evidence(lines.clone())))
     };
     // `last_holder` reports the configured CA host separately.
-    let told = |host: &&HostName| !cx.is_gone() && cx.request.inventory.authority.as_ref() == Some(*host);
-    hosts.filter(|host| !told(host)).filter_map(problem).collect()
+    let is_ca_host =
+        |host: &&HostName| !cx.is_gone() && cx.request.inventory.authority.as_ref() == Some(*host);
+    hosts.filter(|host| !is_ca_host(host)).filter_map(problem).collect()
 }
 
 /// Warns about hosts of dead nodes that may hold the only copy of the CA's key. It does not refuse, because
@@ -213,7 +218,7 @@ pub(super) fn last_holder(cx: &Context<'_>) -> Vec<Problem> {
             );
         }
         for key in authority_keys(facts) {
-            if let Some(lines) = kept_nowhere(cx, &key, &others) {
+            if let Some(lines) = missing_copy_evidence(cx, &key, &others) {
                 found.push(
                     Problem::new(format!(
                         "host {host} leaves, and no other known host has a verified copy of the private key of the cluster's CA ({})",

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::collections::BTreeMap;
 
 use super::Problem;
-use super::subjects::{is_installed_by, joining, look_again, machines};
+use super::subjects::{is_installed_by, joining, machines, reinspect_cure};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
 use crate::topology::{Address, HostName, NodeClass, is_any, with_port};
@@ -20,7 +20,11 @@ pub(super) fn facts(cx: &Context<'_>) -> Vec<Problem> {
                 Some(Fact::Unknown(why)) => why.as_str(),
                 None => "it was not inspected",
             };
-            Some(Problem::new(format!("host {host} is unknown: {why}")).cure(look_again(host)).inspect(host))
+            Some(
+                Problem::new(format!("host {host} is unknown: {why}"))
+                    .cure(reinspect_cure(host))
+                    .inspect(host),
+            )
         })
         .collect()
 }
@@ -32,7 +36,7 @@ pub(super) fn others(cx: &Context<'_>) -> Vec<Problem> {
     others
         .filter_map(|(host, facts)| Some((host, facts.why_unknown()?)))
         .map(|(host, why)| {
-            Problem::new(format!("host {host} could not be inspected: {why}")).cure(look_again(host))
+            Problem::new(format!("host {host} could not be inspected: {why}")).cure(reinspect_cure(host))
         })
         .collect()
 }

@@ -136,9 +136,9 @@ pub(super) fn running(cx: &Context<'_>) -> Vec<Problem> {
             .collect();
         // A node that is missing from the process list, because it was started in another way, still holds
         // its store's lock.
-        let told: Vec<u32> = processes.iter().map(|p| p.pid).collect();
+        let listed: Vec<u32> = processes.iter().map(|p| p.pid).collect();
         let nodes = new.facts.users.known().into_iter().flatten().filter(|user| user.is_node());
-        lines.extend(nodes.filter(|user| !told.contains(&user.pid)).map(ToString::to_string));
+        lines.extend(nodes.filter(|user| !listed.contains(&user.pid)).map(ToString::to_string));
         // Ignore the machine's unit if commands run inside a container, or if the unit runs another node with
         // different stores.
         if let (Fact::Known(Some(unit)), false) = (&machine.unit, machine.inside)
@@ -466,7 +466,7 @@ pub(super) fn leftovers(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-pub(super) fn untold(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn unknown_facts(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let Some(Fact::Known(facts)) = cx.obs.hosts.get(host) else { continue };
@@ -474,9 +474,9 @@ pub(super) fn untold(cx: &Context<'_>) -> Vec<Problem> {
             None => vec!["its machine was not inspected".to_owned()],
             Some(machine) => machine.unknowns(),
         };
-        lines.extend(super::certificates::untold(cx, facts));
-        lines.extend(super::script::untold(cx, host));
-        lines.extend(super::network::untold(cx, host));
+        lines.extend(super::certificates::unknown_facts(cx, facts));
+        lines.extend(super::script::unknown_facts(cx, host));
+        lines.extend(super::network::unknown_facts(cx, host));
         if !lines.is_empty() {
             found.push(
                 Problem::new(format!("some facts about host {host} could not be read"))

@@ -15,13 +15,14 @@ use crate::topology::{HostName, NodeId};
 pub(super) fn owned<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, &'a HostName)> {
     cx.leaving.iter().filter_map(|node| {
         let host = cx.hosts.host_of(node)?;
-        let told = cx.obs.hosts.get(host).and_then(Fact::known).is_some_and(|facts| facts.by_service);
-        (told || cx.obs.owned.contains(host)).then_some((*node, host))
+        let by_service_manager =
+            cx.obs.hosts.get(host).and_then(Fact::known).is_some_and(|facts| facts.by_service);
+        (by_service_manager || cx.obs.owned.contains(host)).then_some((*node, host))
     })
 }
 
 /// Reports, for the plan, how nodes are queried, marked and stopped, if that is known.
-pub(super) fn said(cx: &Context<'_>) -> Vec<Problem> {
+pub(super) fn report(cx: &Context<'_>) -> Vec<Problem> {
     let say = |means: &Means| match means {
         _ if cx.is_gone() && !cx.leaving.is_empty() => {
             format!("dead nodes are marked and counted by {means}")

@@ -96,7 +96,7 @@ fn if_gone(cx: &Context<'_>) -> String {
     if cx.single_replica() {
         return "; if its machine will not come back, its data must be restored from a backup".to_owned();
     }
-    format!("; if its machine will not come back: {}", gone::ways_out(cx))
+    format!("; if its machine will not come back: {}", gone::replace_or_remove(cx))
 }
 
 pub(super) fn target_alive(cx: &Context<'_>) -> Vec<Problem> {

@@ -466,7 +466,7 @@ static CATALOGUE: &[Check] = table! {
         "not every user of a host can read the CA's private key", "KWDB page tells to chmod it for the transfer";
     "host-leftovers", [WARN WARN WARN NO], [Cluster Hosts], [Plan Start], machine::leftovers,
         "no host has leftover private keys or temporary certificates", "/tmp/kaiwudb_certs, kaiwudb_certs.tar.gz (KWDB pages); <certs_dir>.new-*, .gone-*, kwdb-scale-* (ours)";
-    "host-untold", [INFO NO INFO NO], [Cluster Hosts], [Plan Start], machine::untold,
+    "host-untold", [INFO NO INFO NO], [Cluster Hosts], [Plan Start], machine::unknown_facts,
         "what could not be read on a new host", "unknown is never a pass";
     "address-reused", [INFO NO INFO NO], [Cluster Hosts], [Plan Start], hosts::reused,
         "new hosts that take the address of a removed node", "two liveness rows may share one address (observed)";
@@ -485,7 +485,7 @@ static CATALOGUE: &[Check] = table! {
          nothing starts a leaving node again", "systemd, or the engine, starts and stops it by that name";
     "process-owner-unreported", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], owner::unreported,
         "the caller's own ports report the unit or container of a leaving node", "unknown is never a pass";
-    "means", [INFO INFO INFO NO], [Cluster Hosts], [Plan Start], means::said,
+    "means", [INFO INFO INFO NO], [Cluster Hosts], [Plan Start], means::report,
         "how nodes are decommissioned and stopped, and why so", "the caller's configuration";
     // Disks.
     "disk-full", [NO REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], capacity::full,

@@ -16,13 +16,13 @@ fn is_new(cx: &Context<'_>, host: &HostName) -> bool {
 }
 
 /// Describes a connection test that failed. Returns `None` if it passed or its result is unknown.
-fn fault(cx: &Context<'_>, way: &Reach) -> Option<String> {
-    let said = match (way.state.known()?, is_new(cx, &way.from)) {
+fn fault(cx: &Context<'_>, connection: &Reach) -> Option<String> {
+    let outcome = match (connection.state.known()?, is_new(cx, &connection.from)) {
         (PortState::Open, _) | (PortState::Closed, false) => return None,
         (PortState::Closed, true) => "refused",
         (PortState::NoAnswer, _) => "no answer",
     };
-    Some(format!("from host {} to {} ({}): {said}", way.from, way.to, way.service))
+    Some(format!("from host {} to {} ({}): {outcome}", connection.from, connection.to, connection.service))
 }
 
 fn problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec<Problem> {
@@ -31,13 +31,13 @@ fn problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec<Problem> {
     if lines.is_empty() {
         return Vec::new();
     }
-    let is_to = |way: &Reach, node: &Node| {
+    let is_to = |connection: &Reach, node: &Node| {
         [&node.address, &node.sql_address]
             .iter()
-            .any(|at| at.known().is_some_and(|at| with_port(at).0 == with_port(&way.to).0))
+            .any(|at| at.known().is_some_and(|at| with_port(at).0 == with_port(&connection.to).0))
     };
     let mut down = cx.obs.of_class(NodeClass::Member).filter(|node| node.is_live == Fact::Known(false));
-    let cure = match down.find(|node| all.iter().any(|way| fault(cx, way).is_some() && is_to(way, node))) {
+    let cure = match down.find(|node| all.iter().any(|connection| fault(cx, connection).is_some() && is_to(connection, node))) {
         Some(node) => format!("{} is not alive: restart it, or try again in 15 s", node.id),
         None => "if a node has just stopped, try again in 15 s; otherwise open the ports in both directions, and check that each node \
             advertises a reachable address".to_owned(),
@@ -55,12 +55,17 @@ fn problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec<Problem> {
 }
 
 pub(super) fn reach(cx: &Context<'_>) -> Vec<Problem> {
-    problems(cx, |way| way.service != Service::Brpc)
+    problems(cx, |connection| connection.service != Service::Brpc)
 }
 
 pub(super) fn untested(cx: &Context<'_>) -> Vec<Problem> {
     let problem = |host: &HostName| {
-        let reasons = cx.obs.reach.iter().filter(|way| way.from == *host).map(|way| way.state.why_unknown());
+        let reasons = cx
+            .obs
+            .reach
+            .iter()
+            .filter(|connection| connection.from == *host)
+            .map(|connection| connection.state.why_unknown());
         let why = *reasons.collect::<Option<Vec<_>>>()?.first()?;
         Some(
             Problem::new(format!("the connections from host {host} to the members were not tested: {why}"))
@@ -73,17 +78,18 @@ pub(super) fn untested(cx: &Context<'_>) -> Vec<Problem> {
 /// Checks the brpc port, because time-series queries hang if a firewall drops its packets. A refused
 /// connection only warns, since the configured address may just be wrong.
 pub(super) fn brpc(cx: &Context<'_>) -> Vec<Problem> {
-    let is_dropped =
-        |way: &Reach| way.service == Service::Brpc && way.state == Fact::Known(PortState::NoAnswer);
+    let is_dropped = |connection: &Reach| {
+        connection.service == Service::Brpc && connection.state == Fact::Known(PortState::NoAnswer)
+    };
     let is_mild = cx.is_gone() || !cx.obs.reach.iter().any(is_dropped);
-    problems(cx, |way| way.service == Service::Brpc)
+    problems(cx, |connection| connection.service == Service::Brpc)
         .into_iter()
         .map(|problem| problem.warn_if(is_mild))
         .collect()
 }
 
 /// Lists the connections from and to a new host that could not be tested.
-pub(super) fn untold(cx: &Context<'_>, host: &HostName) -> Vec<String> {
+pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Vec<String> {
     let inventory = &cx.request.inventory;
     let own = inventory.hosts.get(host);
     let is_own = |w: &&Reach| {
@@ -94,15 +100,15 @@ pub(super) fn untold(cx: &Context<'_>, host: &HostName) -> Vec<String> {
                     || e.brpc_address.as_ref() == Some(&w.to)
             })
     };
-    let ways: Vec<&Reach> = cx.obs.reach.iter().filter(is_own).collect();
+    let connections: Vec<&Reach> = cx.obs.reach.iter().filter(is_own).collect();
     let mut lines: Vec<String> = Vec::new();
-    if !ways.iter().any(|w| w.from == *host) {
+    if !connections.iter().any(|w| w.from == *host) {
         lines.push("connections from it to the members were not tested".to_owned());
     }
-    if !ways.iter().any(|w| w.from != *host) {
+    if !connections.iter().any(|w| w.from != *host) {
         lines.push("connections from the members to it were not tested".to_owned());
     }
-    lines.extend(ways.iter().filter_map(|w| match &w.state {
+    lines.extend(connections.iter().filter_map(|w| match &w.state {
         Fact::Unknown(why) => Some(format!("from host {} to {} ({}): {why}", w.from, w.to, w.service)),
         Fact::Known(_) => None,
     }));

@@ -12,13 +12,13 @@ use crate::topology::{Address, HostName, NodeClass};
 
 /// The configured owner of a host's node, and its state. The state is `Known(None)` if the owner does not
 /// exist.
-struct Owned<'a> {
+struct ConfiguredOwner<'a> {
     owner: &'a Owner,
-    there: Fact<Option<There<'a>>>,
+    there: Fact<Option<OwnerState<'a>>>,
 }
 
 /// The state of an existing unit or container.
-struct There<'a> {
+struct OwnerState<'a> {
     state: &'a str,
     is_up: bool,
     /// Its main process id, if the host reports it.
@@ -30,12 +30,12 @@ struct There<'a> {
 }
 
 /// Returns the configured unit or container of a host, if there is one.
-fn of(facts: &HostFacts) -> Option<Owned<'_>> {
+fn of(facts: &HostFacts) -> Option<ConfiguredOwner<'_>> {
     let machine: &Machine = facts.machine.as_deref()?;
     let there = match &machine.owner {
         Owner::Quit | Owner::Pid => return None,
         Owner::Systemd { .. } => machine.unit.as_ref().map(|unit| {
-            unit.as_ref().map(|u| There {
+            unit.as_ref().map(|u| OwnerState {
                 state: &u.active,
                 is_up: u.is_up(),
                 main_pid: u.main_pid,
@@ -44,7 +44,7 @@ fn of(facts: &HostFacts) -> Option<Owned<'_>> {
             })
         }),
         Owner::Container { .. } => machine.container.as_ref().map(|container| {
-            container.as_ref().map(|c| There {
+            container.as_ref().map(|c| OwnerState {
                 state: &c.state,
                 is_up: c.is_up(),
                 main_pid: None,
@@ -53,7 +53,7 @@ fn of(facts: &HostFacts) -> Option<Owned<'_>> {
             })
         }),
     };
-    Some(Owned { owner: &machine.owner, there })
+    Some(ConfiguredOwner { owner: &machine.owner, there })
 }
 
 /// If process `main` is another node on the same machine, and the host's own node runs as a separate process,
@@ -68,7 +68,7 @@ fn another(facts: &HostFacts, main: u32) -> Option<&[String]> {
 
 /// For a node that is stopped by a signal, returns the reason why its process was not found. Returns `None`
 /// if it was found, or if the node is stopped in another way.
-fn unfound(facts: &HostFacts) -> Option<String> {
+fn process_not_found(facts: &HostFacts) -> Option<String> {
     facts.machine.as_deref().filter(|machine| machine.owner == Owner::Pid)?;
     match &facts.users {
         Fact::Known(users) if users.iter().any(DirectoryUser::is_node) => None,
@@ -102,7 +102,11 @@ fn keeper(facts: &HostFacts) -> Option<(String, String)> {
 
 /// Returns a problem and its cure if the unit or container would start a node that differs from the
 /// configuration, or that would not join this cluster.
-fn astray(cx: &Context<'_>, facts: &HostFacts, there: &There<'_>) -> Option<(String, &'static str)> {
+fn start_mismatch(
+    cx: &Context<'_>,
+    facts: &HostFacts,
+    there: &OwnerState<'_>,
+) -> Option<(String, &'static str)> {
     if facts.setup.needs_reload {
         return Some((
             "was changed on disk, and systemd still has the old version".to_owned(),
@@ -122,7 +126,7 @@ fn astray(cx: &Context<'_>, facts: &HostFacts, there: &There<'_>) -> Option<(Str
 }
 
 /// Returns a problem if the configured unit or container does not exist, or if its state is unknown.
-fn absent(host: &HostName, owned: &Owned<'_>, cure: &str) -> Option<Problem> {
+fn absent(host: &HostName, owned: &ConfiguredOwner<'_>, cure: &str) -> Option<Problem> {
     let owner = owned.owner;
     let keeper = match owner {
         Owner::Container { .. } => "its engine",
@@ -162,7 +166,7 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
         let retry = || retry(new.host, owned.owner);
         found.extend(absent(new.host, &owned, &cure).map(|p| p.retry(retry())));
         let Fact::Known(Some(there)) = &owned.there else { continue };
-        if let Some((what, cure)) = astray(cx, new.facts, there) {
+        if let Some((what, cure)) = start_mismatch(cx, new.facts, there) {
             let message = format!("{} of host {} {what}", owned.owner, new.host);
             found.push(Problem::new(message).cure(cure).retry(retry()));
         }
@@ -203,7 +207,7 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
             );
             continue;
         }
-        if let Some(why) = unfound(facts).filter(|_| node.is_live != Fact::Known(false)) {
+        if let Some(why) = process_not_found(facts).filter(|_| node.is_live != Fact::Known(false)) {
             found.push(
                 Problem::new(format!("the process of {} is not found on host {host}, so it cannot be stopped: {why}", node.id))
                     .cure(format!("correct the stores of host {host} in the configuration, or remove its owner to stop it with kwbase \

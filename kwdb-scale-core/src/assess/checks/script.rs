@@ -1,6 +1,6 @@
 //! Checks on hosts where KWDB's `deploy.sh` adds and decommissions nodes.
 
-use super::subjects::{look_again, marks_on_hosts};
+use super::subjects::{marks_on_hosts, reinspect_cure};
 use super::{Problem, authority};
 use crate::assess::{Choice, Context};
 use crate::certificate::brief;
@@ -34,7 +34,7 @@ fn known<'a>(cx: &Context<'a>, host: &HostName, found: &mut Vec<Problem>) -> Opt
         Fact::Known(script) => Some(script),
         Fact::Unknown(why) => {
             let what = format!("whether deploy.sh can be run on host {host}");
-            found.push(Problem::unknown(&what, why).cure(look_again(host)));
+            found.push(Problem::unknown(&what, why).cure(reinspect_cure(host)));
             None
         }
     }
@@ -109,7 +109,7 @@ fn archive(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Pr
 }
 
 /// Returns the reason why the certificate archive on a new host could not be read, if there is one.
-pub(super) fn untold(cx: &Context<'_>, host: &HostName) -> Option<String> {
+pub(super) fn unknown_facts(cx: &Context<'_>, host: &HostName) -> Option<String> {
     let why = of(cx, host)?.known()?.archive_authority.as_ref()?.why_unknown()?;
     Some(format!("what the archive of certificates holds: {why}"))
 }

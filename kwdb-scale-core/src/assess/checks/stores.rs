@@ -6,7 +6,7 @@ use super::Problem;
 use super::subjects::joining;
 use crate::assess::disks::node_of;
 use crate::assess::safety::{
-    Answer, KEEP_EXPORTS, KEEP_LAST_COPY, LIVED_ON, exports_message, last_copies, safe_to_move,
+    Answer, IN_USE_CURE, KEEP_EXPORTS, KEEP_LAST_COPY, exports_message, last_copies, safe_to_move,
 };
 use crate::assess::{Choice, Context, Finding, Retry};
 use crate::fact::Fact;
@@ -38,7 +38,11 @@ pub(super) fn store_empty(cx: &Context<'_>) -> Vec<Problem> {
                     let problem =
                         Problem::unknown(&format!("what store {} of host {host} holds", store.path), why)
                             .retry(Retry::WhenFactChanges(format!("store of host {host}")));
-                    found.push(if is_at_rest(facts) { cure_container_at_rest(problem) } else { problem });
+                    found.push(if is_container_stopped(facts) {
+                        suggest_exec_prefix(problem)
+                    } else {
+                        problem
+                    });
                 }
             }
         }
@@ -83,7 +87,7 @@ pub(super) fn exports(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-fn a_members(host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
+fn belongs_to_node(host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
     let class = if node.class == NodeClass::Member { "a live member" } else { "which is not removed" };
     Problem::new(format!("store {} of host {host} is that of {}, {class}", store.path, node.id))
         .cure(format!("leave it alone, and give host {host} a directory of its own"))
@@ -92,27 +96,27 @@ fn a_members(host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
 
 /// Returns a problem if a node is running on a host's directories. It may be a member, even if the address in
 /// its store matches none.
-fn lived_on(cx: &Context<'_>, host: &HostName, path: &str) -> Option<Problem> {
+fn used_by_running_node(cx: &Context<'_>, host: &HostName, path: &str) -> Option<Problem> {
     let users = cx.obs.hosts.get(host)?.known()?.users.known()?;
     let node = users.iter().find(|user| user.lives_on_it())?;
-    let problem = Problem::new(format!("{path} of host {host} is in use by {node}")).cure(LIVED_ON);
+    let problem = Problem::new(format!("{path} of host {host} is in use by {node}")).cure(IN_USE_CURE);
     Some(problem.retry(Retry::WhenFactChanges(format!("store of host {host}"))))
 }
 
 /// Describes a store that is not empty, if the request does not clear old data.
 fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
     if let Some(node) = node_of(cx.obs, store) {
-        return a_members(host, store, node);
+        return belongs_to_node(host, store, node);
     }
-    if let Some(problem) = lived_on(cx, host, &store.path) {
+    if let Some(problem) = used_by_running_node(cx, host, &store.path) {
         return problem;
     }
-    let Some(strange) = strange(cx, host, store, names) else {
-        return strangers(host, store, names);
+    let Some(foreign_entries) = foreign_entries(cx, host, store, names) else {
+        return only_foreign_files(host, store, names);
     };
     let mut what = vec![format!("found: {}", first_names(names))];
-    if !strange.is_empty() {
-        what.push(format!("not KWDB's files: {}", first_names(&strange)));
+    if !foreign_entries.is_empty() {
+        what.push(format!("not KWDB's files: {}", first_names(&foreign_entries)));
     }
     let below: Vec<String> = store.mounted_below().map(str::to_owned).collect();
     if !below.is_empty() {
@@ -121,8 +125,8 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
     // Suggest only an option that would not be refused itself.
     let clears =
         |fate| OldDataOf::there(&cx.hosts, host).is_some_and(|old| refusals(cx, host, &old, fate).is_empty());
-    let ways = [(OldData::MoveAside, Choice::MoveOldData), (OldData::Delete, Choice::DeleteOldData)];
-    let choice = ways.into_iter().find(|(fate, _)| clears(*fate)).map(|(_, choice)| choice);
+    let methods = [(OldData::MoveAside, Choice::MoveOldData), (OldData::Delete, Choice::DeleteOldData)];
+    let choice = methods.into_iter().find(|(fate, _)| clears(*fate)).map(|(_, choice)| choice);
     let how = match choice {
         Some(choice) => format!("if its data is no longer needed, {choice}"),
         None => "find out whose data it is; clear the directory yourself if it is no longer needed, or name an empty one".to_owned(),
@@ -135,14 +139,19 @@ fn in_use(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String
 }
 
 /// Returns the entries of a store that are not KWDB's files, or `None` if it has no KWDB files at all.
-fn strange(cx: &Context<'_>, host: &HostName, store: &StoreFacts, names: &[String]) -> Option<Vec<String>> {
-    let strange: Vec<String> =
+fn foreign_entries(
+    cx: &Context<'_>,
+    host: &HostName,
+    store: &StoreFacts,
+    names: &[String],
+) -> Option<Vec<String>> {
+    let foreign_entries: Vec<String> =
         names.iter().filter(|n| is_foreign(cx.obs, host, &store.path, n)).cloned().collect();
-    (strange.len() < names.len()).then_some(strange)
+    (foreign_entries.len() < names.len()).then_some(foreign_entries)
 }
 
 /// Describes a store directory that contains only files that are not KWDB's.
-fn strangers(host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
+fn only_foreign_files(host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
     Problem::new(format!("store {} of host {host} is not empty, and its files are not KWDB's", store.path))
         .evidence([format!("found: {}", first_names(names))])
         .cure("move it away by hand, or name an empty directory as the store")
@@ -151,7 +160,7 @@ fn strangers(host: &HostName, store: &StoreFacts, names: &[String]) -> Problem {
 
 /// Suggests an `exec_prefix` that works while the container is stopped. A stopped container cannot be
 /// entered, and a running one cannot take a new node.
-fn cure_container_at_rest(problem: Problem) -> Problem {
+fn suggest_exec_prefix(problem: Problem) -> Problem {
     problem
         .evidence([
             "a prefix that works: docker (or podman) run --rm -i --network host --volumes-from NAME IMAGE"
@@ -162,7 +171,7 @@ fn cure_container_at_rest(problem: Problem) -> Problem {
 
 /// Returns `true` if `exec_prefix` leads into the node's own container, and that container exists but is not
 /// running.
-fn is_at_rest(facts: &HostFacts) -> bool {
+fn is_container_stopped(facts: &HostFacts) -> bool {
     let machine = facts.machine.as_deref().filter(|m| m.inside && matches!(m.owner, Owner::Container { .. }));
     let container = machine.and_then(|m| m.container.known()?.as_ref());
     container.is_some_and(|container| !container.is_up())
@@ -224,8 +233,8 @@ fn refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldDat
         OldData::Delete => (OldData::MoveAside, Choice::MoveOldData),
         OldData::MoveAside | OldData::Refuse => (OldData::Delete, Choice::DeleteOldData),
     };
-    let is_offered = found.is_empty() && in_the_way(cx, host, old, other).is_empty();
-    found.extend(in_the_way(cx, host, old, fate).into_iter().map(|(message, by_hand)| {
+    let is_offered = found.is_empty() && method_obstacles(cx, host, old, other).is_empty();
+    found.extend(method_obstacles(cx, host, old, fate).into_iter().map(|(message, by_hand)| {
         let cure = if is_offered { format!("{by_hand}, or {instead}") } else { by_hand.to_owned() };
         retry(Problem::new(message).cure(cure).choices(is_offered.then_some(instead)))
     }));
@@ -239,14 +248,16 @@ fn never_cleared(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<
     if old.nodes.is_empty() {
         let mut paths = Vec::new();
         for store in &old.in_use {
-            let of_member = node_of(cx.obs, store).map(|node| a_members(host, store, node));
-            if let Some(problem) = of_member.or_else(|| lived_on(cx, host, &store.path)) {
+            let of_member = node_of(cx.obs, store).map(|node| belongs_to_node(host, store, node));
+            if let Some(problem) = of_member.or_else(|| used_by_running_node(cx, host, &store.path)) {
                 found.push(problem);
                 continue;
             }
             match &store.content {
-                Fact::Known(StoreContent::InUse(names)) if strange(cx, host, store, names).is_none() => {
-                    found.push(strangers(host, store, names));
+                Fact::Known(StoreContent::InUse(names))
+                    if foreign_entries(cx, host, store, names).is_none() =>
+                {
+                    found.push(only_foreign_files(host, store, names));
                 }
                 _ => paths.push(store.path.as_str()),
             }
@@ -317,7 +328,7 @@ fn may_be_wiped(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Answe
 }
 
 /// Returns the obstacles that apply only to the clearing method `fate`, each with a manual cure.
-fn in_the_way(
+fn method_obstacles(
     cx: &Context<'_>,
     host: &HostName,
     old: &OldDataOf<'_>,

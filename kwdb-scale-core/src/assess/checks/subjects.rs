@@ -54,7 +54,7 @@ pub(super) fn name(node: &Node) -> String {
 }
 
 /// Returns the cure for a failed inspection. It is generic, because the finding already contains the error.
-pub(super) fn look_again(host: &HostName) -> String {
+pub(super) fn reinspect_cure(host: &HostName) -> String {
     format!("fix that error, then check host {host} again")
 }
 

@@ -300,7 +300,7 @@ fn cure_text(cure: &Cure) -> String {
 
 /// Returns `true` if KWDB ignores the zone's constraints when no store meets them. Since V3.0.0 it does so
 /// for the HASHPOINT partitions of time-series tables (sql/set_zone_config.go, kvserver/allocator.go).
-fn gives_way(cx: &Context<'_>, zone: &Zone) -> bool {
+fn is_best_effort(cx: &Context<'_>, zone: &Zone) -> bool {
     let of_table = |r: &RangeRow| r.kind == RangeKind::TimeSeries && r.table_id == Some(zone.id);
     matches!(zone.object, ZoneObject::Partition(_))
         && cx.obs.version().known().is_some_and(|version| *version >= Version::new(3, 0, 0))
@@ -309,7 +309,7 @@ fn gives_way(cx: &Context<'_>, zone: &Zone) -> bool {
 
 pub(super) fn blocking(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.zones, "the list of zones", |zones| {
-        let blocked = blocked(cx, zones).into_iter().filter(|b| !gives_way(cx, b.zone));
+        let blocked = blocked(cx, zones).into_iter().filter(|b| !is_best_effort(cx, b.zone));
         blocked.map(|b| b.problem).collect()
     })
 }
@@ -338,7 +338,7 @@ pub(super) fn naming(cx: &Context<'_>) -> Vec<Problem> {
             problem
         })
         .collect::<Vec<_>>();
-    let given_up = blocked.into_iter().filter(|b| gives_way(cx, b.zone)).map(|b| {
+    let given_up = blocked.into_iter().filter(|b| is_best_effort(cx, b.zone)).map(|b| {
         let what = "KWDB ignores such a constraint for time-series data, and places replicas elsewhere";
         Problem { message: format!("{}: {what}", b.problem.message), ..b.problem }
     });

@@ -250,7 +250,7 @@ fn reports_a_world_readable_ca_key_and_refuses_to_remove_its_last_copy() {
     };
     let found = looked(Fact::unknown("no such file"));
     assert!(found.len() == 1 && found[0].contains("no such file"), "{found:?}");
-    let elsewhere = looked_at(&mut Scene::secure());
+    let elsewhere = inspected_ca(&mut Scene::secure());
     assert_eq!(looked(Fact::Known(elsewhere)), [""; 0], "it was found on h1");
 
     let peers = Peers { addresses: vec!["10.0.0.2".into()], ssh_port: Some(22), ssh_user: None };
@@ -335,7 +335,7 @@ fn refuses_an_uninspected_leaving_host_that_may_hold_the_only_ca_key() {
 }
 
 /// Returns the facts of the CA that issued the scene's certificates, with a matching key on h1.
-fn looked_at(scene: &mut Scene) -> AuthorityFacts {
+fn inspected_ca(scene: &mut Scene) -> AuthorityFacts {
     let own = certificate_of(scene.directory(1), "ca.crt").fingerprint.clone();
     AuthorityFacts {
         place: "host h1".into(),
@@ -372,14 +372,15 @@ fn refusals(scene: &Scene, authority: Fact<AuthorityFacts>, request: Request, ch
 fn warns_about_a_world_readable_ca_key_on_the_operators_machine() {
     let mut scene = Scene::secure();
     for (mode, open) in [(Some(0o644), true), (Some(0o600), false), (None, false)] {
-        let mut facts = looked_at(&mut scene);
+        let mut facts = inspected_ca(&mut scene);
         facts.key_file =
             Some(AuthorityKeyFile { host: "operator".into(), path: "/safe/ca.key".into(), mode });
         let request = scene.cluster.request(scale_out(&[NEW]));
         let assessment = found(&scene, Fact::Known(facts), &request);
-        let told: Vec<&Finding> = assessment.findings.iter().filter(|f| f.check == "ca-key-open").collect();
-        assert_eq!(told.len(), usize::from(open), "{told:?}");
-        assert!(told.iter().all(|f| f.to_string().contains("host operator: /safe/ca.key (mode 644)")));
+        let warnings: Vec<&Finding> =
+            assessment.findings.iter().filter(|f| f.check == "ca-key-open").collect();
+        assert_eq!(warnings.len(), usize::from(open), "{warnings:?}");
+        assert!(warnings.iter().all(|f| f.to_string().contains("host operator: /safe/ca.key (mode 644)")));
     }
 }
 
@@ -401,7 +402,7 @@ fn refuses_if_the_ca_cannot_issue_certificates() {
     for (change, expected) in cases {
         for (method, words) in [Certificates::Issue, Certificates::Archive].into_iter().zip(expected) {
             let mut scene = Scene::secure();
-            let mut facts = looked_at(&mut scene);
+            let mut facts = inspected_ca(&mut scene);
             change(&mut facts);
             let mut request = scene.cluster.request(scale_out(&[NEW]));
             request.options.certificates = method;
@@ -441,7 +442,7 @@ fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
     for (change, words) in cases {
         for unseen in [true, false] {
             let mut scene = Scene::secure();
-            let mut facts = looked_at(&mut scene);
+            let mut facts = inspected_ca(&mut scene);
             operators(&mut facts);
             change(&mut facts);
             if unseen {
@@ -469,7 +470,7 @@ fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
         (host(5), "/root/ca/ca.key", "is on host h5, which leaves"),
         ("kwscale".into(), "/etc/kaiwudb/certs/ca.key", "may be the same file"),
     ] {
-        let mut facts = looked_at(&mut Scene::secure());
+        let mut facts = inspected_ca(&mut Scene::secure());
         facts.key_file = Some(AuthorityKeyFile { host: holder, path: path.into(), mode: None });
         let found = refusals(&scene, Fact::Known(facts), request(), "ca-key-last");
         assert!(found.len() == 1 && found[0].contains(words), "{found:?}");

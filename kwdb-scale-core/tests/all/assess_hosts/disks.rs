@@ -62,21 +62,21 @@ fn refuses_if_a_time_series_disk_would_be_too_full() {
     // An unknown disk is reported only if the cluster has time-series data.
     let mut scene = Scene::new();
     scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
-    let told = |scene: &Scene| {
+    let unknown_finding = |scene: &Scene| {
         let found = scene.assess(scale_in(&[5])).findings;
         found.into_iter().find(|f| f.check == "ts-disk-unknown").map(|f| f.to_string())
     };
-    assert_eq!(told(&scene), None);
+    assert_eq!(unknown_finding(&scene), None);
     scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
-    assert!(told(&scene).unwrap().contains("node 4: host h4: nobody answers"));
+    assert!(unknown_finding(&scene).unwrap().contains("node 4: host h4: nobody answers"));
     // Time-series data inside the store is unmeasured if a separate disk is mounted there.
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb".into()]);
-    assert!(told(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
+    assert!(unknown_finding(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb/78".into()]);
-    assert!(told(&scene).unwrap().contains("host h3: /data/n3/tsdb/78 is a separate disk"));
+    assert!(unknown_finding(&scene).unwrap().contains("host h3: /data/n3/tsdb/78 is a separate disk"));
     // The configured store belongs to another node, as if commands reached the wrong machine.
     scene.cluster.host_mut(2).stores[0].advertised = Fact::Known(Some(address(1)));
-    let all = told(&scene).unwrap();
+    let all = unknown_finding(&scene).unwrap();
     assert!(
         all.starts_with("warning") && all.contains("host h2: its configured store is that of node 1"),
         "{all}"

@@ -424,9 +424,9 @@ fn archives_on_hosts_of_the_script() {
         match asked {
             "" => assert_eq!(refusals, [""; 0]),
             words => {
-                let told =
+                let has_words =
                     [words, "script-join", "move it away"].iter().all(|word| refusals[0].contains(word));
-                assert!(refusals.len() == 1 && told, "{words}: {refusals:?}");
+                assert!(refusals.len() == 1 && has_words, "{words}: {refusals:?}");
             }
         }
     }

@@ -7,7 +7,7 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     let mut scene = Scene::new();
     scene.cluster.remove(5);
     scene.machine(5).processes = Fact::Known(Vec::new());
-    let said = |scene: &Scene, old_data: OldData| {
+    let store_findings = |scene: &Scene, old_data: OldData| {
         let mut observation = scene.cluster.observe();
         observation.reach = scene.reach.clone();
         let mut request = scene.cluster.request(scale_out(&[5]));
@@ -16,20 +16,20 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
         let of_store: Vec<_> = all.into_iter().filter(|f| f.check == "host-store-empty").collect();
         of_store.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
     };
-    assert_eq!(said(&scene, OldData::MoveAside), "");
+    assert_eq!(store_findings(&scene, OldData::MoveAside), "");
     let Fact::Known(space) = &mut scene.machine(5).file_systems[0].space else { panic!() };
     space.mount = "/data/n5".into();
-    let text = said(&scene, OldData::MoveAside);
+    let text = store_findings(&scene, OldData::MoveAside);
     for word in ["/data/n5 of host h5 is a mount point", "delete", "clear it yourself"] {
         assert!(text.contains(word), "'{word}' is not in: {text}");
     }
-    assert_eq!(said(&scene, OldData::Delete), "");
+    assert_eq!(store_findings(&scene, OldData::Delete), "");
 
     // A store that the user may not rename cannot be moved aside either.
     let Fact::Known(space) = &mut scene.machine(5).file_systems[0].space else { panic!() };
     space.mount = "/".into();
     scene.cluster.host_mut(5).stores[0].unmovable = true;
-    let text = said(&scene, OldData::MoveAside);
+    let text = store_findings(&scene, OldData::MoveAside);
     for words in [
         "/data/n5 of host h5 cannot be moved aside",
         "no write permission in /data",
@@ -38,9 +38,9 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     ] {
         assert!(text.contains(words), "'{words}' is not in: {text}");
     }
-    assert_eq!(said(&scene, OldData::Delete), "");
+    assert_eq!(store_findings(&scene, OldData::Delete), "");
     assert!(
-        said(&scene, OldData::Refuse).contains("delete its files"),
+        store_findings(&scene, OldData::Refuse).contains("delete its files"),
         "what would be refused is not offered"
     );
     scene.cluster.host_mut(5).stores[0].unmovable = false;
@@ -49,19 +49,20 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     let beside =
         |scene: &mut Scene, path: &str| scene.cluster.host_mut(5).stores[0].asides = vec![path.into()];
     beside(&mut scene, "/data/n5.node-3");
-    assert_eq!(said(&scene, OldData::MoveAside), "");
+    assert_eq!(store_findings(&scene, OldData::MoveAside), "");
     // If the same node's directory was already moved aside, as after a failed start, a number is appended.
     beside(&mut scene, "/data/n5.node-5");
-    assert_eq!(said(&scene, OldData::MoveAside), "");
+    assert_eq!(store_findings(&scene, OldData::MoveAside), "");
     let aside = |scene: &mut Scene| {
         scene.cluster.host_mut(5).listening = Fact::Known(Vec::new());
         let mut observation = scene.cluster.observe();
         // Reuse the scene's connection results of the new host for host 5.
-        let ways = scene.reach.iter().filter(|w| w.from != host(5) && w.to.host() != "10.0.0.5").cloned();
-        observation.reach = ways.collect();
-        for way in &mut observation.reach {
-            way.from = if way.from == host(NEW) { host(5) } else { way.from.clone() };
-            way.to = Address::new(way.to.as_str().replace("10.0.0.6:", "10.0.0.5:"));
+        let connections =
+            scene.reach.iter().filter(|w| w.from != host(5) && w.to.host() != "10.0.0.5").cloned();
+        observation.reach = connections.collect();
+        for connection in &mut observation.reach {
+            connection.from = if connection.from == host(NEW) { host(5) } else { connection.from.clone() };
+            connection.to = Address::new(connection.to.as_str().replace("10.0.0.6:", "10.0.0.5:"));
         }
         let mut request = scene.cluster.request(scale_out(&[5]));
         request.options.old_data = OldData::MoveAside;
@@ -86,7 +87,7 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     space.mount = "/".into();
     let mut mounted = |mounts: Fact<Vec<String>>, old_data: OldData| {
         scene.cluster.host_mut(5).stores[0].mounts = mounts;
-        said(&scene, old_data)
+        store_findings(&scene, old_data)
     };
     let at = |places: &[&str]| Fact::Known(places.iter().map(ToString::to_string).collect());
     assert!(mounted(at(&["/data/n5"]), OldData::MoveAside).contains("is a mount point"));
@@ -117,7 +118,7 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     // The target of a symbolic link is left for the operator to clear.
     scene.cluster.host_mut(5).stores[0].leads_to = Some("/big/n5".into());
     for old_data in [OldData::MoveAside, OldData::Delete] {
-        let text = said(&scene, old_data);
+        let text = store_findings(&scene, old_data);
         assert!(
             text.contains("/data/n5 of host h5 leads to /big/n5")
                 && text.contains("empty /big/n5 yourself")
@@ -125,13 +126,13 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
             "{text}"
         );
     }
-    let text = said(&scene, OldData::Refuse);
+    let text = store_findings(&scene, OldData::Refuse);
     assert!(text.contains("holds a node's files") && !is_offered(&text), "{text}");
 }
 
 #[test]
 fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
-    let said = |scene: &Scene, node: u32, old_data: OldData| {
+    let store_findings = |scene: &Scene, node: u32, old_data: OldData| {
         let mut observation = scene.cluster.observe();
         observation.reach = scene.reach.clone();
         let mut request = scene.cluster.request(scale_out(&[node]));
@@ -148,7 +149,7 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
     // The files are not a node's, so no option clears them.
     holds(&mut scene, NEW, &["precious"]);
     for old_data in [OldData::Refuse, OldData::MoveAside, OldData::Delete] {
-        let text = said(&scene, NEW, old_data);
+        let text = store_findings(&scene, NEW, old_data);
         for words in ["store /data/n6 of host h6", "not KWDB's", "found: precious", "empty directory"] {
             assert!(text.contains(words), "'{words}' is not in: {text}");
         }
@@ -157,33 +158,33 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
     }
     // The data's owner is unknown, so clearing it would be refused and is not suggested.
     holds(&mut scene, NEW, &["CURRENT", "precious"]);
-    let text = said(&scene, NEW, OldData::Refuse);
+    let text = store_findings(&scene, NEW, OldData::Refuse);
     for words in
         ["holds a node's files", "found: CURRENT, precious", "not KWDB's files: precious", "yourself"]
     {
         assert!(text.contains(words), "'{words}' is not in: {text}");
     }
     assert!(!is_offered(&text), "{text}");
-    assert!(said(&scene, NEW, OldData::MoveAside).contains("their owner is unknown"));
+    assert!(store_findings(&scene, NEW, OldData::MoveAside).contains("their owner is unknown"));
 
     // For a removed node's data, the method that would succeed is suggested.
     let mut scene = Scene::new();
     scene.cluster.remove(5);
     scene.machine(5).processes = Fact::Known(Vec::new());
     holds(&mut scene, 5, &["CURRENT", "precious"]);
-    let text = said(&scene, 5, OldData::Refuse);
+    let text = store_findings(&scene, 5, OldData::Refuse);
     assert!(text.contains("move the directory aside"), "{text}");
-    assert_eq!(said(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_findings(&scene, 5, OldData::MoveAside), "");
     let Fact::Known(space) = &mut scene.machine(5).file_systems[0].space else { panic!() };
     space.mount = "/data/n5".into();
-    let text = said(&scene, 5, OldData::Refuse);
+    let text = store_findings(&scene, 5, OldData::Refuse);
     assert!(!is_offered(&text), "neither may be: {text}");
     holds(&mut scene, 5, &["CURRENT"]);
-    let text = said(&scene, 5, OldData::Refuse);
+    let text = store_findings(&scene, 5, OldData::Refuse);
     assert!(text.contains("delete its files"), "{text}");
-    assert_eq!(said(&scene, 5, OldData::Delete), "");
+    assert_eq!(store_findings(&scene, 5, OldData::Delete), "");
     holds(&mut scene, 5, &["precious"]);
-    let text = said(&scene, 5, OldData::Refuse);
+    let text = store_findings(&scene, 5, OldData::Refuse);
     assert!(text.contains("not KWDB's") && !is_offered(&text), "{text}");
 }
 
@@ -254,7 +255,10 @@ fn never_suggests_clearing_a_store_that_a_node_uses() {
         change(&mut scene.cluster);
         [OldData::Refuse, OldData::MoveAside, OldData::Delete].map(|old_data| of_store(&scene, NEW, old_data))
     };
-    assert!(with(|_| {}).iter().all(|said| said.contains("clear the directory yourself")), "it is nobody's");
+    assert!(
+        with(|_| {}).iter().all(|store_findings| store_findings.contains("clear the directory yourself")),
+        "it is nobody's"
+    );
     let runs = with(|c| {
         c.host_mut(NEW).users =
             Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "ops", "kwbase")]);
@@ -263,8 +267,11 @@ fn never_suggests_clearing_a_store_that_a_node_uses() {
         c.host_mut(NEW).stores[0].advertised = Fact::Known(Some(address(4)));
         c.kill(4);
     });
-    for said in runs.iter().chain(&is_down) {
-        assert!(said.contains("leave it alone") && !said.contains("clear"), "{said}");
+    for store_findings in runs.iter().chain(&is_down) {
+        assert!(
+            store_findings.contains("leave it alone") && !store_findings.contains("clear"),
+            "{store_findings}"
+        );
     }
 }
 

@@ -81,8 +81,12 @@ fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
     scene.machine(NEW).certificates = Fact::Known(None);
     set(&mut scene, StartLine { certs_dir: Some("/certs".into()), ..good() });
     let found = scene.assess(scale_out(&[NEW])).findings;
-    let told: Vec<_> = found.iter().filter(|f| f.check == "process-owner").map(ToString::to_string).collect();
-    assert!(told.len() == 1 && told[0].contains("--certs-dir=/certs"), "{told:?}");
+    let owner_findings: Vec<_> =
+        found.iter().filter(|f| f.check == "process-owner").map(ToString::to_string).collect();
+    assert!(
+        owner_findings.len() == 1 && owner_findings[0].contains("--certs-dir=/certs"),
+        "{owner_findings:?}"
+    );
 }
 
 #[test]
@@ -197,9 +201,9 @@ fn refuses_a_leaving_host_whose_store_belongs_to_another_node() {
             "how host h5 is reached",
         ];
         let refused = scene.assess(scale_in(&[5]));
-        let said: String =
+        let refusal_text: String =
             refused.refusals().filter(|f| f.check == "process-owner").map(ToString::to_string).collect();
-        assert!(words.iter().all(|words| said.contains(words)), "{said}");
+        assert!(words.iter().all(|words| refusal_text.contains(words)), "{refusal_text}");
     }
 }
 

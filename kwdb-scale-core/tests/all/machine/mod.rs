@@ -459,8 +459,8 @@ fn requests_to_process_ranges_speed_up_a_scale_in() {
         let asked = world.asked.len();
         assert!(quick < documented && asked > 0, "{pace:?}: {quick} s of {documented} s, {asked} asked");
         assert!(matches!(end, End::Done(_)), "{end:?}");
-        let told = format!("{asked} requests to process a range");
-        assert!(world.details.iter().any(|line| line.contains(&told)), "{:?}", world.details);
+        let reported = format!("{asked} requests to process a range");
+        assert!(world.details.iter().any(|line| line.contains(&reported)), "{:?}", world.details);
     }
     // The scale-in succeeds whatever the replicate queues reply.
     for queue in [
@@ -588,8 +588,8 @@ fn a_stalled_decommission_quotes_the_servers_error() {
     let left = world.replicas(4) as usize;
     let (_, end, _) = Run::new(world, plan).run(&[]);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
-    let told = stopped.evidence.iter().filter(|e| e.contains(words)).count();
-    assert!(stopped.reason == StopReason::Stalled && told == left, "{left} left: {:?}", stopped.evidence);
+    let reported = stopped.evidence.iter().filter(|e| e.contains(words)).count();
+    assert!(stopped.reason == StopReason::Stalled && reported == left, "{left} left: {:?}", stopped.evidence);
 }
 
 #[test]

@@ -12,7 +12,7 @@ fn leaving(nodes: &[u32]) -> Goal {
     Goal::ScaleIn { nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() }
 }
 
-fn said(older: &Ledger, newer: &Ledger) -> Vec<String> {
+fn overlaps(older: &Ledger, newer: &Ledger) -> Vec<String> {
     older.undo_overlap(newer).iter().map(ToString::to_string).collect()
 }
 
@@ -23,13 +23,13 @@ fn undo_conflicts_with_a_newer_operation_that_decommissions_the_same_node() {
     let mut older = begun(leaving(&[4]));
     older.apply(&intent(mark(&[4]))).unwrap();
     let mut newer = begun(leaving(&[4]));
-    assert_eq!(said(&older, &newer), [""; 0], "it has changed nothing yet");
+    assert_eq!(overlaps(&older, &newer), [""; 0], "it has changed nothing yet");
     newer.apply(&intent(mark(&[3]))).unwrap();
-    assert_eq!(said(&older, &newer), [""; 0], "another node");
+    assert_eq!(overlaps(&older, &newer), [""; 0], "another node");
     newer.apply(&intent(mark(&[4]))).unwrap();
-    assert_eq!(said(&older, &newer), ["node 4"]);
+    assert_eq!(overlaps(&older, &newer), ["node 4"]);
     newer.apply(&Record::Ended { end: End::Undone(Vec::new()) }).unwrap();
-    assert_eq!(said(&older, &newer), [""; 0], "what was undone is nobody's work");
+    assert_eq!(overlaps(&older, &newer), [""; 0], "what was undone is nobody's work");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
     older.apply(&set("32 MiB")).unwrap();
     let mut newer = begun(leaving(&[5]));
     newer.apply(&set("64 MiB")).unwrap();
-    assert_eq!(said(&older, &newer), [format!("the setting {RATE}")]);
+    assert_eq!(overlaps(&older, &newer), [format!("the setting {RATE}")]);
     older
         .apply(&Record::Intent {
             step: 0,
@@ -53,5 +53,5 @@ fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
         })
         .unwrap();
     older.apply(&Record::Outcome { step: 0, result: ActResult::Done(String::new()) }).unwrap();
-    assert_eq!(said(&older, &newer), [""; 0], "it is put back already");
+    assert_eq!(overlaps(&older, &newer), [""; 0], "it is put back already");
 }

@@ -90,7 +90,7 @@ pub(crate) struct World {
     /// The results of successive certificate inspections. The last one repeats.
     pub(crate) certificates: Vec<CertificateFacts>,
     /// The result of the most recent certificate inspection.
-    told: Option<CertificateFacts>,
+    last_certificates: Option<CertificateFacts>,
     settings: BTreeMap<String, String>,
 }
 
@@ -130,7 +130,7 @@ impl World {
             status: Some(BTreeMap::new()),
             status_through: BTreeSet::new(),
             certificates: Vec::new(),
-            told: None,
+            last_certificates: None,
             settings: kwdb_scale_core::policy::SETTINGS
                 .iter()
                 .map(|s| ((*s).to_owned(), if s.ends_with("enabled") { "true" } else { "30m" }.to_owned()))
@@ -349,7 +349,11 @@ impl World {
         facts
     }
 
-    fn said(&self, via: &Gateway, nodes: &[NodeId]) -> Result<Option<Vec<DecommissionStatus>>, String> {
+    fn decommission_status(
+        &self,
+        via: &Gateway,
+        nodes: &[NodeId],
+    ) -> Result<Option<Vec<DecommissionStatus>>, String> {
         if !self.nodes[&via.node.0].up || self.silent.contains(&via.node.0) {
             return Err(format!("{via}: refused"));
         }
@@ -376,19 +380,21 @@ impl World {
     }
 
     fn certificates(&mut self) -> Fact<CertificateFacts> {
-        self.told = match self.certificates.len() {
+        self.last_certificates = match self.certificates.len() {
             0 | 1 => self.certificates.first().cloned(),
             _ => Some(self.certificates.remove(0)),
         };
-        Fact::from_option(self.told.clone(), "nobody looks")
+        Fact::from_option(self.last_certificates.clone(), "nobody looks")
     }
 
     pub(crate) fn answer(&mut self, look: &Look) -> Looked {
         if !look.statuses.is_empty() {
             self.status_through.insert(look.statuses.iter().map(|(via, _)| via.node.0).collect());
         }
-        let said = |(via, nodes): &(Gateway, Vec<NodeId>)| (via.sql_address.clone(), self.said(via, nodes));
-        let statuses = look.statuses.iter().map(said).collect();
+        let decommission_status = |(via, nodes): &(Gateway, Vec<NodeId>)| {
+            (via.sql_address.clone(), self.decommission_status(via, nodes))
+        };
+        let statuses = look.statuses.iter().map(decommission_status).collect();
         Looked {
             statuses,
             nudged: look.nudges.iter().map(|n| (n.range, self.nudge(n))).collect(),
@@ -416,10 +422,10 @@ impl World {
                 .begun
                 .iter()
                 .map(|(act, _)| {
-                    let goes_on = self.orphans.iter().any(|(_, order)| order.act == *act);
+                    let is_running = self.orphans.iter().any(|(_, order)| order.act == *act);
                     let fact = match self.blind {
                         true => Fact::unknown("the host does not answer"),
-                        false => Fact::Known(goes_on.then(|| "the mark".to_owned())),
+                        false => Fact::Known(is_running.then(|| "the mark".to_owned())),
                     };
                     (act.clone(), fact)
                 })
@@ -483,9 +489,13 @@ impl World {
                 ActResult::Done(String::new())
             }
             Act::RestoreCertificates { .. } => {
-                let under = self.told.as_ref().and_then(|told| told.joining.as_ref()?.known());
+                let under = self.last_certificates.as_ref().and_then(|last| last.joining.as_ref()?.known());
                 assert_eq!(under, None, "something was taken back under it");
-                if self.told.as_ref().is_some_and(|told| told.state == CertificateState::Installed) {
+                if self
+                    .last_certificates
+                    .as_ref()
+                    .is_some_and(|last| last.state == CertificateState::Installed)
+                {
                     self.certificates = vec![CertificateFacts::default()];
                 }
                 ActResult::Done(String::new())

@@ -450,9 +450,9 @@ fn rules_that_need_an_observation_are_skipped_without_one() {
         let mut world = (case.base)();
         (case.how)(&mut world);
         world.seal();
-        let told: BTreeSet<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
+        let violated: BTreeSet<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
         let internal: BTreeSet<&str> = rules().filter(|r| !r.needs_observation()).map(|r| r.name).collect();
-        assert!(told.is_subset(&internal), "{}: {told:?}", case.what);
+        assert!(violated.is_subset(&internal), "{}: {violated:?}", case.what);
     }
 }
 
