@@ -1,4 +1,4 @@
-# Prints `survives`, `system`, `user` or `killed`. The rule is that of logind.conf(5). A setting that cannot be read counts as yes.
+# Prints `survives`, `system`, `user` or `killed`. Follows logind.conf(5), and assumes KillUserProcesses=yes if that setting cannot be read.
 at_logout() (
   login=$(sed -n 's,.*/user-\([0-9]*\)\.slice/session-[^/]*\.scope.*,\1,p' /proc/self/cgroup 2>/dev/null | head -n 1)
   [ -n "$login" ] || { echo survives; exit; }

@@ -156,8 +156,8 @@ pub struct Node {
     pub id: NodeId,
     /// Its class, derived from the liveness record and the replica count.
     pub class: NodeClass,
-    /// `true` if its liveness record has not expired and it is not upgrading (`is_available` in `node
-    /// status`).
+    /// `true` if its liveness record has not expired and it is not upgrading (`is_available` in
+    /// `node status`).
     pub is_available: Fact<bool>,
     /// `true` if gossip reports it as live (`is_live` in `node status`).
     pub is_live: Fact<bool>,

@@ -12,8 +12,8 @@ use kwdb_scale_core::ports::{CommandEnd, CommandOutput, DecommissionStatus, Port
 use kwdb_scale_core::rows::{LivenessRow, NodeRow};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 
-/// A recorded command. Its file has a date, then `$ command`, `--- stdout`, `--- stderr` and `--- exit code:
-/// N`.
+/// A recorded command. Its file has a date, then `$ command`, `--- stdout`, `--- stderr` and
+/// `--- exit code: N`.
 struct Recording {
     command: String,
     output: CommandOutput,

@@ -59,8 +59,8 @@ pub(super) fn need(cx: &Context<'_>) -> Vec<Problem> {
     })
 }
 
-/// Lists the zones whose required number of replicas changes, as `RANGE meta: 5 → 3 replicas, tolerates 2 → 1
-/// failures`.
+/// Lists the zones whose required number of replicas changes, as
+/// `RANGE meta: 5 → 3 replicas, tolerates 2 → 1 failures`.
 fn changes(cx: &Context<'_>, differs: fn(u32, u32) -> bool) -> Vec<String> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
     if cx.single_replica() {
