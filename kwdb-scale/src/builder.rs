@@ -10,8 +10,8 @@ use kwdb_scale_core::execute::{JournalRecord, Ports, Record};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{HostTransport, Journals, SharedStore};
 use kwdb_scale_core::request::Request;
-use kwdb_scale_core::topology::Address;
-use kwdb_scale_local::FileJournals;
+use kwdb_scale_core::topology::{Address, HostName};
+use kwdb_scale_local::{FileJournals, LocalTransport};
 use kwdb_scale_sql::Secure;
 
 use crate::access::{Access, Hosts};
@@ -278,6 +278,10 @@ impl ClusterBuilder {
         }
         let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
         let last = last_members(&*journals).await;
+        if !self.extras.wrap.is_empty() {
+            // The caller's ports may replace all access to hosts. This transport knows no host.
+            self.transport.get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));
+        }
         let access = Access::of(resolved, self.credentials, self.transport, last).await?;
         Ok(Cluster::new(access, journals, self.extras))
     }

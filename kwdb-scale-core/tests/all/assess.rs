@@ -542,7 +542,7 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
     };
     assert_eq!(means_message(&cluster, scale_in(&[4])), None);
     cluster.means = Some(rpc(true));
-    let text = "nodes are marked, counted and stopped by the admin RPC (node 1 takes it; marks by commands on hosts)";
+    let text = "nodes are marked and counted by the admin RPC (node 1 takes it; marks by commands on hosts)";
     assert_eq!(means_message(&cluster, scale_in(&[4])).as_deref(), Some(text));
     let text = "new nodes report their readiness through the admin RPC (node 1 takes it)";
     assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
@@ -561,7 +561,7 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
     cluster.means = Some(Means::CommandLine { why: "as asked".into(), refused: None });
     let text = "whether new nodes are ready is judged by SQL (as asked)";
     assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
-    let text = "nodes are marked, counted and stopped by the command line (as asked)";
+    let text = "nodes are marked and counted by the command line (as asked)";
     assert_eq!(means_message(&cluster, scale_in(&[4])).as_deref(), Some(text));
 }
 

@@ -21,7 +21,8 @@ pub enum Transport {
     Local,
     /// Run commands over SSH.
     Ssh,
-    /// Use the transport passed to [`ClusterBuilder::transport`](crate::ClusterBuilder::transport).
+    /// Use the transport passed to [`ClusterBuilder::transport`](crate::ClusterBuilder::transport). None is
+    /// needed if [`ClusterBuilder::ports`](crate::ClusterBuilder::ports) replaces the ports that use hosts.
     Custom,
 }
 

@@ -495,3 +495,15 @@ async fn new_operation_sorts_newest_after_the_clock_steps_back() {
     assert!(second.id().starts_with("21000101T000000.000Z-"), "{}", second.id());
     assert_eq!(cluster.history().await.unwrap().newest_unfinished().unwrap().unwrap().id(), second.id());
 }
+
+#[tokio::test]
+async fn hosts_behind_custom_ports_need_no_transport() {
+    let host = kwdb_scale::HostSpec::custom("n1", "127.0.0.1:1");
+    let builder =
+        || Cluster::builder(kwdb_scale::ClusterSpec::insecure("north", [host.clone()])).directory("/none");
+    assert!(builder().build().await.unwrap_err().to_string().contains("ClusterBuilder::transport"));
+    let agent = world().ports().lifecycle;
+    let cluster =
+        builder().ports(move |ports| kwdb_scale::core::ports::Ports { lifecycle: agent.clone(), ..ports });
+    cluster.build().await.unwrap().ports().lifecycle.inspect(&"n1".into()).await.unwrap();
+}

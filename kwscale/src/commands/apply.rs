@@ -179,7 +179,7 @@ fn with_what(plan: &CorePlan, means: &Means) -> String {
             format!("whether new nodes are ready is judged by SQL ({why})")
         }
         _ if !plan.gone().is_empty() => format!("dead nodes are marked and counted by {means}"),
-        _ => format!("nodes are marked, counted and stopped by {means}"),
+        _ => format!("nodes are marked and counted by {means}"),
     }
 }
 

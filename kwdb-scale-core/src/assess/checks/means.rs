@@ -27,7 +27,7 @@ pub(super) fn report(cx: &Context<'_>) -> Vec<Problem> {
         _ if cx.is_gone() && !cx.leaving.is_empty() => {
             format!("dead nodes are marked and counted by {means}")
         }
-        _ if !cx.leaving.is_empty() => format!("nodes are marked, counted and stopped by {means}"),
+        _ if !cx.leaving.is_empty() => format!("nodes are marked and counted by {means}"),
         Means::AdminRpc { why, .. } => {
             format!("new nodes report their readiness through the admin RPC ({why})")
         }
