@@ -12,6 +12,7 @@ mod jobs;
 mod joins;
 mod large;
 mod lock;
+mod outage;
 mod preflight;
 mod review;
 mod service;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use jiff::Timestamp;
 use kwdb_scale::core::execute::{JournalRecord, Ports};
 use kwdb_scale::core::ports::{
     BegunMark, ClearData, DecommissionControl, DecommissionStatus, Gateway, HostFacts, Journal, Journals,
-    NodeLifecycle, PortError, ProcessState, SettingsControl, StartNode, StartOutcome, StopNode,
+    LockGuard, NodeLifecycle, OperationLock, PortError, ProcessState, SettingsControl, StartNode,
+    StartOutcome, StopNode,
 };
 use kwdb_scale::sim::World;
 use kwdb_scale::{Address, Hook, HookNode, HookResult, Hooks, HostName, NodeId, async_trait};
@@ -170,6 +172,33 @@ impl Hooks for Probe {
 
     async fn removed(&self, node: &HookNode) -> HookResult {
         self.hook(Hook::Removed, node).await
+    }
+}
+
+/// A lock whose lease expires before every third action.
+#[derive(Debug)]
+pub(crate) struct Lapsing<T>(pub(crate) T, pub(crate) AtomicU32);
+
+#[async_trait]
+impl OperationLock for Lapsing<Arc<dyn OperationLock>> {
+    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        Ok(Box::new(Lapsing(self.0.acquire(label).await?, AtomicU32::new(1))))
+    }
+}
+
+#[async_trait]
+impl LockGuard for Lapsing<Box<dyn LockGuard>> {
+    fn held_until(&self) -> Option<Timestamp> {
+        None
+    }
+
+    async fn extend(&self, _length: Duration) -> Result<(), PortError> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn lapses(&self) -> Result<u32, PortError> {
+        Ok(self.1.load(Ordering::Relaxed) / 3)
     }
 }
 

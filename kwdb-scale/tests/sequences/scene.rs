@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale::core::policy::{LOAD_BASED, SETTINGS, TIME_BUDGET};
+use kwdb_scale::core::ports::Ports;
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, MemJournals, SimHost, TableSpec, World};
@@ -15,7 +16,7 @@ use kwdb_scale::{
 use tokio::sync::Notify;
 
 use crate::faults::Fault;
-use crate::probe::{Hold, Moment, Probe, is_marked};
+use crate::probe::{Hold, Lapsing, Moment, Probe, is_marked};
 
 /// `Err` describes the invariant that was broken.
 pub(crate) type Checked<T = ()> = Result<T, String>;
@@ -132,12 +133,20 @@ impl Scene {
         }
         world.advance(Duration::from_secs(900));
         let (probe, has_hooks) = (Probe::new(&world), !random.one_in(5));
-        probe.note(format_args!("{nodes} members, hooks: {has_hooks}, zones: {has_zones}"));
+        // Not drawn from `random`, which would change the runs of the seeds that once found a bug.
+        let has_lapses = seed % 6 == 4;
+        probe.note(format_args!(
+            "{nodes} members, hooks: {has_hooks}, zones: {has_zones}, lapses: {has_lapses}"
+        ));
         probe.record().balancer = world.hosts().into_iter().map(|host| host.address).collect();
         let operator = || {
             let (journals, watcher) = (probe.journals(Arc::new(MemJournals::default())), probe.clone());
             let builder =
                 ClusterBuilder::simulated(&world).journals(journals).ports(move |ports| watcher.wrap(ports));
+            let builder = builder.ports(move |ports| match has_lapses {
+                true => Ports { lock: Arc::new(Lapsing(ports.lock, 0.into())), ..ports },
+                false => ports,
+            });
             if has_hooks { builder.hooks(probe.clone()) } else { builder }.build()
         };
         let operators = [operator().await.unwrap(), operator().await.unwrap()];

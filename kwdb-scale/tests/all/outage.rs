@@ -1,0 +1,296 @@
+//! Operations whose journal is slow or down, or whose lease expires.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kwdb_scale::core::execute::{Act, JournalRecord, Ports, Record};
+use kwdb_scale::core::ports::{Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind};
+use kwdb_scale::sim::{MemJournals, TableSpec, World};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, NodeId, StopReason, Stopped, async_trait};
+use kwdb_scale_sim::model::MembershipStatus;
+
+use crate::large::PATIENCE;
+
+const N2: &str = "127.0.0.1:26258";
+
+/// The state of a store, which a test changes when a record arrives.
+#[derive(Debug, Default)]
+struct State {
+    /// The error of appends. `Deadline` stands for one that never returns.
+    journal: Option<PortErrorKind>,
+    lease: Option<PortErrorKind>,
+    lapses: u32,
+    /// The length of a lease that cannot be extended.
+    fixed_lease: Option<Duration>,
+    is_extended: bool,
+    is_released: bool,
+    /// The actions that were recorded as done.
+    done: Vec<Act>,
+    intent: Option<Act>,
+}
+
+type Script = fn(&mut State, &Record, &World);
+
+#[derive(Clone, Debug)]
+struct Store {
+    world: World,
+    state: Arc<Mutex<State>>,
+    script: Script,
+    journal: Option<Arc<dyn Journal>>,
+}
+
+impl Store {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    fn is_marked(&self) -> bool {
+        self.world.cluster().membership_status(NodeId(5)) == Some(MembershipStatus::Decommissioning)
+    }
+}
+
+#[async_trait]
+impl Journal for Store {
+    async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
+        (self.script)(&mut self.state(), &record.record, &self.world);
+        let failure = self.state().journal;
+        match failure {
+            Some(PortErrorKind::Deadline) => std::future::pending().await,
+            Some(kind) => return Err(PortError::new(kind, "the store is down")),
+            None => {}
+        }
+        match (&record.record, &mut *self.state()) {
+            (Record::Intent { act, .. }, state) => state.intent = Some(act.clone()),
+            (Record::Outcome { result: kwdb_scale::core::execute::ActResult::Failed { .. }, .. }, _) => {}
+            (Record::Outcome { .. }, state) => state.done.extend(state.intent.take()),
+            _ => {}
+        }
+        self.journal.as_ref().unwrap().append(record).await
+    }
+
+    async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
+        self.journal.as_ref().unwrap().records().await
+    }
+}
+
+#[async_trait]
+impl OperationLock for Store {
+    async fn acquire(&self, _label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        Ok(Box::new(self.clone()))
+    }
+
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        Ok(None)
+    }
+}
+
+#[async_trait]
+impl LockGuard for Store {
+    fn held_until(&self) -> Option<Timestamp> {
+        Some(self.world.now() + self.state().fixed_lease.unwrap_or(Duration::from_secs(20)))
+    }
+
+    async fn extend(&self, _length: Duration) -> Result<(), PortError> {
+        if self.state().fixed_lease.is_some() {
+            return Err(PortError::new(PortErrorKind::Unsupported, "a fixed lease"));
+        }
+        self.lapses()?;
+        assert!(!std::mem::replace(&mut self.state().is_extended, true), "the last extension was kept");
+        Ok(())
+    }
+
+    fn shorten(&self) {
+        self.state().is_extended = false;
+    }
+
+    fn lapses(&self) -> Result<u32, PortError> {
+        let state = self.state();
+        state.lease.map_or(Ok(state.lapses), |kind| Err(PortError::new(kind, "the lease has expired")))
+    }
+
+    async fn release(&self) -> Result<(), PortError> {
+        self.state().is_released = true;
+        Ok(())
+    }
+}
+
+/// Removes one of five nodes, which makes the system ranges drop replicas.
+async fn scale_in(script: Script) -> (Store, Result<(), Stopped>) {
+    let world = World::started(5);
+    world.cluster().create_table(TableSpec::new("app", "rows", 100)).unwrap();
+    world.advance(Duration::from_secs(900));
+    let store = Store { world: world.clone(), state: Arc::default(), script, journal: None };
+    let shared = store.clone();
+    let builder = ClusterBuilder::simulated(&world).ports(move |ports| Ports {
+        journal: Arc::new(Store { journal: Some(ports.journal.clone()), ..shared.clone() }),
+        lock: Arc::new(shared.clone()),
+        ..ports
+    });
+    let cluster = builder.build().await.unwrap();
+    let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
+    let result = cluster.start(plan).await.unwrap().wait().await;
+    (store, result.map(drop))
+}
+
+fn is_marked(record: &Record) -> bool {
+    matches!(record, Record::StepDone { step: 0, .. })
+}
+
+fn is_stop(record: &Record) -> bool {
+    matches!(record, Record::Intent { act: Act::Stop { .. }, .. })
+}
+
+#[tokio::test]
+async fn short_lease_is_extended_for_each_action_and_released_at_the_end() {
+    let (store, result) = scale_in(|_, _, _| {}).await;
+    result.unwrap();
+    assert!(store.state().is_released);
+}
+
+#[tokio::test]
+async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs() {
+    let (_, result) = scale_in(|state, _, _| state.fixed_lease = Some(Duration::from_secs(300))).await;
+    let stopped = result.unwrap_err();
+    assert!(stopped.to_string().contains("make it last 12m 30s"), "{stopped}");
+    scale_in(|state, _, _| state.fixed_lease = Some(Duration::from_secs(13 * 60))).await.1.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_recommissions_although_the_journal_cannot_record_it() {
+    let hangs: Script = |state, record, world| {
+        if is_marked(record) {
+            state.journal = Some(PortErrorKind::Deadline);
+            world.cluster().kill_node(&N2.into());
+        }
+    };
+    let is_down: Script = |state, record, world| {
+        if is_marked(record) {
+            (state.journal, state.lease) =
+                (Some(PortErrorKind::Unreachable), Some(PortErrorKind::Unreachable));
+            world.cluster().kill_node(&N2.into());
+        }
+    };
+    let is_full: Script = |state, record, world| match record {
+        _ if is_marked(record) => drop(world.cluster().kill_node(&N2.into())),
+        Record::Intent { act: Act::Recommission { .. }, .. } => state.journal = Some(PortErrorKind::Other),
+        _ => {}
+    };
+    for script in [hangs, is_down, is_full] {
+        let (store, result) = scale_in(script).await;
+        let stopped = result.unwrap_err();
+        assert_eq!(stopped.reason(), Some(StopReason::Journal), "{stopped}");
+        assert!(stopped.to_string().contains("were recommissioned") && !store.is_marked(), "{stopped}");
+    }
+}
+
+#[tokio::test]
+async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replicas() {
+    let (store, result) = scale_in(|state, record, _| {
+        state.journal = state.journal.or(is_marked(record).then_some(PortErrorKind::Unreachable));
+    })
+    .await;
+    assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
+    assert!(Cluster::simulated(&store.world).status().await.unwrap().unwatched.is_none());
+    assert!(matches!(store.state().done[..], [Act::Mark { .. }]));
+}
+
+#[tokio::test]
+async fn operation_that_has_lost_the_lock_does_not_even_recommission() {
+    let (store, result) = scale_in(|state, record, world| match record {
+        _ if is_marked(record) => drop(world.cluster().kill_node(&N2.into())),
+        Record::Intent { act: Act::Recommission { .. }, .. } => state.journal = Some(PortErrorKind::Denied),
+        _ => {}
+    })
+    .await;
+    assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
+    assert!(store.is_marked());
+}
+
+#[tokio::test]
+async fn no_action_begins_while_the_lease_is_expired_or_lost() {
+    let expires: Script = |state, record, _| {
+        state.lease = state.lease.or(is_stop(record).then_some(PortErrorKind::Unreachable))
+    };
+    let is_lost: Script =
+        |state, record, _| state.lease = state.lease.or(is_stop(record).then_some(PortErrorKind::Denied));
+    for script in [expires, is_lost] {
+        let (store, result) = scale_in(script).await;
+        assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
+        assert!(store.world.cluster().listening(&kwdb_scale::sim::SimHost::numbered(5).address));
+    }
+}
+
+#[tokio::test]
+async fn action_from_before_a_lapse_is_decided_again() {
+    // While the holder is frozen, someone recommissions the node that it is about to stop.
+    let (store, result) = scale_in(|state, record, world| {
+        if is_stop(record) && state.lapses == 0 {
+            state.lapses = 1;
+            world.cluster().recommission(&N2.into(), &[NodeId(5)]).unwrap();
+            world.advance(Duration::from_secs(60));
+        }
+    })
+    .await;
+    assert!(result.is_err());
+    assert!(store.world.cluster().listening(&kwdb_scale::sim::SimHost::numbered(5).address));
+
+    let (_, result) = scale_in(|state, record, _| state.lapses |= u32::from(is_stop(record))).await;
+    result.unwrap();
+}
+
+#[tokio::test]
+async fn resume_refuses_a_journal_whose_plan_was_tampered_with() {
+    let world = World::started(5);
+    let mut plan = Cluster::simulated(&world).plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
+    let mut forged = kwdb_scale::core::plan::Plan::clone(&plan);
+    forged.steps.remove(1);
+    plan = forged.into();
+    let journal = world.journals().open("1").await.unwrap();
+    for (seq, record) in (1..).zip([Record::Begun { plan: Box::new((*plan).clone()) }, Record::Admitted]) {
+        journal.append(&JournalRecord { seq, at: world.now(), record }).await.unwrap();
+    }
+    let [unfinished] = Cluster::simulated(&world).unfinished().await.unwrap().try_into().unwrap();
+    assert!(matches!(unfinished.resume().await, Err(Error::Unsound { .. })));
+    assert_eq!(journal.records().await.unwrap().len(), 2);
+}
+
+/// Counts the journals that are opened.
+#[derive(Debug, Default)]
+struct Counting(MemJournals, Mutex<usize>);
+
+#[async_trait]
+impl Journals for Counting {
+    async fn list(&self) -> Result<Vec<String>, PortError> {
+        self.0.list().await
+    }
+
+    async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
+        *self.1.lock().unwrap() += 1;
+        self.0.open(id).await
+    }
+}
+
+#[tokio::test]
+async fn status_reads_a_finished_journal_only_once() {
+    let journals = Arc::new(Counting::default());
+    let cluster =
+        ClusterBuilder::simulated(&World::started(4)).journals(journals.clone()).build().await.unwrap();
+    let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    let first = cluster.status().await.unwrap().last.unwrap();
+    let opened = *journals.1.lock().unwrap();
+    assert_eq!(cluster.status().await.unwrap().last.unwrap().id(), first.id());
+    assert_eq!(*journals.1.lock().unwrap(), opened);
+}
+
+#[tokio::test]
+async fn replica_that_shares_only_the_lock_says_that_it_cannot_follow() {
+    let world = World::started(4);
+    let past = crate::interleaving::interrupted(&world, Change::remove(["n4"]), 1).await;
+    let _elsewhere = world.lock().acquire(&past.ledger().plan.id).await.unwrap();
+    let cluster = ClusterBuilder::simulated(&world).ports(|ports| ports).build().await.unwrap();
+    assert!(cluster.follow().await.unwrap_err().to_string().contains("another machine"));
+    assert!(cluster.status().await.unwrap().unknown.iter().any(|line| line.contains("another machine")));
+    assert!(cluster.suspend_running(&past).await.is_err());
+}
