@@ -11,4 +11,7 @@
 mod contract;
 mod fake;
 mod plain;
+#[path = "../postgres/mod.rs"]
+mod postgres;
 mod secure;
+mod store;

@@ -40,6 +40,8 @@ mod operations;
 mod operations_page;
 mod pasted;
 mod pause;
+#[path = "../../../kwdb-scale-sql/tests/postgres/mod.rs"]
+mod postgres;
 mod printed;
 mod refuse;
 mod rpc;
@@ -47,6 +49,7 @@ mod ssh;
 // The sshd of the SSH crate's own tests.
 #[path = "../../../kwdb-scale-ssh/tests/sshd/mod.rs"]
 mod sshd;
+mod store;
 mod streams;
 mod support;
 mod take_over;
@@ -150,6 +153,18 @@ const QUICK: &[Entry] = &[
 
 /// The rest of the full tier. The longest cases come first, so that none runs alone at the end.
 const SLOW: &[Entry] = &[
+    both(
+        "store_lets_another_machine_watch_pause_and_resume",
+        store::store_lets_another_machine_watch_pause_and_resume,
+    ),
+    both(
+        "store_lets_another_machine_replace_a_killed_or_frozen_one",
+        store::store_lets_another_machine_replace_a_killed_or_frozen_one,
+    ),
+    both(
+        "store_outage_prevents_neither_the_guard_nor_a_repair",
+        store::store_outage_prevents_neither_the_guard_nor_a_repair,
+    ),
     sim_only(
         "operations_page_commands_work_as_documented",
         operations_page::operations_page_commands_work_as_documented,

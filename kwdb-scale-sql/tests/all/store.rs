@@ -1,0 +1,123 @@
+//! The shared store on a real PostgreSQL.
+
+use std::time::Duration;
+
+use kwdb_scale_core::execute::{JournalRecord, Record};
+use kwdb_scale_core::jiff::Timestamp;
+use kwdb_scale_core::ports::{Journals, LockGuard, OperationLock, PortErrorKind};
+use kwdb_scale_core::secret::Secret;
+use kwdb_scale_sim::contract;
+use kwdb_scale_sql::{PostgresStore, PostgresStoreBuilder, Secure};
+
+use crate::postgres::{PASSWORD, Postgres};
+
+fn record(seq: u64) -> JournalRecord {
+    JournalRecord { seq, at: Timestamp::UNIX_EPOCH, record: Record::Admitted }
+}
+
+async fn until(guard: &dyn LockGuard, holds: impl Fn(Result<u32, PortErrorKind>) -> bool) {
+    let wait = async {
+        while !holds(guard.lapses().map_err(|error| error.kind())) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), wait).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn store_passes_the_contract_suites() {
+    let Some(server) = Postgres::start() else { return };
+    // Two clusters create the tables at the same time, and do not see each other's rows.
+    let suite = async |name| contract::shared_store(&server.store(name), &server.store(name)).await;
+    tokio::join!(suite("north"), suite("it's 南"));
+    assert_eq!(server.store("north").recent(2).await.unwrap().len(), 2);
+    assert!(server.sql("SELECT count(*) FROM kwscale_events").parse::<u32>().unwrap() <= 2 * 1400);
+}
+
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
+    let Some(server) = Postgres::start() else { return };
+    let (first, second) = (server.store("north"), server.store("north"));
+    let held = first.acquire("scale-in").await.unwrap();
+    held.extend(Duration::from_secs(600)).await.unwrap();
+    // This test has one thread, and the next renewal is seconds away.
+    server.sql("UPDATE kwscale_lock SET renewed_until = now()");
+    assert_eq!(second.holder().await.unwrap(), None);
+    let error = second.acquire("another").await.unwrap_err();
+    assert!(error.to_string().contains("only a repair"), "{error}");
+    second.acquire_for_repair("repair").await.unwrap().release().await.unwrap();
+
+    let journal = first.open("1").await.unwrap();
+    assert_eq!(journal.append(&record(1)).await.unwrap_err().kind(), PortErrorKind::Denied);
+    until(&*held, |lapses| lapses == Err(PortErrorKind::Denied)).await;
+    assert_eq!(held.extend(Duration::from_secs(1)).await.unwrap_err().kind(), PortErrorKind::Denied);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "starts PostgreSQL"]
+async fn append_and_lease_outlast_an_outage() {
+    let Some(server) = Postgres::start() else { return };
+    let store = server.store("north");
+    let (held, journal) = (store.acquire("scale-in").await.unwrap(), store.open("1").await.unwrap());
+    server.down();
+    assert!(store.list().await.unwrap_err().kind().is_transient());
+    until(&*held, |lapses| lapses.is_err_and(PortErrorKind::is_transient)).await;
+    let appending = tokio::spawn(async move { journal.append(&record(1)).await });
+    server.up();
+    appending.await.unwrap().unwrap();
+    until(&*held, |lapses| lapses == Ok(1)).await;
+
+    // A failover to an asynchronous standby has lost the last record.
+    server.sql("DELETE FROM kwscale_records");
+    let error = store.open("1").await.unwrap().append(&record(2)).await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
+}
+
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn unsafe_or_misconfigured_servers_are_refused() {
+    let Some(server) = Postgres::start() else { return };
+    let refused = async |builder: PostgresStoreBuilder, words: &str| {
+        let store = builder.build().unwrap();
+        let error = store.acquire("scale-in").await.unwrap_err();
+        let text = format!("{error:?} {store:?}");
+        assert!(
+            text.contains(words) && !text.contains(PASSWORD) && error.kind() != PortErrorKind::Denied,
+            "{text}"
+        );
+    };
+    let plain = || server.builder("north").without_tls();
+    refused(server.builder("north"), "switch TLS off").await;
+    refused(plain().password(Secret::new("wrong")), "check the role, its password").await;
+    refused(PostgresStore::builder("north", server.address()).without_tls(), "none is configured").await;
+    refused(plain().database("missing"), "create it").await;
+    refused(plain().database("postgres"), "owner of the database").await;
+
+    let certificate = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+    let own = certificate("127.0.0.1");
+    server.put("server.crt", &own.cert.pem());
+    server.put("server.key", &own.signing_key.serialize_pem());
+    server.configure("ssl = on");
+    server.down();
+    server.up();
+    let trusting = |secure: Secure| server.builder("north").tls(secure);
+    trusting(Secure::ca_pem(own.cert.pem())).build().unwrap().list().await.unwrap();
+    refused(server.builder("north"), "configure the server's CA").await;
+    refused(trusting(Secure::ca_pem(certificate("127.0.0.1").cert.pem())), "configure the server's CA").await;
+    refused(trusting(Secure::ca_pem(own.cert.pem()).server_name("other")), "not valid for name").await;
+
+    server.sql("UPDATE kwscale_schema SET version = 2");
+    refused(plain(), "use a newer release").await;
+    server.down();
+    server.put("standby.signal", "");
+    server.up();
+    refused(plain(), "standby").await;
+}
+
+#[test]
+fn connection_url_is_refused_without_showing_its_password() {
+    let error = PostgresStore::builder("north", "postgres://me:hunter2@db/kwscale").build().unwrap_err();
+    assert!(error.to_string().contains("host:port") && !format!("{error:?}").contains("hunter2"), "{error}");
+}

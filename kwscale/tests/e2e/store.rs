@@ -1,0 +1,158 @@
+//! Two machines that share nothing but a store in PostgreSQL.
+
+use std::fs;
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::postgres::{PASSWORD, Postgres};
+use crate::support::{Case, Out, Running, TestLab};
+
+/// A lab with a configuration for each of two machines.
+struct Site<'a> {
+    case: &'a Case,
+    lab: TestLab<'a>,
+    server: Postgres,
+    files: [String; 2],
+}
+
+const A: usize = 0;
+const B: usize = 1;
+
+fn with_store(text: &str, journal: &str, address: &str) -> String {
+    let others = Vec::from_iter(text.lines().filter(|line| !line.starts_with("journal = "))).join("\n");
+    others.replacen("[cluster]", &format!("[cluster]\njournal = \"{journal}\""), 1)
+        + &format!(
+            "\n[store]\nname = \"north\"\naddress = \"{address}\"\npassword_file = \"password\"\ntls = false\n"
+        )
+}
+
+impl<'a> Site<'a> {
+    fn new(case: &'a Case, nodes: u32, speed: u32, ranges: &str) -> Option<Self> {
+        let server = Postgres::start()?;
+        let lab = case.lab(nodes, speed, &["--ranges", ranges]);
+        fs::write(lab.inside("password"), PASSWORD).unwrap();
+        let files = ["a", "b"].map(|name| {
+            lab.edited(&format!("{name}.toml"), |text| with_store(&text, name, &server.address()))
+        });
+        Some(Self { case, lab, server, files })
+    }
+
+    fn on(&self, machine: usize, args: &[&str]) -> Out {
+        self.lab.with(&self.files[machine], args)
+    }
+
+    fn start(&self, machine: usize, args: &[&str]) -> Running {
+        self.case.start(&[&["--cluster", &self.files[machine]], args].concat(), &[])
+    }
+
+    fn wait_for(&self, running: &mut Running, words: &str) {
+        self.case.until(words, 90, || {
+            running.assert_running();
+            running.stderr().contains(words)
+        });
+    }
+
+    /// Resumes as soon as the lease of the last holder has ended.
+    fn take_over(&self, machine: usize) -> Running {
+        self.on(machine, &["resume", "--yes"]).exit(3).says(&["another operation"]);
+        self.case.until("the lease ends", 30, || {
+            self.on(machine, &["status", "--format", "json"]).json()["running"].is_null()
+        });
+        self.start(machine, &["resume", "--yes"])
+    }
+
+    fn results(&self, machine: usize) -> Vec<String> {
+        let history = self.on(machine, &["history", "--format", "json"]).exit(0).json();
+        let operations = history["operations"].as_array().unwrap().iter();
+        operations.map(|operation| operation["result"].as_str().unwrap().to_owned()).collect()
+    }
+}
+
+pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
+    let Some(site) = Site::new(case, 6, 5, "100") else { return };
+    site.on(B, &["watch"]).exit(2).says(&["none is recorded in the store"]);
+    let plan = site.lab.plan(&["scale-in", "6", "--pace", "server"]);
+    let mut applying = site.start(A, &["apply", &plan, "--yes"]);
+    site.wait_for(&mut applying, "replicas left");
+    let mut watching = site.start(B, &["watch"]);
+    site.wait_for(&mut watching, "replicas left");
+    site.on(B, &["status"]).exit(0).says(&["scale-in of n6", "replicas left"]);
+    site.on(B, &["apply", &plan, "--yes"]).exit(3).says(&["another operation is running"]);
+    site.on(B, &["pause"]).exit(0).says(&["balancing is off since"]);
+    applying.end(case).exit(4).says(&["paused"]);
+    watching.end(case).exit(4).says(&["paused"]);
+    assert!(!site.lab.status().marked(6));
+
+    let journal = site.on(B, &["status", "--format", "json"]).json()["last"]["journal"].clone();
+    let mut resuming = site.start(B, &["resume", "--yes", "--journal", journal.as_str().unwrap()]);
+    site.wait_for(&mut resuming, "replicas left");
+    site.server.down();
+    sleep(Duration::from_secs(3));
+    site.server.up();
+    resuming.end(case).exit(0);
+    assert_eq!(
+        (site.results(A), site.lab.status().members()),
+        (vec!["done".to_owned()], vec![1, 2, 3, 4, 5])
+    );
+
+    let kwdb = site.lab.status().0["gateway"].as_str().unwrap().to_owned();
+    for address in [kwdb.clone(), kwdb.replace("127.0.0.1", "localhost")] {
+        let file = site.lab.edited("kwdb.toml", |text| with_store(&text, "a", &address));
+        assert_ne!(site.lab.with(&file, &["history"]).says(&["would fail just when"]).code, Some(0));
+    }
+}
+
+pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &Case) {
+    let Some(site) = Site::new(case, 6, 2, "200") else { return };
+    let plan = site.lab.plan(&["scale-in", "6", "--pace", "server"]);
+    let mut killed = site.start(A, &["apply", &plan, "--yes"]);
+    site.wait_for(&mut killed, "replicas left");
+    killed.signal(Signal::KILL);
+    let mut frozen = site.take_over(B);
+    site.wait_for(&mut frozen, "replicas left");
+    frozen.signal(Signal::STOP);
+    let mut last = site.take_over(A);
+    site.wait_for(&mut last, "replicas left");
+    frozen.signal(Signal::CONT);
+    frozen.end(case).exit(4).says(&["another process has taken over the lock"]);
+    site.on(B, &["pause"]).exit(0);
+    last.end(case).exit(4);
+    site.on(B, &["resume", "--undo", "--yes"]).exit(0);
+    assert_eq!(site.results(A), ["undone"]);
+}
+
+pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) {
+    let Some(site) = Site::new(case, 5, 2, "40") else { return };
+    // Without the admin RPC, ranges take minutes to drop their replicas.
+    site.lab.control("command-line");
+    let plan = site.lab.plan(&["scale-in", "5", "--pace", "server"]);
+    let slow = site.lab.edited("a.toml", |text| with_store(&text, "a", &site.server.address()));
+    let mut applying = case.start(&["--cluster", &slow, "apply", &plan, "--yes"], &[]);
+    site.wait_for(&mut applying, "[2/4]");
+    site.server.down();
+    site.lab.lab("kill", &["n2"]);
+    applying.end(case).exit(4).says(&["recommissioned", "could not record"]);
+    assert!(!site.lab.status().marked(5));
+
+    site.on(B, &["status"]).exit(0).says(&["last operation: unknown", "--journal DIR"]);
+    let own = site.lab.inside("b").display().to_string();
+    site.on(B, &["apply", &plan, "--yes", "--journal", &own]).exit(3).says(&["only for removing dead nodes"]);
+    let repair = site.lab.path("repair.json");
+    site.on(B, &["plan", "scale-in", "2", "--gone", "-o", &repair, "--wait-healthy", "90s"]).exit(0);
+    assert_ne!(site.on(B, &["apply", &repair, "--yes"]).says(&["--journal DIR"]).code, Some(0));
+    let mut repairing = site.start(B, &["apply", &repair, "--yes", "--journal", &own]);
+    site.wait_for(&mut repairing, "[2/");
+    repairing.signal(Signal::KILL);
+    repairing.end(case);
+    site.on(B, &["status"]).exit(0).says(&["has not ended", "kwscale resume"]);
+    site.server.up();
+    site.case.until("the lease ends", 30, || {
+        site.on(B, &["status", "--format", "json"]).json()["running"].is_null()
+    });
+    site.on(B, &["apply", &plan, "--yes"]).exit(3).says(&["only this machine has its journal"]);
+    assert_eq!(site.results(B), ["cut_off", "cut_off"]);
+    let mut resuming = site.start(B, &["resume", "--yes"]);
+    site.wait_for(&mut resuming, "[");
+}
