@@ -1,7 +1,7 @@
 //! Stores the journals and the lock of a cluster in SQLite instead of files.
 //!
-//! `cargo run --example journals_in_sqlite` removes a node from a simulated cluster, and then lists the
-//! journals in the database.
+//! `cargo run --example journals_in_sqlite` runs the contract suites, removes a node from a simulated cluster,
+//! and lists the journals. To share a cluster between machines, use `PostgresStore` instead.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,12 @@ use kwdb_scale::core::jiff::Timestamp;
 use kwdb_scale::core::ports::{Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind};
 use kwdb_scale::sim::World;
 use kwdb_scale::{Change, ClusterBuilder};
+use kwdb_scale_sim::contract;
 use rusqlite::{Connection, ErrorCode};
+
+const SCHEMA: &str = "
+    CREATE TABLE IF NOT EXISTS journal (operation TEXT, seq INTEGER, line TEXT, PRIMARY KEY (operation, seq));
+    CREATE TABLE IF NOT EXISTS holder (id INTEGER PRIMARY KEY, label TEXT)";
 
 /// A database file. Each call opens it anew, which is fast enough for the few records per minute that an
 /// operation writes.
@@ -35,8 +40,7 @@ impl Sqlite {
     fn connect(&self) -> Result<Connection, PortError> {
         let db = Connection::open(&self.0).map_err(failed)?;
         db.busy_timeout(Duration::from_secs(5)).map_err(failed)?;
-        db.execute_batch("CREATE TABLE IF NOT EXISTS journal (operation TEXT, seq INTEGER, line TEXT, PRIMARY KEY (operation, seq))")
-            .map_err(failed)?;
+        db.execute_batch(SCHEMA).map_err(failed)?;
         Ok(db)
     }
 
@@ -86,13 +90,19 @@ impl LockGuard for Held {
 
 #[async_trait]
 impl OperationLock for Sqlite {
-    async fn acquire(&self, _label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
         let db = Connection::open(self.0.with_extension("lock")).map_err(failed)?;
         db.busy_timeout(Duration::ZERO).map_err(failed)?;
         match db.execute_batch("BEGIN IMMEDIATE") {
-            Ok(()) => Ok(Box::new(Held(Mutex::new(db)))),
+            Ok(()) => {
+                // Other processes recognize the running operation by its label.
+                let label = label.replace(char::is_control, " ");
+                self.connect()?.execute("REPLACE INTO holder VALUES (1, ?)", [label]).map_err(failed)?;
+                Ok(Box::new(Held(Mutex::new(db))))
+            }
             Err(e) if e.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => {
-                Err(PortError::new(PortErrorKind::Denied, "another operation is running"))
+                let holder = self.texts("SELECT label FROM holder", [])?.concat();
+                Err(PortError::new(PortErrorKind::Denied, format!("another operation is running: {holder}")))
             }
             Err(e) => Err(failed(e)),
         }
@@ -102,6 +112,10 @@ impl OperationLock for Sqlite {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = tempfile::tempdir()?;
+    let scratch = Sqlite(directory.path().join("contract.sqlite"));
+    contract::journals(&scratch).await;
+    contract::operation_lock(&scratch, &scratch.clone()).await;
+
     let store = Sqlite(directory.path().join("operations.sqlite"));
     let lock = Arc::new(store.clone());
     let cluster = ClusterBuilder::simulated(&World::started(5))
@@ -110,7 +124,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build()
         .await?;
     let operation = cluster.start(cluster.plan(Change::remove(["n5"])).await?).await?;
-    assert!(store.acquire("another").await.is_err(), "one operation at a time");
     println!("{}", operation.wait().await?);
     for id in store.list().await? {
         println!("operation {id}: {} records", store.open(&id).await?.records().await?.len());

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::{
-    Change, Cluster, ClusterBuilder, HookNode, HookResult, Hooks, HostName, NodeStatus, Operation, Proof,
-    Status, StopReason, Why, async_trait,
+    Change, Cluster, ClusterBuilder, Error, HookNode, HookResult, Hooks, HostName, NodeStatus, Operation,
+    Proof, Status, StopReason, Why, async_trait,
 };
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -66,8 +66,12 @@ impl Controller {
 
     /// Runs at most one operation to its end. Returns `None` if there is nothing to do, and an error if a person should look.
     pub(crate) async fn reconcile(&self) -> Result<Option<Proof>> {
-        let Some(operation) = self.next().await? else { return Ok(None) };
-        Ok(Some(operation.wait().await?))
+        match self.next().await {
+            Ok(Some(operation)) => Ok(Some(operation.wait().await?)),
+            // Another replica was faster.
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Busy(_))) => Ok(None),
+            other => other.map(|_| None),
+        }
     }
 
     async fn next(&self) -> Result<Option<Operation>> {
@@ -81,6 +85,8 @@ impl Controller {
         if status.running.is_some() {
             return Ok(None);
         }
+        // Without its store, this replica cannot tell whether another one is at work.
+        self.cluster.progress().await?;
         if let Some((past, why)) = status.last.as_ref().and_then(|past| Some((past, past.why()?))) {
             // The repair undoes any other operation first.
             let yields = down

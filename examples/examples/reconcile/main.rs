@@ -11,6 +11,9 @@
 //! | `spares` | unused hosts that may replace a dead machine |
 //! | `fence` | a program that powers the host in its argument off for good |
 //! | `balancer`, `metrics` | written by the service: the hosts that take clients, and Prometheus text |
+//!
+//! To run several replicas, add a `[store]` table to `cluster.toml`. One of them then runs each operation, and
+//! another resumes it if that one dies.
 
 mod controller;
 #[cfg(test)]
