@@ -47,6 +47,30 @@
 //!
 //! The example `reconcile` in the repository puts these together.
 //!
+//! # Several replicas
+//!
+//! By default, the journals and the lock are files of one machine. Give every replica the same store, through
+//! [`ClusterBuilder::store`] or a `[store]` table in `cluster.toml`:
+//!
+//! ```no_run
+//! use kwdb_scale::{ClusterBuilder, PostgresStore, Why};
+//!
+//! # async fn example(password: kwdb_scale::core::secret::Secret) -> Result<(), Box<dyn std::error::Error>> {
+//! let store = PostgresStore::builder("north", "db.example.com:5432").password(password).build()?;
+//! let cluster = ClusterBuilder::read("cluster.toml")?.store(store).build().await?;
+//! // In each round of your loop, take over from a replica that has died:
+//! if let Some(left) = cluster.unfinished().await?.into_iter().find(|left| left.why() == Why::Interrupted) {
+//!     left.resume().await?;
+//! }
+//! # Ok(()) }
+//! ```
+//!
+//! If two replicas start or resume at once, one gets [`Error::Busy`]. [`Cluster::status`], [`Cluster::progress`],
+//! [`Cluster::follow`] and [`Cluster::suspend_running`] work on every replica; only [`Cluster::running`] stays local.
+//! While the store is down, a cluster built with [`ClusterBuilder::journals_in`] can still remove dead nodes.
+//! `docs/shared-store.md` in the repository covers outages and trust. To use another database, implement
+//! [`SharedStore`](core::ports::SharedStore).
+//!
 //! # Customization
 //!
 //! | to supply | use |
@@ -55,7 +79,7 @@
 //! | another way than SSH to run shell scripts on hosts | [`ClusterBuilder::transport`] |
 //! | an agent or Kubernetes that starts and stops nodes | a [`NodeLifecycle`](core::ports::NodeLifecycle) in [`ClusterBuilder::ports`] |
 //! | a database for journals | [`ClusterBuilder::journals`] |
-//! | a lock shared by several machines, or an audit log around any port | [`ClusterBuilder::ports`] |
+//! | another lock, or an audit log around any port | [`ClusterBuilder::ports`] |
 //! | a custom rule | [`ClusterBuilder::check`], [`ClusterBuilder::check_async`], [`ClusterBuilder::refuse`] |
 //!
 //! The ports are the traits in [`core::ports`]. A wrapper around a `NodeLifecycle` should implement
