@@ -37,6 +37,16 @@ pub(super) fn container(service: &Service) -> Option<NewContainer> {
     })
 }
 
+fn is_directory(kind: &PathKind) -> bool {
+    matches!(kind, PathKind::Directory | PathKind::DataDirectory)
+}
+
+/// Returns `true` if the recipe has the same path, of the same kind.
+fn is_derived(recipe: &Recipe, new: &NewPath) -> bool {
+    recipe.paths.get(&new.path) == Some(&new.kind)
+        || new.path == SYSCTL_FILE && new.kind == PathKind::Configuration
+}
+
 fn account(installation: &Installation) -> Account<'_> {
     [&installation.user, &installation.group]
 }
@@ -206,13 +216,31 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         recipe(&service, &files, self.host.host, self.host.unit(), join, &tools).map_err(refuse)
     }
 
-    /// Returns the recipe, unless the model's container is no longer the planned one.
+    /// Fails unless the model still yields the installation. Must pass before any action but the removal.
+    ///
+    /// An installation comes from a plan or a journal, and runs as root. Editing those must not be a way to
+    /// write other files.
+    pub(crate) async fn verify(&self, job: &InstallHost) -> Result<(), PortError> {
+        self.planned_recipe(&job.installation, &job.join).await.map(drop)
+    }
+
+    /// Returns the recipe, unless its account, files or container differ from the planned ones.
     async fn planned_recipe(
         &self,
         installation: &Installation,
         join: &[Address],
     ) -> Result<Recipe, PortError> {
         let recipe = self.recipe(join).await?;
+        let Service { user, group, home, .. } = &recipe.service;
+        if account(installation) != [user, group]
+            || installation.home.as_ref().is_some_and(|planned| planned != home)
+        {
+            return Err(self.model.changed("the node's account"));
+        }
+        let is_foreign_file = |new: &&NewPath| !is_directory(&new.kind) && !is_derived(&recipe, new);
+        if let Some(new) = installation.paths.iter().find(is_foreign_file) {
+            return Err(self.model.changed(&new.path.escape_debug().to_string()));
+        }
         let without_size = |container: NewContainer| NewContainer { bytes: None, ..container };
         if container(&recipe.service).map(without_size)
             != installation.container.as_deref().cloned().map(without_size)
@@ -229,18 +257,16 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
     }
 
     async fn create_account(&self, installation: &Installation, join: &[Address]) -> Result<(), PortError> {
-        if installation.container.is_some() {
-            self.planned_recipe(installation, join).await?;
-        }
+        let recipe = self.planned_recipe(installation, join).await?;
+        // Plans of older versions also list directories below a store, which kwbase creates itself.
+        let paths = installation.paths.iter().filter(|new| is_derived(&recipe, new));
         let line = |new: &NewPath| match new.kind {
             PathKind::Directory => format!("root {}", new.path),
             PathKind::DataDirectory => format!("data {}", new.path),
             _ => format!("file {}", new.path),
         };
         let home = installation.home.as_deref().unwrap_or_default();
-        self.on_host(installation, &["account", home], lines(installation.paths.iter().map(line)))
-            .await
-            .map(drop)
+        self.on_host(installation, &["account", home], lines(paths.map(line))).await.map(drop)
     }
 
     async fn set_up(&self, installation: &Installation, join: &[Address]) -> Result<(), PortError> {

@@ -2,17 +2,18 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::installer::{Installer, container};
+use super::installer::container;
 use super::model::{Files, Service, Text};
 use super::recipe::{Recipe, recipe};
-use super::remote::{MODEL, Remote};
+use super::remote::MODEL;
 use super::unit::Tools;
 use crate::host_facts::Owner;
 use crate::hosts::command::{KwbaseHost, Security, StoreSpec};
+use crate::hosts::kwbase::Kwbase;
 use crate::hosts::probe::sh;
 use crate::hosts::reply::Reply;
 use crate::installation::{InstallAction, InstallHost, Installation, PathKind};
-use crate::ports::{CommandEnd, CommandOutput, MockHostTransport};
+use crate::ports::{CommandEnd, CommandOutput, MockHostTransport, NodeLifecycle, PortError};
 use crate::start_command::compose;
 
 const PROGRAM: &str = "/usr/local/kaiwudb/bin/kwbase";
@@ -387,6 +388,45 @@ async fn an_installation_that_an_older_version_planned_is_finished_and_removed()
         [InstallAction::Account, part(1), part(2), InstallAction::Service]
     );
 
+    let (result, changes) = perform(&installation, &[InstallAction::Service, InstallAction::Remove]).await;
+    result.unwrap();
+    assert_eq!(changes, format!("link, write {SYSCTL}, try {PROGRAM}, write {UNIT}, reload, remove"));
+}
+
+#[tokio::test]
+async fn installation_writes_nothing_that_the_model_does_not_yield() {
+    let forged = |key: &str, value: serde_json::Value| {
+        let mut installation = serde_json::json!({"model": "db1", "user": "kaiwudb", "group": "kaiwudb", "home": null, "paths": []});
+        installation[key] = value;
+        serde_json::from_value::<Installation>(installation).unwrap()
+    };
+    let path = |path: &str, kind: serde_json::Value| {
+        forged("paths", serde_json::json!([{"path": path, "kind": kind}]))
+    };
+    let program = |mode: u32| serde_json::json!({"program": {"bytes": 65 << 20, "mode": mode}});
+    for installation in [
+        forged("group", "sudo".into()),
+        forged("home", "/root".into()),
+        path("/etc/cron.d/job", program(0o755)),
+        path(PROGRAM, program(0o4755)),
+        path(PROGRAM, serde_json::json!({"link": {"target": "/tmp/other"}})),
+    ] {
+        for action in
+            [InstallAction::Account, InstallAction::Programs { part: 1, of: 1 }, InstallAction::Service]
+        {
+            let (result, changes) = perform(&installation, &[action]).await;
+            assert!(result.unwrap_err().to_string().contains("has changed since"), "{installation:?}");
+            assert_eq!(changes, "");
+        }
+    }
+    let (result, changes) =
+        perform(&path("/etc/sudoers.d", "data_directory".into()), &[InstallAction::Account]).await;
+    result.unwrap();
+    assert!(!changes.contains("sudoers"), "{changes}");
+}
+
+/// Performs actions with a mock of both hosts. Also returns the commands that would change the new one.
+async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Result<(), PortError>, String) {
     let (mut transport, changes) = (MockHostTransport::new(), Arc::new(Mutex::new(Vec::new())));
     let log = Arc::clone(&changes);
     transport.expect_run().returning(move |_, command| {
@@ -398,7 +438,8 @@ async fn an_installation_that_an_older_version_planned_is_finished_and_removed()
             "tools" => "Tsysctl=/sbin/sysctl\0".to_owned(),
             verb => {
                 let path = command.argv.get(8).map_or(String::new(), |path| format!(" {path}"));
-                log.lock().unwrap().push(format!("{verb}{path}"));
+                let input = command.stdin.as_deref().filter(|_| verb == "account").unwrap_or_default();
+                log.lock().unwrap().push(format!("{verb}{path}{}", String::from_utf8_lossy(input)));
                 String::new()
             }
         };
@@ -409,16 +450,15 @@ async fn an_installation_that_an_older_version_planned_is_finished_and_removed()
             truncated: false,
         })
     });
-    let (new, model, deadline) = (host(), KwbaseHost::new("db1", Security::Insecure), Duration::from_secs(1));
-    let remote = |host| Remote { transport: &transport, host, deadline };
-    let installer = Installer { host: remote(&new), model: remote(&model) };
-    for action in [InstallAction::Service, InstallAction::Remove] {
+    let mut model = host();
+    model.name = "db1".into();
+    let kwbase = Kwbase::new(Arc::new(transport), [host(), model]).unwrap();
+    let mut result = Ok(());
+    for &action in actions {
         let (installation, join) = (installation.clone(), vec!["10.0.0.1:26257".into()]);
-        let job = InstallHost { host: new.name.clone(), installation, action, join, deadline };
-        installer.perform(&job).await.unwrap();
+        let job =
+            InstallHost { host: host().name, installation, action, join, deadline: Duration::from_secs(1) };
+        result = result.and(NodeLifecycle::install(&kwbase, &job).await.map(drop));
     }
-    assert_eq!(
-        changes.lock().unwrap().join(", "),
-        format!("link, write {SYSCTL}, try {PROGRAM}, write {UNIT}, reload, remove")
-    );
+    (result, changes.lock().unwrap().join(", "))
 }

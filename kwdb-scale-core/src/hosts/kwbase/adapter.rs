@@ -19,7 +19,7 @@ use crate::hosts::install::{self, Installer, Remote};
 use crate::hosts::owner;
 use crate::hosts::probe::ExtraScript;
 use crate::hosts::probe::read::{self, RoundTrip};
-use crate::installation::{InstallHost, Installation};
+use crate::installation::{InstallAction, InstallHost, Installation};
 use crate::logout::Logout;
 use crate::ports::{
     BegunMark, BegunWork, ClearData, Clock, Command, CommandOutput, DecommissionControl, DecommissionStatus,
@@ -48,6 +48,9 @@ pub struct Kwbase<H: HostTransport + ?Sized> {
     cluster_name: ClusterName,
     /// The result of the last inspection of each host, which an operation makes just before a start.
     pub(super) logouts: Arc<Mutex<BTreeMap<HostName, Logout>>>,
+    /// The installation of each host that was last compared with its model. That is too slow for every part of
+    /// a copy.
+    verified: Arc<Mutex<BTreeMap<HostName, Installation>>>,
 }
 
 impl<H: HostTransport + ?Sized> Clone for Kwbase<H> {
@@ -60,6 +63,7 @@ impl<H: HostTransport + ?Sized> Clone for Kwbase<H> {
             authority: self.authority.clone(),
             cluster_name: self.cluster_name.clone(),
             logouts: self.logouts.clone(),
+            verified: self.verified.clone(),
         }
     }
 }
@@ -83,6 +87,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             authority: None,
             cluster_name: ClusterName::default(),
             logouts: Arc::default(),
+            verified: Arc::default(),
         })
     }
 
@@ -455,7 +460,14 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     }
 
     async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
-        self.installer(&job.host, &job.installation.model, job.deadline)?.perform(job).await
+        let installer = self.installer(&job.host, &job.installation.model, job.deadline)?;
+        let verified = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        // A removal follows the host's own record, and must work without the model.
+        if job.action != InstallAction::Remove && verified().get(&job.host) != Some(&job.installation) {
+            installer.verify(job).await?;
+            verified().insert(job.host.clone(), job.installation.clone());
+        }
+        installer.perform(job).await
     }
 
     async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {
