@@ -51,9 +51,9 @@ const SCAN_ROUNDS: f64 = 1.8;
 const CHANGES: f64 = 8.0;
 /// Seconds on the caller's clock until [`Pace::Tail`] detects that the scanners have slowed down.
 const HURRY_AFTER: f64 = 30.0;
-/// Fraction of the scanners' time that [`Pace::Tail`] takes to fill a new node. Any range will do for that,
-/// so progress slows down late.
-const STEADY: f64 = 0.4;
+/// Fraction of the scanners' time that [`Pace::Tail`] takes to fill a new node. It depends on when progress
+/// slows down, and was measured between 0.1 and 0.4.
+const STEADY: f64 = 0.22;
 /// Number of remaining replicas from which [`Pace::Tail`] requests the moves immediately.
 const LAST: f64 = 32.0;
 /// Factor by which copies take longer than the rate implies, because receivers are sometimes idle: without

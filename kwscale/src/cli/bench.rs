@@ -29,7 +29,7 @@ pub(crate) struct BenchArgs {
     /// Create a table with this many ranges.
     #[arg(long, value_name = "N", default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) ranges: u32,
-    /// Fill each range with this much data, such as 128MiB. A leaving node gets a replica of all but one in twelve.
+    /// Fill each range with this much data, such as 128MiB. The fourth node of a scale-in gets a replica of all but one in twelve.
     #[arg(long, value_name = "BYTES", value_parser = range_size)]
     pub(crate) range_size: Option<u64>,
     /// Repeat both ways this many times, and report the median runs.
