@@ -31,7 +31,7 @@ use rustls_pki_types::pem::PemObject;
 
 /// Default `--lifetime` of a CA, in hours.
 pub(crate) const CA_HOURS: u64 = 87_840;
-/// Default `--lifetime` of other certificates, in hours.
+/// Default `--lifetime` of node and client certificates, in hours.
 pub(crate) const CERT_HOURS: u64 = 43_920;
 const HOUR: Duration = Duration::from_secs(3600);
 

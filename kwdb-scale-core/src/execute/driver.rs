@@ -636,7 +636,7 @@ impl Operation {
             }
         };
         self.lease.guard.shorten();
-        // Only the guard's recommission can begin while records lag behind.
+        // Records lag behind an action only if it is the recommission in `steps::guard`, which protects quorums.
         if result.is_ok() && self.recorder.behind_since().is_some() {
             let message = "a member went down while ranges were dropping replicas, so the leaving nodes were \
                            recommissioned; the journal could not record that";

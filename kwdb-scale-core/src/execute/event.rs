@@ -285,7 +285,7 @@ pub enum Progress {
     Spread {
         /// Ranges that the new nodes have.
         ranges: u64,
-        /// Ranges that they have once the spread is even.
+        /// Ranges that the new nodes will have once the spread is even.
         of: u64,
     },
     /// The typed reason for the [`Waiting`](Self::Waiting) events that follow with the same text. Sent when it changes.

@@ -171,7 +171,7 @@ fn wrong_start_mode_fails_first_but_joins_on_the_second_attempt() {
 
 /// The node's leases end with its old epoch.
 #[test]
-fn a_restart_begins_a_new_epoch_even_before_there_is_a_quorum() {
+fn a_restart_begins_a_new_liveness_epoch_even_before_there_is_a_quorum() {
     let mut c = cluster(4);
     for n in 1..=4 {
         c.kill_node(&address(n));

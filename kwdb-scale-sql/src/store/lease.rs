@@ -98,7 +98,8 @@ impl PostgresStore {
         let _taking = self.0.taking.lock().await;
         let earlier = {
             let mut claim = locked(&self.0.claim);
-            // Journals write with the handle's token, so an operation that has lost the lock must end first.
+            // Refuse while a guard of this handle exists, even if it has lost the lock. Its operation would
+            // otherwise append to its journal with the new token.
             if let Some(holder) = &claim.label {
                 return Err(busy(&format!("{holder}, in this process")));
             }

@@ -157,7 +157,7 @@ async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs(
 }
 
 #[tokio::test(start_paused = true)]
-async fn guard_recommissions_although_the_journal_cannot_record_it() {
+async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
     let hangs: Script = |state, record, world| {
         if is_marked(record) {
             state.journal = Some(PortErrorKind::Deadline);

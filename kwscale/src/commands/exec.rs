@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn output_over_the_limit_fails_but_output_left_open_does_not() {
+    fn command_fails_if_its_output_is_too_long_but_not_if_a_child_keeps_the_pipe_open() {
         let printed = |end, length, truncated| {
             let (stdout, stderr) = ("x".repeat(length), String::new());
             of(Ok(Some(CommandOutput { end, stdout, stderr, truncated })))
