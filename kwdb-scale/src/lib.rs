@@ -14,9 +14,11 @@
 //! }
 //! ```
 //!
+//! The crate is not on crates.io. With a clone of the repository beside your project:
+//!
 //! ```toml
 //! [dependencies]
-//! kwdb-scale = "0.1"
+//! kwdb-scale = { path = "../kwdb-scale/kwdb-scale" }
 //! tokio = { version = "1", features = ["full"] }
 //! ```
 //!
@@ -98,7 +100,7 @@
 //!
 //! ```toml
 //! [dev-dependencies]
-//! kwdb-scale = { version = "0.1", features = ["sim"] }
+//! kwdb-scale = { path = "../kwdb-scale/kwdb-scale", features = ["sim"] }
 //! ```
 //!
 //! The `mock` feature of `kwdb-scale-core` has `mockall` mocks of the ports. To test a port of your own, run the suites in
