@@ -85,7 +85,7 @@ fill_image() {
   echo 'HostKey /etc/ssh/ssh_host_ed25519_key' >"$root/etc/ssh/sshd_config.d/fleet.conf"
   for unit in "${MASKED[@]}"; do ln -sf /dev/null "$root/etc/systemd/system/$unit"; done
   if [ ! -d "$STATE/hosts/$host/engine" ]; then
-    rm "$root"/usr/bin/{docker,docker-compose}
+    rm -f "$root"/usr/bin/{docker,docker-compose}
     for unit in docker.service docker.socket containerd.service; do ln -sf /dev/null "$root/etc/systemd/system/$unit"; done
   fi
   echo KillUserProcesses=yes >>"$root/etc/systemd/logind.conf"
