@@ -15,8 +15,8 @@ use crate::ports::{Command, HostTransport, PortError, PortErrorKind};
 
 /// The number of bytes that one read and one write command move. Starting a command costs as much as moving
 /// several MiB.
-const PIECE: u64 = 16 << 20;
-/// Number of pieces that are copied concurrently. Each takes up to 2.4 times its size in memory.
+const PIECE: u64 = 8 << 20;
+/// Number of pieces that are copied concurrently. With pieces of 16 MiB, the process needs over 150 MiB of memory.
 const IN_FLIGHT: usize = 2;
 /// A transport returns output as text, so a piece is read in Base64. A failure shows in the length.
 const READ: &str = r#"dd if="$1" iflag=nofollow,skip_bytes,count_bytes bs=128K skip="$2" count="$3" status=none | base64 -w0"#;
