@@ -126,6 +126,7 @@ mod draft;
 mod error;
 mod history;
 mod hooks;
+mod journals;
 mod operation;
 mod plan;
 mod progress;

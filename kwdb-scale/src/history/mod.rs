@@ -2,7 +2,6 @@
 
 mod legacy;
 mod outlook;
-mod read;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +18,6 @@ use kwdb_scale_core::topology::ClusterId;
 use serde::{Serialize, Serializer};
 
 pub use outlook::{Obstacle, Outlook};
-pub(crate) use read::damaged;
 
 use crate::progress::Snapshot;
 use crate::text;
@@ -352,7 +350,11 @@ impl fmt::Display for Past {
 
 impl History {
     /// Reads the journals `ids`, except for those that `known` has already.
-    async fn read(journals: &dyn Journals, ids: Vec<String>, known: &Finished) -> Result<Self, PortError> {
+    pub(crate) async fn read(
+        journals: &dyn Journals,
+        ids: Vec<String>,
+        known: &Finished,
+    ) -> Result<Self, PortError> {
         let mut entries = Vec::new();
         for id in ids.into_iter().rev() {
             let past = match known.get(&id) {
@@ -368,7 +370,7 @@ impl History {
         Ok(Self(entries))
     }
 
-    fn finished(&self) -> Finished {
+    pub(crate) fn finished(&self) -> Finished {
         let finished = self.0.iter().filter_map(|entry| match entry {
             Entry::Operation(past) if past.why().is_none() => Some((past.id.clone(), past.clone())),
             _ => None,

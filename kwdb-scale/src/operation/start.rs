@@ -17,7 +17,8 @@ use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::{Error, Refusal};
 use crate::history;
-use crate::history::{History, Past, damaged};
+use crate::history::{History, Past};
+use crate::journals::damaged;
 use crate::plan::{Start, validate_plan};
 use crate::review::OwnInputs;
 

@@ -7,7 +7,8 @@ use super::resume::ResumeOptions;
 use crate::cluster::Cluster;
 use crate::cure::Cure;
 use crate::error::Error;
-use crate::history::{Past, Why, damaged};
+use crate::history::{Past, Why};
+use crate::journals::damaged;
 
 impl Cluster {
     /// Lists the interrupted and stopped operations, newest first. Call it when your service starts.

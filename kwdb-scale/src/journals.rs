@@ -5,9 +5,9 @@ use std::sync::PoisonError;
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 
-use super::{Damaged, Finished, History};
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorReason};
+use crate::history::{Damaged, Finished, History};
 use crate::progress::{Reader, remote};
 
 /// Number of the newest operations that [`Cluster::recent_history`] always includes.
