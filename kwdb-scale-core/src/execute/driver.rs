@@ -595,7 +595,7 @@ impl Operation {
     fn abort_for(&mut self, what: &str, error: &PortError) {
         let next = match error.kind() {
             PortErrorKind::Denied => "check whether the operation continues elsewhere before you resume it",
-            _ => "make the journal writable again, then resume the operation",
+            _ => "resume the operation when the journal can be written again",
         };
         self.abort(format!("{what} failed, so nothing more is done: {}", error.chain()), next);
     }
@@ -639,8 +639,10 @@ impl Operation {
         // Records lag behind an action only if it is the recommission in `steps::guard`, which protects quorums.
         if result.is_ok() && self.recorder.behind_since().is_some() {
             let message = "a member went down while ranges were dropping replicas, so the leaving nodes were \
-                           recommissioned; the journal could not record that";
-            let next = "make the journal writable again, then undo the operation and make a new plan";
+                           recommissioned; the journal could not record that, so the operation can only be undone";
+            let next = "undo the operation when the journal can be written again, then make a new plan";
+            // Make the ledger agree with the journal, so that the caller is not advised to resume.
+            self.state.ledger.withdrawn.clear();
             return self.abort(message.to_owned(), next);
         }
         let result = result.unwrap_or_else(|e| ActResult::Failed { kind: e.kind(), message: e.chain() });

@@ -181,6 +181,7 @@ async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
         let stopped = result.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::Journal), "{stopped}");
         assert!(stopped.to_string().contains("were recommissioned") && !store.is_marked(), "{stopped}");
+        assert!(matches!(stopped.cures()[..], [kwdb_scale::Cure::Undo(_)]), "{:?}", stopped.cures());
     }
 }
 

@@ -84,7 +84,7 @@ pub(super) fn recommissioned(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
     Verdict::stop_with(
         StopReason::Recommissioned,
         format!("{} was recommissioned by someone else during the operation", name(&ctx.state.ledger, node)),
-        vec!["its mark is cleared".to_owned()],
+        vec!["its mark is cleared, and the journal has no record of that".to_owned()],
         vec![
             "find out who did it; undo this operation, then make a new plan if the node should still leave"
                 .to_owned(),

@@ -107,7 +107,8 @@ impl Journal for Book {
             trigger.pull(|m| matches!(m, Moment::Record(n) if *n == trigger.records));
             trigger.records
         };
-        let crash = || PortError::new(PortErrorKind::Other, "the process died here");
+        // With most other kinds of error, the guard would still recommission. A dead process does nothing.
+        let crash = || PortError::new(PortErrorKind::Malformed, "the process died here");
         match self.crash {
             Some((n, Crash::Before)) if n == number => Err(crash()),
             Some((n, Crash::After)) if n == number => {
