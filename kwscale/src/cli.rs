@@ -87,7 +87,7 @@ pub(crate) enum Command {
     Resume(ResumeArgs),
     /// Cancel the decommissioning of nodes, and undo the stopped operation that began it.
     Recommission(RecommissionArgs),
-    /// Follow the running operation from any terminal of this machine, and exit with its exit code.
+    /// Follow the running operation from another terminal, and exit with its exit code.
     Watch(WatchArgs),
     /// List past operations, or show the steps of one.
     History(HistoryArgs),

@@ -47,6 +47,11 @@ impl JournalPlace {
         self.is_given.then(|| self.files.dir())
     }
 
+    /// Returns `true` if new journals go to a shared store.
+    pub(crate) fn is_store(&self) -> bool {
+        self.has_store && !self.is_given
+    }
+
     /// Returns the argument of `--journal` that names an operation: its file, or `store:ID`.
     pub(crate) fn path(&self, id: &str) -> PathBuf {
         let file = self.files.path(id);
@@ -56,11 +61,7 @@ impl JournalPlace {
 
 impl fmt::Display for JournalPlace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.has_store && !self.is_given {
-            f.write_str("the store")
-        } else {
-            self.files.dir().display().fmt(f)
-        }
+        if self.is_store() { f.write_str("the store") } else { self.files.dir().display().fmt(f) }
     }
 }
 

@@ -79,9 +79,12 @@ impl Cluster {
                 return Ok(());
             }
             if !is_running {
-                return Err(refuse(
-                    "it was interrupted, or runs on a machine that shares no store with this one; pause it again where it last ran",
-                ));
+                return Err(refuse(match self.store() {
+                    Some(_) => "its process has died or is cut off; pause it again to take it over",
+                    None => {
+                        "it was interrupted, or runs on another machine; pause it again where it last ran"
+                    }
+                }));
             }
             sleep(POLL).await;
         }

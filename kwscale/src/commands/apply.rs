@@ -100,11 +100,13 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
 /// Fails with exit code 3 if an operation is running. The message gives its progress and the command to
 /// follow it.
 async fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
-    let Some(running) = cluster.progress().await? else { return Ok(()) };
+    // If the progress cannot be read, the lock decides, and its error says what can still be done.
+    let Ok(Some(running)) = cluster.progress().await else { return Ok(()) };
+    let lease = cluster.store().map_or("", |_| "\n  if its process has just died, try again in 20 s");
     Err(Failure::new(
         Exit::Refused,
         format!(
-            "another operation is running: {}; follow it with {}",
+            "another operation is running: {}; follow it with {}{lease}",
             history::running(&running),
             command(global, "watch")
         ),

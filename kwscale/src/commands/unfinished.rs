@@ -211,8 +211,13 @@ impl<'a> Survey<'a> {
     /// reported.
     pub(crate) fn warn_but(&self, ui: &Ui, told: Option<&Past>) {
         self.warn_of_damage(ui);
+        let silence = if self.journals.is_store() {
+            ""
+        } else {
+            "\n  to silence this warning, move its journal elsewhere"
+        };
         for text in self.texts_but(told) {
-            ui.say(format_args!("warning: {text}\n  to silence this warning, move its journal elsewhere"));
+            ui.say(format_args!("warning: {text}{silence}"));
         }
     }
 }
