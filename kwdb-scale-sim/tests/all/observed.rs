@@ -92,11 +92,12 @@ fn insecure_cluster() -> BTreeSet<String> {
     r.check_list("50-client-during-shutdown", &["02-", "03-status-during-1", "03-status-during-2"]);
     r.check_list("50-client-during-shutdown", &["03-status-during-4", "05-"]);
 
-    r.at("2026-11-23T13:04:39.500Z");
+    // The node must join just after 13:04:40, so that its gossip expires between samples 4 and 5.
+    r.at("2026-11-23T13:04:39.750Z");
     r.start(N[3], seeds, StartMode::MultiReplica);
     r.check("61-kill9/00-before.txt");
     r.check("61-kill9/01-sample-01.txt");
-    r.at("2026-11-23T13:08:09.600Z");
+    r.at("2026-11-23T13:08:09.900Z");
     r.cluster().kill_node(&N[3].into());
     r.check_dir("61-kill9", &["00-", "01-sample-01.txt", "03-"]);
     r.check("61-kill9/03-status-plain.txt");
