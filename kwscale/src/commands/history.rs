@@ -458,11 +458,11 @@ mod tests {
             std::fs::write(journals.path(&id), sample(&name)).unwrap();
         }
         let global = global();
-        let mut record = Record::read(&global, None, &cluster).await.unwrap();
-        record.survey.journals = JournalPlace::new(&cluster, Some(Path::new("j")));
-
+        let record = Record::read(&global, None, &cluster).await.unwrap();
         keep("history", |size| timeless(&list_text(&record, Some(size))));
-        keep("history_of_one", |_| timeless(&details_text(&record, find(&record, "2").unwrap())));
+        let directory = cluster.journal_directory().unwrap().to_str().unwrap();
+        let details = details_text(&record, find(&record, "2").unwrap()).replace(directory, "j");
+        keep("history_of_one", |_| timeless(&details));
         keep("status_after_a_crash", |_| timeless(&record.last_text()));
         keep("status_while_one_runs", |_| timeless(&running(&a_snapshot())));
     }
