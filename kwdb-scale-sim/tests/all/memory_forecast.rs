@@ -65,6 +65,7 @@ fn fits(foretold: f64, took: f64, what: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
     for (nodes, ranges, mib, pace) in [
         (5, 0, 1, Pace::Tail),
@@ -93,6 +94,7 @@ async fn forecast_fits_two_nodes_removed_together() {
 
 /// This cluster copies data eight times slower than its settings allow.
 #[tokio::test]
+#[ignore = "slow"]
 async fn forecast_uses_the_speed_of_an_earlier_removal() {
     let mut config = Config::default();
     config.timings.snapshot_bytes_per_second = 2 * MIB;
@@ -122,6 +124,7 @@ async fn forecast_uses_the_speed_of_an_earlier_removal() {
 /// Durations measured on a real V3.2.1 with small rows: `kwbase node decommission` at the servers' pace, and
 /// `kwscale` at its fastest (docs/performance.md). 57 of the ranges are KWDB's own.
 #[tokio::test]
+#[ignore = "slow"]
 async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
     for (nodes, leaving, ranges, pace, took) in [
         (4, &[4][..], 657, Pace::Server, 1074.5),
@@ -158,6 +161,7 @@ async fn removal_that_copied_all_replicas_predicts_one_that_drops_some() {
 /// Durations measured on labs with `--speed`, which speeds up the servers' clocks but not the waits of
 /// `kwscale`.
 #[tokio::test]
+#[ignore = "slow"]
 async fn forecast_matches_recorded_runs_of_sped_up_labs() {
     for (nodes, ranges, speed, pace, took) in [
         (4, 400, 20.0, Pace::Tail, 20.1),

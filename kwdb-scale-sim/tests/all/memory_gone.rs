@@ -111,6 +111,7 @@ fn by_command_line(world: &World) -> Ports {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn replaces_a_dead_node_in_clusters_of_three_to_five() {
     for nodes in 3..=5 {
         let world = with_dead(nodes, 1);
@@ -129,6 +130,7 @@ async fn replaces_a_dead_node_in_clusters_of_three_to_five() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn removes_a_dead_node_from_clusters_of_four_and_five() {
     for nodes in 4..=5 {
         let world = with_dead(nodes, 1);
@@ -296,6 +298,7 @@ fn fewest_live(cluster: &Cluster) -> BTreeMap<RangeId, usize> {
 /// A member that started after the death has never heard of the dead store, and would remove live replicas
 /// instead.
 #[tokio::test]
+#[ignore = "slow"]
 async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     let world = with_dead(5, 1);
     world.advance(Duration::from_secs(300));

@@ -222,6 +222,7 @@ fn with_large_ranges(kind: RangeKind, ranges: u32, seconds: u64) -> World {
 /// Copying one range takes longer than the stall timeout, as with time-series ranges that are no longer
 /// split.
 #[tokio::test]
+#[ignore = "slow"]
 async fn long_running_copy_is_not_a_stall() {
     for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
         let world = with_large_ranges(kind, 5, 1300);
@@ -333,6 +334,7 @@ async fn removes_a_two_store_node_while_ranges_shrink_from_five_replicas() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn leaving_node_is_not_stopped_if_a_remaining_node_dies() {
     let world = settled(5);
     world.when(
@@ -400,6 +402,7 @@ async fn scale_in_finishes_if_the_answer_to_mark_or_stop_is_lost() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
     let world = settled(4);
     let ports = world.ports();
@@ -508,6 +511,7 @@ impl DecommissionControl for Statuses {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
     for more in [None, Some((NodeId(1), 1)), Some((NodeId(2), 1))] {
         let world = settled(4);

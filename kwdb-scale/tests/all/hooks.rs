@@ -303,6 +303,7 @@ async fn joined_hook_runs_last_if_the_new_node_reuses_the_dead_address() {
 /// A crash during a hook leaves the same journal as a crash just before the hook's end is recorded, so this
 /// covers both.
 #[tokio::test]
+#[ignore = "slow"]
 async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
     let scene = world();
     let change = replace().options(Options { await_balance: false, drain: true, ..Options::default() });

@@ -116,6 +116,7 @@ async fn resumed_operation_counts_remaining_members_before_it_decommissions() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_in_with_drain_stops_for_a_dead_member_and_allows_its_replacement() {
     let drains = Change::remove(["n5"]).options(Options { drain: true, ..Options::default() });
     // The member is lost before the drain, or after it.

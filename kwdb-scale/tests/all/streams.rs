@@ -153,6 +153,7 @@ async fn final_report_says_since_when_disabled_streams_miss_rows() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died() {
     let world = world();
     let cluster = Cluster::simulated(&world);

@@ -104,6 +104,7 @@ async fn resume_repeats_the_checks_before_it_decommissions_again() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
     let scene = six();
     for (is_suspended, dead) in [(true, 2), (false, 2), (true, 6), (false, 6)] {

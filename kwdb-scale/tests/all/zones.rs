@@ -30,6 +30,7 @@ fn replicas(world: &World, host: &str) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_node_in_a_third_zone_gets_a_replica_of_every_range() {
     let world = world("aabb", "c");
     let cluster = Cluster::simulated(&world);
@@ -49,6 +50,7 @@ async fn forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn disk_forecast_accounts_for_zones() {
     for (members, spare, change) in [
         ("abcabc", "", Change::remove(["n6"])),
@@ -80,6 +82,7 @@ async fn disk_forecast_accounts_for_zones() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_replicas() {
     let (majority, moves) = ("locality-majority", "locality-moves");
     for (members, spare, change, shown, others) in [
@@ -109,6 +112,7 @@ async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_rep
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn wait_for_balance_expects_each_node_to_get_its_share_of_its_zone() {
     for (members, host) in [("aabb", "n5"), ("aaabbbc", "n8")] {
         let world = world(members, "c");

@@ -128,11 +128,6 @@ const QUICK: &[Entry] = &[
     ),
     sim_only("compat_kwscale_shows_every_plan", compat::files::kwscale_shows_every_plan, NO_CLUSTER),
     sim_only(
-        "compat_old_journals_resume_after_any_record",
-        |_| run(compat::resume::old_journals_resume_after_any_record()),
-        NO_CLUSTER,
-    ),
-    sim_only(
         "completions_are_generated_for_every_shell",
         init::completions_are_generated_for_every_shell,
         NO_CLUSTER,
@@ -494,6 +489,11 @@ const SLOW: &[Entry] = &[
         lab::starts_a_secure_cluster_with_two_stores_per_node,
     ),
     both("usage_errors_exit_with_2_and_name_the_cause", usage::usage_errors_exit_with_2_and_name_the_cause),
+    sim_only(
+        "compat_old_journals_resume_after_any_record",
+        |_| run(compat::resume::old_journals_resume_after_any_record()),
+        NO_CLUSTER,
+    ),
 ];
 
 fn main() -> ExitCode {

@@ -203,6 +203,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn only_an_intact_archive_of_the_cas_two_files_is_usable() {
         let dir = std::env::temp_dir().join(format!("kwdb-archive-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();

@@ -703,6 +703,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn replacement_breaks_no_safety_rule_under_random_faults(mishaps in prop::collection::vec(mishap(), 0..60)) {
         let mut world = World::new(4);
         world.owned = mishaps.len() % 2 == 1;

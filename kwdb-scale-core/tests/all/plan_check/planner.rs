@@ -255,6 +255,7 @@ fn plans_for_healthy_clusters_pass_the_checker() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
     let seen = run(recipes(3), 3000);
     for kind in ["out", "in", "replace", "refused"] {

@@ -82,6 +82,7 @@ async fn scale_out_over_old_data_survives_one_fault_in_clearing_or_inspection() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn replace_survives_a_failed_or_delayed_read() {
     let scene = Scene::replace_with_everything().await;
     let mut clean = scene.stage();
@@ -101,6 +102,7 @@ async fn replace_survives_a_failed_or_delayed_read() {
 /// From some call on, a method always fails. The operation stops by itself, and a resume without faults
 /// finishes it.
 #[tokio::test]
+#[ignore = "slow"]
 async fn operation_stops_when_a_port_keeps_failing_and_can_be_resumed() {
     let scene = Scene::replace_with_everything().await;
     let mut clean = scene.stage();

@@ -74,6 +74,7 @@ pub(crate) async fn cancel_everywhere(scene: Scene) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_in_of_two_can_be_cancelled_or_undone_at_any_point() {
     cancel_everywhere(Scene::leave_two().await).await;
 }

@@ -48,6 +48,7 @@ async fn scale_in_of_one_node_resumes_after_any_crash() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_in_of_two_nodes_resumes_after_any_crash() {
     crash_everywhere(Scene::leave_two().await).await;
 }

@@ -54,6 +54,7 @@ async fn scale_in_finishes_if_the_leaving_node_dies() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scale_in_finishes_if_a_remaining_node_restarts() {
     let scene = Scene::leave_one().await;
     for t in TIMES {

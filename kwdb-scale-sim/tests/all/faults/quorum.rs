@@ -171,6 +171,7 @@ async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
 /// The operator's process crashes before and after each record while the node is recommissioned and marked
 /// again.
 #[tokio::test]
+#[ignore = "slow"]
 async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     let (marked, _) = undisturbed(&scene, true).await;

@@ -130,6 +130,7 @@ fn saved(together: f64, in_turn: f64) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removing_two_of_six_nodes_matches_measurements() {
     let [in_turn, together] = beside(&TWO_IN_TURN, &TWO_TOGETHER, &Timings::default());
     near_in_moves_and_time("one after the other", in_turn, &TWO_IN_TURN);
@@ -146,6 +147,7 @@ fn removing_two_of_six_nodes_matches_measurements() {
 /// In these runs the machine was the bottleneck, not the scanner. Seven queues shared it: three of one
 /// cluster and, on average, four of the other.
 #[test]
+#[ignore = "slow"]
 fn removing_three_of_six_nodes_matches_measurements() {
     let change = Duration::from_secs_f64(7.0 / MACHINE_MOVES_PER_SECOND);
     let timings =
@@ -158,6 +160,7 @@ fn removing_three_of_six_nodes_matches_measurements() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removal_at_the_scanners_pace_matches_measurements() {
     let run = &ONE_OF_FOUR;
     let leaving = run.steps[0];
@@ -192,6 +195,7 @@ fn to_send(c: &Cluster, stores: &[StoreId]) -> Vec<(u64, NodeId)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removal_with_enqueued_ranges_matches_measurements() {
     let run = &ONE_OF_FOUR;
     let leaving = run.steps[0];
@@ -228,6 +232,7 @@ fn removal_with_enqueued_ranges_matches_measurements() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rebalancing_onto_a_new_node_matches_measurements() {
     let mut times = [0.0; FURTHER_NODE.len()];
     for seed in SEEDS {
