@@ -584,7 +584,8 @@ impl Operation {
         }
         if self.state.ledger.ended.is_none() {
             match self.lease.check(clock, is_guarding) {
-                // Members may have changed, as between two runs.
+                // The lease of the lock had expired, so members may have changed. Check them again, as after
+                // a resume.
                 Ok(true) => (self.state.run.is_resumed, self.state.run.is_rechecked) = (true, false),
                 Ok(false) => {}
                 Err(error) => self.abort_for("the operation lock", &error),
@@ -636,7 +637,8 @@ impl Operation {
             }
         };
         self.lease.guard.shorten();
-        // Records lag behind an action only if it is the recommission in `steps::guard`, which protects quorums.
+        // Only the recommission that protects quorums (`steps::guard`) can run before its record is durable.
+        // The journal then lacks it, so stop.
         if result.is_ok() && self.recorder.behind_since().is_some() {
             let message = "a member went down while ranges were dropping replicas, so the leaving nodes were \
                            recommissioned; the journal could not record that, so the operation can only be undone";

@@ -24,7 +24,8 @@ pub(super) struct Roster {
 
 impl Roster {
     pub(super) fn new(plan: &Plan) -> Self {
-        // The checks accept no marked node that holds replicas, unless the plan removes it.
+        // Planning refuses a cluster in which another marked node still holds replicas, so such nodes must be
+        // empty.
         let has_left =
             |id: &NodeId| plan.fingerprint.nodes.get(id).is_none_or(|n| n.class == NodeClass::Leaving);
         let emptied = plan.known_ids.iter().copied().filter(has_left).collect();

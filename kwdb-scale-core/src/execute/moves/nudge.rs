@@ -324,7 +324,7 @@ impl Nudges {
         let Some(pending) = gauges.reduce(u64::saturating_add) else { return };
         let least = self.pending.map_or(pending, |least| least.min(pending));
         self.pending = Some(least);
-        // Do not extend a pause, because the gauge may predate it.
+        // Do not extend a running pause, because the reported queue length may be older than the pause.
         if pending > least.saturating_mul(2).saturating_add(BUSY)
             && self.paused_until.is_none_or(|until| until <= at)
         {

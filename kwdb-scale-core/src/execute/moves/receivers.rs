@@ -106,8 +106,8 @@ pub(in super::super) fn choose(
             node.stores.get(&holder)?.status.range_count.map_or(SCAN_ROUND, |n| SCAN_ROUND.min(n as f64));
         let held = wanted.iter().filter(|other| other.lease_store == Some(holder)).count();
         let risk = (seconds / round).max(if busy.contains(&holder) { 1.0 / held as f64 } else { 0.0 });
-        // A leaving node only transfers the lease, so there is no collision. The new holder then queues the
-        // range by itself.
+        // A request to a leaving lease holder only makes it transfer the lease, so it cannot collide with a
+        // copy. The new holder then queues the range by itself.
         let hands_over = node.decommissioning == Fact::Known(true);
         // Check the busiest candidate too: the allocator may choose it, and copies that wait there too long
         // time out.

@@ -36,7 +36,7 @@ pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
     let mut queries = vec![Query::Liveness, Query::Nodes, setting];
     let lists_ranges = work.lists_ranges || spread::is_scan_due(work, at);
     queries.extend(lists_ranges.then_some(Query::Ranges));
-    // Every answer to a request causes a poll, which must be cheap.
+    // Each answer to a move request triggers a poll, so add the expensive queries only when they are needed.
     queries.extend((lists_ranges || !work.rounds.is_on).then_some(Query::Stores));
     let mut look = ask(state, at, &queries, &[]);
     spread::look(state, work, at, &mut look);

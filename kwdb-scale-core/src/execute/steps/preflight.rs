@@ -22,7 +22,7 @@ use crate::topology::{Address, HostName, NodeClass, NodeId};
 /// Number of polls that must find a mismatch before the plan is refused. At the default interval of 2 s, they
 /// span the 10 s by which the nodes' own gauges lag.
 const LOOKS: u32 = 8;
-/// Replaces [`LOOKS`] once half of the preflight's time has passed.
+/// The smaller number of polls that suffices once half of the preflight's time limit has passed.
 const LEAST_LOOKS: u32 = 2;
 
 /// Returns the hosts that planning inspected, so that the checks get the same inputs: the joining hosts, the

@@ -151,7 +151,8 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
             && short.iter().any(|node| !has(node, range))
     };
     let mut wanted: Vec<&RangeRow> = ranges.iter().filter(is_wanted).collect();
-    // A range keeps its place for a second try, because the first one often only hands its lease over.
+    // Request a range twice before moving on to others, because the first request often only transfers its
+    // lease.
     let failures = |range: RangeId| rounds.tries.get(&range).map_or(0, |tries| tries / 2);
     wanted.sort_by_cached_key(|range| (failures(range.range_id), shuffled(range.range_id)));
     let most = if rounds.futile == Some(0) { usize::MAX } else { TRIAL };

@@ -41,7 +41,8 @@ pub(in super::super) fn is_possible(state: &State, verdict: &Verdict, at: Timest
     }
     let ledger = &state.ledger;
     match state.step_at_hand() {
-        // Once a node is marked, the guard in the next step must see the effect first.
+        // Do not pause just after a mark: the next step must first protect the ranges that are dropping
+        // replicas.
         Some(Step::Mark { nodes }) => !nodes.iter().any(|node| ledger.marked.contains(node)),
         Some(Step::SetSetting { .. }) => ledger.adopted.is_empty(),
         Some(Step::Drain { node } | Step::Stop { node } | Step::Hook { node: NodeRef::Id(node), .. }) => {

@@ -56,8 +56,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
             Err(waiting) => return waiting,
         },
     };
-    // A mark with an unknown outcome may have changed more than the bit. Recommission even if the bit is
-    // clear, to remove that too.
+    // A decommission request with an unknown outcome may have changed state other than the liveness bit.
+    // Recommission even if the bit is clear, to revert that too.
     let in_doubt = ctx.state.ledger.begun.iter().any(Act::marks);
     let set: Vec<NodeId> =
         back.iter().copied().filter(|n| in_doubt || bit(ctx.looked, *n, needed) != Bit::Clear).collect();
