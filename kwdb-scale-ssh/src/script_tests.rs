@@ -138,7 +138,7 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
 }
 
 #[test]
-fn a_shared_process_group_is_not_reported() {
+fn the_wrapper_reports_no_process_group_unless_it_leads_its_own() {
     let output = Command::new("sh").args(["-c", &format!("( {} )", plain(&["true"]))]).output().unwrap();
     let (said, ..) = said(&output);
     assert!(matches!(said, WrapperStatus::Start(Process { group: 0, .. })), "{said:?}");

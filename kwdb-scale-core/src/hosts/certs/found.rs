@@ -22,8 +22,9 @@ pub(crate) fn function() -> String {
 
 const LOOK: &str = include_str!("found.sh");
 
-/// The listing's line for `./`, and the lines that it must have besides.
+/// The line for `./` in the listing of an archive.
 const DIRECTORY: &str = "d ";
+/// The other lines that the listing must have.
 const WANTED: [&str; 2] = ["- ca.crt", "- ca.key"];
 /// The exit codes of a command that `timeout` has ended.
 const TOO_LONG: [&str; 3] = ["124", "137", "143"];

@@ -132,7 +132,7 @@ pub(crate) struct Staged {
     pub(crate) ca: String,
     pub(crate) node: String,
     pub(crate) root: String,
-    /// As in [`Look`].
+    /// One line for each key that is known not to match its certificate.
     pub(crate) mismatches: Vec<String>,
 }
 
@@ -269,7 +269,8 @@ impl<H: HostTransport + ?Sized> Installation<'_, H> {
         self.run("restore", &args, None).await.map(|_| ())
     }
 
-    /// Finishes what was committed, and removes what was only staged.
+    /// Completes an installation that was interrupted after its commit, and removes files that were only
+    /// staged.
     pub(crate) async fn clean(&self) -> Result<(), PortError> {
         self.run("clean", &[], None).await.map(|_| ())
     }

@@ -307,7 +307,7 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
             there.stage(&set, "").await.unwrap();
             let new = machine.beside("new");
             if stop != "staged" {
-                // Imitates the steps of `commit`.
+                // Reproduces the state in which an interrupted `commit` leaves the directory.
                 fs::create_dir(new.join("old")).unwrap();
                 for file in ["ca.crt", "ca.key", "node.crt", "node.key"] {
                     fs::copy(machine.dir().join(file), new.join("old").join(file)).unwrap();
@@ -366,7 +366,7 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
             match stop {
                 "staged" => {}
                 "done" => there.commit(false, true).await.unwrap(),
-                // Imitates the steps of `commit`.
+                // Reproduces the state in which an interrupted `commit` leaves the directory.
                 _ => fs::rename(new.join("owner"), new.join("commit")).unwrap(),
             }
             if stop == "half moved" {
@@ -453,7 +453,7 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
         there.restore(true, keep, None).await.unwrap();
         assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
 
-        // As a file for deploy.sh.
+        // Upload the archive as the file that `deploy.sh join` reads.
         let dir = machine.root.join("tmp").display().to_string();
         let deadline = Duration::from_secs(20);
         put_archive(&machine.transport, &machine.host, &dir, (&archive, "kaiwudb"), TAG, deadline)
@@ -520,7 +520,7 @@ fn packed(entries: &[(&str, tar::EntryType, &[u8])]) -> Vec<u8> {
 }
 
 #[test]
-fn hostile_archives_are_not_opened() {
+fn archives_with_unsafe_entries_or_sizes_are_rejected() {
     use tar::EntryType as Kind;
     let ca = data("ca.crt");
     let good: [(&str, Kind, &[u8]); 2] =

@@ -170,7 +170,7 @@ const RULES: &[Rule] = &[
         "kwbase did not accept the command line",
     ),
     rule(
-        // Docker 20 and 28, podman 4.
+        // The messages of Docker 20 and 28, and of podman 4, for a container that is not running.
         &["container state improper", "is not running", "is paused, unpause", "is restarting, wait"],
         PortErrorKind::NotFound,
         "the container that exec_prefix enters is not running: start it, or use an exec_prefix that needs no \

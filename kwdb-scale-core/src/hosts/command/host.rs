@@ -349,7 +349,8 @@ impl KwbaseHost {
     }
 
     /// Returns the specific IP addresses on which the node will listen, and which the machine must therefore
-    /// have. Empty for a container that no prefix enters, because it may have addresses of its own.
+    /// have. Empty if the node runs in a container and `exec_prefix` does not lead into it, because the
+    /// container may have addresses of its own.
     pub(crate) fn binds(&self) -> Vec<Address> {
         let seen = self.owner.has_paths_of_host(!self.exec_prefix.is_empty());
         let all = [&self.listen_addr, &self.sql_addr, &self.http_addr, &self.brpc_addr];

@@ -312,15 +312,16 @@ impl KwbaseHost {
         prefix
     }
 
-    /// Returns a command that runs on the machine itself, without the prefix.
+    /// Returns a command that runs on the machine itself, without the host's `exec_prefix` (such as `docker
+    /// exec`).
     pub(crate) fn on_machine(&self, name: &'static str, argv: Vec<String>) -> CommandLine {
-        // With a prefix, `prefix()` passes the environment as arguments.
+        // With an `exec_prefix`, `prefix()` passes the environment as arguments.
         let env = if self.exec_prefix.is_empty() { self.env.clone() } else { BTreeMap::new() };
         CommandLine { name, argv, env }
     }
 
-    /// Returns a command that runs behind the prefix with kwbase's environment, such as a script that runs
-    /// kwbase.
+    /// Returns a command that runs where kwbase runs: after the host's `exec_prefix`, and with kwbase's
+    /// environment.
     pub(crate) fn script(&self, name: &'static str, argv: impl IntoIterator<Item = String>) -> CommandLine {
         self.on_machine(name, self.prefix().into_iter().chain(argv).collect())
     }

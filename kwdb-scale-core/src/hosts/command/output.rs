@@ -361,7 +361,7 @@ mod tests {
             assert!(!advice.contains("in use"), "{advice}");
         }
         for said in [
-            // A real V3.2.1.
+            // The first message was recorded from KWDB V3.2.1.
             "failed to start server: invalid --brpc-addr: lookup db5.example.org on 10.255.255.53:53: no such host",
             "consider changing the port via --brpc-addr: listen tcp: lookup db5.example.org: server misbehaving",
         ] {

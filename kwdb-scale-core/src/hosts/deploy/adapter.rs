@@ -51,8 +51,8 @@ const PARTS: u32 = 3;
 #[derive(Debug)]
 pub struct DeployScript<H: HostTransport + ?Sized> {
     pub(super) kwbase: Kwbase<H>,
-    /// A copy of `kwbase` in which the `deploy.sh` hosts have no prefix, for commands on the machines
-    /// themselves.
+    /// A copy of `kwbase` without the `exec_prefix` of the `deploy.sh` hosts, for commands that must run
+    /// outside their containers.
     pub(super) machines: Kwbase<H>,
     pub(super) hosts: BTreeMap<HostName, DeployHost>,
 }

@@ -117,7 +117,7 @@ mod tests {
     use crate::hosts::command::Security;
     use crate::hosts::probe::installed;
 
-    /// As V3.2.1 writes it.
+    /// The compose file that the installer of V3.2.1 writes.
     const FILE: &str = "\
 version: '3.3'
 services:
@@ -149,7 +149,7 @@ services:
 ";
 
     #[test]
-    fn only_an_escaped_variable_comes_from_the_environment_file() {
+    fn start_flags_come_from_the_environment_file_only_if_the_dollar_is_doubled() {
         let file = Some("KAIWUDB_START_ARG=\"--max-offset=1s\"");
         let offset =
             |text: &str, file| shared_flags(text, file).known().map(|flags| flags.max_offset.as_millis());

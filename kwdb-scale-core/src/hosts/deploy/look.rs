@@ -284,7 +284,7 @@ impl Installation {
                 mode.user.escape_debug()
             ));
         }
-        // After any of the faults above, these would only repeat the mismatch.
+        // Skip these checks after any of the faults above, because they would report the same mismatch again.
         if faults.is_empty() {
             let fault =
                 if container { self.compose_fault(mode, kwbase) } else { self.unit_fault(mode, kwbase) };
@@ -416,7 +416,7 @@ mod tests {
     const MODE: &str = "bare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26257\n8080\nkaiwudb\n\
                         insecure\nfalse\n10.0.0.4";
 
-    /// As the installer writes it.
+    /// The `ExecStart` that KWDB's installer writes.
     const EXEC: &str = "/k/kwbase start $KAIWUDB_START_ARG --insecure --listen-addr=0.0.0.0:26257 \
                         --advertise-addr=10.0.0.4:26257 --http-addr=0.0.0.0:8080 --store=/var/lib/kaiwudb  \
                         --join 10.0.0.4:26257";
@@ -559,7 +559,7 @@ mod tests {
             // reload.
             (&format!("L{EXEC}"), "L/k/kwbase start \\", "run systemctl daemon-reload"),
             (&format!("argv[]={EXEC}"), "argv[]=/k/kwbase start --insecure", "run systemctl daemon-reload"),
-            // More flags.
+            // Extra flags in the unit's environment file.
             (unset, "VKAIWUDB_START_ARG=\"--store=/data/other\"", "has --store=/data/other, but"),
         ] {
             let told = unfit(&|t| t.replace(from, to), &insecure);
@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_every_obstacle() {
+    fn reports_every_obstacle_to_running_deploy_sh() {
         let (host, insecure) = (DeployHost::new("n4", "/opt/k"), kwbase(Security::Insecure));
         let good = answer(|t| t).facts(&host, &insecure);
         let address = Some("10.0.0.4".to_owned());

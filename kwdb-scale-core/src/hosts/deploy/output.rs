@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_a_number_or_nothing() {
+    fn progress_is_parsed_only_if_it_is_a_number() {
         assert_eq!(progress("17\n"), Some(17));
         assert_eq!(progress("NULL\n"), None);
         assert_eq!(progress(""), None);

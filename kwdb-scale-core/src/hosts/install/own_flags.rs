@@ -78,7 +78,7 @@ pub(super) fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) 
         flags.push(("certs-dir", vec![certs_dir.clone()]));
     }
     let mut flags: Flags = flags.into_iter().map(|(name, values)| (name.to_owned(), values)).collect();
-    // An option with the model's value stays as it is written.
+    // If an option already has the same value on the model host, keep the model's spelling.
     let options = options(host);
     for (name, _) in &options.flags {
         if flags.iter().all(|(own, _)| own != name) && model.all(name).ne(options.all(name)) {

@@ -154,7 +154,8 @@ fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<()
 fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) -> Result<(), String> {
     let arguments = service.arguments_on_machine();
     let directories = || data_directories(&arguments, service.compose_file.is_some());
-    // The owner of a directory can replace what root will run.
+    // Refuse this layout, because the node's user owns its data directories and could replace a file that
+    // root will run.
     if let Some(directory) = directories().find(|directory| has_below(paths, directory)) {
         return Err(format!("the node writes in {directory}, which also holds programs or configuration"));
     }

@@ -78,7 +78,7 @@ fn file<'a>(recipe: &'a Recipe, path: &str) -> &'a str {
 }
 
 #[test]
-fn only_the_hosts_own_values_change() {
+fn a_copied_unit_differs_only_in_the_new_hosts_values() {
     let recipe = copy(&[INSTALLERS], "KAIWUDB_START_ARG=\"--cache=1GiB\"\n", &files(), &host()).unwrap();
     let expected = INSTALLERS
         .replace("/usr/bin/sudo /usr/sbin/sysctl", "-+/bin/sysctl")
@@ -124,7 +124,7 @@ fn flags_are_adapted_where_they_are_written() {
 }
 
 #[test]
-fn what_cannot_be_adapted_is_refused_with_its_line() {
+fn an_unsupported_unit_is_refused_with_its_line_number() {
     for (line, environment, named) in [
         ("ExecStartPre=/opt/mount-disks", "", "service:8 has a command"),
         ("ExecStartPre=/usr/bin/sudo /opt/x vm.max_map_count=1", "", "service:8 has a command"),
@@ -394,7 +394,7 @@ async fn an_installation_that_an_older_version_planned_is_finished_and_removed()
 }
 
 #[tokio::test]
-async fn installation_writes_nothing_that_the_model_does_not_yield() {
+async fn an_edited_plan_cannot_install_files_that_the_model_host_lacks() {
     let forged = |key: &str, value: serde_json::Value| {
         let mut installation = serde_json::json!({"model": "db1", "user": "kaiwudb", "group": "kaiwudb", "home": null, "paths": []});
         installation[key] = value;

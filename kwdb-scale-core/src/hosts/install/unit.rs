@@ -172,7 +172,8 @@ impl Adapted {
         if runs_compose {
             tool("docker");
         }
-        // `-`: a host that is itself a container may not set it. `+`: the node's user has no sudo.
+        // In systemd, `-` ignores a failure, because a host that is itself a container may not change this
+        // setting. `+` runs the command as root, because the node's user has no sudo.
         let prefix = if service.user == "root" { "-" } else { "-+" };
         let sysctl =
             |path: String, count: u64| format!("ExecStartPre={prefix}{path} -w vm.max_map_count={count}\n");
@@ -204,7 +205,8 @@ impl Adapted {
             }
             unit.text = text;
         }
-        // The model gets its value in another way, such as /etc/sysctl.d.
+        // If the model's unit does not set `vm.max_map_count`, the model gets it from elsewhere, such as
+        // /etc/sysctl.d.
         if let (None, Some(count)) =
             (*max_map_count, service.max_map_count.filter(|count| *count > DEFAULT_MAP_COUNT))
         {

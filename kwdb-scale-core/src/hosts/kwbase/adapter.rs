@@ -462,7 +462,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
     async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
         let installer = self.installer(&job.host, &job.installation.model, job.deadline)?;
         let verified = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
-        // A removal follows the host's own record, and must work without the model.
+        // Removing an installation uses the list of files on the new host, so it must work even if the model
+        // host is down.
         if job.action != InstallAction::Remove && verified().get(&job.host) != Some(&job.installation) {
             installer.verify(job).await?;
             verified().insert(job.host.clone(), job.installation.clone());

@@ -18,7 +18,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let in_store = || format!("{}/logs", host.stores.first().map_or("", |store| &store.path));
         let directory = host.extra_flags.iter().find_map(|flag| flag.strip_prefix("--log-dir="));
         let file = format!("{}/kwbase.log", directory.map_or_else(in_store, str::to_owned));
-        // The prefix fails if its container has ended.
+        // This fails if the command runs in the node's container, and that has exited.
         if let Ok(log) = self.run(host, &host.script("log", tail(file)), LOOK).await
             && !log.stdout.trim().is_empty()
         {

@@ -46,8 +46,8 @@ pub(super) fn read(host: &KwbaseHost, node: &StopNode, stdout: &str) -> Result<O
         Some(Err(e)) if e.kind() == PortErrorKind::NotFound => Some(false),
         _ => None,
     };
-    // The lock identifies the node under any spelling of the path. If the directory is unreadable, the
-    // command line does.
+    // The lock on the store identifies the node, however its path is spelled. If the store is unreadable,
+    // identify the node by its command line.
     let holds = reply.all('H').any(|holder| holder.starts_with("node "));
     if owned == Some(true)
         || holds

@@ -35,7 +35,7 @@ fn arguments(host: &KwbaseHost) -> [String; 3] {
     }
 }
 
-/// Returns what a unit or container of `host` must start.
+/// Returns the configured values that the start command of the host's unit or container must match.
 pub(crate) fn described(host: &KwbaseHost) -> Described {
     let has_paths = host.owner.has_paths_of_host(!host.exec_prefix.is_empty());
     let stores = host.stores.iter().filter(|_| has_paths);
@@ -53,11 +53,12 @@ pub(crate) fn described(host: &KwbaseHost) -> Described {
 
 /// The shell functions that all scripts use.
 const COMMON: &str = include_str!("common.sh");
-/// Defines the check with a remaining member.
+/// Defines the shell function that asks a remaining member whether the node is marked and empty.
 const GUARD: &str = include_str!("guard.sh");
-/// Runs that check, then `kwbase quit`.
+/// Asks a remaining member whether the node is marked and empty, then runs `kwbase quit`.
 const QUIT: &str = include_str!("quit.sh");
-/// Finds the process, runs that check, stops and disables the owner, and verifies that the process has ended.
+/// Finds the process, confirms that the node is empty, stops and disables its unit or container, and verifies
+/// that the process has ended.
 const STOP: &str = include_str!("stop.sh");
 /// Reports the state of the unit or container, or starts it.
 const START: &str = include_str!("start.sh");
@@ -108,14 +109,15 @@ pub(crate) fn stop(
     };
     let more = guard.arguments().into_iter().chain([grace.to_string(), places, quote::line(drain.argv())]);
     let argv = script(&[COMMON, RETURNS, GUARD, STOP], arguments(host).into_iter().chain(more));
-    // This is the script's environment. Commands behind a prefix get theirs as arguments.
+    // The variables apply to the script itself. A command that runs through `exec_prefix`, such as `docker
+    // exec`, gets them as arguments.
     (argv, host.env.clone())
 }
 
 /// Returns the command that runs `quit` after a remaining member has confirmed that the node is empty.
 pub(crate) fn quit(guard: &Guard<'_>, quit: &CommandLine) -> Vec<String> {
-    // This takes the place of the owner's kind. The search for running commands finds the script by this
-    // word.
+    // The first argument normally names the kind of owner. Here it is "quit", by which a resumed operation
+    // finds this script among the running processes.
     let fixed = ["quit".to_owned(), String::new(), String::new()];
     let more = guard.arguments().into_iter().chain([quote::line(quit.argv())]);
     script(&[COMMON, GUARD, QUIT], fixed.into_iter().chain(more))
@@ -167,7 +169,7 @@ pub(crate) fn read_stop(
         match word {
             "down" => report.was_down = true,
             "kept" => report.kept = Some(rest.to_owned()),
-            // Nothing was done.
+            // In these cases the script has changed nothing.
             "absent" => {
                 return fail(PortErrorKind::NotFound, format!("it does not exist ({rest}); check its name"));
             }
@@ -177,7 +179,7 @@ pub(crate) fn read_stop(
             }
             "unasked" => return fail(PortErrorKind::Unreachable, format!("nothing was stopped: {rest}")),
             "refused" => return fail(PortErrorKind::Denied, format!("nothing was stopped: {rest}")),
-            // It was stopped, or an attempt was made.
+            // In these cases the script has stopped the node, or has tried to.
             "failed" => return fail(PortErrorKind::CommandFailed, rest.to_owned()),
             "end" => ended = true,
             _ => {}
@@ -269,7 +271,7 @@ mod tests {
             let mut command = Command::new("flock");
             command.current_dir(&store).args(words).arg("cat").stdin(Stdio::piped()).spawn().unwrap()
         };
-        // Each reads until its input ends.
+        // These test processes exit when their standard input is closed.
         let end = |mut child: Child| {
             drop(child.stdin.take());
             child.wait().unwrap();

@@ -27,7 +27,7 @@ impl InstallSecurity {
     }
 }
 
-/// The MODE file.
+/// The contents of the file MODE, in which KWDB's installer records how it set up the host.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Mode {
     /// Line 1: `bare` or `container`.
@@ -44,11 +44,12 @@ pub(crate) struct Mode {
     pub(crate) http_port: u16,
     /// Line 7: the user that runs kwbase.
     pub(crate) user: String,
-    /// Line 8.
+    /// Line 8: `insecure`, `tls` or `tlcp`.
     pub(crate) security: InstallSecurity,
     /// Line 9, from V2.2.0: `true` if the store is encrypted. `None` in older files.
     pub(crate) encrypted_store: Option<bool>,
-    /// The last line: this node's address, which the script compares with `sql_address` of `node status`.
+    /// The last line: this node's host. `deploy.sh` finds its own node by comparing this with `sql_address`
+    /// in `node status`.
     pub(crate) host: String,
 }
 

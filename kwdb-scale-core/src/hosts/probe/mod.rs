@@ -76,9 +76,9 @@ const CLOCK: &str = r#"emit "Kclock $(date +%s.%N)"
 /// Sets `may_root` to `yes` if the user is root or has passwordless sudo.
 const MAY_ROOT: &str = include_str!("may_root.sh");
 
-/// The outer part. Arguments: the container engines in one word, the name of the container, the name of the
-/// unit, the directory for a start's output (may be empty), the [places](users::places) of the node's
-/// directories, and the command of the inner part.
+/// The outer part of the probe, which runs on the machine itself. Arguments: the container engines in one
+/// word, the name of the container, the name of the unit, the directory for a start's output (may be empty),
+/// the [places](users::places) of the node's directories, and the command of the inner part.
 const OUTSIDE: &str = include_str!("outside.sh");
 
 /// The inner part. Arguments: the program, the certificate directory and the CA's key file (both may be
@@ -98,7 +98,7 @@ pub(crate) const LISTENERS: &str = include_str!("listeners.sh");
 /// `CAP_SYS_PTRACE` sees the others.
 pub(crate) const SEES_ALL: &str = include_str!("sees_all.sh");
 
-/// The end of the inner part.
+/// Ends the inner part of the probe. A reply without this item was truncated.
 const END: &str = "emit E\n";
 
 /// An extra script that inspects the machine, within the probe or [alone](Self::alone).

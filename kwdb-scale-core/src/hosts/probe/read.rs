@@ -101,7 +101,8 @@ fn read_items(
     missing: &str,
 ) -> Report {
     let (out, within) = (Facts::of(outer), Facts::of(inner));
-    // `missing` applies to the outer part only if all of it is absent.
+    // `missing` explains an absent fact about the machine only if the probe printed nothing about the machine
+    // at all.
     let silent = if outer.is_empty() { missing } else { SILENT };
     let secure = question.certs_dir.is_some();
     let (stores, can_authenticate, ports) = listed(question, inner, missing);
@@ -547,7 +548,8 @@ fn octal(word: &str) -> Option<u32> {
     u32::from_str_radix(word, 8).ok()
 }
 
-/// Merges the leftovers that both parts found. An empty list is known only if both parts searched.
+/// Merges the temporary files that the probe found on the machine (`out`) and where kwbase runs (`within`).
+/// The list counts as empty only if both searches ran.
 fn leftovers(out: &Facts<'_>, within: &Facts<'_>, missing: &str) -> Fact<Vec<Leftover>> {
     let list = |facts: &Facts<'_>, silent: &str| match facts.one("left-looked") {
         Some(_) => {

@@ -101,7 +101,7 @@ pub(super) fn shells() -> Vec<Vec<&'static str>> {
 fn answer(shell: &[&str], question: &Question, home: &Path) -> (String, String) {
     let argv = question.argv();
     let mut words = argv.iter().map(String::as_str).collect::<Vec<_>>();
-    // Both scripts are run by that shell.
+    // Run the probe's inner script with the same shell as the outer one.
     let inner = words.iter().rposition(|w| *w == "-c").unwrap() - 1;
     words.splice(inner..=inner, shell.iter().copied());
     words.splice(0..1, shell.iter().copied());
@@ -163,7 +163,7 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
             let odd = |line: &&String| !line.starts_with(UNIT) && !line.starts_with(CONTAINER);
             assert_eq!(unknown.iter().filter(odd).count(), 0, "{shell:?}: {unknown:#?}");
             let clock = machine.clock.known().unwrap();
-            // Both readings come from the same clock.
+            // The probe ran on this machine, so the clock offset must be zero.
             assert_eq!(clock.surely_from(ClockOffset::OPERATOR), SignedDuration::ZERO, "{clock:?}");
             assert!(machine.limits.open_files.known().unwrap().soft.is_none_or(|n| n > 0));
             let maps = fs::read_to_string("/proc/sys/vm/max_map_count").unwrap().trim().parse().unwrap();

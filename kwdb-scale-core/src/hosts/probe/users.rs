@@ -8,7 +8,8 @@ use crate::fact::Fact;
 use crate::host_facts::{DirectoryHold, DirectoryUser, text};
 use crate::hosts::command::quote;
 
-/// Defines `users`. [`SEES_ALL`](super::probe::SEES_ALL) must precede it.
+/// Defines the shell function `users`, which lists the processes that use some directories.
+/// [`SEES_ALL`](super::probe::SEES_ALL) must precede it.
 pub(crate) const USERS: &str = concat!(include_str!("used.sh"), include_str!("users.sh"));
 
 /// Returns the argument of `users`: a command that inspects the directories behind `prefix`.
@@ -103,7 +104,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_lock_is_seen_whatever_the_path() {
+    fn a_lock_on_a_store_is_found_through_any_path_to_it() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().canonicalize().unwrap();
         let (store, series, link) = (dir.join("a $(touch canary) 'b"), dir.join("ts"), dir.join("link"));
@@ -170,7 +171,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn files_of_root_are_unknown_to_another_user() {
+    fn use_of_a_store_by_root_is_unknown_to_an_ordinary_user() {
         let scratch = tempfile::tempdir().unwrap();
         fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_script_reads_stores_like_the_parser() {
+    fn the_shell_script_and_the_rust_parser_find_the_same_stores() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().canonicalize().unwrap();
         fs::create_dir(dir.join("d")).unwrap();

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn issuing_leaves_nothing_behind() {
+async fn issuing_certificates_leaves_no_temporary_files() {
     let machine = Machine::new("issue");
     let issuer = machine.issuer();
     let found = issuer.authority(Duration::from_secs(20)).await.unwrap();
@@ -31,7 +31,7 @@ async fn issuing_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn another_authority_or_a_hostile_name_issues_nothing() {
+async fn issuing_fails_for_an_unexpected_ca_or_an_unsafe_name() {
     let machine = Machine::new("refuse");
     let other = Certificate::from_pem(&data("../other-ca.crt")).unwrap().fingerprint;
     let wrong = IssueOrder { authority: other, ..order(&["10.0.0.5"]) };

@@ -8,7 +8,7 @@ fn control_groups_name_the_unit_or_the_container() {
     let id = "0123456789abcdef".repeat(4);
     let groups = [
         "0::/system.slice/kaiwudb.service\n".to_owned(),
-        // Not the unit's main process.
+        // A process in a service's control group that is not its main process, such as a login.
         "0::/system.slice/ssh.service\n".to_owned(),
         "0::/user.slice/user-0.slice/session-3.scope\n".to_owned(),
         format!("0::/system.slice/docker-{id}.scope\n"),
