@@ -24,7 +24,7 @@ async fn main() -> Result<(), Failure> {
     north.and(south).map_err(|()| "not every change was made".into())
 }
 
-/// `POST /clusters/{name}`
+/// Adds or removes one host, as the handler of a request would.
 async fn serve([file, verb, host]: &[String; 3]) -> Result<(), Failure> {
     let change = match verb.as_str() {
         "add" => Change::add([host.as_str()]),

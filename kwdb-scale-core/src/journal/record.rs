@@ -316,7 +316,7 @@ pub enum Record {
     },
     /// A new node is proven to have joined.
     Joined {
-        /// Its host.
+        /// The host of the node.
         host: HostName,
         /// Its id.
         node: NodeId,

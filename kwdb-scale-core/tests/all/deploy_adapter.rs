@@ -1,7 +1,6 @@
 //! Tests [`DeployScript`] with a mock transport. It must inspect a host with a single command, and report the
 //! facts about the installation.
 
-// Helpers of tests may panic like the tests themselves.
 use std::sync::Arc;
 
 use kwdb_scale_core::deploy::{DeployHost, DeployScript};

@@ -1,7 +1,6 @@
 //! Tests [`Kwbase`] with a mock transport: which commands run on which host, and how their output is
 //! interpreted.
 
-// Helpers of tests may panic like the tests themselves.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -736,7 +735,7 @@ async fn searches_only_configured_gateway_hosts_for_a_running_decommission() {
 
 /// Two listen addresses of a node may conflict. Addresses that are not configured have KWDB's defaults.
 #[tokio::test]
-async fn detects_conflicting_listen_addresses_of_a_node() {
+async fn detects_two_address_flags_of_one_node_that_share_a_port() {
     type Change = fn(&mut KwbaseHost);
     let clashes = async |build: &str, change: Change| {
         let mut mock = MockHostTransport::new();

@@ -1,6 +1,5 @@
 //! Tests the arguments and text of every command on KWDB's scaling page, and the errors for invalid commands.
 
-// Helpers of tests may panic like the tests themselves.
 use kwdb_scale_core::kwbase::{
     CommandError, CommandLine, KwbaseHost, Security, StatusOptions, StoreSpec, Wait,
 };

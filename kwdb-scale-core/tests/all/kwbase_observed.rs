@@ -1,7 +1,6 @@
 //! Tests the parsers on output recorded from KWDB V3.2.1. Every file in `data/observed` must parse, or be
 //! listed here as an exception.
 
-// Helpers of tests may panic like the tests themselves.
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 

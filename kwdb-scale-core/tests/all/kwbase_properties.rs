@@ -1,6 +1,5 @@
 //! Property tests: a real shell restores quoted arguments, and no input makes a parser panic.
 
-// Helpers of tests may panic like the tests themselves.
 use std::process::Command;
 
 use kwdb_scale_core::kwbase::{KwbaseHost, Security, error, output, parse, quote};

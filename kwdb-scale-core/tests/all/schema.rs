@@ -2,7 +2,6 @@
 //! unknown properties are forbidden. Types and schemas must have the same variants. Readers must ignore
 //! unknown fields and reject other major versions.
 
-// Helpers of tests may panic like the tests themselves.
 // The plans come from the fixtures of the plan checker's tests.
 #[allow(dead_code)]
 use crate::plan_check::fixture;

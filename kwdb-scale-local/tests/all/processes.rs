@@ -248,7 +248,7 @@ async fn names_are_probed_at_all_their_addresses() {
     let local = LocalTransport::any_host();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("localhost:{}", listener.local_addr().unwrap().port());
-    // `localhost` may resolve to ::1 first, where nothing listens.
+    // `localhost` may resolve to ::1 first, where nothing listens, so the probe must also try 127.0.0.1.
     let state = local.probe(&n1(), &address.as_str().into(), Duration::from_secs(30)).await.unwrap();
     assert_eq!(state, PortState::Open);
     // A name with an empty label is invalid, so this needs no name server.

@@ -55,7 +55,7 @@ fn paths_and_ports_are_those_of_the_machine() {
 }
 
 #[test]
-fn a_variable_comes_from_the_environment_file_only_if_the_dollar_is_doubled() {
+fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() {
     let third = |text: &str, unit: &str, file| {
         Compose::parse(text).command(&Environment::of_file(unit), file)[2].clone()
     };

@@ -1,7 +1,6 @@
 //! Tests the plan checker. Valid plans must violate no rule, and each invalid plan must be reported with the
 //! rule's name. Unsafe orders of steps must fail, and the planner's plans must pass.
 
-// Helpers of tests may panic like the tests themselves.
 pub(crate) mod fixture;
 mod mutations;
 mod planner;
