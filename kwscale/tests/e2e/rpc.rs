@@ -104,7 +104,7 @@ fn at_full_speed(lab: &TestLab<'_>) {
     let plan = lab.path("in.json");
     lab.kwscale(&["plan", "--verbose", "--pace", "full", "-o", &plan, "scale-in", "5"]).exit(0).says(&[
         "by the admin RPC (control = \"rpc\" in the configuration file; node 1 at",
-        "asking KWDB to move these ranges at once",
+        "asking KWDB to move ranges at once",
     ]);
     lab.kwscale(&["apply", &plan, "--yes", "--verbose"]).exit(0).says(&[
         "by the admin RPC",
