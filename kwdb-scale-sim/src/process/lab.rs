@@ -233,7 +233,7 @@ impl Lab {
         }
         match hello.ask {
             Ask::Node(registration) => self.node(stream, *registration).await,
-            ask @ (Ask::Sql(process) | Ask::SqlOnly(process)) => match self.front(process).await {
+            ref ask @ (Ask::Sql(process) | Ask::SqlOnly(process)) => match self.front(process).await {
                 Some(front) => front.serve_sql(unbuffered(stream), matches!(ask, Ask::SqlOnly(_))).await,
                 None => Ok(()),
             },

@@ -79,7 +79,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
     match (past, &last) {
         _ if args.events.is_some() => last_event(ui, exit, last.as_ref()),
         (Some(past), _) if ui.json() => ui.print_json(&record.entry(past))?,
-        (Some(past), Some(last)) if let Some(end) = end => {
+        (Some(past), Some(last @ Snapshot { end: Some(end), .. })) => {
             outcome::tell(ui, past.ledger(), end, &record.actions(past), last);
         }
         (Some(past), _) => {
