@@ -2,8 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::thread::sleep;
-use std::time::Duration;
 
 use crate::support::{Case, TestLab};
 
@@ -87,9 +85,7 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
     lab.control("auto");
     lab.change(&["replace", "n3", "--with", &add(&lab), "--no-await-balance"]);
     lab.change(&["scale-out", &add(&lab), "--no-await-balance"]);
-    // Let the new members learn of every store. Otherwise the repair waits for
-    // `server.time_until_store_dead`.
-    sleep(Duration::from_secs(if case.real.is_some() { 60 } else { 4 }));
+    lab.await_store_gossip(20);
     lab.lab("kill", &["n2"]);
     case.until("it is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
     lab.change(&["scale-in", "n2", "--gone"]);

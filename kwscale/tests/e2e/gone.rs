@@ -1,8 +1,5 @@
 //! Removal of dead nodes with `--gone`.
 
-use std::thread::sleep;
-use std::time::Duration;
-
 use rustix::process::Signal;
 
 use crate::support::{Case, TestLab};
@@ -15,7 +12,7 @@ const SPEED: u32 = 20;
 fn lab<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
     let lab = case.lab(4, SPEED, more);
     lab.sql(&["SET CLUSTER SETTING server.time_until_store_dead = '2m'"]);
-    sleep(Duration::from_secs(if case.real.is_some() { 80 } else { 5 }));
+    lab.await_store_gossip(SPEED);
     lab
 }
 

@@ -125,6 +125,7 @@ pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &C
 
 pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) {
     let Some(site) = Site::new(case, 5, 2, "40") else { return };
+    site.lab.await_store_gossip(2);
     // Without the admin RPC, ranges take minutes to drop their replicas.
     site.lab.control("command-line");
     let plan = site.lab.plan(&["scale-in", "5", "--pace", "server"]);
@@ -153,6 +154,6 @@ pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) 
     });
     site.on(B, &["apply", &plan, "--yes"]).exit(3).says(&["only this machine has its journal"]);
     assert_eq!(site.results(B), ["cut_off", "cut_off"]);
-    let mut resuming = site.start(B, &["resume", "--yes"]);
-    site.wait_for(&mut resuming, "[");
+    site.on(B, &["resume", "--yes"]).exit(0);
+    assert_eq!(site.lab.status().members(), [1, 3, 4, 5]);
 }

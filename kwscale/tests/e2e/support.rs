@@ -318,6 +318,10 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
+        // The transcript has only the commands that ended, but a timeout is explained by one that did not.
+        if std::thread::panicking() && matches!(self.child.try_wait(), Ok(None)) {
+            println!("$ {}   (still running)\n{}{}", self.line, self.said("out"), self.stderr());
+        }
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -413,6 +417,12 @@ impl TestLab<'_> {
     pub(crate) fn try_status(&self) -> Option<Status> {
         let out = self.kwscale(&["status", "--format", "json"]);
         (out.code == Some(0)).then(|| Status(out.json()))
+    }
+
+    /// Waits until every member has received the descriptors of all stores, which are gossiped once a minute.
+    /// If a node dies earlier, its repair waits for `server.time_until_store_dead`. `speed` is the lab's.
+    pub(crate) fn await_store_gossip(&self, speed: u32) {
+        sleep(Duration::from_secs(80) / if self.case.real.is_some() { 1 } else { speed });
     }
 
     /// Returns a host's `listen_addr` from `cluster.toml`.
