@@ -607,6 +607,7 @@ impl Operation {
         self.effects.clear();
         self.event = None;
         let end = End::Stopped(Stopped {
+            evidence: self.state.ledger.standing(StopReason::Journal),
             next: vec![next.to_owned()],
             ..Stopped::new(StopReason::Journal, message)
         });
@@ -643,9 +644,10 @@ impl Operation {
             let message = "a member went down while ranges were dropping replicas, so the leaving nodes were \
                            recommissioned; the journal could not record that, so the operation can only be undone";
             let next = "undo the operation when the journal can be written again, then make a new plan";
-            // Make the ledger agree with the journal, so that the caller is not advised to resume.
-            self.state.ledger.withdrawn.clear();
-            return self.abort(message.to_owned(), next);
+            self.abort(message.to_owned(), next);
+            // The stop's evidence has the recommission. Make the ledger agree with the journal, so that the
+            // caller is not advised to resume.
+            return self.state.ledger.withdrawn.clear();
         }
         let result = result.unwrap_or_else(|e| ActResult::Failed { kind: e.kind(), message: e.chain() });
         self.event = Some(Event::Acted(result));

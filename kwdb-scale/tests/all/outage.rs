@@ -181,6 +181,8 @@ async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
         let stopped = result.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::Journal), "{stopped}");
         assert!(stopped.to_string().contains("were recommissioned") && !store.is_marked(), "{stopped}");
+        let state = stopped.evidence().join("\n");
+        assert!(state.contains("(node 5) was recommissioned") && !state.contains("stays marked"), "{state}");
         assert!(matches!(stopped.cures()[..], [kwdb_scale::Cure::Undo(_)]), "{:?}", stopped.cures());
     }
 }

@@ -134,7 +134,7 @@ pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) 
     site.wait_for(&mut applying, "[2/4]");
     site.server.down();
     site.lab.lab("kill", &["n2"]);
-    applying.end(case).exit(4).says(&["recommissioned", "could not record"]);
+    applying.end(case).exit(4).says(&["could not record", "n5 (node 5) was recommissioned"]);
     assert!(!site.lab.status().marked(5));
 
     site.on(B, &["status"]).exit(0).says(&["last operation: unknown", "--journal DIR"]);
