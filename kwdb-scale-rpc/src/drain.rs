@@ -86,21 +86,20 @@ impl AdminRpc {
     pub async fn shutdown(&self, node: &Address, deadline: Duration) -> Result<(), PortError> {
         let peer = self.connector().peer(node);
         let run = async {
-            let (channel, kept) = self.channel(node).await?;
-            let said = self.send_shutdown(&channel).await;
-            self.forget(node, &channel);
-            match said {
-                Err(NotSent) if kept => {
-                    // The reused channel was already dead. Reconnect to find out whether the node is still
-                    // up.
-                    let (channel, _) = self.channel(node).await?;
-                    let said = self.send_shutdown(&channel).await;
-                    self.forget(node, &channel);
-                    said.unwrap_or(Ok(()))
+            loop {
+                let (channel, kept) = self.channel(node).await?;
+                let sent = self.send_shutdown(&channel).await;
+                self.forget(node, &channel);
+                match sent {
+                    Ok(result) => return result.map_err(|status| peer.of_status(Stage::Calling, status)),
+                    // The reused channel was already dead. Reconnect to find out whether the node is still up.
+                    Err(NotSent) if kept => {}
+                    Err(NotSent) => {
+                        let text = "the connection closed before the request to stop was sent";
+                        return Err(peer.error(PortErrorKind::Unreachable, text));
+                    }
                 }
-                said => said.unwrap_or(Ok(())),
             }
-            .map_err(|status| peer.of_status(Stage::Calling, status))
         };
         timeout(deadline, run).await.unwrap_or_else(|_| {
             let text = format!("the node did not stop within {} s of the request", deadline.as_secs_f32());
