@@ -164,7 +164,7 @@ async fn marked_by(ui: &Ui, cluster: &Cluster, nodes: &BTreeSet<NodeId>) -> Opti
         },
         Err(e) => Failure::from(e),
     };
-    ui.say(format_args!("warning: {found}; the node is recommissioned, but no operation is undone"));
+    ui.say(format_args!("warning: the journals cannot be read, so no operation is undone: {found}"));
     None
 }
 
