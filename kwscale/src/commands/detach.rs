@@ -53,6 +53,7 @@ pub(crate) async fn detach(
     let mut command = outliving_login(program)?;
     command.arg("--cluster").arg(&global.cluster).args(["--format", if ui.json() { "json" } else { "text" }]);
     command.args(words).args(["--yes", "--own-session"]);
+    command.args(global.verbose.then_some("--verbose"));
     if let Some(journal) = journal {
         command.arg("--journal").arg(journal);
     }

@@ -109,9 +109,11 @@ pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case)
     begins(&lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
 
     // With `--detach`, the operation outlives its terminal and finishes.
-    let begun = on_terminal(case, &lab, "resume --yes --detach").end(case).exit(0);
+    let begun = on_terminal(case, &lab, "resume --yes --detach --verbose").end(case).exit(0);
     begun.says(&["has started", "kwscale watch", "operation.log"]);
     lab.kwscale(&["watch", "--format", "json"]).exit(0).says(&["\"result\": \"done\""]);
+    let log = || fs::read_to_string(lab.inside("kwscale-journal/operation.log")).unwrap();
+    case.until("the log has the details of --verbose", 20, || log().contains("proof:"));
     assert_eq!(lab.status().class(5), "removed");
     begins(&lab, &["done ", " after "]);
     lab.kwscale(&["watch"]).exit(0).says(&["no operation is running", "done"]);
