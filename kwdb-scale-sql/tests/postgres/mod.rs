@@ -106,6 +106,14 @@ impl Postgres {
         self.psql("kwscale", statement)
     }
 
+    /// Loads the output of `pg_dump` into the store's database.
+    pub(crate) fn restore(&self, dump: &str) {
+        // Older versions of psql do not know the commands that enclose a dump.
+        let statements: Vec<&str> = dump.lines().filter(|line| !line.starts_with('\\')).collect();
+        self.put("dump.sql", &statements.join("\n"));
+        self.sql("\\i data/dump.sql");
+    }
+
     fn psql(&self, database: &str, statement: &str) -> String {
         let (dir, port) = (self.dir.path().to_str().unwrap(), self.port.to_string());
         self.run("psql", &["-XAt", "-h", dir, "-p", &port, "-U", "postgres", "-d", database, "-c", statement])

@@ -490,6 +490,11 @@ const SLOW: &[Entry] = &[
     ),
     both("usage_errors_exit_with_2_and_name_the_cause", usage::usage_errors_exit_with_2_and_name_the_cause),
     sim_only(
+        "compat_old_store_is_shown_and_resumed",
+        compat::store::old_store_is_shown_and_resumed,
+        NO_CLUSTER,
+    ),
+    sim_only(
         "compat_old_journals_resume_after_any_record",
         |_| run(compat::resume::old_journals_resume_after_any_record()),
         NO_CLUSTER,

@@ -6,6 +6,7 @@
 
 pub(crate) mod files;
 pub(crate) mod resume;
+pub(crate) mod store;
 pub(crate) mod write;
 
 use std::fs;

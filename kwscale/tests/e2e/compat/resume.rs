@@ -128,7 +128,7 @@ async fn on(world: &World, records: &[JournalRecord]) -> Ports {
 
 /// Rebuilds the cluster that a plan was made for: its id, nodes, stores, addresses, start times, settings,
 /// removed nodes and joining hosts.
-fn before(plan: &Plan) -> World {
+pub(super) fn before(plan: &Plan) -> World {
     let secure = plan.steps.iter().any(|s| matches!(s, Step::Certify { .. }));
     let security = if secure { Security::Ca("lab".to_owned()) } else { Security::Insecure };
     let mut config = Config {
@@ -233,7 +233,7 @@ fn stores(plan: &Plan, host: &HostName) -> Vec<String> {
 }
 
 /// Replays the records on the cluster. The action of the last record is performed only if `last_done` is set.
-async fn go_through(world: &World, plan: &Plan, records: &[JournalRecord], last_done: bool) {
+pub(super) async fn go_through(world: &World, plan: &Plan, records: &[JournalRecord], last_done: bool) {
     for (i, record) in records.iter().enumerate() {
         match &record.record {
             Record::Intent { act, .. } if last_done || i + 1 < records.len() => {
