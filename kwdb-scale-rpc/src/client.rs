@@ -9,9 +9,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use http::uri::PathAndQuery;
 use kwdb_scale_core::ports::{
-    DecommissionControl, DecommissionStatus, Gateway, Means, PortError, PortErrorKind, Readiness,
+    DecommissionControl, DecommissionStatus, Gateway, Means, PortError, PortErrorKind, RaftProgress,
+    Readiness,
 };
-use kwdb_scale_core::topology::{Address, NodeId};
+use kwdb_scale_core::topology::{Address, NodeId, RangeId};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -446,5 +447,14 @@ impl DecommissionControl for AdminRpc {
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
         let ids = self.ids(&via.address, nodes)?;
         self.statuses(&via.address, &ids, deadline).await.map(Some)
+    }
+
+    async fn raft_progress(
+        &self,
+        node: &Address,
+        ranges: &[RangeId],
+        deadline: Duration,
+    ) -> Result<Option<Vec<RaftProgress>>, PortError> {
+        self.led_ranges(node, ranges, deadline).await.map(Some)
     }
 }

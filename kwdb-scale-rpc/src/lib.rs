@@ -4,7 +4,8 @@
 //! `--sql-addr` is set). It
 //!
 //! * implements [`DecommissionControl`](kwdb_scale_core::ports::DecommissionControl): it decommissions and recommissions nodes, and reads
-//!   their *status*, the only read-only and authoritative count of the replicas left on a node;
+//!   their *status*, the only read-only and authoritative count of the replicas left on a node. It also reads how far followers have
+//!   caught up, from the status service on the same port;
 //! * drains and stops nodes with [`AdminRpc::drain`] and [`AdminRpc::shutdown`], which [`RpcStop`] adds to another
 //!   [`NodeLifecycle`](kwdb_scale_core::ports::NodeLifecycle);
 //! * reports whether a node accepts clients: [`AdminRpc::ready`];
@@ -79,6 +80,7 @@ mod error;
 #[doc(hidden)]
 pub mod messages;
 mod prefer;
+mod raft;
 mod stop;
 
 pub use client::AdminRpc;

@@ -1,8 +1,10 @@
-//! The messages of `kwbase.server.serverpb.Admin`, transcribed from `server/serverpb/admin.proto` and
+//! The messages of `kwbase.server.serverpb.Admin` and `Status`, transcribed from `server/serverpb/admin.proto` and
 //! `status.proto` (V2.2.2 to V3.2.1). Only the methods and fields in use are included. The simulated cluster
 //! uses them too.
 
-/// The service name, which starts every path.
+use std::collections::BTreeMap;
+
+/// The name of the admin service.
 pub const SERVICE: &str = "kwbase.server.serverpb.Admin";
 
 /// Path of `Decommission`.
@@ -15,6 +17,8 @@ pub const DRAIN: &str = "/kwbase.server.serverpb.Admin/Drain";
 pub const HEALTH: &str = "/kwbase.server.serverpb.Admin/Health";
 /// Path of `EnqueueRange`.
 pub const ENQUEUE_RANGE: &str = "/kwbase.server.serverpb.Admin/EnqueueRange";
+/// Path of `Ranges`, which belongs to the status service.
+pub const RANGES: &str = "/kwbase.server.serverpb.Status/Ranges";
 
 /// Sets or clears the decommissioning bit.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -162,4 +166,105 @@ pub struct Timestamp {
     /// Nanoseconds within the second.
     #[prost(int32, tag = "2")]
     pub nanos: i32,
+}
+
+/// Requests the state of the replicas on a node.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RangesRequest {
+    /// The id of the node, or `local` for the recipient.
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    /// The ranges. An empty list means all, so the client never sends one.
+    #[prost(int64, repeated, tag = "2")]
+    pub range_ids: Vec<i64>,
+}
+
+/// The response to `Ranges`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RangesResponse {
+    /// One entry for each requested range of which the node has a replica.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: Vec<RangeInfo>,
+}
+
+/// The state of one replica.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RangeInfo {
+    /// The state of its Raft group.
+    #[prost(message, required, tag = "2")]
+    pub raft_state: RaftState,
+    /// Its stored state.
+    #[prost(message, required, tag = "4")]
+    pub state: StoredRange,
+}
+
+/// A replica's view of its Raft group.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RaftState {
+    /// The term and the commit index.
+    #[prost(message, required, tag = "2")]
+    pub hard_state: HardState,
+    /// Its role, such as `StateLeader`, `StateFollower` or `StateDormant`.
+    #[prost(string, tag = "4")]
+    pub state: String,
+    /// The progress of each replica, by replica id. Only a leader has it.
+    #[prost(btree_map = "uint64, message", tag = "6")]
+    pub progress: BTreeMap<u64, Progress>,
+}
+
+/// `raftpb.HardState`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct HardState {
+    /// The term.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// The index of the last committed entry.
+    #[prost(uint64, tag = "3")]
+    pub commit: u64,
+}
+
+/// `RaftState.Progress`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Progress {
+    /// The index of the last entry that the replica has acknowledged.
+    #[prost(uint64, tag = "1")]
+    pub matched: u64,
+}
+
+/// `storagepb.RangeInfo`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StoredRange {
+    /// The replicated state.
+    #[prost(message, required, tag = "1")]
+    pub state: ReplicaState,
+}
+
+/// `storagepb.ReplicaState`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ReplicaState {
+    /// The descriptor of the range.
+    #[prost(message, required, tag = "3")]
+    pub desc: RangeDescriptor,
+}
+
+/// `roachpb.RangeDescriptor`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RangeDescriptor {
+    /// The range.
+    #[prost(int64, tag = "1")]
+    pub range_id: i64,
+    /// Its voters and learners.
+    #[prost(message, repeated, tag = "4")]
+    pub replicas: Vec<ReplicaDescriptor>,
+}
+
+/// `roachpb.ReplicaDescriptor`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ReplicaDescriptor {
+    /// The store.
+    #[prost(int32, tag = "2")]
+    pub store_id: i32,
+    /// The id by which Raft knows the replica.
+    #[prost(int32, tag = "3")]
+    pub replica_id: i32,
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kwdb_scale_core::ports::{
     BegunMark, DecommissionControl, DecommissionStatus, Gateway, Means, NodeLifecycle, PortError,
-    PortErrorKind, ReplicateQueue,
+    PortErrorKind, RaftProgress, ReplicateQueue,
 };
-use kwdb_scale_core::topology::NodeId;
+use kwdb_scale_core::topology::{Address, NodeId, RangeId};
 
 use crate::client::AdminRpc;
 use crate::stop::{RpcStop, left_behind};
@@ -84,7 +84,8 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
                 let refused = matches!(e.kind(), PortErrorKind::Authentication | PortErrorKind::Denied);
                 let theirs =
                     self.rpc.as_ref().ok().filter(|_| refused).and_then(AdminRpc::client_fingerprint);
-                self.commands_for(format!("the admin RPC is not available: {}", e.chain()), theirs)
+                let why = format!("the admin RPC is not available: {}", e.chain());
+                Self::over_commands(self.commands, self.rpc.ok(), Means::CommandLine { why, refused: theirs })
             }
         }
     }
@@ -100,15 +101,14 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
 
     /// Chooses the commands for the reason `why`, without contacting any node.
     pub fn by_commands(self, why: &str) -> Chosen {
-        self.commands_for(why.to_owned(), None)
+        Self::over_commands(self.commands, None, Means::CommandLine { why: why.to_owned(), refused: None })
     }
 
-    fn commands_for(self, why: String, refused: Option<String>) -> Chosen {
-        let means = Means::CommandLine { why, refused };
+    fn over_commands(commands: Arc<C>, rpc: Option<AdminRpc>, means: Means) -> Chosen {
         Chosen {
-            control: Arc::new(Control { rpc: None, commands: self.commands.clone(), means: means.clone() }),
+            control: Arc::new(Control { rpc, commands: commands.clone(), means: means.clone() }),
             queue: None,
-            lifecycle: self.commands,
+            lifecycle: commands,
             means,
         }
     }
@@ -153,14 +153,22 @@ async fn first_accepting_gateway(
 /// Routes each decommission and status call to the chosen implementation.
 #[derive(Debug)]
 struct Control<C> {
+    /// The client, even if it was not chosen. `None` if it is forbidden or lacks credentials.
     rpc: Option<AdminRpc>,
     commands: Arc<C>,
     means: Means,
 }
 
 impl<C: DecommissionControl> Control<C> {
+    fn chosen_rpc(&self) -> Option<&AdminRpc> {
+        match self.means {
+            Means::AdminRpc { .. } => self.rpc.as_ref(),
+            _ => None,
+        }
+    }
+
     fn marking(&self) -> &dyn DecommissionControl {
-        match &self.rpc {
+        match self.chosen_rpc() {
             Some(rpc) if !self.means.marks_on_hosts() => rpc,
             _ => self.commands.as_ref(),
         }
@@ -189,7 +197,7 @@ impl<C: DecommissionControl + 'static> DecommissionControl for Control<C> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        match &self.rpc {
+        match self.chosen_rpc() {
             Some(rpc) => rpc.mark_gone(via, nodes, deadline).await,
             None => self.commands.mark_gone(via, nodes, deadline).await,
         }
@@ -210,9 +218,22 @@ impl<C: DecommissionControl + 'static> DecommissionControl for Control<C> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
-        match &self.rpc {
+        match self.chosen_rpc() {
             Some(rpc) => rpc.status(via, nodes, deadline).await,
             None => self.commands.status(via, nodes, deadline).await,
+        }
+    }
+
+    /// Uses the RPC even if it failed when the choice was made. The caller must not take an outage for a missing feature.
+    async fn raft_progress(
+        &self,
+        node: &Address,
+        ranges: &[RangeId],
+        deadline: Duration,
+    ) -> Result<Option<Vec<RaftProgress>>, PortError> {
+        match &self.rpc {
+            Some(rpc) => rpc.raft_progress(node, ranges, deadline).await,
+            None => self.commands.raft_progress(node, ranges, deadline).await,
         }
     }
 
@@ -220,6 +241,6 @@ impl<C: DecommissionControl + 'static> DecommissionControl for Control<C> {
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
         let told = self.commands.mark_under_way(begun).await;
         let nowhere = begun.hosts.is_empty() && begun.via.iter().all(|via| via.host.is_none());
-        left_behind(told, self.rpc.is_some() && nowhere)
+        left_behind(told, self.chosen_rpc().is_some() && nowhere)
     }
 }

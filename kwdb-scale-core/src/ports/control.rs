@@ -1,5 +1,6 @@
 //! Cluster-wide actions: decommissioning, cluster settings and the replicate queues.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 use super::{Gateway, Means, PortError};
-use crate::topology::{Address, HostName, NodeId, RangeId};
+use crate::topology::{Address, HostName, NodeId, RangeId, StoreId};
 
 /// Status of a node, as the server reports it for a decommission, recommission or status request.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -22,6 +23,27 @@ pub struct DecommissionStatus {
     pub decommissioning: bool,
     /// The draining bit.
     pub draining: bool,
+}
+
+/// How far the replicas of a range have received its Raft log, as the range's leader sees it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct RaftProgress {
+    /// The range.
+    pub range: RangeId,
+    /// The leader's term. If two nodes claim to lead a range, the one with the lower term has been replaced.
+    pub term: u64,
+    /// The index of the last committed entry.
+    pub commit: u64,
+    /// The index of the last entry that each replica has acknowledged, including the leader's own.
+    pub matched: BTreeMap<StoreId, u64>,
+}
+
+impl RaftProgress {
+    /// Creates a leader's report.
+    pub fn new(range: RangeId, term: u64, commit: u64, matched: BTreeMap<StoreId, u64>) -> Self {
+        Self { range, term, commit, matched }
+    }
 }
 
 /// A decommission or recommission request whose outcome is unknown.
@@ -86,6 +108,21 @@ pub trait DecommissionControl: Debug + Send + Sync {
         _nodes: &[NodeId],
         _deadline: Duration,
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
+        Ok(None)
+    }
+
+    /// Asks the node at the RPC address `node` for the progress of those `ranges` that it leads. Read-only.
+    ///
+    /// The server's reply has over a kilobyte for each range, so ask for at most a few thousand at once. Fails with `Denied` or
+    /// `Authentication` only if the server rejects the credentials. The default returns `Ok(None)`, which means that the implementation
+    /// cannot ask. A wrapper must forward this call.
+    async fn raft_progress(
+        &self,
+        node: &Address,
+        ranges: &[RangeId],
+        deadline: Duration,
+    ) -> Result<Option<Vec<RaftProgress>>, PortError> {
+        let _ = (node, ranges, deadline);
         Ok(None)
     }
 

@@ -27,7 +27,8 @@ pub use async_trait::async_trait;
 pub use certificates::{CertificateControl, CertificateFacts, CertificateState, CertifyHost};
 pub use clock::Clock;
 pub use control::{
-    BegunMark, DecommissionControl, DecommissionStatus, Enqueued, ReplicateQueue, SettingsControl,
+    BegunMark, DecommissionControl, DecommissionStatus, Enqueued, RaftProgress, ReplicateQueue,
+    SettingsControl,
 };
 pub use facts::FactSource;
 pub use hooks::HookRunner;

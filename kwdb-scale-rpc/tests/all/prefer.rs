@@ -9,7 +9,7 @@ use kwdb_scale_core::ports::{
     BegunMark, BegunWork, DecommissionControl, DecommissionStatus, Gateway, HostFacts, Means, NodeLifecycle,
     PortError, PortErrorKind, ProcessState, StartNode, StartOutcome, StopNode, async_trait,
 };
-use kwdb_scale_core::topology::{HostName, NodeId};
+use kwdb_scale_core::topology::{HostName, NodeId, RangeId};
 use kwdb_scale_rpc::{AdminRpc, Prefer, Secure};
 use kwdb_scale_sim::process::{Pace, refusing_address};
 use sim::{DEADLINE, SimCluster, fails, gateway, hasty, insecure};
@@ -183,4 +183,18 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
         chosen.control.mark(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap();
         assert_eq!(commands.take(), ["mark"]);
     }
+}
+
+#[tokio::test]
+async fn raft_progress_fails_in_an_outage_and_is_absent_only_if_commands_were_asked_for() {
+    let (_taken, nobody) = refusing_address().unwrap();
+    let prefer = || Prefer::new(Ok(hasty()), Arc::new(Commands::default()));
+    let ranges = [RangeId(1)];
+
+    let fallback = prefer().choose(&[gateway(9, &nobody)]).await;
+    let error = fails(fallback.control.raft_progress(&nobody, &ranges, DEADLINE).await);
+    assert_eq!(error.kind(), PortErrorKind::Unreachable);
+
+    let configured = prefer().by_commands("a test");
+    assert_eq!(configured.control.raft_progress(&nobody, &ranges, DEADLINE).await.unwrap(), None);
 }

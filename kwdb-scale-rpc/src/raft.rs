@@ -1,0 +1,69 @@
+//! Reads the progress of Raft followers from the `Status/Ranges` call of their leader.
+
+use std::time::Duration;
+
+use kwdb_scale_core::ports::{PortError, RaftProgress};
+use kwdb_scale_core::topology::{Address, RangeId, StoreId};
+
+use crate::client::AdminRpc;
+use crate::messages::{RANGES, RaftState, RangeInfo, RangesRequest, RangesResponse, ReplicaDescriptor};
+
+impl AdminRpc {
+    /// Returns the progress of those `ranges` that `node` leads.
+    pub(crate) async fn led_ranges(
+        &self,
+        node: &Address,
+        ranges: &[RangeId],
+        deadline: Duration,
+    ) -> Result<Vec<RaftProgress>, PortError> {
+        let range_ids: Vec<i64> = ranges.iter().filter_map(|range| range.0.try_into().ok()).collect();
+        if range_ids.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let request = RangesRequest { node_id: "local".to_owned(), range_ids };
+        let response: RangesResponse = self.call(node, RANGES, &request, deadline).await?;
+        Ok(response.ranges.iter().filter_map(leader_progress).collect())
+    }
+}
+
+/// Returns `None` unless the replica leads its range.
+fn leader_progress(replica: &RangeInfo) -> Option<RaftProgress> {
+    let raft = &replica.raft_state;
+    if raft.state != "StateLeader" {
+        return None;
+    }
+
+    let descriptor = &replica.state.state.desc;
+    let range = RangeId(descriptor.range_id.try_into().ok()?);
+    let matched = descriptor.replicas.iter().filter_map(|peer| matched_index(raft, peer)).collect();
+    Some(RaftProgress::new(range, raft.hard_state.term, raft.hard_state.commit, matched))
+}
+
+fn matched_index(raft: &RaftState, peer: &ReplicaDescriptor) -> Option<(StoreId, u64)> {
+    let store = StoreId(peer.store_id.try_into().ok()?);
+    let progress = raft.progress.get(&peer.replica_id.try_into().ok()?)?;
+    Some((store, progress.matched))
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    /// A reply of node 2 of KWDB V3.2.1, while node 3 was down. Node 2 follows range 1 and leads range 71, in which
+    /// stores 2 and 3 have the replica ids 3 and 2.
+    const RECORDED: &[u8] = include_bytes!("../tests/data/ranges.pb");
+
+    #[test]
+    fn a_real_reply_gives_the_progress_of_each_store_in_the_led_ranges() {
+        let response = RangesResponse::decode(RECORDED).unwrap();
+        assert_eq!(response.ranges.len(), 2);
+
+        let led: Vec<RaftProgress> = response.ranges.iter().filter_map(leader_progress).collect();
+
+        let matched = [(StoreId(1), 13), (StoreId(2), 13), (StoreId(3), 0)];
+        assert_eq!(led, [RaftProgress::new(RangeId(71), 6, 13, matched.into())]);
+    }
+}
