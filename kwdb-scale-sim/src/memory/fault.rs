@@ -12,10 +12,10 @@ use kwdb_scale_core::ports::{
     AuthorityFacts, BegunMark, BegunWork, CertificateControl, CertificateFacts, CertifyHost, ClearData,
     Command, CommandOutput, DecommissionControl, DecommissionStatus, Detached, FactSource, Gateway,
     HostFacts, HostTransport, Means, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState,
-    Readiness, SettingsControl, Spawned, StartNode, StartOutcome, StopNode,
+    RaftProgress, Readiness, SettingsControl, Spawned, StartNode, StartOutcome, StopNode,
 };
 use kwdb_scale_core::rows::{Answer, Query};
-use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
+use kwdb_scale_core::topology::{Address, HostName, NodeId, RangeId, StartMode};
 
 use super::World;
 
@@ -243,6 +243,15 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
         deadline: Duration,
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
         through!(self, Status, self.inner.status(via, nodes, deadline).await)
+    }
+
+    async fn raft_progress(
+        &self,
+        node: &Address,
+        ranges: &[RangeId],
+        deadline: Duration,
+    ) -> Result<Option<Vec<RaftProgress>>, PortError> {
+        through!(self, Status, self.inner.raft_progress(node, ranges, deadline).await)
     }
 
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {

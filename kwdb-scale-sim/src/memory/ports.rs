@@ -11,8 +11,8 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser};
 use kwdb_scale_core::ports::{
     BegunMark, BegunWork, ClearData, Clock, DecommissionControl, DecommissionStatus, Enqueued, FactSource,
-    Gateway, HostFacts, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState, ReplicateQueue,
-    SettingsControl, StartNode, StartOutcome, StopNode, StoreContent, StoreFacts,
+    Gateway, HostFacts, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState, RaftProgress,
+    ReplicateQueue, SettingsControl, StartNode, StartOutcome, StopNode, StoreContent, StoreFacts,
 };
 use kwdb_scale_core::rows::{Answer, Query};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, RangeId, StartMode};
@@ -158,7 +158,7 @@ impl SimControl {
         Self { world: world.clone(), has_status: true }
     }
 
-    /// Disables `status`. As with the command line, the caller must then mark again to get replica counts.
+    /// Disables `status` and `raft_progress`. As with the command line, the caller must then mark again to get replica counts.
     #[must_use]
     pub fn without_status(self) -> Self {
         Self { has_status: false, ..self }
@@ -212,6 +212,21 @@ impl DecommissionControl for SimControl {
         self.world.advance(CALL);
         let done = self.world.cluster().decommission_status(&via.address, nodes);
         done.map(Some).map_err(|e| rpc_error(&self.world, &via.address, &e, deadline))
+    }
+
+    async fn raft_progress(
+        &self,
+        node: &Address,
+        ranges: &[RangeId],
+        deadline: Duration,
+    ) -> Result<Option<Vec<RaftProgress>>, PortError> {
+        if !self.has_status {
+            return Ok(None);
+        }
+        self.world.advance(CALL);
+        let replicas = self.world.cluster().raft_status(node, ranges);
+        let replicas = replicas.map_err(|e| rpc_error(&self.world, node, &e, deadline))?;
+        Ok(Some(replicas.into_iter().filter_map(|(_, progress)| progress).collect()))
     }
 
     /// Returns `None`: a simulated call never outlives its caller.

@@ -278,6 +278,7 @@ impl Cluster {
         }
         let Some(p) = self.processes.get(process) else { return };
         if let (Some((node, _)), true) = (identity, trusted) {
+            self.fall_behind(node);
             self.become_node(process, node, "restarted pre-existing node");
             return;
         }
@@ -420,6 +421,7 @@ impl Cluster {
             refuses_series: false,
             throttled_until: 0,
             receives_until: 0,
+            catches_up_at: Default::default(),
         });
         let start_mode = self.disks.get(key).map_or_else(|| Some(mode.clone()), |d| d.start_mode.clone());
         self.disks.insert(key.to_owned(), Disk { start_mode, identity: Some((node, id)) });

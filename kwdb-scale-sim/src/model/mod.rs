@@ -32,8 +32,8 @@
 //! | HTTP | [`health`](Cluster::health) |
 //!
 //! The model follows the observed behaviour and the source of KWDB V3.2.1. It covers replication factors, the
-//! allocator's order of actions, the scanner's pace, gossip delays, status rows that are never deleted, and a
-//! decommission that hangs silently when no store can take a replica. It does not model data, transactions,
+//! allocator's order of actions, the scanner's pace, gossip delays, status rows that are never deleted, the lag of a
+//! restarted node, and a decommission that hangs silently when no store can take a replica. It does not model data, transactions,
 //! load or clock skew.
 
 mod allocator;
@@ -45,6 +45,7 @@ mod flags;
 mod lifecycle;
 mod membership;
 mod pool;
+mod raft;
 mod replicas;
 mod rows;
 mod scanner;

@@ -8,7 +8,7 @@ use kwdb_scale_core::topology::{NodeId, StoreId};
 use kwdb_scale_core::version::{Capabilities, Version};
 
 use super::cluster::{Cluster, Event};
-use super::state::Change;
+use super::state::{Change, Range};
 use super::time::{Nanos, nanos};
 
 /// Time for which a store is not a target after a copy to it failed (`server.failed_reservation_timeout`).
@@ -150,18 +150,24 @@ impl Cluster {
     /// empty ones (`reserveSnapshot`).
     fn receive(&mut self, range: usize, store: StoreId) -> Nanos {
         let Some(r) = self.ranges.get(range).filter(|r| r.bytes > 0) else { return self.now };
+        let now = self.now;
+        let transfer = self.snapshot_time(r);
+        self.store_mut(store).map_or(now, |s| {
+            s.receives_until = s.receives_until.max(now) + transfer;
+            s.receives_until
+        })
+    }
+
+    /// Returns the time that it takes to send the data of a range.
+    pub(crate) fn snapshot_time(&self, range: &Range) -> Nanos {
         // Time-series snapshots ignore the settings.
-        let factor = if r.kind == RangeKind::TimeSeries {
+        let factor = if range.kind == RangeKind::TimeSeries {
             1.0
         } else {
             self.read_settings.snapshot_rate as f64 / self.default_rate()
         };
         let rate = (self.config.timings.snapshot_bytes_per_second as f64 * factor).max(1.0);
-        let (now, transfer) = (self.now, nanos(Duration::from_secs_f64(r.bytes as f64 / rate)));
-        self.store_mut(store).map_or(now, |s| {
-            s.receives_until = s.receives_until.max(now) + transfer;
-            s.receives_until
-        })
+        nanos(Duration::from_secs_f64(range.bytes as f64 / rate))
     }
 
     fn default_rate(&self) -> f64 {

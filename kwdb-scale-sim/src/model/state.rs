@@ -119,6 +119,8 @@ pub(crate) struct Store {
     pub(crate) throttled_until: Nanos,
     /// Time at which the last of its queued incoming snapshots finishes.
     pub(crate) receives_until: Nanos,
+    /// Time at which each replica has caught up after the last restart, by range id.
+    pub(crate) catches_up_at: BTreeMap<u64, Nanos>,
 }
 
 /// A scanner's progress through one cycle. Each cycle covers the replicas that existed when it began, in a

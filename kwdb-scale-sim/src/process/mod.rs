@@ -15,6 +15,7 @@ mod hub;
 pub(crate) mod lab;
 mod listeners;
 mod node;
+mod ranges;
 mod rpc;
 mod sql;
 mod statement;

@@ -14,12 +14,12 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kwdb_scale_core::ports::DecommissionStatus;
-use kwdb_scale_core::topology::NodeId;
+use kwdb_scale_core::topology::{NodeId, RangeId};
 use kwdb_scale_rpc::messages::{
     DECOMMISSION, DECOMMISSION_STATUS, DRAIN, DecommissionRequest, DecommissionStatusRequest,
     DecommissionStatusResponse, DrainRequest, DrainResponse, ENQUEUE_RANGE, EnqueueDetails,
-    EnqueueRangeRequest, EnqueueRangeResponse, HEALTH, HealthRequest, HealthResponse, NodeStatus, SERVICE,
-    Timestamp, TraceEvent,
+    EnqueueRangeRequest, EnqueueRangeResponse, HEALTH, HealthRequest, HealthResponse, NodeStatus, RANGES,
+    RangesRequest, SERVICE, Timestamp, TraceEvent,
 };
 use tonic::Status;
 use tonic::body::Body;
@@ -28,6 +28,7 @@ use tonic_prost::ProstCodec;
 use tower_service::Service;
 
 use super::hub::{Caller, Front};
+use super::ranges::Replicas;
 use crate::model::{Cluster, Enqueue, EnqueueRun, Health, RpcError};
 use crate::pgwire::{self, Phase, Stream};
 
@@ -90,6 +91,10 @@ impl Admin {
                 let mut grpc = Grpc::new(ProstCodec::<EnqueueRangeResponse, EnqueueRangeRequest>::default());
                 grpc.unary(Call(move |m| self.clone().enqueue_range(m)), request).await
             }
+            RANGES => {
+                let mut grpc = Grpc::new(ProstCodec::<Replicas, RangesRequest>::default());
+                grpc.unary(Call(move |m| self.clone().ranges(m)), request).await
+            }
             _ => {
                 let text = match path.trim_start_matches('/').split_once('/') {
                     Some((SERVICE, method)) => format!("unknown method {method} for service {SERVICE}"),
@@ -129,6 +134,11 @@ impl Admin {
         let found =
             self.answer("DecommissionStatus", |cluster, via| cluster.decommission_status(via, &nodes)).await;
         found.map(statuses)
+    }
+
+    async fn ranges(self, request: RangesRequest) -> Result<Replicas, Status> {
+        let ranges: Vec<RangeId> = request.range_ids.iter().map(|id| RangeId(id.cast_unsigned())).collect();
+        self.answer("Ranges", |cluster, at| cluster.raft_status(at, &ranges)).await.map(Replicas::new)
     }
 
     async fn drain(self, request: DrainRequest) -> Result<Drained, Status> {

@@ -1,0 +1,116 @@
+//! How far the replicas of a range have received its log.
+//!
+//! Every range is taken to be written constantly. So a follower always trails its leader by a moment, and a
+//! node that was down has missed entries of all its ranges. As on a real server, that node is live and ready
+//! long before it has caught up, and no gauge shows the lag.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kwdb_scale_core::ports::RaftProgress;
+use kwdb_scale_core::topology::{Address, NodeId, RangeId, StoreId};
+
+use super::cluster::Cluster;
+use super::state::Range;
+use super::time::{Nanos, nanos};
+use super::types::RpcError;
+
+/// The time between two entries of a log.
+const ENTRY: Duration = Duration::from_millis(10);
+/// The time for which a leader keeps its log for a silent follower (`MaxQuotaReplicaLivenessDuration`).
+const LOG_KEPT: Duration = Duration::from_secs(10);
+/// The time that a restarted node takes to replay logs.
+const REPLAY: Duration = Duration::from_secs(1);
+
+impl Cluster {
+    /// Returns the number of ranges that could not commit a write now, because too few of their voters run and
+    /// have caught up.
+    pub fn unwritable_ranges(&self) -> usize {
+        self.ranges
+            .iter()
+            .filter(|range| self.current_voters(range).count() * 2 <= range.voters.len())
+            .count()
+    }
+
+    /// Answers `Status/Ranges` at an address. Returns each of `ranges` of which that node has a replica, with
+    /// the progress if it is the leader.
+    pub(crate) fn raft_status(
+        &self,
+        address: &Address,
+        ranges: &[RangeId],
+    ) -> Result<Vec<(RangeId, Option<RaftProgress>)>, RpcError> {
+        let process = self.answering(address)?;
+        if !self.works(process) {
+            return Err(RpcError::WaitingForInit);
+        }
+
+        let stores = self.stores_of(process);
+        let mut replicas = Vec::new();
+        for range in ranges.iter().filter_map(|id| self.ranges.get((id.0 as usize).checked_sub(1)?)) {
+            if range.voters.iter().any(|store| stores.contains(store)) {
+                let leads = self.leader(range).is_some_and(|store| stores.contains(&store));
+                replicas.push((RangeId(range.id), leads.then(|| self.progress(range))));
+            }
+        }
+        Ok(replicas)
+    }
+
+    /// Schedules the catching up of a node that is about to run again.
+    pub(crate) fn fall_behind(&mut self, node: NodeId) {
+        let Some(member) = self.member(node) else { return };
+        let stopped_at = self.processes.get(member.process as usize).and_then(|process| process.silent_since);
+        let needs_snapshots = stopped_at.is_some_and(|at| self.now.saturating_sub(at) > nanos(LOG_KEPT));
+
+        for id in member.stores.clone() {
+            let schedule = self.catch_up_times(id, needs_snapshots);
+            if let Some(store) = self.store_mut(id) {
+                store.catches_up_at = schedule;
+            }
+        }
+    }
+
+    /// Returns when each replica of a store will have caught up. A store receives one snapshot at a time.
+    fn catch_up_times(&self, store: StoreId, needs_snapshots: bool) -> BTreeMap<u64, Nanos> {
+        let replicas = self.store(store).into_iter().flat_map(|store| &store.replicas);
+        let ranges = replicas.filter_map(|index| self.ranges.get(*index));
+
+        let mut times = BTreeMap::new();
+        let mut at = self.now + nanos(REPLAY);
+        // A range without a quorum was not written.
+        for range in ranges.filter(|range| self.has_quorum(range)) {
+            if needs_snapshots || self.lags(range, store) {
+                at += self.snapshot_time(range);
+            }
+            times.insert(range.id, at);
+        }
+        times
+    }
+
+    fn lags(&self, range: &Range, store: StoreId) -> bool {
+        self.store(store)
+            .and_then(|store| store.catches_up_at.get(&range.id))
+            .is_some_and(|at| *at > self.now)
+    }
+
+    fn current_voters(&self, range: &Range) -> impl Iterator<Item = StoreId> {
+        range.voters.iter().copied().filter(|store| self.store_up(*store) && !self.lags(range, *store))
+    }
+
+    /// Returns the leaseholder if it can lead, or else another voter. A voter that lags can vote, but not win.
+    fn leader(&self, range: &Range) -> Option<StoreId> {
+        if !self.has_quorum(range) {
+            return None;
+        }
+        self.current_voters(range).max_by_key(|store| range.leaseholder == Some(*store))
+    }
+
+    fn progress(&self, range: &Range) -> RaftProgress {
+        let commit = self.now / nanos(ENTRY);
+
+        let mut matched: BTreeMap<StoreId, u64> = range.voters.iter().map(|store| (*store, 0)).collect();
+        matched.extend(self.current_voters(range).map(|store| (store, commit.saturating_sub(1))));
+        matched.extend(self.leader(range).map(|store| (store, commit)));
+
+        RaftProgress::new(RangeId(range.id), 1, commit, matched)
+    }
+}
