@@ -45,6 +45,7 @@
 //! * [`Change::members`] plans whatever is needed to reach a list of hosts, so a reconcile loop can call it repeatedly.
 //! * [`Cluster::status`] returns the nodes, the health of the ranges and the operations. It is `Serialize`. Alert when
 //!   [`Status::last_progress`] is long ago.
+//! * Ask [`Cluster::ok_to_stop`] before you restart a node, and [`Cluster::safe_to_wipe`] before you reuse its disks.
 //! * Call [`Cluster::shutdown`] before the process exits, and resume what is [`Why::Interrupted`] at the next start.
 //!
 //! The example `reconcile` in the repository puts these together.
@@ -131,6 +132,7 @@ mod operation;
 mod plan;
 mod progress;
 mod review;
+mod safety;
 mod spec;
 mod status;
 mod store;
@@ -169,6 +171,7 @@ pub use operation::{Leftover, Operation, Proof, ResumeOptions, Stopped, Unfinish
 pub use plan::{Plan, Start};
 pub use progress::{Event, Events, Snapshot};
 pub use review::{Review, ReviewRequest};
+pub use safety::{Answer, StopRequest};
 pub use spec::{
     AccessSpec, CertificatesSpec, ClusterSpec, Control, HooksSpec, HostSpec, Method, OwnerKind, SpecError,
     SqlSpec, SshSpec, StoreSpec, Sudo, Transport,

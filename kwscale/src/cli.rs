@@ -108,6 +108,9 @@ pub(crate) enum Command {
         /// Node ids or host names.
         #[arg(required = true, value_name = "NODE", value_delimiter = ',')]
         nodes: Vec<String>,
+        /// Wait up to this time (30s, 10m, 1h) for a yes.
+        #[arg(long, value_name = "DURATION", value_parser = wait, allow_hyphen_values = true)]
+        wait: Option<SignedDuration>,
         /// Answer yes although a stream is enabled. Its target will miss rows.
         #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
         streams: Option<String>,

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use kwdb_scale_core::safety::Question;
 use serde_json::json;
 
 use crate::cli::{self, Cli, Command, LabCommand};
@@ -88,12 +87,10 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
         Command::Check { options, change } => commands::plan::check(ui, global, options, change).await,
         Command::Plan { options, change } => commands::plan::plan(ui, global, options, change).await,
         Command::Show { plan } => commands::plan::show(ui, plan),
-        Command::OkToStop { nodes, streams } => {
-            commands::safety::ask(ui, global, Question::OkToStop, nodes, streams.is_some()).await
+        Command::OkToStop { nodes, wait, streams } => {
+            commands::safety::ok_to_stop(ui, global, nodes, *wait, streams.is_some()).await
         }
-        Command::SafeToWipe { nodes } => {
-            commands::safety::ask(ui, global, Question::SafeToWipe, nodes, false).await
-        }
+        Command::SafeToWipe { nodes } => commands::safety::safe_to_wipe(ui, global, nodes).await,
         Command::Apply(args) => commands::apply::apply(ui, global, args).await,
         Command::Pause(args) => commands::pause::pause(ui, global, args).await,
         Command::Resume(args) => commands::apply::resume(ui, global, args).await,

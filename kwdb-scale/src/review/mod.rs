@@ -24,6 +24,7 @@ use crate::plan::{Plan, validate_plan};
 
 pub(crate) use configuration::resolve;
 pub(crate) use inputs::OwnInputs;
+pub(crate) use request::OnWait;
 pub use request::ReviewRequest;
 
 /// Everything that is known about a change before it starts. Returned by [`Cluster::review`].

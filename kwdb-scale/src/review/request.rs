@@ -7,7 +7,7 @@ use kwdb_scale_core::assess::Finding;
 
 use crate::change::Change;
 
-type OnWait<'a> = Box<dyn FnMut(&[Finding]) + Send + 'a>;
+pub(crate) type OnWait<'a> = Box<dyn FnMut(&[Finding]) + Send + 'a>;
 
 /// A change to [review](crate::Cluster::review), and how long to wait for it to become possible.
 ///

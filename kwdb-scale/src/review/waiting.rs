@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::assess::{Finding, assess_with};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::{ObserveOptions, observe};
+use kwdb_scale_core::ports::Clock;
 use kwdb_scale_core::request::Request;
 
 use super::Review;
@@ -25,7 +26,6 @@ impl Cluster {
     ) -> Result<Review, Error> {
         let clock = self.ports().clock;
         let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
-        let pause = self.policy().poll.max(LEAST_PAUSE);
         loop {
             let review = self.review_once(request).await?;
             let mut refusals: Vec<Finding> = review.assessment.refusals().cloned().collect();
@@ -34,10 +34,16 @@ impl Cluster {
             }
             while !refusals.is_empty() && clock.now() < until {
                 waiting(&refusals);
-                clock.sleep_until(clock.now().checked_add(pause).unwrap_or(until).min(until)).await;
+                self.pause_between_polls(&*clock, until).await;
                 refusals = self.recheck_by_sql(&refusals, request).await;
             }
         }
+    }
+
+    /// Sleeps for the policy's interval, but not beyond `until`.
+    pub(crate) async fn pause_between_polls(&self, clock: &dyn Clock, until: Timestamp) {
+        let pause = self.policy().poll.max(LEAST_PAUSE);
+        clock.sleep_until(clock.now().checked_add(pause).unwrap_or(until).min(until)).await;
     }
 
     /// Rechecks `refusals` with SQL only, and returns those that still apply, with updated messages. Returns

@@ -233,14 +233,7 @@ async fn review(
         let watch = command(global, "watch");
         ui.say(format_args!("another operation is running: {}; follow it with {watch}", running(&snapshot)));
     }
-    let mut said = String::new();
-    let waiting = |refusals: &[Finding]| {
-        let reason = refusals.iter().map(|f| f.message.as_str()).collect::<Vec<_>>().join("; ");
-        if said != reason {
-            ui.say(format_args!("waiting: {reason}"));
-            said = reason;
-        }
-    };
+    let waiting = report_waiting(ui);
     let review = cluster.review(ReviewRequest::new(change).patience(patience).on_wait(waiting)).await?;
     let Review { request, assessment, .. } = &review;
     let after_install = std::env::args_os().skip_while(|word| word != "--install").nth(1);
@@ -260,6 +253,18 @@ async fn review(
         )));
     }
     Ok((cluster, review))
+}
+
+/// Returns a function that prints the reasons for a wait whenever they change.
+pub(super) fn report_waiting(ui: &Ui) -> impl FnMut(&[Finding]) + Send {
+    let mut said = String::new();
+    move |refusals| {
+        let reason = refusals.iter().map(|f| f.message.as_str()).collect::<Vec<_>>().join("; ");
+        if said != reason {
+            ui.say(format_args!("waiting: {reason}"));
+            said = reason;
+        }
+    }
 }
 
 /// Returns the commands that resolve the findings. If an operation is running or unfinished, returns the

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use kwdb_scale::{Change, Cluster, Past};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
-use kwdb_scale_core::request::Inventory;
-use kwdb_scale_core::topology::{NodeClass, NodeId};
+use kwdb_scale_core::request::{Inventory, NodeRef};
+use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 
-use super::{apply, safety, unfinished};
+use super::{apply, unfinished};
 use crate::advice::{command_in, plan};
 use crate::cli::{Global, RecommissionArgs};
 use crate::failure::{Exit, Failure};
@@ -169,21 +169,32 @@ async fn marked_by(ui: &Ui, cluster: &Cluster, nodes: &BTreeSet<NodeId>) -> Opti
 }
 
 fn find<'a>(observation: &'a Observation, inventory: &Inventory, name: &str) -> Result<&'a Node, Failure> {
-    let refuse = |why: String| Failure::new(Exit::Refused, why);
-    let (current, removed) = safety::named(observation, inventory, name, Exit::Refused)?;
-    let id = match (current.as_slice(), removed.last()) {
-        ([id], _) | ([], Some(id)) => id,
-        ([], None) => return Err(safety::runs_no_node(name)),
-        _ => {
-            return Err(refuse(format!(
-                "several nodes advertise the address of host {name}; give the node id"
-            )));
+    let id = match NodeRef::parse(name) {
+        NodeRef::Id(id) => id,
+        NodeRef::Host(host) => {
+            node_on(observation, inventory, &host).map_err(|why| Failure::new(Exit::Refused, why))?
         }
     };
-    observation.nodes.get(id).ok_or_else(|| {
+    observation.nodes.get(&id).ok_or_else(|| {
         let known = crate::report::ids(&Vec::from_iter(observation.nodes.keys().copied()));
-        refuse(format!("no {id} is in the cluster's liveness table; it has {known}"))
+        Failure::new(Exit::Refused, format!("no {id} is in the cluster's liveness table; it has {known}"))
     })
+}
+
+/// Returns the current node of a host, or else the one that was removed last.
+fn node_on(observation: &Observation, inventory: &Inventory, host: &HostName) -> Result<NodeId, String> {
+    if !inventory.hosts.contains_key(host) {
+        return Err(format!("host '{host}' is not in the configuration; add it or give the node id"));
+    }
+
+    let hosts = HostMap::new(observation, inventory);
+    match (hosts.nodes_on(host).as_slice(), hosts.removed_from(host).last()) {
+        ([node], _) | ([], Some(node)) => Ok(node.id),
+        ([], None) => {
+            Err(format!("no node of the cluster advertises the address of host {host}; give the node id"))
+        }
+        _ => Err(format!("several nodes advertise the address of host {host}; give the node id")),
+    }
 }
 
 #[cfg(test)]

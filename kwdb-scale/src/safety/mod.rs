@@ -1,0 +1,109 @@
+//! Answers whether nodes may be stopped, and whether their disks may be wiped.
+//!
+//! Core answers from an observation. These modules add what only the members and the hosts themselves can show.
+
+mod stop;
+mod wipe;
+
+use std::fmt;
+use std::ops::Deref;
+
+use jiff::SignedDuration;
+use kwdb_scale_core::assess::{Finding, Retry, Severity};
+use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::request::NodeRef;
+use kwdb_scale_core::safety::{Answer as CoreAnswer, Question};
+use kwdb_scale_core::topology::NodeId;
+use serde::Serialize;
+
+pub use stop::StopRequest;
+
+use crate::cluster::Cluster;
+use crate::error::Error;
+
+/// The answer of [`Cluster::ok_to_stop`] or [`Cluster::safe_to_wipe`].
+///
+/// Dereferences to core's [`Answer`](CoreAnswer), which has [`is_yes`](CoreAnswer::is_yes), the objections and the evidence.
+#[derive(Clone, Serialize)]
+#[serde(transparent)]
+#[must_use = "the answer may be no"]
+pub struct Answer {
+    answer: CoreAnswer,
+    #[serde(skip)]
+    observation: Observation,
+}
+
+impl Answer {
+    /// Returns the state of the cluster that the answer is about.
+    pub fn observation(&self) -> &Observation {
+        &self.observation
+    }
+}
+
+impl Deref for Answer {
+    type Target = CoreAnswer;
+
+    fn deref(&self) -> &CoreAnswer {
+        &self.answer
+    }
+}
+
+impl fmt::Debug for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.answer, f)
+    }
+}
+
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.answer, f)
+    }
+}
+
+impl Cluster {
+    /// Returns the ids of the nodes that a question is about.
+    fn nodes_in_question(
+        &self,
+        question: Question,
+        names: &[NodeRef],
+        observation: &Observation,
+    ) -> Result<Vec<NodeId>, Error> {
+        let inventory = self.inventory();
+        let hosts = HostMap::new(observation, &inventory);
+
+        let mut ids = Vec::new();
+        for name in names {
+            let host = match name {
+                NodeRef::Host(host) => host,
+                NodeRef::Id(id) => {
+                    ids.push(*id);
+                    continue;
+                }
+            };
+            if !inventory.hosts.contains_key(host) {
+                let why = format!("host '{host}' is not in the configuration; add it or give the node id");
+                return Err(Error::port(question.name(), PortError::new(PortErrorKind::Config, why)));
+            }
+
+            let mut nodes = hosts.nodes_on(host);
+            // A host's disks also hold the data of its removed nodes.
+            if question == Question::SafeToWipe {
+                nodes.extend(hosts.removed_from(host));
+            }
+            if nodes.is_empty() {
+                let why =
+                    format!("no node of the cluster advertises the address of host {host}; give the node id");
+                return Err(Error::port(question.name(), PortError::new(PortErrorKind::UnknownNode, why)));
+            }
+            ids.extend(nodes.iter().map(|node| node.id));
+        }
+        Ok(ids)
+    }
+}
+
+/// Creates an objection to a stop that may pass by itself.
+fn objection(message: String) -> Finding {
+    let retry = Retry::After(SignedDuration::from_secs(15));
+    Finding::new(Question::OkToStop.name(), Severity::Refuse, message).retry(retry)
+}

@@ -1,0 +1,148 @@
+//! Answers whether nodes may be stopped for a while.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jiff::Timestamp;
+use kwdb_scale_core::assess::{Finding, Retry};
+use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::ports::FactSource;
+use kwdb_scale_core::request::NodeRef;
+use kwdb_scale_core::rows::Query;
+use kwdb_scale_core::safety::{Question, ok_to_stop, ok_to_stop_with};
+use kwdb_scale_core::topology::{NodeClass, NodeId};
+
+use super::{Answer, objection};
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::review::OnWait;
+
+/// The nodes that [`Cluster::ok_to_stop`] is asked about, and how long it waits for a yes.
+#[must_use]
+pub struct StopRequest<'a> {
+    nodes: Vec<NodeRef>,
+    ignores_streams: bool,
+    patience: Duration,
+    on_wait: OnWait<'a>,
+}
+
+impl<'a> StopRequest<'a> {
+    /// Creates a request that does not wait. The nodes are taken to stop together.
+    pub fn new<N: Into<NodeRef>>(nodes: impl IntoIterator<Item = N>) -> Self {
+        let nodes = nodes.into_iter().map(Into::into).collect();
+        Self { nodes, ignores_streams: false, patience: Duration::ZERO, on_wait: Box::new(|_| {}) }
+    }
+
+    /// Asks again for up to `patience` while the answer is no or no node answers. An objection that time does not
+    /// resolve, such as an enabled stream, ends the wait at once.
+    pub fn patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
+    /// Calls `on_wait` with the objections before each pause.
+    pub fn on_wait(self, on_wait: impl FnMut(&[Finding]) + Send + 'a) -> Self {
+        Self { on_wait: Box::new(on_wait), ..self }
+    }
+
+    /// Allows a yes although a stream is enabled. Its target will miss rows.
+    pub fn ignore_streams(self) -> Self {
+        Self { ignores_streams: true, ..self }
+    }
+}
+
+impl<T: IntoIterator<Item: Into<NodeRef>>> From<T> for StopRequest<'_> {
+    fn from(nodes: T) -> Self {
+        Self::new(nodes)
+    }
+}
+
+impl fmt::Debug for StopRequest<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StopRequest")
+            .field("nodes", &self.nodes)
+            .field("ignores_streams", &self.ignores_streams)
+            .field("patience", &self.patience)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Cluster {
+    /// Answers yes if every range can still commit writes when the nodes stop now, and no stream is enabled.
+    /// Changes nothing and takes no lock, so act on a yes at once, and from one place only.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
+    /// use std::time::Duration;
+    /// use kwdb_scale::StopRequest;
+    ///
+    /// println!("{}", cluster.ok_to_stop(["n2"]).await?);
+    ///
+    /// let request = StopRequest::new(["n2"]).patience(Duration::from_secs(600));
+    /// if cluster.ok_to_stop(request).await?.is_yes() {
+    ///     // Drain and restart n2.
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Unreadable`] if the cluster cannot be read, and [`Error::Port`] for a host that is not
+    /// configured or has no node.
+    pub async fn ok_to_stop<'a>(&self, request: impl Into<StopRequest<'a>>) -> Result<Answer, Error> {
+        let StopRequest { nodes, ignores_streams, patience, mut on_wait } = request.into();
+        let clock = self.ports().clock;
+        let until = clock.now().checked_add(patience).unwrap_or(Timestamp::MAX);
+
+        loop {
+            let objections = match self.ok_to_stop_now(&nodes, ignores_streams).await {
+                result if clock.now() >= until => return result,
+                Ok(answer) if may_become_yes(&answer) => answer.answer.objections,
+                Err(Error::Unreadable(error)) if error.kind().is_transient() => {
+                    vec![objection(error.chain())]
+                }
+                result => return result,
+            };
+            on_wait(&objections);
+            self.pause_between_polls(&*clock, until).await;
+        }
+    }
+
+    async fn ok_to_stop_now(&self, names: &[NodeRef], ignores_streams: bool) -> Result<Answer, Error> {
+        let observation = self.observe().await?;
+        let nodes = self.nodes_in_question(Question::OkToStop, names, &observation)?;
+
+        let mut answer = if ignores_streams {
+            ok_to_stop(&observation, &nodes)
+        } else {
+            ok_to_stop_with(&observation, &self.details(&observation).await, &nodes)
+        };
+        if answer.is_yes() {
+            answer.objections = self.silent_members(&observation, &nodes).await;
+        }
+        Ok(Answer { answer, observation })
+    }
+
+    /// Returns an objection for each other member that fails to answer a query. A member that has just died
+    /// counts as live until its liveness record expires.
+    async fn silent_members(&self, observation: &Observation, stopping: &[NodeId]) -> Vec<Finding> {
+        let facts = self.ports().facts;
+        let others = observation.of_class(NodeClass::Member).filter(|node| !stopping.contains(&node.id));
+        let objections = join_all(others.map(|node| object_if_silent(&*facts, node))).await;
+        objections.into_iter().flatten().collect()
+    }
+}
+
+async fn object_if_silent(facts: &dyn FactSource, node: &Node) -> Option<Finding> {
+    let why = match node.sql_address.known() {
+        Some(address) => facts.fetch(address, &Query::Cluster).await.err()?.chain(),
+        None => "its SQL address is unknown".to_owned(),
+    };
+    let cure = "wait 15 s, after which the cluster knows whether it is down, and try again";
+    Some(objection(format!("{} does not answer: {why}", node.id)).cure(cure))
+}
+
+fn may_become_yes(answer: &Answer) -> bool {
+    let mut retries = answer.objections.iter().map(|objection| &objection.retry);
+    !answer.is_yes()
+        && retries.all(|retry| matches!(retry, Some(Retry::After(_) | Retry::WhenFactChanges(_))))
+}

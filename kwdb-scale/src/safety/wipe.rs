@@ -1,0 +1,100 @@
+//! Answers whether the disks of removed nodes may be wiped.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kwdb_scale_core::host_facts::DirectoryUser;
+use kwdb_scale_core::observation::{HostMap, Observation};
+use kwdb_scale_core::ports::{ProcessState, StopNode};
+use kwdb_scale_core::request::NodeRef;
+use kwdb_scale_core::safety::{Answer as CoreAnswer, Question, safe_to_wipe_with};
+use kwdb_scale_core::topology::NodeClass;
+
+use super::Answer;
+use crate::cluster::Cluster;
+use crate::error::Error;
+
+impl Cluster {
+    /// Answers yes if the nodes are removed, the cluster needs nothing on their disks, and their hosts show that
+    /// no process uses those. A host's name stands for every node that ever ran there. Changes nothing.
+    ///
+    /// ```no_run
+    /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
+    /// let answer = cluster.safe_to_wipe(["n5"]).await?;
+    /// if !answer.is_yes() {
+    ///     println!("{answer}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Unreadable`] if the cluster cannot be read, and [`Error::Port`] for a host that is not
+    /// configured or never had a node.
+    pub async fn safe_to_wipe<N: Into<NodeRef>>(
+        &self,
+        nodes: impl IntoIterator<Item = N>,
+    ) -> Result<Answer, Error> {
+        let names: Vec<NodeRef> = nodes.into_iter().map(Into::into).collect();
+        let observation = self.observe().await?;
+        let nodes = self.nodes_in_question(Question::SafeToWipe, &names, &observation)?;
+
+        let mut answer = safe_to_wipe_with(&observation, &self.details(&observation).await, &nodes);
+        if answer.is_yes() {
+            answer = self.confirm_on_hosts(answer, &observation).await;
+        }
+        Ok(Answer { answer, observation })
+    }
+
+    /// Checks that the removed nodes are not running, and that no process uses their directories. A node that is
+    /// cut off from the network may run although the cluster considers it removed.
+    async fn confirm_on_hosts(&self, mut answer: CoreAnswer, observation: &Observation) -> CoreAnswer {
+        let inventory = self.inventory();
+        let via =
+            observation.of_class(NodeClass::Member).find_map(|node| observation.gateway_of(node, &inventory));
+        let Some(via) = via else { return answer };
+        let lifecycle = self.ports().lifecycle;
+        let hosts = HostMap::new(observation, &inventory);
+
+        let mut inspected = BTreeSet::new();
+        for id in answer.nodes.clone() {
+            let place =
+                observation.nodes.get(&id).and_then(|node| node.address.known().zip(hosts.host_of(node)));
+            let Some((address, host)) = place else {
+                answer.evidence.push(format!(
+                    "no host is configured for {id}: it is unknown whether a process still uses its data directories"
+                ));
+                continue;
+            };
+            let Ok(facts) = lifecycle.inspect(host).await else {
+                answer = answer.with_process(id, host, ProcessState::Unknown);
+                continue;
+            };
+            if inspected.insert(host) {
+                answer = answer.with_directories(observation, &facts);
+            }
+
+            // A node that runs there was already reported with the directories. It may be another node, so do not
+            // advise stopping it.
+            let has_node = facts.users.known().is_some_and(|users| users.iter().any(DirectoryUser::is_node));
+            if has_node || !hosts.nodes_on(host).is_empty() {
+                continue;
+            }
+
+            let node = StopNode {
+                node: id,
+                address: address.clone(),
+                host: Some(host.clone()),
+                via: via.clone(),
+                deadline: Duration::ZERO,
+            };
+            let process = lifecycle.process(&node).await.unwrap_or(ProcessState::Unknown);
+            // If the host cannot see every process, `Stopped` proves nothing. `with_directories` has already
+            // objected to that.
+            if process == ProcessState::Stopped && facts.users.known().is_none() {
+                continue;
+            }
+            answer = answer.with_process(id, host, process);
+        }
+        answer
+    }
+}
