@@ -176,6 +176,9 @@ impl fmt::Display for Answer {
 /// A replica on a draining node counts as lost, because that node is about to stop. The answer is valid for
 /// the moment of the observation. It ignores streams: see [`ok_to_stop_with`].
 ///
+/// An observation does not show whether a restarted node has caught up. `Cluster::ok_to_stop` of the crate
+/// `kwdb-scale` tests that too, so use it when you restart nodes in turn.
+///
 /// ```
 /// use kwdb_scale_core::observation::Observation;
 /// use kwdb_scale_core::safety::ok_to_stop;

@@ -2,6 +2,7 @@
 //!
 //! Core answers from an observation. These modules add what only the members and the hosts themselves can show.
 
+mod caught_up;
 mod stop;
 mod wipe;
 

@@ -71,6 +71,10 @@ impl Cluster {
     /// Answers yes if every range can still commit writes when the nodes stop now, and no stream is enabled.
     /// Changes nothing and takes no lock, so act on a yes at once, and from one place only.
     ///
+    /// A replica counts towards a quorum only if its leader sees it caught up. That test needs the admin RPC. It is
+    /// skipped with `control = "command-line"`, if the RPC denies the credentials, or if a port of your own lacks
+    /// [`raft_progress`](kwdb_scale_core::ports::DecommissionControl::raft_progress). The evidence then says so.
+    ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
     /// use std::time::Duration;
@@ -118,6 +122,9 @@ impl Cluster {
         };
         if answer.is_yes() {
             answer.objections = self.silent_members(&observation, &nodes).await;
+        }
+        if answer.is_yes() {
+            self.prove_caught_up(&mut answer, &observation).await;
         }
         Ok(Answer { answer, observation })
     }

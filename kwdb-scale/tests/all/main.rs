@@ -12,6 +12,7 @@ mod jobs;
 mod joins;
 mod large;
 mod lock;
+mod ok_to_stop;
 mod outage;
 mod preflight;
 mod review;

@@ -37,5 +37,7 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     let answer = safe_to_wipe_with(&observation, &details, &[NodeId(5)]);
     assert!(!answer.is_yes() && answer.to_string().contains("only copy"), "{answer}");
     assert!(safe_to_wipe_with(&observation, &details, &[NodeId(6)]).is_yes());
+    let answer = cluster.safe_to_wipe(["n6"]).await.unwrap();
+    assert!(answer.is_yes() && answer.to_string().contains("is not running on host n6"), "{answer}");
     apply(Change::add(["n6"]).options(Options { old_data: OldData::Delete, ..Options::default() })).await;
 }

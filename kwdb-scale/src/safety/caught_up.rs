@@ -1,0 +1,318 @@
+//! Proves that the replicas which remain after a stop have caught up.
+//!
+//! A restarted node is live and ready while it still waits for snapshots or replays logs, and a write that needs
+//! it for a quorum waits too. No gauge shows that in time, and idle followers stay in `StateProbe` for minutes.
+//! So a replica counts only once its leader sees it reach a commit index that was read a moment earlier.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::observation::{Node, Observation};
+use kwdb_scale_core::ports::{Gateway, Means, PortError, PortErrorKind, Ports, RaftProgress};
+use kwdb_scale_core::rows::RangeRow;
+use kwdb_scale_core::safety::Answer;
+use kwdb_scale_core::topology::{NodeClass, NodeId, RangeId, StoreId};
+
+use super::objection;
+use crate::access::no_journal;
+use crate::cluster::Cluster;
+use crate::error::Error;
+
+/// The number of ranges that are tested together. It limits the size of a reply, and so the memory.
+const BATCH: usize = 1000;
+/// The pauses in milliseconds before ranges are read again. Their sum is the time by which a follower may trail.
+const PAUSES: [u64; 4] = [20, 180, 800, 1000];
+/// The deadline of one call.
+const DEADLINE: Duration = Duration::from_secs(10);
+
+impl Cluster {
+    /// Objects unless every range of the nodes in `answer` keeps a quorum of replicas that have caught up.
+    pub(super) async fn prove_caught_up(&self, answer: &mut Answer, observation: &Observation) {
+        let stores = LiveStores::new(observation, &answer.nodes);
+        let all_ranges = observation.ranges.known().into_iter().flatten();
+        let ranges: Vec<&RangeRow> = all_ranges.filter(|range| stores.would_lose_replica(range)).collect();
+        if ranges.is_empty() {
+            return;
+        }
+
+        match self.find_lag(observation, &stores, &ranges).await {
+            Ok(lag) if lag.is_empty() => {
+                answer
+                    .evidence
+                    .push("their leaders confirm that enough other replicas have caught up".to_owned());
+            }
+            Ok(lag) => {
+                // The evidence so far has counted every live replica.
+                answer.evidence.clear();
+                answer.objections.extend(lag.objections());
+            }
+            Err(Unread::NoSource(why)) => {
+                answer
+                    .evidence
+                    .push(format!("whether the other replicas have caught up was not tested: {why}"));
+            }
+            Err(Unread::Failed(why)) => {
+                let message = format!("whether the other replicas have caught up is unknown: {why}");
+                let cure = "try again in 15 s; this machine must reach the RPC port of every live node";
+                answer.objections.push(objection(message).cure(cure));
+            }
+        }
+    }
+
+    async fn find_lag(
+        &self,
+        observation: &Observation,
+        stores: &LiveStores<'_>,
+        ranges: &[&RangeRow],
+    ) -> Result<Lag, Unread> {
+        let inventory = self.inventory();
+        let members = observation.of_class(NodeClass::Member);
+        let gateways: Vec<Gateway> =
+            members.filter_map(|node| observation.gateway_of(node, &inventory)).collect();
+        let ports = match self.acting(&gateways, no_journal()).await {
+            Ok(ports) => ports,
+            Err(Error::Port { error, .. }) if is_denial(&error) => {
+                return Err(Unread::NoSource(error.chain()));
+            }
+            Err(error) => return Err(Unread::Failed(error.to_string())),
+        };
+
+        let mut survey = Survey { ports, stores, has_source: false, lag: Lag::default() };
+        for batch in ranges.chunks(BATCH) {
+            survey.test(batch).await?;
+        }
+        Ok(survey.lag)
+    }
+}
+
+/// The reason why the progress of replicas was not read.
+enum Unread {
+    /// The ports cannot read it, or are not allowed to. The rest of the answer stands.
+    NoSource(String),
+    /// The answer is no.
+    Failed(String),
+}
+
+fn is_denial(error: &PortError) -> bool {
+    matches!(error.kind(), PortErrorKind::Denied | PortErrorKind::Authentication)
+}
+
+/// The stores of the nodes that are up. A node that is down leads no range.
+struct LiveStores<'a> {
+    nodes: BTreeMap<StoreId, &'a Node>,
+    stopping: BTreeSet<NodeId>,
+}
+
+impl<'a> LiveStores<'a> {
+    fn new(observation: &'a Observation, stopping: &[NodeId]) -> Self {
+        let mut nodes = BTreeMap::new();
+        for node in observation.nodes.values() {
+            let times = node.expiration.known().zip(observation.server_time.known());
+            let has_expired = times.is_some_and(|(expiration, now)| expiration <= now);
+            if !has_expired {
+                nodes.extend(node.stores.keys().map(|store| (*store, node)));
+            }
+        }
+        Self { nodes, stopping: stopping.iter().copied().collect() }
+    }
+
+    fn voters(&self, range: &RangeRow) -> impl Iterator<Item = (StoreId, &'a Node)> {
+        range.replicas.iter().filter_map(|store| Some((*store, *self.nodes.get(store)?)))
+    }
+
+    fn would_lose_replica(&self, range: &RangeRow) -> bool {
+        self.voters(range).any(|(_, node)| self.stopping.contains(&node.id))
+    }
+
+    /// A draining node is about to stop too.
+    fn stays(&self, node: &Node) -> bool {
+        !self.stopping.contains(&node.id) && node.draining == Fact::Known(false)
+    }
+}
+
+/// A range whose quorum is not proven yet.
+struct Pending<'a> {
+    range: &'a RangeRow,
+    /// The commit index that its leader reported first. `None` until a leader is found.
+    target: Option<u64>,
+    /// The remaining nodes that had not reached the target at the last report.
+    behind: Vec<NodeId>,
+}
+
+impl Pending<'_> {
+    /// Records a report of the leader. Returns `true` if a quorum of remaining replicas has reached the target.
+    fn record(&mut self, progress: &RaftProgress, stores: &LiveStores<'_>) -> bool {
+        let target = *self.target.get_or_insert(progress.commit);
+
+        let mut caught_up = 0;
+        self.behind.clear();
+        for (store, node) in stores.voters(self.range).filter(|(_, node)| stores.stays(node)) {
+            match progress.matched.get(&store) {
+                Some(matched) if *matched >= target => caught_up += 1,
+                Some(_) => self.behind.push(node.id),
+                // The replica has moved away since the ranges were listed.
+                None => {}
+            }
+        }
+        caught_up > self.range.replicas.len() / 2
+    }
+}
+
+/// Asks the leaders of ranges, and collects the ranges that would be left without a quorum.
+struct Survey<'a> {
+    ports: Ports,
+    stores: &'a LiveStores<'a>,
+    /// Some node has reported its ranges.
+    has_source: bool,
+    lag: Lag,
+}
+
+impl Survey<'_> {
+    async fn test(&mut self, ranges: &[&RangeRow]) -> Result<(), Unread> {
+        let mut pending: Vec<Pending<'_>> =
+            ranges.iter().map(|range| Pending { range, target: None, behind: Vec::new() }).collect();
+        // Once the answer is no, long pauses would only refine its numbers.
+        let rereads = if self.lag.is_empty() { PAUSES.len() } else { 1 };
+        let mut pauses = PAUSES.into_iter().take(rereads);
+
+        loop {
+            let leaders = self.read_leaders(&pending).await?;
+            pending.retain_mut(|range| match leaders.get(&range.range.range_id) {
+                Some(progress) => !range.record(progress, self.stores),
+                None => true,
+            });
+            if pending.is_empty() {
+                return Ok(());
+            }
+
+            let Some(pause) = pauses.next() else { break };
+            let clock = &self.ports.clock;
+            clock.sleep_until(clock.now() + Duration::from_millis(pause)).await;
+        }
+
+        for range in pending {
+            self.lag.add(range);
+        }
+        Ok(())
+    }
+
+    /// Asks every live holder of the ranges, because any of them may be the leader.
+    async fn read_leaders(
+        &mut self,
+        pending: &[Pending<'_>],
+    ) -> Result<BTreeMap<RangeId, RaftProgress>, Unread> {
+        let mut holders: BTreeMap<NodeId, (&Node, Vec<RangeId>)> = BTreeMap::new();
+        for Pending { range, .. } in pending {
+            for (_, node) in self.stores.voters(range) {
+                let (_, ranges) = holders.entry(node.id).or_insert((node, Vec::new()));
+                ranges.push(range.range_id);
+            }
+        }
+        let replies = join_all(holders.values().map(|(node, ranges)| self.ask(node, ranges))).await;
+
+        // The source is absent only if it is so for all nodes. Otherwise one denial would hide what others report.
+        self.has_source |= replies.iter().any(|reply| !matches!(reply, Err(Unread::NoSource(_))));
+        let mut reports = Vec::new();
+        for reply in replies {
+            match reply {
+                Err(Unread::NoSource(why)) if self.has_source => return Err(Unread::Failed(why)),
+                reply => reports.extend(reply?),
+            }
+        }
+
+        // A leader that has been replaced may not know it yet, so the highest term wins.
+        reports.sort_by_key(|report| report.term);
+        Ok(reports.into_iter().map(|report| (report.range, report)).collect())
+    }
+
+    async fn ask(&self, node: &Node, ranges: &[RangeId]) -> Result<Vec<RaftProgress>, Unread> {
+        let Some(address) = node.address.known() else {
+            return Err(Unread::Failed(format!("the address of {} is unknown", node.id)));
+        };
+
+        let control = &self.ports.control;
+        match control.raft_progress(address, ranges, DEADLINE).await {
+            Ok(Some(reports)) => Ok(reports),
+            Ok(None) => Err(Unread::NoSource(match control.means() {
+                Some(Means::CommandLine { why, .. }) => why,
+                _ => "that needs the admin RPC, through DecommissionControl::raft_progress".to_owned(),
+            })),
+            Err(error) if is_denial(&error) => Err(Unread::NoSource(error.chain())),
+            Err(error) => Err(Unread::Failed(format!("{} does not answer: {}", node.id, error.chain()))),
+        }
+    }
+}
+
+/// Counts the ranges that would be left without a quorum.
+#[derive(Default)]
+struct Lag {
+    /// The number of them on which each node is catching up.
+    by_node: BTreeMap<NodeId, usize>,
+    leaderless: usize,
+    moved: usize,
+}
+
+impl Lag {
+    fn is_empty(&self) -> bool {
+        self.by_node.is_empty() && self.leaderless == 0 && self.moved == 0
+    }
+
+    fn add(&mut self, range: Pending<'_>) {
+        if range.target.is_none() {
+            self.leaderless += 1;
+        } else if range.behind.is_empty() {
+            self.moved += 1;
+        }
+        for node in range.behind {
+            *self.by_node.entry(node).or_default() += 1;
+        }
+    }
+
+    fn objections(&self) -> Vec<Finding> {
+        let mut objections = Vec::new();
+        for (node, count) in &self.by_node {
+            let message =
+                format!("{node} is catching up on {} that would need it for a quorum", ranges(*count));
+            objections.push(objection(message).cure("wait until it has caught up, and try again"));
+        }
+        if self.leaderless > 0 {
+            let message = format!("no leader reports the replicas of {}", ranges(self.leaderless));
+            let cure = "try again: an idle range whose leader has stopped elects another within 10 minutes";
+            objections.push(objection(message).cure(cure));
+        }
+        if self.moved > 0 {
+            let message = format!("the replicas of {} moved while they were tested", ranges(self.moved));
+            objections
+                .push(objection(message).cure("try again, or wait until no node is joining or leaving"));
+        }
+        objections
+    }
+}
+
+fn ranges(count: usize) -> String {
+    if count == 1 { "1 range".to_owned() } else { format!("{count} ranges") }
+}
+
+#[cfg(all(test, feature = "sim"))]
+mod tests {
+    use super::*;
+    use crate::sim::World;
+
+    #[tokio::test]
+    async fn replica_that_has_moved_away_neither_counts_nor_lags() {
+        let observation = Cluster::simulated(&World::started(3)).observe().await.unwrap();
+        let stores = LiveStores::new(&observation, &[NodeId(1)]);
+        let range = observation.ranges.known().unwrap().first().unwrap();
+
+        let matched = [1, 2, 4].map(|store| (StoreId(store), 9));
+        let mut pending = Pending { range, target: None, behind: Vec::new() };
+        assert!(!pending.record(&RaftProgress::new(range.range_id, 1, 9, matched.into()), &stores));
+
+        let mut lag = Lag::default();
+        lag.add(pending);
+        assert_eq!((lag.moved, lag.leaderless, lag.by_node.len()), (1, 0, 0));
+    }
+}

@@ -1,0 +1,119 @@
+//! Asks whether a node may stop while another one catches up after its restart.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kwdb_scale::core::ports::{DecommissionControl, PortErrorKind, Ports};
+use kwdb_scale::core::rows::RangeKind;
+use kwdb_scale::sim::{Call, Fault, Faulty, Which, World};
+use kwdb_scale::{Answer, Cluster, ClusterBuilder, StopRequest};
+use kwdb_scale_sim::model::ZoneTarget;
+
+use crate::large::{PATIENCE, world};
+
+/// Returns a cluster in which n3 is live again, but needs minutes for its snapshots.
+fn n3_lags(kind: RangeKind) -> World {
+    let world = world(1, 3, kind, 5, 1024);
+    world.kill("n3");
+    world.advance(Duration::from_secs(60));
+    world.restart("n3");
+    world.advance(Duration::from_secs(20));
+    world
+}
+
+fn unwritable_without(world: &World, host: &str) -> usize {
+    let world = world.fork();
+    world.kill(host);
+    world.cluster().unwritable_ranges()
+}
+
+async fn ask_through(world: &World, control: impl DecommissionControl + 'static) -> Answer {
+    let control = Arc::new(control);
+    let builder =
+        ClusterBuilder::simulated(world).ports(move |ports| Ports { control: control.clone(), ..ports });
+    builder.build().await.unwrap().ok_to_stop(["n2"]).await.unwrap()
+}
+
+async fn ask_with_failure(world: &World, calls: Which, kind: PortErrorKind) -> Answer {
+    let control = Faulty::new(world, Arc::new(world.control())).with(Call::Status, calls, Fault::Fail(kind));
+    ask_through(world, control).await
+}
+
+#[tokio::test]
+async fn answer_is_no_until_the_restarted_node_has_caught_up() {
+    for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
+        let world = n3_lags(kind);
+        let cluster = Cluster::simulated(&world);
+        assert_eq!(unwritable_without(&world, "n2"), 5);
+
+        let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
+        assert!(
+            !answer.is_yes() && answer.to_string().contains("node 3 is catching up on 5 ranges"),
+            "{answer}"
+        );
+        assert!(cluster.ok_to_stop(["n3"]).await.unwrap().is_yes(), "no range needs the node that lags");
+
+        let briefly = StopRequest::new(["n2"]).patience(Duration::from_secs(30));
+        assert!(!cluster.ok_to_stop(briefly).await.unwrap().is_yes());
+
+        // A service asks from a task of its own.
+        let wait = async move { cluster.ok_to_stop(StopRequest::new(["n2"]).patience(PATIENCE)).await };
+        assert!(tokio::spawn(wait).await.unwrap().unwrap().is_yes());
+        assert_eq!(unwritable_without(&world, "n2"), 0);
+    }
+}
+
+#[tokio::test]
+async fn followers_that_trail_by_a_moment_have_caught_up() {
+    let answer = Cluster::simulated(&World::started(3)).ok_to_stop(["n2"]).await.unwrap();
+    assert!(answer.is_yes() && answer.to_string().contains("leaders confirm"), "{answer}");
+}
+
+#[tokio::test]
+async fn node_that_is_down_is_not_asked() {
+    let world = World::started(5);
+    let cluster = Cluster::simulated(&world);
+    world.cluster().configure_zone(ZoneTarget::Range("default".to_owned()), Some(5), None).unwrap();
+    world.advance(PATIENCE);
+    world.kill("n5");
+    world.advance(Duration::from_secs(60));
+
+    let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
+    assert!(answer.is_yes() && answer.to_string().contains("leaders confirm"), "{answer}");
+}
+
+#[tokio::test]
+async fn answer_says_if_catching_up_cannot_be_tested() {
+    let world = n3_lags(RangeKind::Relational);
+    for answer in [
+        ask_through(&world, world.control().without_status()).await,
+        ask_with_failure(&world, Which::All, PortErrorKind::Denied).await,
+        ask_with_failure(&world, Which::All, PortErrorKind::Authentication).await,
+    ] {
+        assert!(answer.is_yes() && answer.to_string().contains("caught up was not tested"), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn any_other_failure_of_the_test_means_no() {
+    let world = World::started(3);
+    for (calls, kind) in [
+        (Which::All, PortErrorKind::Unreachable),
+        (Which::All, PortErrorKind::Unsupported),
+        (Which::Nth(2), PortErrorKind::Deadline),
+        (Which::Nth(1), PortErrorKind::Denied),
+    ] {
+        let answer = ask_with_failure(&world, calls, kind).await;
+        assert!(
+            !answer.is_yes() && answer.to_string().contains("caught up is unknown"),
+            "{kind:?}: {answer}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn wait_ends_at_once_if_time_cannot_help() {
+    let cluster = Cluster::simulated(&World::started(3));
+    let request = StopRequest::new(["9"]).patience(PATIENCE).on_wait(|objections| panic!("{objections:?}"));
+    assert!(!cluster.ok_to_stop(request).await.unwrap().is_yes());
+}
