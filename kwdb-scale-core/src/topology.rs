@@ -223,6 +223,18 @@ impl Address {
         let whole = self.0.trim_start_matches('[').trim_end_matches(']');
         self.host().parse().or_else(|_| whole.parse()).ok()
     }
+
+    /// Returns `true` for a loopback IP address, and for `localhost`.
+    pub(crate) fn is_loopback(&self) -> bool {
+        let (host, _) = with_port(self);
+        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    }
+
+    /// Returns the host in lower case, if only a lookup can tell which machine it means.
+    pub(crate) fn dns_name(&self) -> Option<String> {
+        let (host, _) = with_port(self);
+        (!host.is_empty() && self.ip().is_none() && !self.is_loopback()).then_some(host)
+    }
 }
 
 /// KWDB's default port for RPC and SQL.

@@ -1,7 +1,8 @@
 //! [`RpcStop`]: drains and stops nodes over RPC, and delegates everything else.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -126,6 +127,14 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
 
     fn owned(&self) -> BTreeSet<HostName> {
         self.inner.owned()
+    }
+
+    async fn resolve(
+        &self,
+        host: &HostName,
+        names: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, Vec<IpAddr>>, PortError> {
+        self.inner.resolve(host, names).await
     }
 
     async fn reach(

@@ -7,7 +7,7 @@ use futures_util::future::{join, join_all};
 
 use super::awaited::Awaited;
 use super::perform::{follow_up, look_at_authority, reply};
-use super::reach::reach;
+use super::reach::{reach, resolve_names};
 use crate::assess::{is_installed_by, models, resolve};
 use crate::details::Details;
 use crate::fact::Fact;
@@ -235,6 +235,7 @@ pub(super) async fn observe_hosts(
             reach(lifecycle, first, request, &of_interest.joining, &options.awaited),
         )
         .await;
+        resolve_names(lifecycle, &mut hosts, &reached, &options.awaited).await;
         for host in &of_interest.others {
             if let (Some(facts), false) = (hosts.get_mut(host), of_interest.joining.contains(host)) {
                 *facts = facts.clone().map(HostFacts::brief);

@@ -1,6 +1,6 @@
 //! Tests whether the joining hosts and the members can connect to each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,7 +9,7 @@ use super::awaited::Awaited;
 use crate::assess::resolve;
 use crate::fact::Fact;
 use crate::observation::{HostMap, Node, Observation, Reach, Service};
-use crate::ports::NodeLifecycle;
+use crate::ports::{HostFacts, NodeLifecycle};
 use crate::request::{InventoryHost, Request};
 use crate::topology::{Address, HostName, NodeClass};
 use crate::version::Capabilities;
@@ -49,6 +49,35 @@ pub(super) async fn reach(
         .filter(|(_, to)| !to.is_empty())
         .map(|(host, to)| awaited.answer(host, attempt(lifecycle, host, to)));
     join_all(tries).await.into_iter().flatten().collect()
+}
+
+/// Looks up on each host the names that its node connects to and listens at, and adds the results to its facts.
+pub(super) async fn resolve_names(
+    lifecycle: &dyn NodeLifecycle,
+    hosts: &mut BTreeMap<HostName, Fact<HostFacts>>,
+    connections: &[Reach],
+    awaited: &Awaited,
+) {
+    let lookups = hosts.iter_mut().map(|(host, facts)| async move {
+        let Fact::Known(facts) = facts else { return };
+        let names = names_to_resolve(facts, connections);
+        if !names.is_empty() {
+            facts.setup.resolved =
+                awaited.answer(host, lifecycle.resolve(host, &names)).await.unwrap_or_default();
+        }
+    });
+    join_all(lookups).await;
+}
+
+fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String> {
+    let outgoing = connections.iter().filter(|connection| connection.from == facts.host);
+    let peers: Vec<&Address> = outgoing.map(|connection| &connection.to).collect();
+
+    // Only our own scripts report the machine's name. A caller's mock of the port would panic at a lookup.
+    if peers.is_empty() || facts.machine_name().is_none() {
+        return BTreeSet::new();
+    }
+    peers.into_iter().chain(&facts.setup.peer_listeners).filter_map(Address::dns_name).collect()
 }
 
 async fn attempt(lifecycle: &dyn NodeLifecycle, host: &HostName, to: &[(Service, Address)]) -> Vec<Reach> {

@@ -307,6 +307,12 @@ impl HostFacts {
         Some(StartCommand { args: mapping.command(&command.args), ..command.clone() })
     }
 
+    /// Returns `true` if the node runs in a container, which may have a network and host names of its own.
+    pub(crate) fn runs_in_container(&self) -> bool {
+        let Some(machine) = self.machine.as_deref() else { return false };
+        machine.inside || matches!(machine.owner, Owner::Container { .. }) || self.setup.mapping.is_some()
+    }
+
     /// Returns the certificate directory, if it is there and could be read.
     pub(crate) fn certificates(&self) -> Option<&CertificateDirectory> {
         self.machine.as_deref()?.certificates.known()?.as_ref()

@@ -1,12 +1,14 @@
 //! Facts about a host that are read again for each plan, and never saved.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use super::{Limit, PortState};
 use crate::fact::Fact;
 use crate::installation::{Installation, Obstacle};
 use crate::logout::Logout;
 use crate::start_command::Mapping;
+use crate::topology::Address;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Setup {
@@ -38,6 +40,10 @@ pub(crate) struct Setup {
     pub(crate) unmounted: BTreeSet<String>,
     /// Each directory for exports, with `true` if it is not empty. `None` if the host was not probed.
     pub(crate) exports: Option<Vec<(String, Fact<bool>)>>,
+    /// The addresses at which the node listens for other nodes, as its flags name them. Empty for a node in a container.
+    pub(crate) peer_listeners: Vec<Address>,
+    /// The addresses of the DNS names that were looked up on the host. A name that it does not know has none.
+    pub(crate) resolved: BTreeMap<String, Vec<IpAddr>>,
     /// The result of a connection from a member's host to the brpc port. Tested only after the node has started.
     pub(crate) brpc: Option<PortState>,
     /// The installation, or the reason why it is not possible. Read only for a plan, and only for a bare host.

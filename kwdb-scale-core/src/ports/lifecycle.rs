@@ -1,7 +1,8 @@
 //! Starting, stopping and inspecting the process of a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -167,6 +168,20 @@ pub trait NodeLifecycle: Debug + Send + Sync {
             "the program's NodeLifecycle implements neither reach nor wrapped, so it cannot connect from host {host}"
         );
         Err(PortError::new(super::PortErrorKind::Unsupported, message))
+    }
+
+    /// Looks up DNS names on a host that this crate's scripts have inspected. Read-only. A name that the host does not know has no address.
+    /// One that could not be looked up is left out, as the default does with all.
+    #[doc(hidden)]
+    async fn resolve(
+        &self,
+        host: &HostName,
+        names: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, Vec<IpAddr>>, PortError> {
+        if let Some(inner) = self.wrapped() {
+            return inner.resolve(host, names).await;
+        }
+        Ok(BTreeMap::new())
     }
 
     /// Starts a node. Before repeating the call, the caller must check whether the node has started. Dropping the future never stops the

@@ -246,6 +246,8 @@ const OTHERS: &[&str] = &[
     "certificates-authority",
     // The generated hosts have no machine facts. `assess_hosts` tests these checks.
     "host-listen-address",
+    "host-names",
+    "host-loopback",
     "host-mode",
     "install",
     "install-usable",

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -278,6 +279,14 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
 
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
         through!(self, Inspect, self.inner.inspect(host).await)
+    }
+
+    async fn resolve(
+        &self,
+        host: &HostName,
+        names: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, Vec<IpAddr>>, PortError> {
+        through!(self, Inspect, self.inner.resolve(host, names).await)
     }
 
     async fn reach(

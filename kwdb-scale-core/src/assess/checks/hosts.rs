@@ -1,14 +1,12 @@
 //! Checks on joining hosts.
 
-use std::net::IpAddr;
-
 use std::collections::BTreeMap;
 
 use super::Problem;
 use super::subjects::{is_installed_by, joining, machines, reinspect_cure};
 use crate::assess::{Choice, Context, Retry};
 use crate::fact::Fact;
-use crate::topology::{Address, HostName, NodeClass, is_any, with_port};
+use crate::topology::{HostName, NodeClass, is_any};
 
 pub(super) fn facts(cx: &Context<'_>) -> Vec<Problem> {
     cx.change
@@ -166,11 +164,6 @@ pub(super) fn credentials(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-fn is_loopback(address: &Address) -> bool {
-    let (host, _) = with_port(address);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
 /// Finds new nodes that would advertise a wildcard address such as `0.0.0.0`. Such a node still joins, but
 /// then its join cannot be verified and it cannot be removed.
 pub(super) fn advertised(cx: &Context<'_>) -> Vec<Problem> {
@@ -197,7 +190,7 @@ pub(super) fn address(cx: &Context<'_>) -> Vec<Problem> {
         .values()
         .filter(|n| n.class == NodeClass::Member)
         .filter_map(|n| n.address.known())
-        .find(|a| !is_loopback(a));
+        .find(|a| !a.is_loopback());
     cx.change
         .add
         .iter()
@@ -208,7 +201,7 @@ pub(super) fn address(cx: &Context<'_>) -> Vec<Problem> {
             } else if is_any(address.host()) {
                 // The check `host-advertised` refuses this.
                 return None;
-            } else if let (true, Some(other)) = (is_loopback(address), others_dial) {
+            } else if let (true, Some(other)) = (address.is_loopback(), others_dial) {
                 format!("host {host} would advertise {address}, which {other} cannot connect to")
             } else {
                 return None;

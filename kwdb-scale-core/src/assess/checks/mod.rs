@@ -18,6 +18,7 @@ mod machine;
 mod means;
 mod members;
 mod mounts;
+mod names;
 mod network;
 mod notes;
 mod owner;
@@ -426,6 +427,10 @@ static CATALOGUE: &[Check] = table! {
         "a new host's clock is within `max_clock_skew` of the members'", "nodes end themselves at 80 % of --max-offset (500 ms)";
     "host-reach", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], network::reach,
         "new hosts and members reach each other on the RPC and SQL ports", "--advertise-addr; nodes dial each other";
+    "host-names", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], names::unknown,
+        "the hosts of new nodes and members can resolve each other's names; only a warning with `--gone`, or for containers of your own", "such a node joins, and gets no range (observed)";
+    "host-loopback", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start Installed], names::loopback,
+        "a new node does not listen on loopback, by name or number, unless the members do; only a warning with `--gone`", "Debian resolves a machine's own name to 127.0.1.1";
     "host-reach-untested", [WARN NO WARN NO], [Cluster Hosts], [Plan Start], network::untested,
         "the connections from a new host could be tested", "unknown is never a pass";
     "host-reach-brpc", [REFUSE NO REFUSE NO], [Cluster Hosts], [Plan Start], network::brpc,

@@ -2,6 +2,7 @@
 //! everything else.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -504,6 +505,14 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
 
     fn owned(&self) -> BTreeSet<HostName> {
         NodeLifecycle::owned(&self.kwbase)
+    }
+
+    async fn resolve(
+        &self,
+        host: &HostName,
+        names: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, Vec<IpAddr>>, PortError> {
+        self.kwbase.resolve(host, names).await
     }
 
     async fn reach(

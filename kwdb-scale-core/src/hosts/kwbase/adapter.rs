@@ -2,6 +2,7 @@
 //! the configuration of the hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -437,6 +438,14 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
 
     fn owned(&self) -> BTreeSet<HostName> {
         self.hosts.values().filter(|h| !h.owner.is_quit()).map(|h| h.name.clone()).collect()
+    }
+
+    async fn resolve(
+        &self,
+        host: &HostName,
+        names: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, Vec<IpAddr>>, PortError> {
+        self.resolve_names(host, names).await
     }
 
     async fn reach(

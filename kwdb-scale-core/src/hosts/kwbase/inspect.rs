@@ -86,7 +86,7 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     } else {
         (SharedFlags::parse(&words), Placement::of(&words))
     };
-    HostFacts {
+    let mut facts = HostFacts {
         placement,
         start_flags: Some(start_flags),
         log_end: Vec::new(),
@@ -102,7 +102,22 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
         script: None,
         users: found.users,
         machine: Some(Box::new(found.machine)),
+    };
+    if !facts.runs_in_container() {
+        facts.setup.peer_listeners = peer_listeners(host, &found.command.words);
     }
+    facts
+}
+
+/// Returns the RPC and brpc listen addresses. The command of an existing unit takes precedence over the configuration.
+fn peer_listeners(host: &KwbaseHost, unit_command: &[String]) -> Vec<Address> {
+    if !host.owner.is_service() || unit_command.is_empty() {
+        return host.listen_addr.iter().chain(&host.brpc_addr).cloned().collect();
+    }
+
+    let arguments = Arguments::parse(unit_command);
+    let values = ["listen-addr", "brpc-addr"].into_iter().filter_map(|flag| arguments.get(flag));
+    values.map(text).map(Address::new).collect()
 }
 
 /// Returns the `addresses` that are in use by a listener in `ports`. A listener on one IP address does not

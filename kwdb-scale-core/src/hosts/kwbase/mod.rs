@@ -27,6 +27,7 @@ mod clear;
 mod cluster_name;
 mod inspect;
 mod log;
+mod names;
 mod running;
 pub(crate) mod search;
 mod start;

@@ -1,0 +1,95 @@
+//! Checks what the names in the addresses of nodes mean on the hosts that use them.
+//!
+//! A node joins as long as it can connect to one member. If the members cannot connect to it, it gets no range,
+//! and queries through it fail.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use super::{Problem, subjects};
+use crate::assess::{Context, Retry};
+use crate::host_facts::HostFacts;
+use crate::observation::{Node, Reach, Service};
+use crate::topology::Address;
+
+/// Finds hosts that do not know the name of a node that theirs has to connect to.
+pub(super) fn unknown(cx: &Context<'_>) -> Vec<Problem> {
+    let unknown: Vec<_> = cx.obs.reach.iter().filter_map(|connection| unknown_name(cx, connection)).collect();
+    if unknown.is_empty() {
+        return Vec::new();
+    }
+
+    let lines: BTreeSet<String> = unknown
+        .iter()
+        .map(|(facts, name)| format!("host {} cannot resolve the name {name}", facts.host))
+        .collect();
+    // Docker has names of its own for containers that the user has connected. The installer's are not.
+    let may_know_more =
+        unknown.iter().all(|(facts, _)| facts.runs_in_container() && facts.setup.mapping.is_none());
+
+    let problem = Problem::new("new hosts and members cannot resolve all of each other's names")
+        .evidence(super::some(lines, cx.policy.list_ranges))
+        .cure("add each name to DNS or to /etc/hosts of those hosts; a new node may also advertise its IP address")
+        .retry(Retry::WhenFactChanges("names of new hosts and members".to_owned()));
+    vec![problem.warn_if(cx.is_gone() || may_know_more)]
+}
+
+/// Returns the host and the name, if a connection between two nodes was not made because the name is unknown.
+fn unknown_name<'a>(cx: &Context<'a>, connection: &Reach) -> Option<(&'a HostFacts, String)> {
+    // Nodes do not connect to each other's SQL addresses.
+    if connection.service == Service::Sql || connection.state.known().is_some() {
+        return None;
+    }
+
+    let facts = cx.obs.hosts.get(&connection.from)?.known()?;
+    let name = connection.to.dns_name()?;
+    facts.setup.resolved.get(&name)?.is_empty().then_some((facts, name))
+}
+
+/// Finds new nodes that would listen on loopback although the members do not. Debian and Ubuntu resolve a
+/// machine's own name to 127.0.1.1.
+pub(super) fn loopback(cx: &Context<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for new in subjects::machines(cx) {
+        // A node that deploy.sh starts listens on all addresses.
+        if new.facts.script.is_some() || cx.staying.iter().all(|node| may_be_on_loopback(cx, node, new.facts))
+        {
+            continue;
+        }
+        let Some((address, ip)) = loopback_listener(new.facts) else { continue };
+
+        let host = new.host;
+        let message = format!(
+            "the node on host {host} would listen at {address}, which is the loopback address {ip} there, so no member could connect to it"
+        );
+        let cure = match address.dns_name() {
+            Some(name) => {
+                format!("give {name} the machine's real address in its /etc/hosts, or listen at 0.0.0.0")
+            }
+            None => "listen at the machine's real address, or at 0.0.0.0".to_owned(),
+        };
+        let retry = Retry::WhenFactChanges(format!("addresses of host {host}"));
+        problems.push(Problem::new(message).cure(cure).retry(retry).warn_if(cx.is_gone()));
+    }
+    problems
+}
+
+/// Returns `false` only if a member is known to be reached over a network. `new` is the joining host.
+fn may_be_on_loopback(cx: &Context<'_>, member: &Node, new: &HostFacts) -> bool {
+    let own = cx.hosts.host_of(member).and_then(|host| cx.obs.hosts.get(host)?.known());
+    let advertised = member.address.known().and_then(|address| ip_on(new, address));
+    advertised.is_none_or(|ip| ip.is_loopback()) || own.and_then(loopback_listener).is_some()
+}
+
+fn loopback_listener(facts: &HostFacts) -> Option<(&Address, IpAddr)> {
+    let mut listeners = facts.setup.peer_listeners.iter().filter_map(|at| Some((at, ip_on(facts, at)?)));
+    listeners.find(|(_, ip)| ip.is_loopback())
+}
+
+/// Returns the IP address that `address` means on a host. Like Go's `net.Listen`, prefers IPv4.
+fn ip_on(facts: &HostFacts, address: &Address) -> Option<IpAddr> {
+    let Some(name) = address.dns_name() else {
+        return address.ip().or(address.is_loopback().then_some(Ipv4Addr::LOCALHOST.into()));
+    };
+    facts.setup.resolved.get(&name)?.iter().copied().min_by_key(IpAddr::is_ipv6)
+}

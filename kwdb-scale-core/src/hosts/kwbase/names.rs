@@ -1,0 +1,30 @@
+//! Looks up DNS names on a host, whose answers may differ from those on the caller's machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::adapter::{Kwbase, LOOK};
+use crate::hosts::probe::sh;
+use crate::hosts::reply;
+use crate::ports::{HostTransport, PortError};
+use crate::topology::HostName;
+
+const SCRIPT: &str = include_str!("names.sh");
+
+impl<H: HostTransport + ?Sized> Kwbase<H> {
+    pub(super) async fn resolve_names(
+        &self,
+        host: &HostName,
+        names: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, Vec<IpAddr>>, PortError> {
+        let argv = sh(&[SCRIPT]).into_iter().chain(names.iter().cloned()).collect();
+        let output = self.script(self.known(host)?, (argv, BTreeMap::new()), LOOK).await?;
+
+        let mut resolved = BTreeMap::new();
+        for (name, entries) in output.stdout.lines().filter_map(reply::line) {
+            let addresses = entries.split_whitespace().filter_map(|word| word.parse().ok());
+            resolved.insert(name.to_owned(), addresses.collect());
+        }
+        Ok(resolved)
+    }
+}
