@@ -352,7 +352,11 @@ async fn move_requests_stop_if_they_have_no_effect() {
     let change = Change::add(["n4"]).pace(Pace::Full);
     let run = Run::with(&three(1, 600, 0), change, Some(Enqueued::Processed), true).await.finish().await;
     let requests = run.count(|_| true);
-    assert!((16..=200).contains(&requests) && run.seconds() > 300.0, "{requests} in {} s", run.seconds());
+    assert!((16..=450).contains(&requests) && run.seconds() > 300.0, "{requests} in {} s", run.seconds());
+
+    // If KWDB happens to move a requested range by itself, one large round follows.
+    let after_a_minute = run.began + Duration::from_secs(60);
+    assert_eq!(run.count(|request| request.at > after_a_minute), 0);
 }
 
 #[tokio::test]
