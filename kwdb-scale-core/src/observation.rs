@@ -15,7 +15,8 @@ pub use host_map::HostMap;
 pub use means::Means;
 
 use crate::fact::Fact;
-use crate::host_facts::{AuthorityFacts, HostFacts, PortState};
+pub use crate::host_facts::network::{Reach, Service};
+use crate::host_facts::{AuthorityFacts, HostFacts};
 use crate::policy::{LOAD_BASED, READ_ONLY, SETTINGS, SYNC_PERIOD, TIME_BUDGET};
 use crate::request::Inventory;
 use crate::rows::{
@@ -89,41 +90,6 @@ pub struct Observation {
     /// unit or a container).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub owned: BTreeSet<HostName>,
-}
-
-/// The service that listens at an address.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Service {
-    /// Traffic between nodes, and SQL unless that has a separate address.
-    Rpc,
-    /// SQL at a separate address.
-    Sql,
-    /// Time-series data between nodes.
-    Brpc,
-}
-
-impl std::fmt::Display for Service {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Rpc => "RPC",
-            Self::Sql => "SQL",
-            Self::Brpc => "brpc",
-        })
-    }
-}
-
-/// The result of an attempt to connect from a host to an address.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Reach {
-    /// The host that connected.
-    pub from: HostName,
-    /// The target address.
-    pub to: Address,
-    /// The service at that address.
-    pub service: Service,
-    /// Open, closed (the connection was refused, so a route exists), or no response.
-    pub state: Fact<PortState>,
 }
 
 /// Membership as one gateway sees it.

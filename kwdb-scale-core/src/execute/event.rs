@@ -9,7 +9,7 @@ use crate::assess::When;
 use crate::canonical;
 use crate::fact::Fact;
 use crate::journal::{Act, ActResult, Cancel, End, Record};
-use crate::observation::Reply;
+use crate::observation::{Reply, Service};
 use crate::ports::{
     AuthorityFacts, BegunMark, BegunWork, CertificateFacts, CertifyHost, DecommissionStatus, Enqueued,
     Gateway, HostFacts, Means, PortErrorKind, ProcessState, Readiness, StopNode,
@@ -111,8 +111,8 @@ pub struct Look {
     pub(crate) longest_scan: SignedDuration,
     /// Those of `hosts` whose node's log is read too.
     pub(crate) logs: Vec<HostName>,
-    /// For some of `hosts`, a member's host and the brpc address to which it tries to connect.
-    pub(crate) brpc: BTreeMap<HostName, (HostName, Address)>,
+    /// The members' hosts, each with the addresses of a new node to which it tries to connect. `hosts` has that node's host.
+    pub(crate) inbound: BTreeMap<HostName, Vec<(Service, Address)>>,
     /// The checks to run on this poll. Our driver gathers all their inputs, which replace `hosts` and
     /// `authority`.
     pub(crate) checks: Option<Box<Checks>>,

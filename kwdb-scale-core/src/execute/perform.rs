@@ -190,9 +190,10 @@ pub(super) async fn perform_look(ports: &Ports, look: &Look) -> Looked {
             let log = ports.lifecycle.log_end(host).await;
             facts.log_end = log.unwrap_or_else(|e| vec![format!("(it cannot be read: {})", e.chain())]);
         }
-        if let (Ok(facts), Some((from, to))) = (&mut facts, look.brpc.get(host)) {
-            let states = ports.lifecycle.reach(from, std::slice::from_ref(to), super::reach::DEADLINE).await;
-            facts.setup.brpc = states.ok().and_then(|states| states.first()?.known().copied());
+        if let Ok(facts) = &mut facts {
+            let attempts =
+                look.inbound.iter().map(|(from, to)| super::reach::attempt(&*ports.lifecycle, from, to));
+            facts.setup.inbound = join_all(attempts).await.concat();
         }
         (host.clone(), facts.map_or_else(|e| Fact::Unknown(e.chain()), Fact::Known))
     });

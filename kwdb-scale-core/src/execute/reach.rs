@@ -15,7 +15,7 @@ use crate::topology::{Address, HostName, NodeClass};
 use crate::version::Capabilities;
 
 /// Deadline for one connection attempt.
-pub(super) const DEADLINE: Duration = Duration::from_secs(3);
+const DEADLINE: Duration = Duration::from_secs(3);
 
 /// Tests all connections concurrently: from each joining host to each member's addresses, and from each
 /// member's host that the inventory lists to each joining host's addresses.
@@ -80,7 +80,11 @@ fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String
     peers.into_iter().chain(&facts.setup.peer_listeners).filter_map(Address::dns_name).collect()
 }
 
-async fn attempt(lifecycle: &dyn NodeLifecycle, host: &HostName, to: &[(Service, Address)]) -> Vec<Reach> {
+pub(super) async fn attempt(
+    lifecycle: &dyn NodeLifecycle,
+    host: &HostName,
+    to: &[(Service, Address)],
+) -> Vec<Reach> {
     let addresses: Vec<Address> = to.iter().map(|(_, address)| address.clone()).collect();
     let states = match lifecycle.reach(host, &addresses, DEADLINE).await {
         Ok(states) => states,

@@ -12,7 +12,7 @@ use crate::assess::Factors;
 use crate::plan::Step;
 use crate::ports::Gateway;
 use crate::shrinking::Shrinking;
-use crate::topology::{NodeId, RangeId, StoreId};
+use crate::topology::{Address, HostName, NodeId, RangeId, StoreId};
 
 /// How long ranges that drop replicas wait for another operation to recommission its nodes.
 const FRESH: SignedDuration = SignedDuration::from_secs(20);
@@ -79,8 +79,10 @@ pub(super) struct Certifying {
 pub(super) struct Joining {
     pub inspects_host: bool,
     pub reads_health: bool,
-    /// The brpc port was tested, or cannot be.
-    pub is_brpc_done: bool,
+    /// The members can connect to the node, or that cannot be tested.
+    pub is_inbound_done: bool,
+    /// The wait for each connection from a member's host that was blocked when it was last tested.
+    pub blocked: BTreeMap<(HostName, Address), String>,
     pub started: Started,
     pub moves: Moves,
 }

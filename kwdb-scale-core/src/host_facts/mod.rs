@@ -9,7 +9,7 @@
 
 mod certificates;
 mod machine;
-mod network;
+pub(crate) mod network;
 mod setup;
 mod start;
 mod users;

@@ -1,9 +1,12 @@
-//! The addresses of a machine, and the state of a port.
+//! The addresses of a machine, and the results of connecting to ports.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
+
+use crate::fact::Fact;
+use crate::topology::{Address, HostName};
 
 /// A network whose addresses all belong to the machine. Usually one address (`10.0.0.7`), sometimes a range
 /// (`127.0.0.0/8`).
@@ -52,4 +55,39 @@ pub enum PortState {
     Closed,
     /// The attempt timed out, so the state is unknown.
     NoAnswer,
+}
+
+/// The service that listens at an address.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Service {
+    /// Traffic between nodes, and SQL unless that has a separate address.
+    Rpc,
+    /// SQL at a separate address.
+    Sql,
+    /// Time-series data between nodes.
+    Brpc,
+}
+
+impl std::fmt::Display for Service {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Rpc => "RPC",
+            Self::Sql => "SQL",
+            Self::Brpc => "brpc",
+        })
+    }
+}
+
+/// The result of an attempt to connect from a host to an address.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Reach {
+    /// The host that connected.
+    pub from: HostName,
+    /// The target address.
+    pub to: Address,
+    /// The service at that address.
+    pub service: Service,
+    /// Open, closed (the connection was refused, so a route exists), or no response.
+    pub state: Fact<PortState>,
 }

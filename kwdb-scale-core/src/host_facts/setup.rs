@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{Limit, PortState};
+use super::Limit;
+use super::network::Reach;
 use crate::fact::Fact;
 use crate::installation::{Installation, Obstacle};
 use crate::logout::Logout;
@@ -44,8 +45,8 @@ pub(crate) struct Setup {
     pub(crate) peer_listeners: Vec<Address>,
     /// The addresses of the DNS names that were looked up on the host. A name that it does not know has none.
     pub(crate) resolved: BTreeMap<String, Vec<IpAddr>>,
-    /// The result of a connection from a member's host to the brpc port. Tested only after the node has started.
-    pub(crate) brpc: Option<PortState>,
+    /// The connections from the members' hosts. Tested only after the node has started.
+    pub(crate) inbound: Vec<Reach>,
     /// The installation, or the reason why it is not possible. Read only for a plan, and only for a bare host.
     pub(crate) installation: Option<Result<Installation, String>>,
 }

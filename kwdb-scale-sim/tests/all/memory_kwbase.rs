@@ -1,7 +1,7 @@
 //! Core's kwbase adapters on simulated hosts: the simulator must accept their command lines, and they must
 //! parse its output.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kwdb_scale_core::execute::{End, Operation, Ports};
@@ -202,16 +202,23 @@ async fn lost_answer_is_reported_as_connection_lost() {
     assert!(status[0].decommissioning, "done all the same");
 }
 
-/// Hosts behind a firewall that starts to drop the brpc port of n5 when its node runs.
+/// Hosts behind a firewall that keeps n4 from a port of n5.
 #[derive(Debug)]
-struct Firewall(World, Arc<dyn NodeLifecycle>);
+struct Firewall {
+    world: World,
+    hosts: Arc<dyn NodeLifecycle>,
+    port: Address,
+    /// The results of the connections while the node runs. The last one repeats.
+    results: Mutex<Vec<Fact<PortState>>>,
+}
 
 const BRPC: &str = "127.0.0.1:27261";
+const RPC: &str = "127.0.0.1:26261";
 
 #[async_trait]
 impl NodeLifecycle for Firewall {
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
-        self.1.inspect(host).await
+        self.hosts.inspect(host).await
     }
 
     async fn reach(
@@ -220,40 +227,59 @@ impl NodeLifecycle for Firewall {
         to: &[Address],
         deadline: Duration,
     ) -> Result<Vec<Fact<PortState>>, PortError> {
-        match to == [Address::new(BRPC)] && self.0.node_on("n5").is_some() {
-            true => Ok(vec![Fact::Known(PortState::NoAnswer)]),
-            false => self.1.reach(host, to, deadline).await,
+        let mut states = self.hosts.reach(host, to, deadline).await?;
+        for (address, state) in to.iter().zip(&mut states) {
+            if host.as_str() == "n4" && *address == self.port && self.world.node_on("n5").is_some() {
+                let mut results = self.results.lock().unwrap();
+                *state = if results.len() > 1 { results.remove(0) } else { results.first().unwrap().clone() };
+            }
         }
+        Ok(states)
     }
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
-        self.1.start(node).await
+        self.hosts.start(node).await
     }
 
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
-        self.1.drain(node).await
+        self.hosts.drain(node).await
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
-        self.1.stop(node).await
+        self.hosts.stop(node).await
     }
 
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
-        self.1.process(node).await
+        self.hosts.process(node).await
     }
 }
 
-#[tokio::test]
-async fn scale_out_stops_if_the_new_nodes_brpc_port_is_blocked() {
+async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> End {
     let world = World::started(4);
     world.add_host(SimHost::numbered(5));
     let (host, mut inventory) = (HostName::new("n5"), world.inventory());
     inventory.hosts.get_mut(&host).unwrap().brpc_address = Some(Address::new(BRPC));
     let request =
         Request { operation: Goal::ScaleOut { hosts: vec![host] }, inventory, options: Options::default() };
-    let ports =
-        Ports { lifecycle: Arc::new(Firewall(world.clone(), world.ports().lifecycle)), ..world.ports() };
+
+    let results = Mutex::new(results.to_vec());
+    let firewall =
+        Firewall { world: world.clone(), hosts: world.ports().lifecycle, port: port.into(), results };
+    let ports = Ports { lifecycle: Arc::new(firewall), ..world.ports() };
+
     let plan = plan(&ports.observe(&request).await.unwrap(), &request, &Policy::default()).unwrap();
-    let end = Operation::begin(plan, ports).await.unwrap().run().await;
-    assert!(matches!(&end, End::Stopped(stopped) if stopped.message.contains(BRPC)), "{end:?}");
+    Operation::begin(plan, ports).await.unwrap().run().await
+}
+
+#[tokio::test]
+async fn scale_out_stops_unless_a_blocked_port_of_the_new_node_is_seen_open() {
+    let untested = Fact::unknown("the host does not answer");
+    for (port, state) in [(BRPC, PortState::NoAnswer), (RPC, PortState::NoAnswer), (RPC, PortState::Closed)] {
+        let end = scale_out_behind_firewall(port, &[Fact::Known(state), untested.clone()]).await;
+        assert!(matches!(&end, End::Stopped(stopped) if stopped.message.contains(port)), "{end:?}");
+    }
+
+    let opened = [Fact::Known(PortState::Closed), untested.clone(), Fact::Known(PortState::Open)];
+    assert!(matches!(scale_out_behind_firewall(RPC, &opened).await, End::Done(_)));
+    assert!(matches!(scale_out_behind_firewall(RPC, &[untested]).await, End::Done(_)));
 }

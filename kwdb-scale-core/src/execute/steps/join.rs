@@ -16,7 +16,7 @@ use super::super::work::{Joining, Moves, Started};
 use super::names::{names, verb};
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{ask, counted, health_queries, replicated, seen, trouble_and_short};
-use super::{brpc, install, started};
+use super::{inbound, install, started};
 use crate::assess::{FlagConflict, flag_conflicts};
 use crate::details::Details;
 use crate::fact::Fact;
@@ -54,7 +54,7 @@ pub(super) fn look(state: &State, work: &Joining, at: Timestamp, host: &HostName
     if work.inspects_host {
         look.hosts.push(host.clone());
     }
-    brpc::look(state, work, at, host, &mut look);
+    inbound::look(state, work, at, host, &mut look);
     started::look(&work.started, state.step_at_hand(), &mut look);
     work.moves.ask_for_short(at, &state.gateways(at), Vec::new(), &mut look);
     look
@@ -355,7 +355,7 @@ fn prove(
         }
         Some(Fact::Known(None)) | None => "",
     };
-    if let Some(verdict) = brpc::await_open(ctx, work, host) {
+    if let Some(verdict) = inbound::await_open(ctx, work, host) {
         return verdict;
     }
     let members = counted(ctx);

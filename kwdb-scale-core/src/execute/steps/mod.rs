@@ -1,7 +1,6 @@
 //! The logic of the steps. For each step, `look` builds the poll and `judge` decides from its results.
 
 mod balance;
-mod brpc;
 pub(super) mod certify;
 mod clear;
 mod down;
@@ -10,6 +9,7 @@ mod enable;
 mod gone;
 pub(super) mod guard;
 pub(super) mod hook;
+mod inbound;
 mod install;
 pub(super) mod interrupted;
 mod jobs;
