@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::event::Look;
+use super::moves::copies::Copies;
 use super::moves::nudge::Nudges;
 use super::moves::urgent::Urgent;
 use super::moves::watch::{DrainWatch, Samples};
@@ -106,8 +107,10 @@ pub(super) struct Balancing {
     /// The replication factors of the ranges. Empty until they were listed.
     pub factors: Factors,
     pub samples: Samples,
-    /// The lowest unevenness so far, and the time when it was reached.
+    /// The lowest unevenness so far, and the time of the last progress.
     pub best: Option<(f64, Timestamp)>,
+    /// The copies to new nodes, watched from when progress has ceased until it resumes.
+    pub stalled: Option<Copies>,
     pub moves: Moves,
     pub rounds: Rounds,
 }

@@ -3,6 +3,7 @@
 #![allow(deprecated, reason = "released functions must keep working")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
+mod balance;
 mod cluster;
 mod flags;
 mod forecast;

@@ -31,6 +31,8 @@ pub(in super::super) struct Copies {
     by_range: BTreeMap<RangeId, Copy>,
     /// Only time-series ranges are left, and none of them is being copied.
     is_idle_series: bool,
+    /// Some learner has become a voter.
+    has_succeeded: bool,
 }
 
 impl Copies {
@@ -47,11 +49,11 @@ impl Copies {
                 (None, Some(to)) => Copy { to: learner, last_to: to, seen: at, given_up: 0 },
                 (Some(copy), _) => {
                     let is_over = copy.to.is_some() && copy.to != learner;
-                    let given_up = match is_over {
-                        // The learner has become a voter, so that copy succeeded.
-                        true if range.replicas.contains(&copy.last_to) => 0,
-                        true => copy.given_up + 1,
-                        false => copy.given_up,
+                    let given_up = if is_over && range.replicas.contains(&copy.last_to) {
+                        self.has_succeeded = true;
+                        0
+                    } else {
+                        copy.given_up + u32::from(is_over)
                     };
                     let seen = if learner.is_some() { at } else { copy.seen };
                     Copy { to: learner, last_to: learner.unwrap_or(copy.last_to), seen, given_up }
@@ -72,8 +74,19 @@ impl Copies {
         }
     }
 
+    /// Returns `true` if a copy was seen that has since finished.
+    pub(in super::super) fn has_succeeded(&self) -> bool {
+        self.has_succeeded
+    }
+
+    /// Returns a range whose copy has failed, and the receiving store.
+    pub(in super::super) fn failed(&self) -> Option<(RangeId, StoreId)> {
+        let (range, copy) = self.by_range.iter().find(|(_, copy)| copy.given_up > 0)?;
+        Some((*range, copy.last_to))
+    }
+
     /// Returns the total number of failed copies.
-    fn failures(&self) -> u32 {
+    pub(in super::super) fn failures(&self) -> u32 {
         self.by_range.values().map(|copy| copy.given_up).sum()
     }
 

@@ -1,6 +1,6 @@
 //! Replicas that KWDB is moving, and our requests to move them sooner.
 
-mod copies;
+pub(super) mod copies;
 pub(super) mod nudge;
 pub(super) mod receivers;
 pub(super) mod requests;

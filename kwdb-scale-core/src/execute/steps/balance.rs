@@ -5,18 +5,20 @@
 //!
 //! The step also ends, and reports the counts, if the spread has not improved for the policy's time and no
 //! range is being copied, or if its deadline passes. Neither is a failure: the node has joined, and KWDB
-//! keeps balancing.
+//! keeps balancing. Only a copy that finishes is progress, and copies that fail are named in a warning. While a
+//! member is down the counts prove nothing, so the step waits for it.
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::{Look, Progress, WaitReason};
-use super::super::state::State;
+use super::super::state::{State, scan_pause};
 use super::super::work::Balancing;
 use super::names::name;
 use super::spread;
 use super::targets::{RANGES_LEFT, Threshold, factors, need_factors, targets};
-use super::verdict::{Ctx, Verdict};
+use super::verdict::{self, Ctx, Verdict};
 use super::view::ask;
+use crate::execute::moves::copies::Copies;
 use crate::fact::Fact;
 use crate::policy::REBALANCE_THRESHOLD;
 use crate::rows::{Query, RangeKind};
@@ -30,11 +32,15 @@ const LEASE_THRESHOLD: f64 = 0.05;
 /// The difference in leases that the allocator always tolerates (`shouldTransferLeaseWithoutStats`,
 /// allocator.go).
 const LEASES_LEFT: f64 = 5.0;
+/// The time without progress after which a spread that is nearly even has settled. For any other, the copies are
+/// watched from then on.
+const QUIET: SignedDuration = SignedDuration::from_secs(20);
 
 pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
     let setting = Query::Settings(vec![REBALANCE_THRESHOLD.to_owned()]);
     let mut queries = vec![Query::Liveness, Query::Nodes, setting];
-    let lists_ranges = work.lists_ranges || spread::is_scan_due(work, at);
+    let watches_copies = work.stalled.is_some() && work.moves.watch.scan_due(at);
+    let lists_ranges = work.lists_ranges || watches_copies || spread::is_scan_due(work, at);
     queries.extend(lists_ranges.then_some(Query::Ranges));
     // Each answer to a move request triggers a poll, so add the expensive queries only when they are needed.
     queries.extend((lists_ranges || !work.rounds.is_on).then_some(Query::Stores));
@@ -63,21 +69,18 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
             false => Verdict::Again,
         };
     }
-    if let (true, Fact::Known(ranges)) = (has_ranges, &ctx.obs.ranges) {
-        // Count only copies to new nodes as progress. In a busy cluster, copies between old members never
-        // stop.
-        let is_new = |store: &StoreId| {
-            ctx.obs
-                .node_of_store(*store)
-                .is_some_and(|node| ctx.state.ledger.joined.values().any(|id| *id == node.id))
-        };
-        work.moves.watch.copying(ctx.at, ranges.iter().filter(|range| range.learners.iter().all(is_new)));
-        work.factors = factors(ranges);
-    } else if !has_ranges && work.factors.is_empty() && need_factors(ctx.obs) {
+
+    if let Some(verdict) = await_fallen_members(ctx, work) {
+        return verdict;
+    }
+    if has_ranges {
+        record_ranges(ctx, work);
+    } else if work.factors.is_empty() && need_factors(ctx.obs) {
         work.lists_ranges = true;
         return Verdict::Again;
     }
-    match evenness(ctx, work, has_ranges && ctx.obs.ranges.known().is_some()) {
+
+    match evenness(ctx, work) {
         // The counts can be even although the new nodes have only relational ranges. List the ranges once
         // more, to report the time-series ones.
         Verdict::Done(_) if !has_ranges && !ctx.state.ledger.joined.is_empty() => {
@@ -90,6 +93,72 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
         }
         waits => waits,
     }
+}
+
+/// Returns a wait while a member is down that was up when the operation began.
+fn await_fallen_members(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<Verdict> {
+    let fallen = verdict::fallen_members(ctx);
+    if fallen.is_empty() {
+        ctx.state.pacing.gate_since = None;
+        return None;
+    }
+
+    work.best = None;
+    work.stalled = None;
+    work.samples.reset();
+
+    let causes = fallen.iter().map(|id| format!("{} is down", name(&ctx.state.ledger, *id))).collect();
+    Some(verdict::gate(ctx, causes))
+}
+
+/// Takes the replication factors and the copies from a poll that has asked for the ranges.
+fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
+    if work.stalled.is_some() {
+        work.moves.watch.scanned(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
+    }
+    let Fact::Known(ranges) = &ctx.obs.ranges else {
+        // A copy from an earlier poll may have ended long ago.
+        work.stalled = None;
+        return;
+    };
+    work.factors = factors(ranges);
+
+    // In a busy cluster, copies between old members never stop.
+    let new_nodes = ctx.state.ledger.joined.values().filter_map(|id| ctx.obs.nodes.get(id));
+    let new_stores: Vec<StoreId> = new_nodes.flat_map(|node| node.stores.keys().copied()).collect();
+    let watched = ranges.iter().filter(|range| range.learners.iter().all(|store| new_stores.contains(store)));
+
+    work.moves.watch.copying(ctx.at, watched.clone());
+    if let Some(copies) = &mut work.stalled {
+        copies.seen(ctx.at, watched);
+    }
+}
+
+/// Records the unevenness of the counts, and returns the time since the last progress.
+///
+/// In a busy cluster the counts keep changing as ranges split and merge. So progress is a more even spread, or a
+/// watched copy that has finished.
+fn time_without_progress(ctx: &Ctx<'_>, work: &mut Balancing, uneven: f64) -> SignedDuration {
+    let (least, since) = work.best.get_or_insert((uneven, ctx.at));
+    if uneven + RANGES_LEFT < *least || work.stalled.as_ref().is_some_and(Copies::has_succeeded) {
+        *least = least.min(uneven);
+        *since = ctx.at;
+        work.stalled = None;
+    }
+
+    let idle = ctx.at.duration_since(*since);
+    if idle >= QUIET.min(ctx.state.policy().settled_after) {
+        work.stalled.get_or_insert_default();
+    }
+    idle
+}
+
+/// Describes the copies to a new node that have failed since the last progress.
+fn failed_copies(ctx: &Ctx<'_>, work: &Balancing) -> Option<String> {
+    let copies = work.stalled.as_ref()?;
+    let (range, store) = copies.failed()?;
+    let node = name(&ctx.state.ledger, ctx.obs.node_of_store(store)?.id);
+    Some(format!("copies to {node} fail, such as that of {range} (failures seen: {})", copies.failures()))
 }
 
 /// Appends the number of time-series ranges on each new node to `note`, if the cluster has any. The step does
@@ -127,10 +196,7 @@ fn with_series(ctx: &Ctx<'_>, note: String) -> String {
 }
 
 /// Decides whether the spread is even, has settled, or needs more time.
-///
-/// `knows_copies` is `true` if this poll has listed the ranges. A copy from an earlier poll may have finished
-/// long ago.
-fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verdict {
+fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let counts = match counts(ctx) {
         Ok(counts) => counts,
         Err(why) => {
@@ -167,23 +233,23 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verd
     } else {
         work.samples.reset();
     }
-    // In a busy cluster the counts keep changing as ranges split and merge, so only a more even spread counts
-    // as progress.
-    let uneven = unevenness(levels.clone());
-    let since = match &work.best {
-        Some((least, since)) if uneven + RANGES_LEFT >= *least => *since,
-        _ => {
-            work.best = Some((uneven, ctx.at));
-            ctx.at
-        }
-    };
+
+    let idle = time_without_progress(ctx, work, unevenness(levels.clone()));
+    let failure = failed_copies(ctx, work);
     let is_near = is_near(levels, threshold);
-    let patience = if is_near { policy.settled_after.min(STATUS_INTERVAL * 2) } else { policy.settled_after };
-    if !even && ctx.at.duration_since(since) >= patience {
-        if let Some((range, store)) = work.moves.watch.copies().under_way().filter(|_| knows_copies) {
-            // The counts will change when the copy finishes, so restart the timer.
-            work.best = Some((uneven, ctx.at));
+    let patience = if is_near { policy.settled_after.min(QUIET) } else { policy.settled_after };
+    let is_late = ctx.at.duration_since(ctx.entered()) >= policy.balance_deadline;
+
+    if !even && idle >= patience && !is_late {
+        // A large copy can outlast the patience.
+        let promising = work.stalled.as_ref().filter(|copies| !copies.keep_failing());
+        if let Some((range, store)) = promising.and_then(Copies::under_way) {
             return Verdict::Wait(format!("{range} to be copied to {store}, for an even spread: {figures}"));
+        }
+        if let Some(failure) = failure {
+            return Verdict::Done(format!(
+                "warning: not balanced, because {failure}; check its disks and its log: {figures}"
+            ));
         }
         if is_off && !is_near {
             return Verdict::Done(format!(
@@ -195,11 +261,14 @@ fn evenness(ctx: &mut Ctx<'_>, work: &mut Balancing, knows_copies: bool) -> Verd
         let leases = if is_near && !are_leases_even { "; leases follow at KWDB's own pace" } else { "" };
         return Verdict::Done(format!("{state} unchanged for {patience:#}: {figures}{leases}"));
     }
-    if ctx.at.duration_since(ctx.entered()) >= policy.balance_deadline {
+    if is_late {
         return Verdict::Done(format!(
             "uneven after {:#}, and KWDB keeps balancing: {figures}",
             policy.balance_deadline
         ));
+    }
+    if let Some(failure) = failure {
+        return Verdict::Wait(format!("an even spread, but {failure}"));
     }
     on_new(ctx, &counts, &targets)
         .map_or_else(|| Verdict::Wait(format!("an even spread ({figures})")), Verdict::Moving)

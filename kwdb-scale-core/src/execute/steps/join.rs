@@ -26,7 +26,7 @@ use crate::observation::{Node, full_survey};
 use crate::ports::{Readiness, StoreContent};
 use crate::request::Pace;
 use crate::rows::{MoveRow, NodeRow, Query};
-use crate::topology::{Address, HostName, NodeClass, NodeId, RangeId, StartMode};
+use crate::topology::{Address, HostName, NodeId, RangeId, StartMode};
 
 const CLEAR_NEW: &str = "clear the new store if this start created its files and no process uses them";
 
@@ -362,13 +362,7 @@ fn prove(
     let (trouble, short) = trouble_and_short(ctx, members);
     if let Some(first) = trouble.first() {
         hasten(ctx, &mut work.moves, short);
-        let plan = ctx.plan();
-        let fell: Vec<NodeId> = ctx
-            .obs
-            .of_class(NodeClass::Dead)
-            .map(|n| n.id)
-            .filter(|id| plan.fingerprint.nodes.get(id).is_some_and(|n| n.class == NodeClass::Member))
-            .collect();
+        let fell = verdict::fallen_members(ctx);
         let down = match fell.is_empty() {
             true => String::new(),
             false => {

@@ -234,12 +234,18 @@ pub(super) fn gate(ctx: &mut Ctx<'_>, why: Vec<String>) -> Verdict {
     Verdict::Wait(first)
 }
 
+/// Returns the members that have gone down since the plan was made, including those that the operation added.
+pub(super) fn fallen_members(ctx: &Ctx<'_>) -> Vec<NodeId> {
+    let ledger = &ctx.state.ledger;
+    let planned = ledger.plan.fingerprint.nodes.iter().filter(|(_, node)| node.class == NodeClass::Member);
+    let expected: Vec<&NodeId> = planned.map(|(id, _)| id).chain(ledger.joined.values()).collect();
+    ctx.obs.of_class(NodeClass::Dead).map(|node| node.id).filter(|id| expected.contains(&id)).collect()
+}
+
 /// Returns a sentence that describes what will happen once the preconditions hold.
 fn afterwards(ctx: &Ctx<'_>) -> String {
     let ledger = &ctx.state.ledger;
-    let is_missed =
-        |id: &NodeId| ledger.plan.fingerprint.nodes.get(id).is_some_and(|n| n.class == NodeClass::Member);
-    let down: Vec<NodeId> = ctx.obs.of_class(NodeClass::Dead).map(|n| n.id).filter(is_missed).collect();
+    let down = fallen_members(ctx);
     let back: Vec<String> = down.iter().map(|node| short(ledger, *node)).collect();
     let when = match back.as_slice() {
         [] => "as soon as that clears".to_owned(),
