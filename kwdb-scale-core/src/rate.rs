@@ -9,7 +9,8 @@ use crate::words::{parse_size, size};
 
 /// A limit for copies of relational ranges, in bytes a second for each copy. KWDB does not limit time-series copies.
 ///
-/// A rate is rounded to the precision with which KWDB shows its settings.
+/// A rate is rounded to the precision with which KWDB shows its settings. The units `Kb`, `Mb` and `Gb` are refused, because they may
+/// mean bits.
 ///
 /// ```
 /// # use kwdb_scale_core::request::Rate;
@@ -23,9 +24,19 @@ pub struct Rate(u64);
 
 /// The error for a text that is not a [`Rate`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("expected bytes a second from 1MiB to 1TiB, with a unit, such as 128MiB or 1GiB")]
+#[error("{reason}")]
 #[non_exhaustive]
-pub struct RateError;
+pub struct RateError {
+    reason: Reason,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+enum Reason {
+    #[error("expected bytes a second from 1MiB to 1TiB, with a unit, such as 128MiB or 1GiB")]
+    Invalid,
+    #[error("the unit is ambiguous; write {if_bits} if you mean bits, or {if_bytes} if you mean bytes")]
+    Ambiguous { if_bits: String, if_bytes: String },
+}
 
 impl Rate {
     /// Creates a rate. Returns `None` below 1 MiB and above 1 TiB.
@@ -44,8 +55,23 @@ impl FromStr for Rate {
     type Err = RateError;
 
     fn from_str(text: &str) -> Result<Self, RateError> {
-        parse_size(text.trim_end_matches("/s")).and_then(Self::new).ok_or(RateError)
+        let amount = text.trim_end_matches("/s");
+        if let Some(reason) = ambiguity(amount) {
+            return Err(RateError { reason });
+        }
+        parse_size(amount).and_then(Self::new).ok_or(RateError { reason: Reason::Invalid })
     }
+}
+
+/// Detects a unit such as `Mb`, which means bits for a network and bytes for KWDB.
+fn ambiguity(amount: &str) -> Option<Reason> {
+    let prefixed = amount.trim().strip_suffix('b')?;
+    let number: f64 = prefixed.strip_suffix(['K', 'M', 'G', 'T'])?.trim().parse().ok()?;
+    let prefix = prefixed.chars().last()?;
+    Some(Reason::Ambiguous {
+        if_bits: format!("{}{prefix}B/s", number / 8.0),
+        if_bytes: format!("{number}{prefix}B/s"),
+    })
 }
 
 impl TryFrom<String> for Rate {
@@ -66,5 +92,25 @@ impl From<Rate> for String {
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&size(self.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_that_may_mean_bits_is_refused_with_both_spellings_in_bytes() {
+        for (text, spellings) in [
+            ("800Mb/s", ["100MB/s", "800MB/s"]),
+            ("1 Gb", ["0.125GB/s", "1GB/s"]),
+            ("80000Kb/s", ["10000KB/s", "80000KB/s"]),
+        ] {
+            let error = text.parse::<Rate>().unwrap_err().to_string();
+            for spelling in spellings {
+                assert!(error.contains(spelling) && spelling.parse::<Rate>().is_ok(), "{text}: {error}");
+            }
+        }
+        assert_eq!(parse_size("800Mb"), Some(800_000_000), "a size is never in bits");
     }
 }
