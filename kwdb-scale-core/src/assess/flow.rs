@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::layout::{Factors, Layout, Member};
+use super::layout::{Class, Factors, Layout, Member};
 use crate::health::needed;
 use crate::observation::Node;
 use crate::rows::{RangeKind, RangeRow};
@@ -65,12 +65,12 @@ struct Replica {
     /// The number of nodes that can take it, if so few remain that each of them must take a replica of its
     /// range.
     forced_takers: Option<usize>,
-    /// For each locality group of the layout, the probability that a given eligible node of the group
+    /// For each class of the layout, the probability that a given eligible node of the class
     /// receives it.
     chances: Arc<[f64]>,
     /// The remaining nodes that already have a replica of its range and so cannot take it, each with its
-    /// locality group.
-    holders: Vec<(NodeId, usize)>,
+    /// class.
+    holders: Vec<(NodeId, Class)>,
 }
 
 impl Flow {
@@ -80,24 +80,24 @@ impl Flow {
         };
         let (leaving, staying, layout) = (owners(members.leaving), owners(members.staying), members.layout);
         let mut replicas: BTreeMap<NodeId, Vec<Replica>> = BTreeMap::new();
-        let mut cache: BTreeMap<(Vec<usize>, usize), Arc<[f64]>> = BTreeMap::new();
+        let mut cache: BTreeMap<(Vec<Class>, usize), Arc<[f64]>> = BTreeMap::new();
         for range in ranges.iter().filter(|range| range.replicas.iter().any(|s| leaving.contains_key(s))) {
             let on = |nodes: &BTreeMap<StoreId, NodeId>| -> Vec<NodeId> {
                 range.replicas.iter().filter_map(|store| nodes.get(store).copied()).collect()
             };
-            let with_group = |node| Some((node, layout.group_of(&Member::Node(node))?));
+            let with_class = |node| Some((node, layout.class_of(&Member::Node(node))?));
             let sources = on(&leaving);
-            let holders: Vec<(NodeId, usize)> = on(&staying).into_iter().filter_map(with_group).collect();
+            let holders: Vec<(NodeId, Class)> = on(&staying).into_iter().filter_map(with_class).collect();
             let need = zones.candidates(range).known().map(|zone| needed(zone.max, members.counted) as usize);
             let kept = range.replicas.len() - sources.len();
             let takers = layout.len().saturating_sub(holders.len());
             let placed =
                 need.map_or(sources.len(), |need| need.saturating_sub(kept)).min(sources.len()).min(takers);
-            let mut groups: Vec<usize> = holders.iter().map(|(_, group)| *group).collect();
-            groups.sort_unstable();
-            let chances = cache.entry((groups, placed)).or_insert_with_key(|(groups, _)| {
+            let mut classes: Vec<Class> = holders.iter().map(|(_, class)| *class).collect();
+            classes.sort_unstable();
+            let chances = cache.entry((classes, placed)).or_insert_with_key(|(classes, _)| {
                 layout
-                    .chances(groups, placed)
+                    .chances(classes, placed)
                     .into_iter()
                     .map(|chance| chance / placed.max(1) as f64)
                     .collect()
@@ -121,7 +121,7 @@ impl Flow {
 
     /// Distributes `loads` among the nodes that can take them.
     pub(crate) fn inflow(&self, loads: impl IntoIterator<Item = Load>) -> Inflow<'_> {
-        let most = vec![Sum::default(); self.layout.group_count()];
+        let most = vec![Sum::default(); self.layout.classes().count()];
         let mut inflow = Inflow { layout: &self.layout, total: 0.0, most, excluded: BTreeMap::new() };
         for load in loads {
             let of = |data: &[Data]| -> Vec<&Replica> {
@@ -173,7 +173,7 @@ pub(crate) fn series_replicas(ranges: &[RangeRow], nodes: &[&Node]) -> u64 {
 pub(crate) struct Inflow<'a> {
     layout: &'a Layout,
     total: f64,
-    /// For each locality group, what a node would receive if it were eligible for every replica.
+    /// For each class, what a node would receive if it were eligible for every replica.
     most: Vec<Sum>,
     /// For each remaining node, the part of `most` that it cannot receive because it already has those
     /// ranges.
@@ -183,7 +183,7 @@ pub(crate) struct Inflow<'a> {
 #[derive(Clone, Copy, Default)]
 struct Sum {
     replicas: usize,
-    /// Number of those replicas for which no other node gives better locality diversity.
+    /// Number of those replicas for which KWDB may choose this node while no store is full.
     preferred: usize,
     expected: f64,
     forced: f64,
@@ -192,7 +192,7 @@ struct Sum {
 /// The bytes that arrive on one node.
 #[derive(Clone, Copy)]
 pub(crate) struct Share {
-    /// Expected bytes if each replica goes to one of the nodes with the best locality diversity. `None` if
+    /// Expected bytes if each replica goes to one of the nodes that KWDB prefers. `None` if
     /// this node gets replicas only when those are full.
     pub(crate) expected: Option<u64>,
     /// Bytes that no other node can take.
@@ -209,10 +209,10 @@ impl Inflow<'_> {
         };
         self.total += bytes;
         self.most.iter_mut().zip(replica.chances.iter()).for_each(|(sum, chance)| add(sum, *chance));
-        for (holder, group) in &replica.holders {
+        for (holder, class) in &replica.holders {
             add(
                 self.excluded.entry(*holder).or_default(),
-                replica.chances.get(*group).copied().unwrap_or(0.0),
+                replica.chances.get(class.index()).copied().unwrap_or(0.0),
             );
         }
     }
@@ -224,7 +224,7 @@ impl Inflow<'_> {
 
     /// Returns the share of a remaining or a new node, or `None` if it can take no replica.
     pub(crate) fn onto(&self, member: &Member) -> Option<Share> {
-        let most = self.most.get(self.layout.group_of(member)?)?;
+        let most = self.most.get(self.layout.class_of(member)?.index())?;
         let excluded = match member {
             Member::Node(node) => self.excluded.get(node).copied().unwrap_or_default(),
             Member::Host(_) => Sum::default(),

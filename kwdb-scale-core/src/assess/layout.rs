@@ -33,6 +33,10 @@ pub(crate) enum Member {
 }
 
 impl Member {
+    fn is_new(&self) -> bool {
+        matches!(self, Self::Host(_))
+    }
+
     /// Pairs nodes and new hosts with their localities, or with `None` if that is unknown.
     pub(crate) fn list<'a>(
         obs: &'a Observation,
@@ -43,6 +47,33 @@ impl Member {
         let nodes = nodes.into_iter().map(|node| (Self::Node(node.id), node.locality.known()));
         nodes.chain(hosts.iter().map(|host| (Self::Host(host.clone()), of_host(host)))).collect()
     }
+}
+
+/// Members that are equally likely to receive a replica: the old or the new ones of a group.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Class {
+    group: usize,
+    is_new: bool,
+}
+
+impl Class {
+    /// Returns its position in a list of all classes.
+    pub(super) fn index(self) -> usize {
+        self.group * 2 + usize::from(self.is_new)
+    }
+}
+
+/// Returns the probability that KWDB chooses one of `new` empty stores over `old` others. It draws two
+/// candidates, and takes the emptier (`selectGood`, allocator_scorer.go).
+fn chance_of_new(old: usize, new: usize) -> f64 {
+    if new == 0 {
+        return 0.0;
+    }
+    if old < 2 {
+        return 1.0;
+    }
+    let all = old + new;
+    1.0 - (old * (old - 1)) as f64 / (all * (all - 1)) as f64
 }
 
 /// The members of a cluster, grouped by locality.
@@ -62,6 +93,8 @@ struct Group {
     /// The number of tiers in its members' localities.
     depth: usize,
     size: usize,
+    /// The number of its members that are new hosts.
+    new: usize,
 }
 
 impl Group {
@@ -113,7 +146,7 @@ impl Layout {
         let mut index_of = |groups: &mut Vec<Group>, shared: &'a [Tier], depth: usize| {
             let depth = if shared.is_empty() { 1 } else { depth };
             *indexes.entry((values(shared), depth)).or_insert_with(|| {
-                groups.push(Group { shared: shared.to_vec(), depth, size: 0 });
+                groups.push(Group { shared: shared.to_vec(), depth, size: 0, new: 0 });
                 groups.len() - 1
             })
         };
@@ -127,8 +160,11 @@ impl Layout {
             let group = if layout.groups.len() == 1 { 0 } else { index_of(&mut layout.groups, &[], 1) };
             layout.members.insert(member, group);
         }
-        for group in layout.members.values() {
-            layout.groups.get_mut(*group).into_iter().for_each(|group| group.size += 1);
+        for (member, index) in &layout.members {
+            if let Some(group) = layout.groups.get_mut(*index) {
+                group.size += 1;
+                group.new += usize::from(member.is_new());
+            }
         }
         let row = |own: &Group| layout.groups.iter().map(|other| own.diversity(other)).collect();
         layout.diversity = layout.groups.iter().map(row).collect();
@@ -145,12 +181,13 @@ impl Layout {
         self.members.len()
     }
 
-    pub(super) fn group_count(&self) -> usize {
-        self.groups.len()
+    /// Returns all classes, in the order of their indexes.
+    pub(super) fn classes(&self) -> impl Iterator<Item = Class> {
+        (0..self.groups.len()).flat_map(|group| [false, true].map(|is_new| Class { group, is_new }))
     }
 
-    pub(super) fn group_of(&self, member: &Member) -> Option<usize> {
-        self.members.get(member).copied()
+    pub(super) fn class_of(&self, member: &Member) -> Option<Class> {
+        Some(Class { group: *self.members.get(member)?, is_new: member.is_new() })
     }
 
     fn size(&self, group: usize) -> usize {
@@ -174,23 +211,49 @@ impl Layout {
         open.filter(|group| Some(self.score(*group, holders)) == best).collect()
     }
 
-    /// Returns, for each group, the probability that a given member without a replica receives one when a
+    /// Counts the members of a class that have no replica of a range yet.
+    fn candidates(&self, class: Class, holders: &[Class]) -> usize {
+        let Some(group) = self.groups.get(class.group) else { return 0 };
+        let size = if class.is_new { group.new } else { group.size - group.new };
+        size.saturating_sub(holders.iter().filter(|holder| **holder == class).count())
+    }
+
+    /// Returns, for each class, the probability that a given member without a replica receives one when a
     /// range gets `count` more.
-    pub(super) fn chances(&self, holders: &[usize], count: usize) -> Vec<f64> {
-        let mut replicas = vec![0.0; self.groups.len()];
+    pub(super) fn chances(&self, holders: &[Class], count: usize) -> Vec<f64> {
+        let mut replicas = vec![0.0; self.classes().count()];
         self.distribute(&mut holders.to_vec(), count, 1.0, PATHS, &mut replicas);
-        replicas
-            .iter()
-            .enumerate()
-            .map(|(group, all)| all / self.free(group, holders).max(1) as f64)
+        self.classes()
+            .zip(replicas)
+            .map(|(class, all)| all / self.candidates(class, holders).max(1) as f64)
             .collect()
     }
 
-    /// Recursively places `count` replicas, and adds each group's expected number to `replicas`. `weight` is
+    /// Returns the classes that may receive the next replica of a range, each with its probability.
+    fn next_receivers(&self, holders: &[Class]) -> Vec<(Class, f64)> {
+        let groups: Vec<usize> = holders.iter().map(|holder| holder.group).collect();
+        let best = self.best(&groups);
+        let [old, new] = [false, true].map(|is_new| best.iter().map(move |&group| Class { group, is_new }));
+        let [old_count, new_count] =
+            [&old, &new].map(|classes| classes.clone().map(|class| self.candidates(class, holders)).sum());
+        let to_new = chance_of_new(old_count, new_count);
+
+        let mut receivers = Vec::new();
+        for class in old.chain(new) {
+            let (chance, among) = if class.is_new { (to_new, new_count) } else { (1.0 - to_new, old_count) };
+            let candidates = self.candidates(class, holders);
+            if candidates > 0 && chance > 0.0 {
+                receivers.push((class, chance * candidates as f64 / among as f64));
+            }
+        }
+        receivers
+    }
+
+    /// Recursively places `count` replicas, and adds each class's expected number to `replicas`. `weight` is
     /// the probability of the placements so far.
     fn distribute(
         &self,
-        holders: &mut Vec<usize>,
+        holders: &mut Vec<Class>,
         count: usize,
         weight: f64,
         paths: usize,
@@ -199,21 +262,26 @@ impl Layout {
         if count == 0 {
             return;
         }
-        let weighted = |groups: Vec<usize>| -> Vec<(usize, f64)> {
-            let all: usize = groups.iter().map(|group| self.free(*group, holders)).sum();
-            groups
-                .into_iter()
-                .map(|group| (group, weight * self.free(group, holders) as f64 / all as f64))
-                .collect()
-        };
-        let best = self.best(holders);
-        let followed = weighted(best.iter().copied().step_by(best.len().div_ceil(paths).max(1)).collect());
-        for (group, weight) in weighted(best) {
-            replicas.get_mut(group).into_iter().for_each(|sum| *sum += weight);
+
+        let receivers = self.next_receivers(holders);
+        for (class, chance) in &receivers {
+            if let Some(sum) = replicas.get_mut(class.index()) {
+                *sum += weight * chance;
+            }
         }
-        for (group, weight) in &followed {
-            holders.push(*group);
-            self.distribute(holders, count - 1, *weight, (paths / followed.len()).max(1), replicas);
+
+        // A sample of the receivers stands for all of them in the later placements.
+        let followed: Vec<_> = receivers.iter().step_by(receivers.len().div_ceil(paths).max(1)).collect();
+        let covered: f64 = followed.iter().map(|(_, chance)| chance).sum();
+        for (class, chance) in &followed {
+            holders.push(*class);
+            self.distribute(
+                holders,
+                count - 1,
+                weight * chance / covered,
+                (paths / followed.len()).max(1),
+                replicas,
+            );
             holders.pop();
         }
     }

@@ -172,8 +172,7 @@ impl Moves {
     fn balanced(&self, plan: &Plan, sized: &DataReplicas) -> f64 {
         let new: Vec<Parts> =
             plan.change.add.iter().map(|host| self.parts_of(&Member::Host(host.clone()))).collect();
-        // The allocator draws two stores and takes the emptier one (`selectGood`, allocator_scorer.go), which doubles a new node's chance.
-        let taken = (2.0 * new.iter().map(|parts| parts.of_leaving).sum::<f64>()).min(1.0);
+        let taken = new.iter().map(|parts| parts.of_leaving).sum::<f64>().min(1.0);
         let settled = sized.after * new.iter().map(|parts| parts.of_data).sum::<f64>();
         (settled - sized.added - sized.placed * taken).max(0.0)
     }

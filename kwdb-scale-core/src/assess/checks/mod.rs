@@ -502,7 +502,7 @@ static CATALOGUE: &[Check] = table! {
     "disk-unknown", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], capacity::unknown,
         "how full the disks are is known", "unknown is never zero";
     "ts-disk-full", [REFUSE REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], series_disks::full,
-        "the time-series disks of remaining members and new hosts have room for their share", "KWDB guards no such disk outside a store (storage/mvcc.go)";
+        "the time-series disks of remaining members and new hosts have room for their share; with `replace --gone`, those of the members only warn unless `ts_store_dead_rebalance` is off", "KWDB guards no such disk outside a store (storage/mvcc.go)";
     "ts-disk-unknown", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], series_disks::unknown,
         "how full the disks for time-series data are is known", "unknown is never zero";
     // Time-series settings.

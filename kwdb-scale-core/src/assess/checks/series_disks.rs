@@ -9,7 +9,7 @@ use crate::assess::disks::Disk;
 use crate::assess::flow::{Data, Load, series_replicas};
 use crate::assess::{Context, Member, Retry, SeriesDisk};
 use crate::observation::Node;
-use crate::policy::{MIN_MEMBERS, TS_REBALANCE};
+use crate::policy::{MIN_MEMBERS, TS_DEAD_REBALANCE, TS_REBALANCE};
 use crate::request::{OldData, Redistribution};
 use crate::topology::HostName;
 
@@ -142,9 +142,17 @@ fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
         let whose = cx.hosts.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
         let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
         let problem = target.lacks_room(&store, share, "the moved data")?;
-        Some(problem.cure(cure).retry(retry).warn_if(target.is_shared && cx.is_gone()))
+        Some(
+            problem.cure(cure).retry(retry).warn_if(target.is_shared && cx.is_gone() || relieves_members(cx)),
+        )
     };
     cx.staying.iter().filter_map(problem).collect()
+}
+
+/// Returns `true` if a refusal would only fill the members' disks further. KWDB repairs the ranges of a dead node
+/// by itself unless that is switched off, and without the new node all of that data goes to the members.
+fn relieves_members(cx: &Context<'_>) -> bool {
+    cx.is_gone() && !cx.change.add.is_empty() && !super::settings::is_off(cx, TS_DEAD_REBALANCE)
 }
 
 /// Checks the time-series disk of a new host. A new node starts empty and ends with as much data as the

@@ -381,6 +381,48 @@ fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
 }
 
 #[test]
+fn an_empty_new_node_wins_against_the_one_other_member_of_its_zone() {
+    let mut scene = six_members(|node| format!("zone={}", node % 3));
+    for node in 1..=6 {
+        scene.machine(node).file_systems.pop();
+        series(&mut scene, node, "/ts", 620);
+    }
+    series(&mut scene, 7, "/ts", 0);
+    scene.cluster.host_mut(7).placement.get_or_insert_default().locality = "zone=0".to_owned().into();
+
+    assert_eq!(lacks_room(&scene, replace(&[6], &[7])), [""; 0]);
+}
+
+/// Returns five members with `used` GiB on each time-series disk, and an empty new host.
+fn five_and_a_new_host(used: u64) -> Scene {
+    let mut scene = Scene::new();
+    spread_evenly(&mut scene, RangeKind::TimeSeries);
+    for node in 1..=5 {
+        series(&mut scene, node, "/ts", used);
+    }
+    series(&mut scene, NEW, "/ts", 0);
+    scene
+}
+
+/// Each of the four remaining members therefore gets a twelfth.
+#[test]
+fn a_new_node_gets_two_thirds_if_there_are_three_candidates() {
+    assert_eq!(lacks_room(&five_and_a_new_host(853), replace(&[5], &[NEW])).len(), 0);
+    assert_eq!(lacks_room(&five_and_a_new_host(855), replace(&[5], &[NEW])).len(), 4);
+}
+
+#[test]
+fn full_members_do_not_block_the_replacement_of_a_lost_machine_unless_kwdb_would_wait() {
+    let mut scene = five_and_a_new_host(900);
+    scene.cluster.kill(5);
+    let goal = Goal::ReplaceGone { nodes: vec![NodeRef::Id(5.into())], hosts: vec![host(NEW)] };
+    assert_eq!(severity(&scene, goal.clone(), "ts-disk-full"), Some(Severity::Warn));
+
+    scene.cluster.set(kwdb_scale_core::policy::TS_DEAD_REBALANCE, "false");
+    assert_eq!(severity(&scene, goal, "ts-disk-full"), Some(Severity::Refuse));
+}
+
+#[test]
 fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
     let joins = |zone: &str| {
         let mut scene = six_members(|node| format!("zone={}", node % 2));
