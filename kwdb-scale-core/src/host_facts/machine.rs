@@ -455,7 +455,7 @@ pub struct NodeProcess {
     pub user: String,
     /// The sub-command.
     pub start_mode: StartMode,
-    /// Values of `--store`, paths only.
+    /// The paths of its stores. They are absolute if its working directory could be read.
     pub stores: Vec<String>,
     /// `--listen-addr`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

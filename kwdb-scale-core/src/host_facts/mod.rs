@@ -10,6 +10,7 @@
 mod certificates;
 mod machine;
 pub(crate) mod network;
+mod process;
 mod setup;
 mod start;
 mod users;
@@ -25,6 +26,8 @@ pub use machine::{
     Space, System, UNIT, Unit, Writable,
 };
 pub use network::{LocalNetwork, PortState};
+#[doc(hidden)]
+pub use process::{DEFAULT_STORE, Surroundings};
 pub(crate) use setup::Setup;
 pub use start::{Described, Owner, Placement, StartLine};
 pub use users::{DirectoryHold, DirectoryUser};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::Limit;
 use super::network::Reach;
+use super::{Limit, Surroundings};
 use crate::fact::Fact;
 use crate::installation::{Installation, Obstacle};
 use crate::logout::Logout;
@@ -41,6 +41,8 @@ pub(crate) struct Setup {
     pub(crate) unmounted: BTreeSet<String>,
     /// Each directory for exports, with `true` if it is not empty. `None` if the host was not probed.
     pub(crate) exports: Option<Vec<(String, Fact<bool>)>>,
+    /// The further facts about each running node, by process id.
+    pub(crate) processes: BTreeMap<u32, Surroundings>,
     /// The addresses at which the node listens for other nodes, as its flags name them. Empty for a node in a container.
     pub(crate) peer_listeners: Vec<Address>,
     /// The addresses of the DNS names that were looked up on the host. A name that it does not know has none.

@@ -1,8 +1,8 @@
 //! Drafts the configuration of one host from its node's status and start command.
 
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::host_facts::{CertificateDirectory, NodeProcess, UNIT};
-use kwdb_scale_core::kwbase::{PORT, PROGRAM, PROGRAM_IN_CONTAINER, StoreSpec};
+use kwdb_scale_core::host_facts::{CertificateDirectory, DEFAULT_STORE, NodeProcess, Surroundings, UNIT};
+use kwdb_scale_core::kwbase::{PROGRAM, PROGRAM_IN_CONTAINER, StoreSpec};
 use kwdb_scale_core::observation::Node;
 use kwdb_scale_core::ports::HostFacts;
 use kwdb_scale_core::start_command::{BACKGROUND, StartCommand};
@@ -33,6 +33,7 @@ pub(super) struct HostDraft {
     /// The path of the CA's key, if commands on the host can read one.
     pub(super) ca_key: Option<String>,
     is_contained: bool,
+    surroundings: Surroundings,
 }
 
 /// The mechanism that keeps a node's process running.
@@ -45,16 +46,9 @@ enum Keeper {
     Nothing,
 }
 
-/// Returns the owner of the node at this address, or `None` if its process is not found on the host.
-fn keeper(facts: &HostFacts, address: &Address) -> Option<Keeper> {
+/// Returns the owner of a node's process.
+fn keeper(facts: &HostFacts, own: &NodeProcess) -> Option<Keeper> {
     let machine = facts.machine.as_deref()?;
-    let holds = |process: &&NodeProcess| {
-        let mut users = facts.users.known().into_iter().flatten();
-        let is_at = |listens: &Address| listens.port().unwrap_or(PORT) == address.port().unwrap_or(PORT);
-        users.any(|user| user.is_node() && user.pid == process.pid)
-            || process.listen_addr.as_ref().is_some_and(is_at)
-    };
-    let own = machine.processes.known()?.iter().find(holds)?;
     let unit = machine.unit.known().and_then(Option::as_ref);
     let is_installers = unit.is_some_and(|unit| unit.main_pid == Some(own.pid));
     Some(match (&own.unit, &own.container) {
@@ -97,6 +91,7 @@ impl HostDraft {
             notes: Vec::new(),
             ca_key: None,
             is_contained: false,
+            surroundings: Surroundings::default(),
         };
         if is_here {
             found.host.transport = Some(Transport::Local);
@@ -114,7 +109,15 @@ impl HostDraft {
             let why = why.replace(char::is_control, " ");
             found.notes.push(format!("The host could not be inspected: {why}"));
         }
-        let kept = facts.and_then(Fact::known).and_then(|facts| keeper(facts, address));
+
+        let mut kept = None;
+        if let Some(Fact::Known(facts)) = facts
+            && let Some(process) = facts.process_at(address)
+        {
+            kept = keeper(facts, process);
+            found.surroundings = facts.surroundings(process);
+        }
+
         let command = command.filter(|command| !command.args.is_empty());
         let composed = facts
             .and_then(Fact::known)
@@ -229,7 +232,7 @@ impl HostDraft {
                 // They depend on the cluster, not on the host.
                 "insecure" | "join" | "background" => {}
                 "store" => stores.push(StoreSpec::from_flag(&value)),
-                "ts-store" => series.push(value),
+                "ts-store" => series.push(self.surroundings.absolute(&value)),
                 "certs-dir" => self.path(&value, |host, dir| host.certs_dir = Some(dir.into()), false),
                 "pid-file" => self.path(&value, |host, file| host.pid_file = Some(file), false),
                 "listen-addr" => self.set(|host| host.listen_addr = address()),
@@ -251,28 +254,35 @@ impl HostDraft {
                 _ => self.set(|host| host.extra_flags.push(format!("--{name}={value}"))),
             }
         }
+
+        if stores.is_empty() {
+            stores.push(StoreSpec::new(DEFAULT_STORE));
+        }
+        for store in stores.iter_mut().filter(|store| !store.path.is_empty()) {
+            store.path = self.surroundings.absolute(&store.path);
+        }
+
         let is_contained = self.is_contained;
         let why =
             |is_relative: bool| if is_contained { Some(INSIDE) } else { is_relative.then_some(RELATIVE) };
-        if !stores.is_empty() {
-            let why = why(stores.iter().any(|store| !store.path.starts_with('/')));
-            self.set_unless(why, |host| host.stores = Some(stores));
-        }
+        let is_relative = stores.iter().any(|store| !store.path.starts_with('/'));
+        self.set_unless(why(is_relative), |host| host.stores = Some(stores));
         if !series.is_empty() {
             let why = why(series.iter().any(|path| !path.starts_with('/')));
             self.set_unless(why, |host| host.ts_store = series);
         }
     }
 
-    /// Sets a path, or adds it as a comment if it is relative or in a container. With `is_fit`, it need not
-    /// be absolute.
+    /// Sets a path, or adds it as a comment if it is in a container or relative to an unknown directory. With
+    /// `is_fit`, it need not be absolute.
     fn path(&mut self, path: &str, change: impl FnOnce(&mut HostSpec, String), is_fit: bool) {
+        let path = if is_fit { path.to_owned() } else { self.surroundings.absolute(path) };
         let why = match path.starts_with('/') || is_fit {
             _ if self.is_contained => Some(INSIDE),
             true => None,
             false => Some(RELATIVE),
         };
-        self.set_unless(why, |host| change(host, path.to_owned()));
+        self.set_unless(why, |host| change(host, path));
     }
 
     fn set(&mut self, change: impl FnOnce(&mut HostSpec)) {

@@ -79,10 +79,9 @@ fn process_not_found(facts: &HostFacts) -> Option<String> {
 
 /// Finds a unit or container that runs a host's node although no owner is configured. Returns its name, and
 /// the configuration keys that would declare it.
-fn keeper(facts: &HostFacts) -> Option<(String, String)> {
+fn keeper(facts: &HostFacts, node: &Node) -> Option<(String, String)> {
     let machine = facts.machine.as_deref().filter(|machine| machine.owner.is_quit())?;
-    let mut processes = machine.processes.known()?.iter();
-    let own = processes.find(|p| facts.runs_as(p))?;
+    let own = facts.process_at(node.address.known()?)?;
     // The inspection may have reported only the installer's unit, and not the unit of each process.
     let unit = machine.unit.known().and_then(Option::as_ref).filter(|_| !machine.inside);
     let installers = unit.filter(|unit| unit.main_pid == Some(own.pid)).map(|_| UNIT);
@@ -215,7 +214,7 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
                     .retry(Retry::WhenFactChanges(format!("processes of host {host}"))),
             );
         }
-        let Some((keeper, described)) = keeper(facts) else { continue };
+        let Some((keeper, described)) = keeper(facts, node) else { continue };
         let message = format!(
             "the process of node {} belongs to {keeper} of host {host}, but no owner is configured, so the node would be restarted after \
              its stop, at the next boot at the latest",

@@ -3,10 +3,24 @@
 # the command that drains it.
 id=$1 address=$2 status=$3 count=$4 grace=$5 stores=$6 drain=$7
 
-# Succeeds if the process's command line names the node's address, or the address is one of this machine's.
+# Prints the address that a process advertises. Its host and its port each come from --advertise-addr, or else from
+# --listen-addr.
+advertised() {
+  tr '\0=' '\n\n' 2>/dev/null <"/proc/$1/cmdline" | awk '
+    flag != "" {
+      if (match($0, /:[0-9]+$/)) port[flag] = substr($0, RSTART + 1)
+      sub(/:[0-9]*$/, "")
+      host[flag] = $0
+    }
+    { flag = /^--(advertise|listen)-addr$/ ? substr($0, 3, 1) : "" }
+    END { print (host["a"] != "" ? host["a"] : host["l"]) ":" (port["a"] != "" ? port["a"] : port["l"] != "" ? port["l"] : 26257) }'
+}
+
+# Succeeds if the process's command line gives the node's address, or the address is one of this machine's.
 ours() {
   at=$(lower "$address")
   case " $(lower "$(tr '\0' ' ' <"/proc/$1/cmdline" 2>/dev/null)") " in *[=\ ]"$at"[\ ]*) return 0 ;; esac
+  [ "$(lower "$(advertised "$1")")" != "$at" ] || return 0
   h=${at%:*}
   [ "$h" = "$(lower "$(uname -n)")" ] && return 0
   [ "$h" = "$(lower "$(hostname -f 2>/dev/null)")" ] && return 0

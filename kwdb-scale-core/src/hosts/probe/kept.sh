@@ -9,7 +9,18 @@ grouped() {
     done
   done < "$1"
 }
+# Reports the working directory of each node. Only its user and root can read it.
+directories() (
+  for file in $nodes; do
+    process=${file%/cmdline}
+    if cd -P "$process/cwd" 2>/dev/null; then directory=$PWD
+    elif [ "${may_root:-}" = yes ]; then directory=$(bound sudo -n readlink "$process/cwd" 2>/dev/null </dev/null)
+    else continue; fi
+    case $directory in /proc/* | *' (deleted)') ;; /*) emit "Kdirectory ${process##*/} $directory" ;; esac
+  done
+)
 if [ -n "$nodes" ]; then
+  directories
   emit "Kowners $(stat -c '%n %U' $nodes 2>/dev/null)"
   tables= groups=
   for file in $nodes; do

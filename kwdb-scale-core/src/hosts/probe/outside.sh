@@ -105,6 +105,7 @@ if stat -c %a / >/dev/null 2>&1; then
   done
   emit 'Kleft-looked yes'
 fi
+export may_root
 "$@" </dev/null
 code=$?
 # Runs on the machine, whose kernel also knows the processes of its containers.

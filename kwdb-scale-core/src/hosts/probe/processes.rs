@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::items::{SILENT, limit};
-use crate::host_facts::{NodeProcess, text};
+use crate::fact::Fact;
+use crate::host_facts::{DEFAULT_STORE, Limit, NodeProcess, Surroundings, text};
 use crate::start_command::Arguments;
 use crate::topology::Address;
 
@@ -16,8 +17,8 @@ const STARTS: [&str; 3] = ["start", "start-single-replica", "start-single-node"]
 /// [`SEES_ALL`](super::SEES_ALL) must precede it.
 pub(crate) const PROCESSES: &str = include_str!("processes.sh");
 
-/// Reports the user and the limits of each process in `nodes`, and the container or unit that its control
-/// group names.
+/// Reports the user, the working directory and the limits of each process in `nodes`, and the container or unit
+/// that its control group names.
 ///
 /// A login may run in a service too. So a unit counts only for its main process, or if it has none and runs
 /// kwbase. The container in which the script itself runs does not count.
@@ -50,39 +51,72 @@ fn process(file: &str) -> Option<u32> {
     file.strip_prefix("/proc/")?.split('/').next()?.parse().ok()
 }
 
-/// Returns the facts about each running node.
-pub(super) fn processes(items: &[&str]) -> Vec<NodeProcess> {
-    let told = |key: &str| items.iter().find_map(|item| item.strip_prefix(key)).unwrap_or_default();
-    let owners: BTreeMap<u32, &str> = told("Kowners ")
-        .lines()
-        .filter_map(|line| line.split_once(' ').and_then(|(file, user)| Some((process(file)?, user))))
-        .collect();
-    let kept = |key: &str, pid: u32| {
-        let mut values = items.iter().filter_map(|item| item.strip_prefix(key)?.split_once(' '));
-        values.find(|(of, _)| of.parse() == Ok(pid)).map(|(_, value)| text(value))
-    };
-    // `/proc/7/limits:Max open files            1024                 524288               files`
-    let limited = |what: &str, pid: u32| {
-        let row = told("Klimits ").lines().find_map(|line| {
-            let (file, row) = line.split_once(':')?;
-            row.strip_prefix(what).filter(|_| process(file) == Some(pid))
-        });
-        let row = row.map(|row| row.split_whitespace().take(2).collect::<Vec<_>>().join(" "));
-        limit(row.as_deref(), SILENT)
-    };
-    let read = |(pid, words): (u32, Vec<&str>)| {
+/// Returns the facts about each running node, and their surroundings by pid.
+pub(super) fn processes(items: &[&str]) -> (Vec<NodeProcess>, BTreeMap<u32, Surroundings>) {
+    let mut processes = Vec::new();
+    let mut all_surroundings = BTreeMap::new();
+
+    for (pid, words) in command_lines(items) {
         let arguments = Arguments::parse(&words);
-        Some(NodeProcess {
+        let Some(start_mode) = arguments.mode.clone() else { continue };
+        let items = ProcessItems { items, pid };
+
+        let container = items.value("Kin-container ");
+        let surroundings = Surroundings {
+            // A container's directories are not the machine's.
+            directory: if container.is_none() { items.value("Kdirectory ") } else { None },
+            advertised: arguments.address(),
+        };
+        let default_store = arguments.get("store").is_none().then_some(DEFAULT_STORE);
+
+        processes.push(NodeProcess {
             pid,
-            user: text(owners.get(&pid).copied().unwrap_or_default()),
-            start_mode: arguments.mode.clone()?,
-            stores: arguments.stores().map(text).collect(),
+            user: items.user().unwrap_or_default(),
+            start_mode,
+            stores: arguments
+                .stores()
+                .chain(default_store)
+                .map(|path| text(&surroundings.absolute(path)))
+                .collect(),
             listen_addr: arguments.get("listen-addr").map(text).map(Address::new),
-            unit: kept("Kof-unit ", pid),
-            container: kept("Kin-container ", pid),
-            open_files: limited("Max open files", pid),
-            locked_memory: limited("Max locked memory", pid),
-        })
-    };
-    command_lines(items).into_iter().filter_map(read).collect()
+            unit: items.value("Kof-unit "),
+            container,
+            open_files: items.limit("Max open files"),
+            locked_memory: items.limit("Max locked memory"),
+        });
+        all_surroundings.insert(pid, surroundings);
+    }
+    (processes, all_surroundings)
+}
+
+/// The items of [`KEPT`] about one process.
+struct ProcessItems<'a> {
+    items: &'a [&'a str],
+    pid: u32,
+}
+
+impl ProcessItems<'_> {
+    /// Returns the value of the item `KEY PID VALUE`.
+    fn value(&self, key: &str) -> Option<String> {
+        let mut values = self.items.iter().filter_map(|item| item.strip_prefix(key)?.split_once(' '));
+        values.find(|(pid, _)| pid.parse() == Ok(self.pid)).map(|(_, value)| text(value))
+    }
+
+    /// Returns the process's lines of an item that has a file in `/proc` and `separator` at the start of each.
+    fn lines(&self, key: &str, separator: char) -> impl Iterator<Item = &str> {
+        let table = self.items.iter().find_map(|item| item.strip_prefix(key)).unwrap_or_default();
+        let rows = table.lines().filter_map(move |line| line.split_once(separator));
+        rows.filter(|(file, _)| process(file) == Some(self.pid)).map(|(_, rest)| rest)
+    }
+
+    fn user(&self) -> Option<String> {
+        self.lines("Kowners ", ' ').next().map(text)
+    }
+
+    /// Parses a line such as `/proc/7/limits:Max open files    1024    524288    files`.
+    fn limit(&self, name: &str) -> Fact<Limit> {
+        let row = self.lines("Klimits ", ':').find_map(|row| row.strip_prefix(name));
+        let numbers = row.map(|row| row.split_whitespace().take(2).collect::<Vec<_>>().join(" "));
+        limit(numbers.as_deref(), SILENT)
+    }
 }

@@ -109,6 +109,7 @@ fn read_items(
     let of_unit = Launch::read_unit(&out, !question.prefix.is_empty());
     let json = out.one("container").and_then(|line| line.splitn(4, ' ').nth(3));
     let of_container = Launch::of_container(json.unwrap_or_default());
+    let (processes, surroundings) = processes(inner);
     let machine = Machine {
         program: question.program.clone(),
         inside: !question.prefix.is_empty(),
@@ -152,7 +153,7 @@ fn read_items(
         certificates: if secure { directory(question, inner, &within, missing) } else { Fact::Known(None) },
         authority_key: authority_key(question, &within, missing),
         leftovers: leftovers(&out, &within, missing),
-        processes: match (within.one("proc-looked"), processes(inner)) {
+        processes: match (within.one("proc-looked"), processes) {
             (Some("yes"), found) => Fact::Known(found),
             // A visible node is running, even if others may be hidden.
             (Some(_), found) if !found.is_empty() => Fact::Known(found),
@@ -180,6 +181,7 @@ fn read_items(
                 })
                 .collect(),
             unmounted: within.all("unmounted").iter().map(|point| shown(point)).collect(),
+            processes: surroundings,
             exports: Some(exports(question, &within, missing)),
             ..super::launch::setup(&out, &of_unit)
         },

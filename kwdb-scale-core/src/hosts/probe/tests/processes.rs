@@ -35,3 +35,16 @@ fn control_groups_name_the_unit_or_the_container() {
         assert_eq!(kept.collect::<Vec<_>>(), expected, "{shell:?}");
     }
 }
+
+#[test]
+fn stores_are_relative_to_the_working_directory() {
+    for (flags, expected) in [
+        ("", &["/srv/kwdb/kwbase-data"][..]),
+        ("--store=./a\n-s\n../b/\n--store=/c", &["/srv/kwdb/a", "/srv/b", "/c"]),
+        ("--store=type=mem,size=1GiB", &[]),
+    ] {
+        let node = format!("Knodes ==> /proc/7/cmdline <==\nkwbase\nstart\n{flags}");
+        let (found, _) = crate::hosts::probe::processes::processes(&[&node, "Kdirectory 7 /srv/kwdb"]);
+        assert_eq!(found[0].stores, expected);
+    }
+}

@@ -1,0 +1,46 @@
+//! Warnings about the process of a leaving node, which may come back or use other directories than we know.
+
+use super::Problem;
+use crate::assess::Context;
+use crate::fact::Fact;
+use crate::host_facts::{HostFacts, NodeProcess};
+use crate::observation::Node;
+
+/// Returns each leaving node that is alive and whose machine was inspected, with its process if that was found.
+fn leaving<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a Node, &'a HostFacts, Option<&'a NodeProcess>)> {
+    let live = cx.leaving.iter().filter(|node| node.is_live == Fact::Known(true) && !cx.states_gone(node));
+    live.filter_map(|&node| {
+        let facts = cx.obs.hosts.get(cx.hosts.host_of(node)?)?.known()?;
+        let process = facts.process_at(node.address.known()?);
+        facts.machine.is_some().then_some((node, facts, process))
+    })
+}
+
+/// Finds leaving nodes whose process is not on their host, or does not use the configured stores.
+pub(super) fn unseen(cx: &Context<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (node, facts, process) in leaving(cx) {
+        let id = node.id;
+        let host = &facts.host;
+
+        match process {
+            // A configured container is checked by its name, and has paths and ports of its own.
+            _ if facts.by_service && facts.runs_in_container() => {}
+            None => problems.push(
+                Problem::new(format!(
+                    "{id} is alive, but its process is not found on host {host}, so it is unknown if a service restarts it"
+                ))
+                .cure(format!("check that host {host} is the node's machine, and let commands run as root there (sudo = true)")),
+            ),
+            Some(process) if !facts.runs_as(process) && process.container.is_none() => problems.push(
+                Problem::new(format!(
+                    "{id} keeps its data in {}, which is not a store of host {host}, so its disk and exports were not checked",
+                    process.stores.join(", ")
+                ))
+                .cure(format!("give host {host} the absolute path in its stores")),
+            ),
+            Some(_) => {}
+        }
+    }
+    problems
+}

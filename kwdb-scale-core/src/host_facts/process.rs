@@ -1,0 +1,65 @@
+//! Finds the process of a node, and describes where it runs.
+
+use std::path::{Component, Path, PathBuf};
+
+use super::{HostFacts, NodeProcess};
+use crate::topology::{Address, PORT, is_any, with_port};
+
+/// The store of a node without `--store`, relative to its working directory (`defaultStorePath`, server/config.go).
+#[doc(hidden)]
+pub const DEFAULT_STORE: &str = "kwbase-data";
+
+/// The facts about a process that [`NodeProcess`] has no fields for.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Surroundings {
+    /// Its working directory. Only its user and root can read that.
+    pub(crate) directory: Option<String>,
+    /// The address that it advertises, if a flag names the host.
+    pub(crate) advertised: Option<Address>,
+}
+
+impl Surroundings {
+    /// Makes a path of the command line absolute as kwbase does, without following links. Returns it unchanged if
+    /// the working directory is unknown.
+    pub fn absolute(&self, path: &str) -> String {
+        let mut absolute = match &self.directory {
+            Some(directory) if !path.starts_with('/') => PathBuf::from(directory),
+            _ => return path.to_owned(),
+        };
+
+        for component in Path::new(path).components() {
+            if component == Component::ParentDir {
+                absolute.pop();
+            } else if component != Component::CurDir {
+                absolute.push(component);
+            }
+        }
+        absolute.display().to_string()
+    }
+}
+
+impl HostFacts {
+    /// Returns the process of the node that advertises `address`, by its flags or by the configured stores.
+    #[doc(hidden)]
+    pub fn process_at(&self, address: &Address) -> Option<&NodeProcess> {
+        let processes = self.machine.as_deref()?.processes.known()?;
+        let candidates =
+            processes.iter().filter(|process| self.advertises(process, address) || self.runs_as(process));
+        candidates.max_by_key(|process| (self.advertises(process, address), self.runs_as(process)))
+    }
+
+    /// Returns the further facts about a process. A saved observation has none.
+    #[doc(hidden)]
+    pub fn surroundings(&self, process: &NodeProcess) -> Surroundings {
+        self.setup.processes.get(&process.pid).cloned().unwrap_or_default()
+    }
+
+    fn advertises(&self, process: &NodeProcess, address: &Address) -> bool {
+        match self.surroundings(process).advertised {
+            Some(advertised) if !is_any(advertised.host()) => advertised == *address,
+            // The node advertises the name of its machine, so only the port tells it from others there.
+            _ => process.listen_addr.as_ref().and_then(Address::port).unwrap_or(PORT) == with_port(address).1,
+        }
+    }
+}
