@@ -27,7 +27,7 @@ pub use machine::{
 };
 pub use network::{LocalNetwork, PortState};
 #[doc(hidden)]
-pub use process::{DEFAULT_STORE, Surroundings};
+pub use process::{DEFAULT_STORE, OtherService, Surroundings};
 pub(crate) use setup::Setup;
 pub use start::{Described, Owner, Placement, StartLine};
 pub use users::{DirectoryHold, DirectoryUser};

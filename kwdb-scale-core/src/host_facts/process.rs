@@ -1,8 +1,10 @@
 //! Finds the process of a node, and describes where it runs.
 
+use std::fmt;
 use std::path::{Component, Path, PathBuf};
 
 use super::{HostFacts, NodeProcess};
+use crate::quote::quote;
 use crate::topology::{Address, PORT, is_any, with_port};
 
 /// The store of a node without `--store`, relative to its working directory (`defaultStorePath`, server/config.go).
@@ -17,6 +19,43 @@ pub struct Surroundings {
     pub(crate) directory: Option<String>,
     /// The address that it advertises, if a flag names the host.
     pub(crate) advertised: Option<Address>,
+    /// The service in which it runs, unless that can be configured as its owner.
+    pub service: Option<OtherService>,
+}
+
+/// A service that may restart a node, and that an operation does not stop.
+#[doc(hidden)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum OtherService {
+    /// A unit of a user's own service manager.
+    User { unit: String, user: String },
+    /// A unit of the system that may run more than the node.
+    System(String),
+}
+
+impl OtherService {
+    /// Returns what the operator must do to keep a removed node down.
+    pub fn cure(&self) -> String {
+        match self {
+            Self::User { unit, user } => format!(
+                "once the node is empty, run this there in a login of {user}: systemctl --user disable --now {}",
+                quote(unit)
+            ),
+            Self::System(unit) => format!(
+                "if it runs nothing else, configure owner = \"systemd\" and unit = \"{unit}\"; otherwise make sure that it does not \
+                 start the node again"
+            ),
+        }
+    }
+}
+
+impl fmt::Display for OtherService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::User { unit, .. } => write!(f, "the user unit {unit}"),
+            Self::System(unit) => write!(f, "the unit {unit}"),
+        }
+    }
 }
 
 impl Surroundings {

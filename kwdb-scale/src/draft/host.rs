@@ -117,6 +117,12 @@ impl HostDraft {
             kept = keeper(facts, process);
             found.surroundings = facts.surroundings(process);
         }
+        if let Some(service) = &found.surroundings.service {
+            found.notes.push(format!(
+                "The node runs in {service}, which a scale-in does not stop: {}",
+                service.cure()
+            ));
+        }
 
         let command = command.filter(|command| !command.args.is_empty());
         let composed = facts

@@ -489,6 +489,8 @@ static CATALOGUE: &[Check] = table! {
     "process-owner", [REFUSE REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Installed], owner::owners,
         "the unit or container of a node is configured and exists; that of a new node starts it as configured and joins a member; \
          nothing starts a leaving node again", "systemd, or the engine, starts and stops it by that name";
+    "process-service", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], processes::other_services,
+        "no leaving node runs in a user unit, or in a service such as cron that cannot be its owner", "such a service restarted a removed node (observed)";
     "process-unseen", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], processes::unseen,
         "the process of a live leaving node is found on its host, and uses the configured stores", "unknown is never a pass";
     "process-owner-unreported", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], owner::unreported,

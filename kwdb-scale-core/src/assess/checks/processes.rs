@@ -5,6 +5,7 @@ use crate::assess::Context;
 use crate::fact::Fact;
 use crate::host_facts::{HostFacts, NodeProcess};
 use crate::observation::Node;
+use crate::request::Finish;
 
 /// Returns each leaving node that is alive and whose machine was inspected, with its process if that was found.
 fn leaving<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a Node, &'a HostFacts, Option<&'a NodeProcess>)> {
@@ -43,4 +44,22 @@ pub(super) fn unseen(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
     problems
+}
+
+/// Finds leaving nodes that run in a service which their stop leaves alone.
+pub(super) fn other_services(cx: &Context<'_>) -> Vec<Problem> {
+    if cx.request.options.finish != Finish::Stop {
+        return Vec::new();
+    }
+
+    let unowned = leaving(cx).filter(|(_, facts, _)| !facts.by_service);
+    let problems = unowned.filter_map(|(node, facts, process)| {
+        let service = facts.surroundings(process?).service?;
+        let message = format!(
+            "{} runs in {service} of host {}, which may start it again after its stop",
+            node.id, facts.host
+        );
+        Some(Problem::new(message).cure(service.cure()))
+    });
+    problems.collect()
 }

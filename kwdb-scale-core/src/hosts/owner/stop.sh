@@ -20,7 +20,10 @@ advertised() {
 ours() {
   at=$(lower "$address")
   case " $(lower "$(tr '\0' ' ' <"/proc/$1/cmdline" 2>/dev/null)") " in *[=\ ]"$at"[\ ]*) return 0 ;; esac
-  [ "$(lower "$(advertised "$1")")" != "$at" ] || return 0
+  # The process may be a start script. `holds_the_stores` checks that it runs the holder.
+  for p in "$1" $([ -z "$stores" ] || holders "$stores" | sed -n 's/^node \([0-9]*\) .*/\1/p'); do
+    [ "$(lower "$(advertised "$p")")" != "$at" ] || return 0
+  done
   h=${at%:*}
   [ "$h" = "$(lower "$(uname -n)")" ] && return 0
   [ "$h" = "$(lower "$(hostname -f 2>/dev/null)")" ] && return 0

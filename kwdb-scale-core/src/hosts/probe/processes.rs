@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::items::{SILENT, limit};
 use crate::fact::Fact;
-use crate::host_facts::{DEFAULT_STORE, Limit, NodeProcess, Surroundings, text};
+use crate::host_facts::{DEFAULT_STORE, Limit, NodeProcess, OtherService, Surroundings, text};
 use crate::start_command::Arguments;
 use crate::topology::Address;
 
@@ -20,8 +20,9 @@ pub(crate) const PROCESSES: &str = include_str!("processes.sh");
 /// Reports the user, the working directory and the limits of each process in `nodes`, and the container or unit
 /// that its control group names.
 ///
-/// A login may run in a service too. So a unit counts only for its main process, or if it has none and runs
-/// kwbase. The container in which the script itself runs does not count.
+/// A unit owns a node that is its main process or runs under its start script, or if it has no main process and runs
+/// kwbase. Any other service, such as cron or a supervisor, is reported apart, because stopping it would end more
+/// than the node. The container in which the script itself runs does not count.
 pub(super) const KEPT: &str = include_str!("kept.sh");
 
 /// Returns the arguments of each node by its pid, from the item of [`PROCESSES`]. An argument with a line
@@ -66,6 +67,7 @@ pub(super) fn processes(items: &[&str]) -> (Vec<NodeProcess>, BTreeMap<u32, Surr
             // A container's directories are not the machine's.
             directory: if container.is_none() { items.value("Kdirectory ") } else { None },
             advertised: arguments.address(),
+            service: items.other_service(),
         };
         let default_store = arguments.get("store").is_none().then_some(DEFAULT_STORE);
 
@@ -107,6 +109,13 @@ impl ProcessItems<'_> {
         let table = self.items.iter().find_map(|item| item.strip_prefix(key)).unwrap_or_default();
         let rows = table.lines().filter_map(move |line| line.split_once(separator));
         rows.filter(|(file, _)| process(file) == Some(self.pid)).map(|(_, rest)| rest)
+    }
+
+    fn other_service(&self) -> Option<OtherService> {
+        match self.value("Kin-user-service ") {
+            Some(unit) => Some(OtherService::User { unit, user: self.user().unwrap_or_default() }),
+            None => self.value("Kin-service ").map(OtherService::System),
+        }
     }
 
     fn user(&self) -> Option<String> {

@@ -13,6 +13,9 @@ fn control_groups_name_the_unit_or_the_container() {
         "0::/user.slice/user-0.slice/session-3.scope\n".to_owned(),
         format!("0::/system.slice/docker-{id}.scope\n"),
         format!("5:cpu:/\n4:memory:/docker/{id}\n0::/system.slice/containerd.service\n"),
+        "0::/system.slice/supervisor.service\n".to_owned(),
+        "3:pids:/user.slice/user@1000.service\n0::/user.slice/user@1000.service/app.slice/db.service\n"
+            .to_owned(),
     ];
     let mut nodes = Vec::new();
     for (pid, text) in (1..).zip(groups) {
@@ -20,7 +23,11 @@ fn control_groups_name_the_unit_or_the_container() {
         nodes.push(scratch.path(&format!("{pid}/cmdline")));
     }
     nodes.push(scratch.path("ended/cmdline"));
-    scratch.file("bin/systemctl", "#!/bin/sh\necho MainPID=1\n", 0o755);
+    scratch.file(
+        "bin/systemctl",
+        "#!/bin/sh\ncase $* in *kaiwudb*) echo MainPID=1 ;; *) echo MainPID=99 ;; esac\n",
+        0o755,
+    );
     for shell in shells() {
         let script = format!("PATH=$0:$PATH nodes=$*\n{COMMON}{KEPT}");
         let mut command = Command::new(shell[0]);
@@ -31,6 +38,8 @@ fn control_groups_name_the_unit_or_the_container() {
             "Kof-unit 1 kaiwudb.service",
             &format!("Kin-container 4 {id}"),
             &format!("Kin-container 5 {id}"),
+            "Kin-service 6 supervisor.service",
+            "Kin-user-service 7 db.service",
         ];
         assert_eq!(kept.collect::<Vec<_>>(), expected, "{shell:?}");
     }
