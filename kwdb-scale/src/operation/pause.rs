@@ -42,7 +42,8 @@ impl Cluster {
 
     /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever process it runs. Another machine can be reached only through a shared
     /// [store](crate::ClusterBuilder::store).
-    /// Returns when its journal has the request, which is after its current action, or when it has ended.
+    /// Returns when its journal has the request, which is after its current action, or when it has ended. No other operation is
+    /// paused in its place.
     ///
     /// If the future is dropped after its first poll, the request stands, but it may not be in the journal yet.
     ///
@@ -60,17 +61,19 @@ impl Cluster {
     /// if it removes dead nodes, is being undone, does not react, or is interrupted before it records the request.
     pub async fn suspend_running(&self, past: &Past) -> Result<(), Error> {
         may_suspend(past.ledger())?;
-        match self.running_here() {
-            Some(operation) => operation.suspend()?,
-            None if self.progress().await?.is_some_and(|running| running.id != past.id()) => {}
-            None => match self.store() {
+        if let Some(operation) = self.running_here_as(past) {
+            operation.suspend()?;
+        } else if self.runs_elsewhere(past).await? {
+            // The request goes to whichever operation holds the lock.
+            match self.store() {
                 Some(store) => store.request_pause().await.map_err(|e| refuse(e.chain()))?,
                 None => self.ask_other_process().await?,
-            },
+            }
         }
+
         // Each action of the operation has a deadline.
         loop {
-            let is_running = self.running_here().is_some()
+            let is_running = self.running_here_as(past).is_some()
                 || matches!(self.progress().await, Ok(Some(running)) if running.id == past.id());
             let now =
                 Past::read(&*self.0.journals, past.id()).await.map_err(|e| Error::port("the journals", e))?;
@@ -88,6 +91,14 @@ impl Cluster {
             }
             sleep(POLL).await;
         }
+    }
+
+    fn running_here_as(&self, past: &Past) -> Option<Operation> {
+        self.running_here().filter(|operation| operation.id() == past.id())
+    }
+
+    async fn runs_elsewhere(&self, past: &Past) -> Result<bool, Error> {
+        Ok(self.recent_history().await?.get(past.id()).is_some_and(|now| now.why() == Some(Why::Running)))
     }
 
     async fn ask_other_process(&self) -> Result<(), Error> {

@@ -260,3 +260,16 @@ async fn pause_waits_until_an_empty_node_is_confirmed_empty() {
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
     assert!(cluster.observe().await.unwrap().nodes[&NodeId(4)].is_drained());
 }
+
+#[tokio::test]
+async fn request_for_an_ended_operation_does_not_pause_the_running_one() {
+    let cluster = Cluster::simulated(&World::started(6));
+    let plan = cluster.plan_within(Change::remove(["n6"]), PATIENCE).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    let ended = newest(&cluster).await;
+
+    let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
+    let running = cluster.start(plan).await.unwrap();
+    cluster.suspend_running(&ended).await.unwrap();
+    running.wait().await.unwrap();
+}
