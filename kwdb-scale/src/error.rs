@@ -76,6 +76,8 @@ pub enum ErrorReason {
     UndoRefused,
     /// A journal that the call depends on cannot be read. [`History::damaged`](crate::History::damaged) lists these.
     JournalDamaged,
+    /// The operation was paused, stopped or undone after it was listed as [unfinished](crate::Unfinished). List it again.
+    Outdated,
 }
 
 /// All findings of the checks, of which at least one is a refusal.

@@ -49,12 +49,15 @@ impl Cluster {
         if history.operations().all(|past| past.ledger().ended.is_some()) {
             return history;
         }
-        if let Ok(Some(running)) = self.progress().await {
-            return history.with_running(|past| past.id() == running.id);
-        }
-        // The label of the lock contains the id of the plan.
-        let holder = self.ports().lock.holder().await.ok().flatten().unwrap_or_default();
-        history.with_running(|past| holder.contains(&past.ledger().plan.id))
+
+        let history = if let Ok(Some(running)) = self.progress().await {
+            history.with_running(|past| past.id() == running.id)
+        } else {
+            // The label of the lock contains the id of the plan.
+            let holder = self.ports().lock.holder().await.ok().flatten().unwrap_or_default();
+            history.with_running(|past| holder.contains(&past.ledger().plan.id))
+        };
+        history.with_late_ends(&*self.0.journals).await
     }
 
     pub(crate) async fn history_of(&self, cluster: &ClusterId) -> Result<History, Error> {

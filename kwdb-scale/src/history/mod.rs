@@ -78,6 +78,8 @@ pub struct Past {
     steps: Vec<PastStep>,
     resumed: Vec<Resumption>,
     is_running: bool,
+    /// The number of its records that pause, stop or undo it.
+    halts: usize,
 }
 
 /// A resumption of an operation.
@@ -178,6 +180,7 @@ impl Past {
             steps,
             resumed,
             is_running: false,
+            halts: records.iter().filter(|entry| halts(&entry.record)).count(),
         }))
     }
 
@@ -247,6 +250,11 @@ impl Past {
         if self.is_running { Some(Why::Running) } else { Why::of(&self.ledger) }
     }
 
+    /// Returns `true` if a pause, a stop or an undo was recorded after `earlier` was read.
+    pub(crate) fn was_halted_since(&self, earlier: &Self) -> bool {
+        self.halts > earlier.halts
+    }
+
     fn state(&self) -> State {
         match &self.ledger.ended {
             Some(End::Done(_) | End::Undone(_)) => State::Over,
@@ -254,6 +262,15 @@ impl Past {
             Some(End::Stopped(stopped)) if stopped.reason.is_final() => State::Over,
             _ => State::Unfinished,
         }
+    }
+}
+
+/// Returns `true` for a record of a pause, a stop or an undo. A shutdown only interrupts an operation.
+fn halts(record: &Record) -> bool {
+    match record {
+        Record::CancelAsked { .. } | Record::Suspending { .. } | Record::ResumedTo { .. } => true,
+        Record::Ended { end: End::Stopped(stopped) } => stopped.reason != StopReason::Shutdown,
+        _ => false,
     }
 }
 
@@ -411,6 +428,22 @@ impl History {
             {
                 Arc::make_mut(past).is_running = true;
                 break;
+            }
+        }
+        self
+    }
+
+    /// Reads the journals again that have no end although their operation does not run. It may have ended just
+    /// after the first read.
+    pub(crate) async fn with_late_ends(mut self, journals: &dyn Journals) -> Self {
+        for entry in &mut self.0 {
+            if let Entry::Operation(past) = entry
+                && past.ledger.ended.is_none()
+                && !past.is_running
+                && let Ok(Some(now)) = Past::read(journals, &past.id).await
+                && now.ledger.ended.is_some()
+            {
+                *past = Arc::new(now);
             }
         }
         self

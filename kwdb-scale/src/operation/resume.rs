@@ -23,6 +23,8 @@ use crate::review::OwnInputs;
 pub struct ResumeOptions {
     by: Option<String>,
     ignore_streams: bool,
+    /// The caller has decided from the state in which it listed the operation.
+    pub(super) needs_listed_state: bool,
 }
 
 impl ResumeOptions {
@@ -39,6 +41,9 @@ impl ResumeOptions {
 
 impl Cluster {
     /// Resumes an operation as a task. If an undo or a suspension has begun, completes that instead.
+    ///
+    /// This also ends a pause that began after `past` was read. A service that resumes by itself should call
+    /// [`Unfinished::resume`](crate::Unfinished::resume), which refuses then.
     ///
     /// If the future is dropped, the task does not start and the lock is released. If the journal already has the request, the operation is
     /// listed as [interrupted](Why::Interrupted), even if it was paused before.
@@ -134,6 +139,10 @@ impl Cluster {
         let is_repair = ledger.plan.request.operation.is_gone()
             || self.bypasses_store() && purpose == Some(Purpose::Undo);
         let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), is_repair).await?;
+        if options.needs_listed_state {
+            lock.unlock_on_error(self.must_be_as_listed(past)).await?;
+        }
+
         let Reopened { mut operation, ports, observation } =
             lock.unlock_on_error(self.reopen(past, purpose, &by, lock.clone())).await?;
         if let Some(observation) = &observation {
@@ -152,6 +161,21 @@ impl Cluster {
             Run { id, operation, lock, clock, means, began, progressed, by, notes: Vec::new() },
             self,
         ))
+    }
+
+    /// Fails if the operation was halted after it was listed. The caller holds the lock, so that cannot change.
+    async fn must_be_as_listed(&self, listed: &Past) -> Result<(), Error> {
+        let now =
+            Past::read(&*self.0.journals, listed.id()).await.map_err(|e| Error::port("the journals", e))?;
+        // The executor reports an operation that has ended.
+        if !now.is_some_and(|now| now.why().is_some() && now.was_halted_since(listed)) {
+            return Ok(());
+        }
+
+        let why =
+            "it was paused, stopped or undone after it was listed; list the unfinished operations again";
+        let error = PortError::new(PortErrorKind::Denied, why).with_tag(ErrorReason::Outdated);
+        Err(Error::port(format!("operation {} is not resumed", listed.id()), error))
     }
 
     /// Records that an operation is resumed, and creates its executor.

@@ -83,19 +83,20 @@ impl Unfinished {
         &self.past
     }
 
-    /// Resumes it as a task.
+    /// Resumes it as a task, unless it was paused, stopped or undone after it was listed.
     ///
     /// # Errors
-    /// See [`Cluster::resume`].
+    /// Fails with [`Outdated`](crate::ErrorReason::Outdated) in that case. See also [`Cluster::resume`].
     pub async fn resume(self) -> Result<Operation, Error> {
-        self.cluster.resume(&self.past).await
+        self.resume_with(ResumeOptions::default()).await
     }
 
     /// Like [`resume`](Self::resume), with options.
     ///
     /// # Errors
-    /// See [`Cluster::resume`].
-    pub async fn resume_with(self, options: ResumeOptions) -> Result<Operation, Error> {
+    /// See [`resume`](Self::resume).
+    pub async fn resume_with(self, mut options: ResumeOptions) -> Result<Operation, Error> {
+        options.needs_listed_state = true;
         self.cluster.resume_with(&self.past, options).await
     }
 

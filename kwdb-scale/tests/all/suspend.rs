@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use kwdb_scale::core::execute::{End, JournalRecord, Operation, Ports, StopReason};
 use kwdb_scale::core::plan::Plan;
-use kwdb_scale::core::ports::{Journal, PortError, PortErrorKind, async_trait};
+use kwdb_scale::core::ports::{Journal, LockGuard, OperationLock, PortError, PortErrorKind, async_trait};
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{SimHost, TableSpec, World};
-use kwdb_scale::{Change, Cluster, Error, Past, Why};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, ErrorReason, Past, Why};
 
 use crate::large::{PATIENCE, settings, until, world};
 
@@ -272,4 +272,65 @@ async fn request_for_an_ended_operation_does_not_pause_the_running_one() {
     let running = cluster.start(plan).await.unwrap();
     cluster.suspend_running(&ended).await.unwrap();
     running.wait().await.unwrap();
+}
+
+async fn emptying_n6(cluster: &Cluster) -> kwdb_scale::Operation {
+    let operation = cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
+    until(&operation, |progress| progress.replicas.is_some()).await;
+    operation
+}
+
+#[tokio::test]
+async fn listed_operation_is_not_resumed_after_a_person_has_halted_it() {
+    let scene = six();
+    for halted in [Why::Suspended, Why::Paused] {
+        let cluster = Cluster::simulated(&scene.fork());
+        emptying_n6(&cluster).await;
+        cluster.simulate_crash().await;
+        let listed = cluster.unfinished().await.unwrap().remove(0);
+
+        // Another interruption does not outdate the listing.
+        listed.clone().resume().await.unwrap();
+        cluster.shutdown().await;
+        let operation = listed.clone().resume().await.unwrap();
+
+        if halted == Why::Suspended {
+            operation.suspend().unwrap();
+        } else {
+            operation.stop().await.unwrap_err();
+        }
+        operation.wait().await.unwrap_err();
+        assert_eq!(listed.resume().await.unwrap_err().reason(), Some(ErrorReason::Outdated));
+
+        let listed = cluster.unfinished().await.unwrap().remove(0);
+        assert_eq!(listed.why(), halted);
+        listed.resume().await.unwrap().wait().await.unwrap();
+    }
+}
+
+/// A lock whose holder pauses just before the lock is read.
+#[derive(Debug)]
+struct PausesWhenRead(kwdb_scale::Operation);
+
+#[async_trait]
+impl OperationLock for PausesWhenRead {
+    async fn acquire(&self, _label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        panic!("a listing takes no lock")
+    }
+
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        self.0.suspend().unwrap();
+        self.0.wait().await.unwrap_err();
+        Ok(None)
+    }
+}
+
+#[tokio::test]
+async fn operation_that_pauses_during_the_listing_is_not_listed_as_interrupted() {
+    let world = six();
+    let lock = Arc::new(PausesWhenRead(emptying_n6(&Cluster::simulated(&world)).await));
+    let service = ClusterBuilder::simulated(&world).ports(move |ports| Ports { lock: lock.clone(), ..ports });
+
+    let listed = service.build().await.unwrap().unfinished().await.unwrap().remove(0);
+    assert_eq!(listed.why(), Why::Suspended);
 }
