@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use kwdb_scale_core::assess::{Finding, catalogue};
-use kwdb_scale_core::execute::{JournalRecord, Ports, Record};
+use kwdb_scale_core::execute::Ports;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::ports::{HostTransport, Journals, SharedStore};
 use kwdb_scale_core::request::Request;
-use kwdb_scale_core::topology::{Address, HostName};
+use kwdb_scale_core::topology::HostName;
 use kwdb_scale_local::{FileJournals, LocalTransport};
 use kwdb_scale_sql::Secure;
 
@@ -18,6 +18,7 @@ use crate::access::{Access, Hosts};
 use crate::cluster::{Cluster, Extras};
 use crate::error::Error;
 use crate::hooks::{Hooks, Runner};
+use crate::identity::{Configured, last_members};
 use crate::spec::{self, ClusterSpec, Resolved, Source, SpecError};
 use crate::store::Store;
 
@@ -254,7 +255,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Validates the configuration, reads the files that it names, and returns the cluster. Does not connect to it.
+    /// Validates the configuration, reads the files that it names, and returns the cluster. Does not connect to it, but reads
+    /// the shared store if there is one.
     ///
     /// # Errors
     /// Returns [`Error::Spec`] if the configuration is invalid.
@@ -277,7 +279,8 @@ impl ClusterBuilder {
             self.store.get_or_insert(Arc::new(store));
         }
         let journals = self.choose_journals(Arc::new(FileJournals::in_dir(resolved.journal.clone())));
-        let last = last_members(&*journals).await;
+        let configured = Configured::new(&resolved.seeds, &resolved.inventory());
+        let last = last_members(&*journals, self.extras.store.as_ref(), &configured).await;
         if !self.extras.wrap.is_empty() {
             // The caller's ports may replace all access to hosts. This transport knows no host.
             self.transport.get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));
@@ -302,7 +305,7 @@ impl ClusterBuilder {
     fn choose_journals(&mut self, default: Arc<dyn Journals>) -> Arc<dyn Journals> {
         let (is_bypassed, local) = (self.journals.is_some(), self.journals.take().unwrap_or(default));
         let Some(shared) = self.store.take() else { return local };
-        Arc::new(self.extras.store.insert(Store { shared, local, is_bypassed }).clone())
+        Arc::new(self.extras.store.insert(Store::new(shared, local, is_bypassed)).clone())
     }
 
     fn resolve(&self) -> Result<Resolved, Error> {
@@ -337,18 +340,4 @@ fn is_check(name: &str) -> Result<(), Error> {
             Err(Error::Spec(SpecError::of(None, what)))
         }
     }
-}
-
-/// Number of recent journals that [`last_members`] searches.
-const JOURNALS: usize = 3;
-
-/// Returns the SQL addresses of the remaining members of the last operation, for use as fallback seeds.
-/// Returns an empty list if no journal can be read.
-async fn last_members(journals: &dyn Journals) -> Vec<Address> {
-    for id in journals.recent(JOURNALS).await.unwrap_or_default().iter().rev().take(JOURNALS) {
-        if let Ok(Some(JournalRecord { record: Record::Begun { plan }, .. })) = journals.first(id).await {
-            return plan.gateways.iter().map(|gateway| gateway.sql_address.clone()).collect();
-        }
-    }
-    Vec::new()
 }

@@ -109,9 +109,9 @@ impl Cluster {
         self.customize(self.0.access.reading())
     }
 
-    /// Returns the shared store, if there is one.
+    /// Returns the shared store, if there is one and it has not turned out to be [another cluster's](Self::check_store).
     pub fn store(&self) -> Option<&Arc<dyn SharedStore>> {
-        self.0.extras.store.as_ref().map(|store| &store.shared)
+        self.0.extras.store.as_ref()?.shared()
     }
 
     fn customize(&self, mut ports: Ports) -> Ports {

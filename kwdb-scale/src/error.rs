@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Deref;
 
-use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::plan::{Refusal as CoreRefusal, Violation};
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
@@ -182,6 +182,12 @@ impl Error {
 
     pub(crate) fn port(what: impl Into<String>, error: PortError) -> Self {
         Self::Port { what: what.into(), error }
+    }
+
+    /// Creates an [`Error::Refused`] with one finding.
+    pub(crate) fn refused(check: &str, message: &str, cure: &str, cures: Vec<Cure>) -> Self {
+        let finding = Finding::new(check, Severity::Refuse, message).cure(cure);
+        Self::Refused(Refusal::with_cures(vec![finding], cures))
     }
 
     /// Creates an [`Error::Unreadable`].

@@ -41,7 +41,9 @@ impl Cluster {
     /// # Errors
     /// Returns [`Error::Unreadable`] if the cluster's id cannot be read, and [`Error::Port`] if the journals cannot be listed.
     pub async fn history(&self) -> Result<History, Error> {
-        Ok(self.with_running(self.history_of(&self.id().await?).await?).await)
+        let id = self.id().await?;
+        self.identify_store().await;
+        Ok(self.with_running(self.history_of(&id).await?).await)
     }
 
     /// Marks the running operation, whose journal looks like that of an interrupted one.

@@ -127,6 +127,7 @@ mod draft;
 mod error;
 mod history;
 mod hooks;
+mod identity;
 mod journals;
 mod operation;
 mod plan;

@@ -149,6 +149,7 @@ impl Cluster {
     pub async fn status_of(&self, observation: &Observation) -> Status {
         let mut status = Status::new(self.label(), &self.inventory(), observation, self.policy());
         let mut unknown = |error: Error| status.unknown.push(format!("operations: {error}"));
+        self.check_store().await.unwrap_or_else(&mut unknown);
         let running = self.progress().await.map_err(&mut unknown).ok().flatten();
         let mut history = self.recent_history().await.map_err(unknown).unwrap_or_default();
         if let Some(cluster) = observation.cluster_id.known() {

@@ -3,25 +3,55 @@
 //! Local journals stay visible: they may be older than the store, or come from a repair during its outage.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use kwdb_scale_core::execute::JournalRecord;
 use kwdb_scale_core::ports::{
     Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind, SharedStore,
 };
+use kwdb_scale_core::topology::ClusterId;
 
 /// The journals of a shared store and of this machine, as one list.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
-    pub(crate) shared: Arc<dyn SharedStore>,
-    pub(crate) local: Arc<dyn Journals>,
+    shared: Arc<dyn SharedStore>,
+    local: Arc<dyn Journals>,
     /// `true` if the caller chose `local` for new journals. An outage of the store is then tolerated, and only
     /// repairs may start.
     pub(crate) is_bypassed: bool,
+    owner: Arc<OnceLock<Owner>>,
+}
+
+/// The cluster whose journals a shared store holds.
+#[derive(Debug)]
+pub(crate) enum Owner {
+    This,
+    Other(ClusterId),
 }
 
 impl Store {
+    pub(crate) fn new(shared: Arc<dyn SharedStore>, local: Arc<dyn Journals>, is_bypassed: bool) -> Self {
+        Self { shared, local, is_bypassed, owner: Arc::default() }
+    }
+
+    pub(crate) fn owner(&self) -> Option<&Owner> {
+        self.owner.get()
+    }
+
+    /// Records the owner, unless another task was first.
+    pub(crate) fn set_owner(&self, owner: Owner) {
+        self.owner.get_or_init(|| owner);
+    }
+
+    /// Returns the shared store, unless it is known to be another cluster's.
+    pub(crate) fn shared(&self) -> Option<&Arc<dyn SharedStore>> {
+        match self.owner() {
+            Some(Owner::Other(_)) => None,
+            Some(Owner::This) | None => Some(&self.shared),
+        }
+    }
+
     /// Returns `true` if this machine has the journal, even a damaged one.
     pub(crate) async fn is_local(&self, id: &str) -> bool {
         !matches!(self.local.first(id).await, Ok(None))
@@ -29,7 +59,8 @@ impl Store {
 
     /// Returns the lock of the store. `local` stands in for it in a repair that bypasses the store.
     pub(crate) fn lock(&self, local: Arc<dyn OperationLock>) -> Arc<dyn OperationLock> {
-        Arc::new(Lock { shared: self.shared.clone(), fallback: self.is_bypassed.then_some(local) })
+        let Some(shared) = self.shared().cloned() else { return local };
+        Arc::new(Lock { shared, fallback: self.is_bypassed.then_some(local) })
     }
 
     fn merge(
@@ -47,23 +78,28 @@ impl Store {
 #[deny(clippy::missing_trait_methods)]
 impl Journals for Store {
     async fn list(&self) -> Result<Vec<String>, PortError> {
-        self.merge(self.local.list().await?, self.shared.list().await)
+        let local = self.local.list().await?;
+        let Some(shared) = self.shared() else { return Ok(local) };
+        self.merge(local, shared.list().await)
     }
 
     async fn recent(&self, count: usize) -> Result<Vec<String>, PortError> {
-        self.merge(self.local.recent(count).await?, self.shared.recent(count).await)
+        let local = self.local.recent(count).await?;
+        let Some(shared) = self.shared() else { return Ok(local) };
+        self.merge(local, shared.recent(count).await)
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
-        let is_local = self.is_local(id).await
-            || self.is_bypassed && !matches!(self.shared.first(id).await, Ok(Some(_)));
-        if is_local { self.local.open(id).await } else { self.shared.open(id).await }
+        let Some(shared) = self.shared() else { return self.local.open(id).await };
+        let is_local =
+            self.is_local(id).await || self.is_bypassed && !matches!(shared.first(id).await, Ok(Some(_)));
+        if is_local { self.local.open(id).await } else { shared.open(id).await }
     }
 
     async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError> {
-        match self.local.first(id).await? {
-            None => self.shared.first(id).await,
-            first => Ok(first),
+        match (self.local.first(id).await?, self.shared()) {
+            (None, Some(shared)) => shared.first(id).await,
+            (first, _) => Ok(first),
         }
     }
 }

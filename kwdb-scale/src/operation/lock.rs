@@ -71,6 +71,13 @@ impl LockGuard for HeldLock {
 impl Cluster {
     /// Takes the lock. A repair does not wait for the action of a holder that has died.
     pub(super) async fn lock(&self, label: &str, is_repair: bool) -> Result<Arc<HeldLock>, Error> {
+        if is_repair {
+            // A repair must neither wait for the lock of another cluster, nor take it.
+            self.identify_store().await;
+        } else {
+            self.check_store().await?;
+        }
+
         let lock = self.ports().lock;
         let guard = if is_repair { lock.acquire_for_repair(label) } else { lock.acquire(label) };
         guard.await.map(|guard| Arc::new(HeldLock(guard.into()))).map_err(|e| self.lock_error(e))

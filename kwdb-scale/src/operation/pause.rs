@@ -64,6 +64,7 @@ impl Cluster {
         if let Some(operation) = self.running_here_as(past) {
             operation.suspend()?;
         } else if self.runs_elsewhere(past).await? {
+            self.must_own(past).await?;
             // The request goes to whichever operation holds the lock.
             match self.store() {
                 Some(store) => store.request_pause().await.map_err(|e| refuse(e.chain()))?,

@@ -8,7 +8,6 @@ use kwdb_scale_core::execute::Operation as CoreOperation;
 use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::ports::{Journal, Ports, SettingsControl};
 use kwdb_scale_core::request::Request;
-use kwdb_scale_core::topology::ClusterId;
 use kwdb_scale_local::operator;
 
 use super::handle::{Operation, Run};
@@ -102,7 +101,7 @@ impl Cluster {
             let message =
                 "a local journal is only for removing dead nodes, because other machines use the store";
             let cure = "leave out the journal directory, and wait for the store if it is down";
-            return Err(refusal("store", message, cure, vec![Cure::Person(cure.to_owned())]));
+            return Err(Error::refused("store", message, cure, vec![Cure::Person(cure.to_owned())]));
         }
         let certified = plan.steps.iter().filter_map(|step| match step {
             Step::Certify { host, .. } => Some(host),
@@ -139,7 +138,7 @@ impl Cluster {
         });
         let message = format!("the plan's hooks ({planned}) differ from the configured ones ({configured})");
         let cure = "make the plan again, or configure its hooks";
-        Err(refusal("hooks", &message, cure, vec![Cure::Person(cure.to_owned())]))
+        Err(Error::refused("hooks", &message, cure, vec![Cure::Person(cure.to_owned())]))
     }
 
     /// Repeats the caller's checks and, if `configuration` is `true`, the checks of the configuration. Their
@@ -174,14 +173,6 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) async fn must_be(&self, wanted: &ClusterId) -> Result<(), Error> {
-        let found = self.id().await?;
-        if found == *wanted {
-            return Ok(());
-        }
-        Err(Error::OtherCluster { wanted: wanted.clone(), found, description: self.0.access.name() })
-    }
-
     pub(super) fn bypasses_store(&self) -> bool {
         self.0.extras.store.as_ref().is_some_and(|store| store.is_bypassed)
     }
@@ -195,7 +186,7 @@ impl Cluster {
                 let message =
                     format!("the {goal} has not ended, and only this machine has its journal ({id})");
                 let cures = vec![Cure::Resume(id.clone()), Cure::Undo(id)];
-                return Err(refusal("store", &message, "resume or undo it first", cures));
+                return Err(Error::refused("store", &message, "resume or undo it first", cures));
             }
         }
         Ok(())
@@ -246,11 +237,4 @@ impl Cluster {
             let _ = operation.shutdown().await;
         }
     }
-}
-
-fn refusal(check: &str, message: &str, cure: &str, cures: Vec<Cure>) -> Error {
-    Error::Refused(Refusal::with_cures(
-        vec![Finding::new(check, Severity::Refuse, message).cure(cure)],
-        cures,
-    ))
 }

@@ -148,6 +148,10 @@ impl Cluster {
     /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need.
     async fn review_once(&self, request: &Request) -> Result<Review, Error> {
         let observation = self.observe_request(request).await?;
+        if !for_observation(request, &observation).operation.is_gone() {
+            self.check_store().await?;
+        }
+
         let mut assessment = self.assess(&observation, request).await;
         let (plan, cures) = match self.plan_of(&observation, request, &assessment).await {
             Ok(plan) => (Some(plan), Vec::new()),

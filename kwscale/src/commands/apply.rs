@@ -116,6 +116,8 @@ async fn is_free(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
 /// Opens the cluster, with the journals that `--journal` names.
 async fn cluster_with(global: &Global, given: Option<&Path>) -> Result<(Cluster, JournalPlace), Failure> {
     let cluster = open_with(global, given).await?;
+    // This decides where the journals are. It must not refuse a repair, and the library refuses anything else.
+    let _ = cluster.check_store().await;
     let journals = JournalPlace::new(&cluster, given);
     Ok((cluster, journals))
 }
@@ -224,7 +226,14 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     }
     let (cluster, journals) = cluster_with(global, dir).await?;
     let survey = survey(global, &cluster, journals).await?;
-    let past = to_resume(&survey, named).await?;
+    let past = match to_resume(&survey, named).await {
+        Ok(past) => past,
+        Err(missing) => {
+            // The operation may be in a store that is left alone.
+            cluster.check_store().await?;
+            return Err(missing);
+        }
+    };
     let ledger = past.ledger();
     let plan = &ledger.plan;
     is_free(global, &cluster).await?;

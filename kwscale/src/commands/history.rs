@@ -259,6 +259,7 @@ fn words(past: &Past) -> &'static str {
 
 pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
+    cluster.check_store().await?;
     let mut record = Record::read_all(global, args.journal.as_deref(), &cluster).await?;
     record.survey.history = of_one(ui, &cluster, record.survey.history).await;
     for journal in record.survey.history.damaged() {

@@ -18,6 +18,7 @@ const POLL: Duration = Duration::from_millis(200);
 pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<Exit, Failure> {
     let journal = args.journal.as_deref().and_then(directory_of);
     let cluster = open_with(global, journal).await?;
+    cluster.check_store().await?;
     let mut record = Record::read(global, journal, &cluster).await?;
     record.survey.ask(&cluster).await;
     let history = &record.survey.history;

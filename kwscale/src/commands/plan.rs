@@ -229,7 +229,9 @@ async fn review(
     let cluster = open(global).await?;
     let change = Change::from(options.goal(change)).options(options.options());
     let patience = options.wait_healthy.and_then(|wait| wait.try_into().ok()).unwrap_or_default();
-    if let Ok(Some(snapshot)) = cluster.progress().await {
+    if cluster.check_store().await.is_ok()
+        && let Ok(Some(snapshot)) = cluster.progress().await
+    {
         let watch = command(global, "watch");
         ui.say(format_args!("another operation is running: {}; follow it with {watch}", running(&snapshot)));
     }

@@ -39,6 +39,7 @@ pub(crate) fn last_event(ui: &Ui, exit: Exit, snapshot: Option<&Snapshot>) {
 
 pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
+    cluster.check_store().await?;
     // Both streams have all events from the start. One is displayed, and the other yields the result.
     let (shown, heard) = (cluster.follow().await?, cluster.follow().await?);
     let mut last = None;

@@ -169,6 +169,11 @@ const SLOW: &[Entry] = &[
         "every_change_works_with_non_default_configuration",
         configured::every_change_works_with_non_default_configuration,
     ),
+    sim_only(
+        "store_of_another_cluster_is_left_alone",
+        store::store_of_another_cluster_is_left_alone,
+        "it is about the store, and needs two labs",
+    ),
     both("systemd_containers", fleet::containers::a_host_with_docker_becomes_a_member),
     both("systemd_copy_of_a_copy", fleet::cases::a_copy_of_a_copy_equals_the_first),
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),

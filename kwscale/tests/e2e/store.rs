@@ -157,3 +157,52 @@ pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) 
     site.on(B, &["resume", "--yes"]).exit(0);
     assert_eq!(site.lab.status().members(), [1, 3, 4, 5]);
 }
+
+pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
+    const CURE: &str = "choose another name";
+    let Some(north) = Site::new(case, 4, 5, "20") else { return };
+    let south = case.lab(4, 20, &["--ranges", "5"]);
+    let own_plan = south.plan(&["scale-in", "4"]);
+    fs::write(south.inside("password"), PASSWORD).unwrap();
+    south.rewrite(|text| with_store(&text, "south", &north.server.address()));
+
+    // North's operation must outlast everything that south tries.
+    north.lab.sql(&["SET CLUSTER SETTING kv.snapshot_recovery.max_rate = '4KiB'"]);
+    let plan = north.lab.plan(&["scale-in", "4", "--pace", "server"]);
+    let mut applying = north.start(A, &["apply", &plan, "--yes"]);
+    north.wait_for(&mut applying, "replicas left");
+    for command in [
+        &["pause", "--yes"][..],
+        &["resume", "--yes"],
+        &["history"],
+        &["check", "scale-in", "4"],
+        &["apply", &own_plan, "--yes"],
+    ] {
+        south.kwscale(command).exit(3).says(&[CURE]);
+    }
+    south.kwscale(&["status"]).exit(0).says(&[CURE]);
+    assert!(south.status().0["running"].is_null());
+
+    // A repair needs neither the name nor north's lock.
+    south.await_store_gossip(20);
+    south.lab("kill", &["n4"]);
+    case.until("n4 is dead", 60, || south.try_status().is_some_and(|status| status.class(4) == "dead"));
+    south.change(&["scale-in", "4", "--gone"]);
+
+    // North's members must not stand in for south's.
+    fs::remove_dir_all(south.inside("south")).unwrap();
+    for host in ["n1", "n2", "n3"] {
+        south.lab("kill", &[host]);
+    }
+    for command in [&["status"][..], &["pause", "--yes"], &["check", "scale-in", "3"]] {
+        south.kwscale(command).exit(3).says(&["cannot be read"]);
+    }
+    assert_eq!(north.results(B), ["running"]);
+
+    // The id decides for a configuration that reaches north by another name.
+    let alias = north.lab.edited("alias.toml", |text| {
+        with_store(&text.replace("127.0.0.1", "localhost"), "c", &north.server.address())
+    });
+    north.lab.with(&alias, &["pause", "--yes"]).exit(0);
+    applying.end(case).exit(4).says(&["paused"]);
+}
