@@ -178,6 +178,11 @@ const SLOW: &[Entry] = &[
     both("systemd_copy_of_a_copy", fleet::cases::a_copy_of_a_copy_equals_the_first),
     both("systemd_install_and_reboot", fleet::cases::a_bare_machine_becomes_a_member),
     both("systemd_undo_and_repair", fleet::cases::an_installation_is_undone_and_repairs_a_cluster),
+    both("systemd_removed_node_returns", fleet::units::removed_node_returns),
+    both("systemd_unit_with_defaults", fleet::units::unit_with_defaults),
+    both("systemd_name_unknown_to_members", fleet::network::name_unknown_to_members),
+    both("systemd_name_is_loopback", fleet::network::name_is_loopback),
+    both("systemd_joined_but_unreachable", fleet::network::joined_but_unreachable),
     both("no_replica_moves_during_a_pause", pause::no_replica_moves_during_a_pause),
     both("signals_in_quick_succession_count_as_one", pause::signals_in_quick_succession_count_as_one),
     both(

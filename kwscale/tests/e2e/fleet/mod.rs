@@ -2,6 +2,8 @@
 
 pub(crate) mod cases;
 pub(crate) mod containers;
+pub(crate) mod network;
+pub(crate) mod units;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -169,7 +171,39 @@ impl<'a> Fleet<'a> {
 
     /// Adds the table of host `db<number>` to `cluster.toml`.
     fn configure(&self, number: u32) {
-        self.ops(&format!("printf '%s\\n' '[[host]]' 'name = \"db{number}\"' 'advertise_addr = \"10.77.5.1{number}:26257\"' >>cluster.toml")).exit(0);
+        self.append_configuration(&format!(
+            "[[host]]\nname = \"db{number}\"\nadvertise_addr = \"10.77.5.1{number}:26257\""
+        ));
+    }
+
+    fn append_configuration(&self, lines: &str) {
+        self.ops(&format!("echo '{lines}' >>cluster.toml")).exit(0);
+    }
+
+    /// Lays db4 out like a member, without starting it. Its certificate also has the name `kw4`.
+    fn install_db4(&self) {
+        self.root(
+            "db4",
+            "sh /run/kwdb-lab/member.sh; cd /etc/kaiwudb; rm certs/node.*; \
+             kwbase cert create-node 10.77.5.14 db4 kw4 127.0.0.1 --certs-dir=certs --ca-key=certs/ca.key; chown -R kaiwudb certs; \
+             printf '%s\\n' KAIWUDB_START_ARG=--cache=1GiB KWBASE_SKIP_ENABLING_DIAGNOSTIC_REPORTING=true >script/kaiwudb_env; \
+             systemctl daemon-reload",
+        );
+    }
+
+    /// Edits the unit of db4 with a script for `sed`.
+    fn edit_db4(&self, script: &str) {
+        self.root(
+            "db4",
+            &format!("sed -i '{script}' /etc/systemd/system/kaiwudb.service; systemctl daemon-reload"),
+        );
+    }
+
+    /// Makes `kw4` a second name of db4 on these hosts.
+    fn announce_kw4(&self, hosts: &[&str]) {
+        for host in hosts {
+            self.root(host, "echo 10.77.5.14 kw4 >>/etc/hosts");
+        }
     }
 
     #[track_caller]

@@ -1,0 +1,73 @@
+//! New nodes that can connect to the members, while the members cannot connect to them.
+
+use super::{Fleet, Layout};
+use crate::support::Case;
+
+const ADD: &str = "scale-out db4 --no-await-balance";
+
+fn with_spare_db4(case: &Case) -> Option<Fleet<'_>> {
+    let fleet = Fleet::up(case, Layout::Bare)?;
+    fleet.install_db4();
+    fleet.has_members(&[1, 2, 3]);
+    Some(fleet)
+}
+
+/// Asserts that a check only warns if db4 replaces a lost machine.
+fn repair_is_only_warned(fleet: &Fleet<'_>, check: &str) {
+    fleet.root("db3", "systemctl kill -s KILL kaiwudb");
+    fleet.case.until("db3 is dead", 60, || fleet.ops("kwscale status").stdout.contains(" dead "));
+    fleet.plan("replace db3 --with db4 --gone").says(&[&format!("warning [{check}]")]);
+}
+
+pub(crate) fn name_unknown_to_members(case: &Case) {
+    let Some(fleet) = with_spare_db4(case) else { return };
+    fleet.edit_db4("s/advertise-addr=10.77.5.14/advertise-addr=kw4/");
+    fleet.append_configuration("[[host]]\nname = \"db4\"\nadvertise_addr = \"kw4:26257\"");
+
+    fleet.announce_kw4(&["adm", "db1", "db2", "db3", "db4"]);
+    fleet.plan(ADD);
+
+    fleet.root("db2", "sed -i /kw4/d /etc/hosts");
+    for command in [&format!("kwscale check {ADD}"), "kwscale apply plan.json --yes"] {
+        fleet.ops(command).exit(3).says(&["host-names", "db2 cannot resolve the name kw4"]);
+    }
+
+    // A refusal needs an answer from the host.
+    fleet.root("db2", "mv /usr/bin/getent /root");
+    fleet.plan(ADD);
+    fleet.root("db2", "mv /root/getent /usr/bin");
+
+    repair_is_only_warned(&fleet, "host-names");
+}
+
+pub(crate) fn name_is_loopback(case: &Case) {
+    let Some(fleet) = with_spare_db4(case) else { return };
+    fleet.edit_db4("s/listen-addr=0.0.0.0/listen-addr=db4/");
+    fleet.configure(4);
+    fleet.plan(ADD);
+
+    fleet.root("db4", "sed -i s/10.77.5.14/127.0.1.1/ /etc/hosts");
+    fleet.ops(&format!("kwscale check {ADD}")).exit(3).says(&["host-loopback", "127.0.1.1", "/etc/hosts"]);
+
+    repair_is_only_warned(&fleet, "host-loopback");
+}
+
+pub(crate) fn joined_but_unreachable(case: &Case) {
+    const RULE: &str = "INPUT -p tcp --dport 26257 ! -i lo ! -s 10.77.5.10 -j REJECT";
+    let Some(fleet) = with_spare_db4(case) else { return };
+    fleet.root("db4", &format!("iptables -A {RULE}"));
+    fleet.configure(4);
+    fleet.append_configuration("[hooks]\njoined = [\"/usr/bin/touch\", \"/home/ops/joined\"]");
+    fleet.plan(ADD);
+
+    let mut applying = fleet.start(&["ssh", "adm", "kwscale apply plan.json --yes"]);
+    case.until("it waits for the port", 60, || {
+        applying.assert_running();
+        applying.stderr().contains("to reach the RPC port 10.77.5.14:26257")
+    });
+    fleet.ops("test -e joined").exit(1);
+
+    fleet.root("db4", &format!("iptables -D {RULE}"));
+    applying.end(case).exit(0);
+    fleet.ops("test -e joined").exit(0);
+}

@@ -1,0 +1,104 @@
+//! Leaving nodes whose units were written by hand.
+
+use super::{Fleet, Layout};
+use crate::support::Case;
+
+const WORKING_DIRECTORY: &str = "/usr/local/kaiwudb/bin";
+
+/// Lays out a db4 that advertises the name `kw4` without a port, and that its unit restarts after a while.
+fn with_own_unit(case: &Case) -> Option<Fleet<'_>> {
+    let fleet = Fleet::up(case, Layout::Bare)?;
+    fleet.install_db4();
+    fleet.announce_kw4(&["adm", "db1", "db2", "db3", "db4"]);
+    fleet.ops("sed -i s/^db4,/db4,kw4,/ .ssh/known_hosts").exit(0);
+    fleet.edit_db4(
+        "s/advertise-addr=[^ ]*/advertise-addr=kw4/; s/^ExecStop=.*/Restart=always\\nRestartSec=15/",
+    );
+    Some(fleet)
+}
+
+/// Starts the unit of db4 under the name `db`, which is not the installer's.
+fn start_as_db(fleet: &Fleet<'_>) {
+    fleet.root("db4", "cd /etc/systemd/system; mv kaiwudb.service db.service; systemctl daemon-reload; systemctl enable --now db");
+}
+
+/// Writes `cluster.toml` anew once db4 is a member, and asserts that it contains `words`.
+#[track_caller]
+fn init_finds(fleet: &Fleet<'_>, words: &[&str]) {
+    fleet.case.until("db4 answers", 60, || {
+        fleet.start(&["run", "db4", "kw-status"]).end(fleet.case).code == Some(0)
+    });
+    fleet.has_members(&[1, 2, 3, 4]);
+    fleet
+        .ops("rm cluster.toml; kwscale init --seed 10.77.5.11:26257 --certs certs && cat cluster.toml")
+        .exit(0)
+        .says(words);
+}
+
+/// Asserts that the scale-in is refused if the configuration lacks the owner and the stores.
+fn is_refused_without_owner(fleet: &Fleet<'_>) {
+    fleet.ops("grep -Ev '^(owner|unit|stores) =' cluster.toml >bare.toml").exit(0);
+    fleet.ops("kwscale --cluster bare.toml check scale-in db4").exit(3).says(&["belongs to unit db.service"]);
+}
+
+fn stays_down_after_scale_in(fleet: &Fleet<'_>) {
+    fleet.plan("scale-in db4");
+    fleet.ops("kwscale apply plan.json --yes").exit(0);
+    assert_eq!(
+        fleet.root("db4", "systemctl show --value -p SubState -p UnitFileState db | sed s/failed/dead/"),
+        "dead\ndisabled"
+    );
+    fleet.ops("kwscale safe-to-wipe db4").exit(0);
+}
+
+pub(crate) fn removed_node_returns(case: &Case) {
+    const DISABLE: &str = "systemctl --user disable --now mine.service";
+    const AS_USER: &str = "runuser -u kaiwudb -- env XDG_RUNTIME_DIR=/run/user/$(id -u kaiwudb)";
+    let Some(fleet) = with_own_unit(case) else { return };
+
+    fleet.root(
+        "db4",
+        &format!(
+            "grep -Ev '^(User|Group|Limit.*|ExecStartPre)=' /etc/systemd/system/kaiwudb.service >/etc/systemd/user/mine.service; \
+             loginctl enable-linger kaiwudb; systemctl start user@$(id -u kaiwudb); {AS_USER} systemctl --user start mine"
+        ),
+    );
+    init_finds(&fleet, &["user unit mine.service"]);
+    fleet.plan("scale-in db4").says(&["process-service", DISABLE]);
+    fleet.root("db4", &format!("{AS_USER} {DISABLE}"));
+
+    // The same node under a start script without `exec`.
+    fleet.root(
+        "db4",
+        "(sed -n '/^ExecStart=/{s///;N;p}' /etc/systemd/system/kaiwudb.service; echo exit) >/opt/start.sh",
+    );
+    fleet.edit_db4("/^ExecStart=/{N;s|.*|ExecStart=/bin/sh /opt/start.sh|}");
+    start_as_db(&fleet);
+    init_finds(&fleet, &["unit = \"db.service\""]);
+    is_refused_without_owner(&fleet);
+    stays_down_after_scale_in(&fleet);
+}
+
+pub(crate) fn unit_with_defaults(case: &Case) {
+    let Some(fleet) = with_own_unit(case) else { return };
+    fleet.edit_db4("s/--store=[^ ]*//; s|--certs-dir=|&../../../..|");
+    // Without this flag, a simulated node listens only on loopback.
+    if case.real.is_some() {
+        fleet.edit_db4("s/--listen-addr=[^ ]*//");
+    }
+    start_as_db(&fleet);
+
+    let store = format!("{WORKING_DIRECTORY}/kwbase-data");
+    init_finds(&fleet, &["unit = \"db.service\"", &store]);
+    fleet.ops("grep relative cluster.toml").exit(1);
+
+    is_refused_without_owner(&fleet);
+    fleet.ops("kwscale --cluster bare.toml check scale-in db4").says(&["process-unseen", &store]);
+
+    // Commands for db4 reach a machine without a node.
+    fleet
+        .ops("sed -i '/^ssh = /s/kw4/db5/' bare.toml; kwscale --cluster bare.toml check scale-in db4")
+        .says(&["its process is not found"]);
+
+    stays_down_after_scale_in(&fleet);
+}
