@@ -15,7 +15,7 @@ use crate::support::{Case, KWSCALE, run};
 const PAGE: &str = include_str!("../../../docs/operations.md");
 
 /// Returns the indented block of the page that starts with this line.
-fn block(first: &str) -> String {
+pub(crate) fn block(first: &str) -> String {
     let lines = PAGE.lines().skip_while(|line| line.strip_prefix("    ") != Some(first));
     let block: String = lines
         .map_while(|line| line.strip_prefix("    ").or(line.is_empty().then_some("")))

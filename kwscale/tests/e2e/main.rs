@@ -183,6 +183,7 @@ const SLOW: &[Entry] = &[
     both("systemd_name_unknown_to_members", fleet::network::name_unknown_to_members),
     both("systemd_name_is_loopback", fleet::network::name_is_loopback),
     both("systemd_joined_but_unreachable", fleet::network::joined_but_unreachable),
+    both("systemd_recipe_restarts_every_node_in_turn", fleet::restart::recipe_restarts_every_node_in_turn),
     both("no_replica_moves_during_a_pause", pause::no_replica_moves_during_a_pause),
     both("signals_in_quick_succession_count_as_one", pause::signals_in_quick_succession_count_as_one),
     both(
@@ -343,6 +344,11 @@ const SLOW: &[Entry] = &[
     both(
         "gone_removal_resumes_after_a_kill_on_a_secure_cluster",
         gone::removal_resumes_after_a_kill_on_a_secure_cluster,
+    ),
+    sim_only(
+        "rpc_ok_to_stop_waits_for_a_restarted_node",
+        rpc::ok_to_stop_waits_for_a_restarted_node,
+        "a real node lags only beside a writer",
     ),
     both("rpc_scale_in_works_without_kwbase", rpc::scale_in_works_without_kwbase),
     both(

@@ -208,3 +208,25 @@ pub(crate) fn scale_in_detects_a_recommission_and_survives_a_dead_gateway(case: 
     running.end(case).exit(0).says(&["(node 5) is removed"]);
     scaled_in(&lab);
 }
+
+pub(crate) fn ok_to_stop_waits_for_a_restarted_node(case: &Case) {
+    let lab = case.lab(3, 20, &["--secure", "--ranges", "20"]);
+    lab.kwscale(&["ok-to-stop", "n2", "--wait", "1m"]).exit(0).says(&["leaders confirm"]);
+
+    let restart_n3_with_rate = |rate: &str| {
+        lab.sql(&[&format!("SET CLUSTER SETTING kv.snapshot_recovery.max_rate = '{rate}'")]);
+        lab.lab("kill", &["n3"]);
+        case.until("n3 is dead", 30, || lab.status().class(3) == "dead");
+        lab.lab("restart", &["n3"]);
+    };
+    restart_n3_with_rate("1KiB");
+    case.until("n3 is live", 30, || lab.status().class(3) == "member");
+    lab.kwscale(&["ok-to-stop", "n2", "--wait", "3s"]).exit(3).says(&["node 3 is catching up on"]);
+
+    lab.control("command-line");
+    lab.kwscale(&["ok-to-stop", "n2"]).exit(0).says(&["was not tested", "command-line"]);
+
+    lab.control("auto");
+    restart_n3_with_rate("256KiB");
+    lab.kwscale(&["ok-to-stop", "n2", "--wait", "4m"]).exit(0).says(&["leaders confirm"]);
+}

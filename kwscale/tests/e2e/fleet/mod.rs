@@ -3,6 +3,7 @@
 pub(crate) mod cases;
 pub(crate) mod containers;
 pub(crate) mod network;
+pub(crate) mod restart;
 pub(crate) mod units;
 
 use std::fs;

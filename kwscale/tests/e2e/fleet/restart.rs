@@ -1,0 +1,27 @@
+//! Runs the recipe "Restart every node" of `docs/operations.md` as it is written.
+
+use std::fs;
+
+use super::{Fleet, Layout, MEMBERS};
+use crate::hooks::block;
+use crate::support::Case;
+
+pub(crate) fn recipe_restarts_every_node_in_turn(case: &Case) {
+    let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
+    fleet.has_members(&[1, 2, 3]);
+    let processes = || MEMBERS.map(|host| fleet.root(host, "systemctl show --value -p MainPID kaiwudb"));
+    let before = processes();
+
+    // The node of db2 starts some time after its unit.
+    fs::write(fleet.shared("late.sh"), "sleep 10; exec \"$@\"").unwrap();
+    fleet.root("db2", "sed -i 's|^ExecStart=|&/bin/sh /run/kwdb-lab/late.sh |' /etc/systemd/system/kaiwudb.service; systemctl daemon-reload");
+
+    fs::write(fleet.shared("restart.sh"), block("# Restarts the nodes in turn, and ends at the first no."))
+        .unwrap();
+    let out = fleet.ops("sh /run/kwdb-lab/restart.sh").exit(0).says(&["waiting:"]);
+
+    assert_eq!(out.stdout.matches("leaders confirm").count(), 5);
+    assert_eq!(out.stdout.lines().filter(|line| *line == "ok").count(), 3, "each drain succeeds");
+    assert!(before.iter().zip(processes()).all(|(before, after)| *before != after));
+    assert_eq!(fleet.ops("kwscale status").exit(0).stdout.matches(" member ").count(), 3);
+}
