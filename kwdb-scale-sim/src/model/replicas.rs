@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::rows::RangeKind;
-use kwdb_scale_core::topology::{NodeId, StoreId};
+use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
 use kwdb_scale_core::version::{Capabilities, Version};
 
 use super::cluster::{Cluster, Event};
@@ -33,6 +33,11 @@ impl Cluster {
     /// are next written.
     pub fn under_replicated(&self) -> u64 {
         self.stores.iter().map(|s| u64::from(s.under_replicated)).sum()
+    }
+
+    /// Returns the ranges that have no quorum at this moment. Unlike a query, this needs no working gateway.
+    pub fn ranges_without_quorum(&self) -> Vec<RangeId> {
+        self.ranges.iter().filter(|range| !self.has_quorum(range)).map(|range| RangeId(range.id)).collect()
     }
 
     /// Returns the number of replicas on a node according to the range descriptors, including learners.
