@@ -220,6 +220,11 @@ fn is_up(ctx: &Ctx<'_>, node: NodeId) -> bool {
     ctx.obs.nodes.get(&node).is_some_and(|n| n.is_healthy() == Fact::Known(true))
 }
 
+fn is_marked_and_down(ctx: &Ctx<'_>, node: NodeId) -> bool {
+    bit(ctx.looked, node, ctx.state.views_needed()) == Bit::Set
+        && ctx.obs.nodes.get(&node).is_some_and(|n| n.is_healthy() == Fact::Known(false))
+}
+
 /// Sends the ranges that must drop replicas to their queues, once all members show the mark.
 fn send(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId], left: &Shrinking) {
     let needed = ctx.state.views_needed();
@@ -285,7 +290,11 @@ fn grown_back(ctx: &Ctx<'_>, members: usize) -> (Vec<Wanted>, usize) {
 /// again.
 fn withdrawn(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     let needed = ctx.state.views_needed();
-    let taken_back: Vec<NodeId> = ctx.state.ledger.withdrawn.iter().copied().collect();
+
+    // A repair may have marked a node since. Recommissioning it would turn it into a dead member again.
+    let mut taken_back: Vec<NodeId> = ctx.state.ledger.withdrawn.iter().copied().collect();
+    taken_back.retain(|node| !is_marked_and_down(ctx, *node));
+
     let list = names(&ctx.state.ledger, &taken_back);
     let bits: Vec<Bit> = taken_back.iter().map(|n| bit(ctx.looked, *n, needed)).collect();
     let is_clear = bits.iter().all(|b| *b == Bit::Clear);
