@@ -1,6 +1,7 @@
 //! Random sequences of operations and faults on simulated clusters.
 //!
-//! A run has a phase with faults (`faults.rs`), and then a phase in which the cluster must come to rest (`rest.rs`). The invariants are:
+//! A run performs actions (`action.rs`), which are random (`generator.rs`) or listed (`regressions.rs`). Then
+//! the cluster must come to rest (`rest.rs`). The invariants are:
 //!
 //! 1. Coming to rest takes at most 20 actions.
 //! 2. We stop no node that has replicas, and touch no member's store.
@@ -14,70 +15,67 @@
 //! ```sh
 //! KWDB_SCALE_SEEDS=0..1000 cargo test --release -p kwdb-scale --test sequences -- --ignored
 //! ```
+//!
+//! With `KWDB_SCALE_VERBOSE=1` and `--nocapture`, the sequences that pass are printed too.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
+mod action;
 mod faults;
+mod generator;
+mod nodes;
+mod operations;
 mod probe;
+mod random;
+mod regressions;
 mod rest;
+mod runner;
 mod scene;
 
-use std::sync::Mutex;
+use std::ops::Range;
 
-use scene::Scene;
+use runner::{Case, Report, run, run_all};
 
-/// Seeds that once found a bug. Changing the random choices changes their runs, so check afterwards that they
-/// still cover one.
-const FOUND_FAULTS: &[u64] = &[5, 7, 12, 27, 30, 35, 37, 59, 74, 111, 152, 221, 263, 297, 372, 385, 613];
+/// `Err` describes the invariant that was broken.
+type Checked<T = ()> = Result<T, String>;
 
-/// Runs one sequence. Returns its log, and the invariant that it broke.
-fn run(seed: u64) -> (Vec<String>, Result<(), String>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.unwrap().block_on(async {
-        let mut scene = Scene::new(seed).await;
-        let result = async {
-            faults::run(&mut scene).await?;
-            rest::run(&mut scene).await
-        };
-        let result = result.await;
-        (scene.probe.log(), result)
-    })
-}
-
-fn assert_pass(seeds: impl Iterator<Item = u64> + Send) {
-    let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
-    let next = || seeds.lock().unwrap().next();
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().unwrap().get() {
-            scope.spawn(|| {
-                while let Some(seed) = next() {
-                    if let (log, Err(broken)) = run(seed) {
-                        println!("seed {seed}:\n  {}\nseed {seed} FAILED: {broken}\n", log.join("\n  "));
-                        failed.lock().unwrap().push(seed);
-                    }
-                }
-            });
-        }
-    });
-    assert_eq!(failed.into_inner().unwrap(), [0; 0], "these seeds failed");
-}
+const DEFAULT_SEEDS: Range<u64> = 1000..1024;
 
 #[test]
-fn same_seed_gives_the_same_run() {
-    let (log, result) = run(1);
-    assert_eq!(result, Ok(()), "{}", log.join("\n"));
-    assert_eq!(run(1).0, log);
+fn listed_actions_repeat_the_run_of_their_seed() {
+    let random = run(Case::Random(1));
+    random.print();
+    assert_eq!(random.result, Ok(()));
+
+    let listed = run(Case::Listed("listed", random.sequence));
+    assert_eq!(listed.log, random.log);
 }
 
 #[test]
 #[ignore = "slow"]
 fn random_sequences_keep_the_invariants() {
-    let Ok(seeds) = std::env::var("KWDB_SCALE_SEEDS") else {
-        return assert_pass((1000..1024).chain(FOUND_FAULTS.iter().copied()));
-    };
-    let number = |text: &str| text.parse::<u64>().expect("KWDB_SCALE_SEEDS is a list such as 7,20..30");
-    assert_pass(seeds.split(',').flat_map(|part| match part.split_once("..") {
-        Some((from, to)) => number(from)..number(to),
-        None => number(part)..number(part) + 1,
-    }));
+    if let Ok(list) = std::env::var("KWDB_SCALE_SEEDS") {
+        let reports = run_all(list.split(',').flat_map(parse_seeds).map(Case::Random).collect());
+        return assert_passed(&reports);
+    }
+
+    let reports = run_all(DEFAULT_SEEDS.map(Case::Random).chain(regressions::all()).collect());
+    assert_passed(&reports);
+}
+
+fn assert_passed(reports: &[Report]) {
+    let failed = reports.iter().filter(|report| report.result.is_err());
+    let names = Vec::from_iter(failed.map(|report| &report.name));
+    assert!(names.is_empty(), "these sequences failed: {names:?}");
+}
+
+fn parse_seeds(text: &str) -> Range<u64> {
+    match text.split_once("..") {
+        Some((from, to)) => parse_seed(from)..parse_seed(to),
+        None => parse_seed(text)..parse_seed(text) + 1,
+    }
+}
+
+fn parse_seed(text: &str) -> u64 {
+    text.parse().expect("KWDB_SCALE_SEEDS is a list such as 7,20..30")
 }

@@ -15,21 +15,11 @@ use kwdb_scale::core::ports::{
 };
 use kwdb_scale::sim::World;
 use kwdb_scale::{Address, Hook, HookNode, HookResult, Hooks, HostName, NodeId, async_trait};
-use kwdb_scale_sim::model::MembershipStatus;
 use tokio::sync::Notify;
 
-/// The point of a run at which the test interrupts it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Moment {
-    /// As soon as the call that starts the run has returned.
-    AtOnce,
-    /// After this much virtual time.
-    After(Duration),
-    /// After this many actions and hooks, during the next one.
-    Action(u32),
-    /// After this many records, while the next one is written. The write never returns, so only a crash can follow.
-    Record { after: u32, is_stored: bool },
-}
+use crate::Checked;
+use crate::action::Moment;
+use crate::nodes::{Node, Nodes, is_marked};
 
 /// An undo or a pause that the library has accepted.
 #[derive(Clone, Debug, Default)]
@@ -44,7 +34,7 @@ pub(crate) struct Hold {
 pub(crate) struct Record {
     log: Vec<String>,
     /// The first invariant that was broken.
-    pub(crate) broken: Option<String>,
+    broken: Option<String>,
     /// Number of actions and hooks so far.
     pub(crate) changes: usize,
     /// The addresses in the load balancer.
@@ -61,21 +51,31 @@ pub(crate) struct Record {
 pub(crate) struct Probe {
     world: World,
     began: Timestamp,
+    nodes: Nodes,
     record: Mutex<Record>,
-}
-
-pub(crate) fn is_marked(world: &World, node: NodeId) -> bool {
-    use MembershipStatus::{Decommissioned, Decommissioning};
-    matches!(world.cluster().membership_status(node), Some(Decommissioning | Decommissioned))
 }
 
 impl Probe {
     pub(crate) fn new(world: &World) -> Arc<Self> {
-        Arc::new(Self { world: world.clone(), began: world.now(), record: Mutex::default() })
+        Arc::new(Self {
+            world: world.clone(),
+            began: world.now(),
+            nodes: Nodes::default(),
+            record: Mutex::default(),
+        })
     }
 
     pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
         self.record.lock().unwrap()
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<Node> {
+        self.nodes.read(&self.world)
+    }
+
+    /// Fails if an invariant has been broken.
+    pub(crate) fn verdict(&self) -> Checked {
+        self.record().broken.take().map_or(Ok(()), Err)
     }
 
     pub(crate) fn log(&self) -> Vec<String> {
@@ -107,8 +107,8 @@ impl Probe {
         let mut record = self.record();
         record.changes += 1;
         match &mut record.interruption {
-            Some((Moment::Action(0), due)) => due.notify_one(),
-            Some((Moment::Action(after), _)) => *after -= 1,
+            Some((Moment::AfterActs(0), due)) => due.notify_one(),
+            Some((Moment::AfterActs(after), _)) => *after -= 1,
             _ => {}
         }
     }
@@ -314,8 +314,8 @@ impl Journals for Watched<Arc<dyn Journals>> {
 impl Journal for Watched<Arc<dyn Journal>> {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
         let crash = match &mut self.probe.record().interruption {
-            Some((Moment::Record { after: 0, is_stored }, due)) => Some((*is_stored, due.clone())),
-            Some((Moment::Record { after, .. }, _)) => {
+            Some((Moment::InRecord { after: 0, is_stored }, due)) => Some((*is_stored, due.clone())),
+            Some((Moment::InRecord { after, .. }, _)) => {
                 *after -= 1;
                 None
             }

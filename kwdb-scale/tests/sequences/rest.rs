@@ -5,23 +5,27 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kwdb_scale::core::policy::TS_REBALANCE;
-use kwdb_scale::{Change, Cure, End, NodeId, Options, Unfinished};
-use kwdb_scale_sim::model::Phase;
+use kwdb_scale::{Cure, End, Error, Unfinished};
 
-use crate::faults::replacement;
-use crate::scene::{Checked, Command, Node, Scene, settings};
+use crate::Checked;
+use crate::action::{Command, Course, Fault, Feature, Flag, Goal, Operator};
+use crate::nodes::Node;
+use crate::scene::{Scene, settings};
 
 const MOST_ACTIONS: usize = 20;
 /// Number of plans within which a lost member must be replaced.
 const MOST_REPAIRS: usize = 4;
+const BETWEEN_ACTIONS: Duration = Duration::from_secs(30);
 
-pub(crate) async fn run(scene: &mut Scene) -> Checked {
+pub(crate) async fn come_to_rest(scene: &mut Scene) -> Checked {
     scene.probe.note("the faults end");
-    let (mut tries, mut repairs) = (BTreeMap::<String, usize>::new(), 0);
+    let mut tries = BTreeMap::new();
+    let mut repairs = 0;
+
     for _ in 0..=MOST_ACTIONS {
-        scene.world.advance(Duration::from_secs(30));
-        let lost = scene.lost.clone();
-        if let Some(lost) = scene.nodes(|node| node.is_dead() && lost.contains(&node.id)).pop() {
+        scene.world.advance(BETWEEN_ACTIONS);
+
+        if let Some(lost) = scene.nodes(|node| node.is_dead() && scene.lost.contains(&node.id)).pop() {
             repairs += 1;
             if repairs > MOST_REPAIRS {
                 return Err(format!("6: {} could not be replaced", lost.id));
@@ -29,84 +33,106 @@ pub(crate) async fn run(scene: &mut Scene) -> Checked {
             replace(scene, &lost).await?;
             continue;
         }
-        let mut unfinished = Vec::new();
-        for operator in 0..2 {
-            unfinished.extend(scene.unfinished(operator).await.into_iter().map(|found| (operator, found)));
-        }
-        let tried = |found: &Unfinished| tries.get(found.past().id()).copied().unwrap_or(0);
-        let Some((operator, operation)) = unfinished.iter().min_by_key(|(_, found)| tried(found)) else {
+
+        let Some((operator, operation)) = least_tried(scene, &tries).await else {
             ask_a_person(scene);
-            scene.world.advance(Duration::from_secs(30));
-            scene.read_endings().await;
+            scene.world.advance(BETWEEN_ACTIONS);
+            read_endings(scene).await;
             return check_settings(scene).and_then(|()| check_nodes(scene));
         };
-        let has_failed = tried(operation) >= 2;
-        *tries.entry(operation.past().id().to_owned()).or_default() += 1;
-        finish(scene, *operator, operation, has_failed).await?;
+        let tried = tries.entry(operation.past().id().to_owned()).or_default();
+        *tried += 1;
+        finish(scene, operator, &operation, *tried > 2).await?;
     }
+
     Err(format!("1: an operation is unfinished after {MOST_ACTIONS} actions"))
 }
 
-/// Follows the cures of an unfinished operation. Prefers resuming, unless that has failed before.
-async fn finish(scene: &mut Scene, operator: usize, operation: &Unfinished, has_failed: bool) -> Checked {
-    let offers = |wanted: fn(&Cure) -> bool| operation.cures().iter().any(wanted);
-    if offers(|cure| matches!(cure, Cure::Person(_))) || has_failed {
-        ask_a_person(scene);
-        scene.world.advance(Duration::from_secs(30));
+async fn least_tried(scene: &Scene, tries: &BTreeMap<String, usize>) -> Option<(Operator, Unfinished)> {
+    let mut unfinished = Vec::new();
+    for operator in [Operator::Alice, Operator::Bob] {
+        unfinished.extend(scene.unfinished(operator).await.into_iter().map(|found| (operator, found)));
     }
-    let command = match (offers(|c| matches!(c, Cure::Resume(_))), offers(|c| matches!(c, Cure::Undo(_)))) {
-        (true, can_undo) if !(can_undo && has_failed) => Command::Resume,
-        (_, true) => Command::Undo,
-        _ => {
-            scene.probe.note(format_args!("the {} offers only {:?}", operation.past(), operation.cures()));
-            return Ok(());
-        }
-    };
-    scene.command(operator, operation.past(), command, None).await.map(drop)
+    unfinished.into_iter().min_by_key(|(_, found)| tries.get(found.past().id()))
+}
+
+/// Follows the cures of an unfinished operation. Prefers resuming, unless that has failed before.
+async fn finish(scene: &mut Scene, operator: Operator, operation: &Unfinished, has_failed: bool) -> Checked {
+    let cures = operation.cures();
+    if has_failed || cures.iter().any(|cure| matches!(cure, Cure::Person(_))) {
+        ask_a_person(scene);
+        scene.world.advance(BETWEEN_ACTIONS);
+    }
+
+    let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
+    let can_undo = cures.iter().any(|cure| matches!(cure, Cure::Undo(_)));
+    if !can_resume && !can_undo {
+        scene.probe.note(format_args!("the {} offers only {cures:?}", operation.past()));
+        return Ok(());
+    }
+
+    let command = if can_undo && (has_failed || !can_resume) { Command::Undo } else { Command::Resume };
+    scene.tell(operator, operation.past(), command, Course::Undisturbed).await
 }
 
 async fn replace(scene: &mut Scene, lost: &Node) -> Checked {
-    let (operator, host) = (usize::from(scene.random.one_in(4)), replacement(scene, lost));
-    let options = Options { await_balance: false, ..Options::default() };
-    match scene.plan(operator, Change::replace([lost.id], [host]).gone().options(options)).await {
-        Ok(plan) => match scene.start(operator, plan, None).await? {
-            Some(End::Stopped(stopped)) if !stopped.reason.is_final() => {
-                return Err(format!("6: the replacement of {} stopped: {}", lost.id, stopped.message));
-            }
-            _ => {}
-        },
-        // Resuming or undoing another operation is not accepted as a cure: a repair must not depend on it.
-        Err(refusal) => {
-            for cure in refusal.cures() {
-                match cure {
-                    Cure::Recommission(nodes) => recommission(scene, operator, &nodes).await,
-                    Cure::Person(_) => ask_a_person(scene),
-                    Cure::Wait(time) => scene.world.advance(time),
-                    _ => {}
-                }
-            }
-        }
+    let operator = if scene.setup.has(Feature::BobRepairs) { Operator::Bob } else { Operator::Alice };
+    let mut host = scene.next_host();
+    if scene.setup.has(Feature::RepairKeepsAddress) && scene.can_reinstall(lost) {
+        host = lost.machine();
+        scene.reinstall(host);
     }
-    Ok(())
+
+    scene.probe.note(format_args!("{operator:?} replaces the lost {} by {host:?}", lost.id));
+    let planned = match scene.plan(operator, &Goal::Replace(vec![lost.id], vec![host]), &[Flag::Gone]).await {
+        Ok(planned) => planned,
+        Err(refusal) => {
+            cure_refusal(scene, operator, &refusal).await;
+            return Ok(());
+        }
+    };
+
+    match scene.start(planned, Course::Undisturbed).await? {
+        Some(End::Stopped(stopped)) if !stopped.reason.is_final() => {
+            Err(format!("6: the replacement of {} stopped: {}", lost.id, stopped.message))
+        }
+        _ => Ok(()),
+    }
 }
 
-pub(crate) async fn recommission(scene: &mut Scene, operator: usize, nodes: &[NodeId]) {
-    let result = scene.operators[operator].recommission(nodes).await;
-    scene.probe.note(format_args!("operator {operator} recommissions {nodes:?}: {result:?}"));
-    scene.marked_by_hand.retain(|node| !nodes.contains(node));
-    scene.reported.extend(result.err().map(|error| error.to_string()));
+/// Follows the cures of a refused repair. It must not depend on resuming or undoing another operation.
+async fn cure_refusal(scene: &mut Scene, operator: Operator, refusal: &Error) {
+    for cure in refusal.cures() {
+        match cure {
+            Cure::Recommission(nodes) => scene.recommission(operator, &nodes).await,
+            Cure::Person(_) => ask_a_person(scene),
+            Cure::Wait(time) => scene.world.advance(time),
+            _ => {}
+        }
+    }
 }
 
 /// Repairs the hooks, and restarts the members that are down or drained.
 fn ask_a_person(scene: &mut Scene) {
-    scene.probe.record().failing_hook = None;
-    let (world, lost) = (scene.world.clone(), scene.lost.clone());
-    let is_drained = |node: &Node| {
-        world.cluster().process(&node.host.address).is_some_and(|process| process.phase == Phase::Draining)
-    };
-    let is_down = |node: &Node| node.is_dead() && !lost.contains(&node.id);
-    for node in scene.nodes(|node| is_down(node) || node.is_member() && is_drained(node)) {
-        scene.restart(&node);
+    scene.inject(Fault::HooksWork);
+
+    for node in scene.nodes(|node| !scene.lost.contains(&node.id)) {
+        if node.is_dead() || node.is_member() && node.is_drained {
+            scene.restart(node.id);
+        }
+    }
+}
+
+/// Adds the endings of all operations to what was reported.
+async fn read_endings(scene: &mut Scene) {
+    for operator in [Operator::Alice, Operator::Bob] {
+        for past in scene.cluster(operator).history().await.unwrap().operations() {
+            scene.reported.extend_from_slice(match &past.ledger().ended {
+                Some(End::Done(lines) | End::Undone(lines)) => lines,
+                Some(End::Stopped(stopped)) => &stopped.evidence,
+                None => &[],
+            });
+        }
     }
 }
 
@@ -141,7 +167,7 @@ fn check_nodes(scene: &mut Scene) -> Checked {
         // An address belongs to the newest node that had it.
         let is_newest = nodes.iter().all(|other| other.host.name != node.host.name || other.id <= node.id);
         // A node that is being emptied still serves clients, so it may be in the load balancer or not.
-        let is_decided = scene.has_hooks && is_newest && !(node.is_up && node.is_marked);
+        let is_decided = scene.setup.has(Feature::Hooks) && is_newest && !(node.is_up && node.is_marked);
         let is_listed = balancer.contains(&node.host.address);
         if is_decided && is_listed != node.is_member() && !is_named(node, &["by hand", "no hook runs"]) {
             let is = if is_listed { "is" } else { "is not" };

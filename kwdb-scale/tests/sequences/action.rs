@@ -1,0 +1,231 @@
+//! Sequences and their actions, as plain values.
+//!
+//! Their `Debug` output is pasted into `regressions.rs`, which imports the variants of these enums. So no two
+//! variants may have the same name, and times are numbers of seconds.
+
+use std::num::NonZeroU32;
+
+use kwdb_scale::{Change, Finish, Hook, HostName, NodeId, OldData, Pace, Rate, Redistribution, Streams};
+
+/// A cluster, and what happens to it before it must come to rest.
+#[derive(Clone, Debug)]
+pub(crate) struct Sequence {
+    pub(crate) setup: Setup,
+    pub(crate) actions: Vec<Action>,
+}
+
+impl Sequence {
+    /// Returns the source of a function for `regressions.rs`.
+    pub(crate) fn to_source(&self, name: &str) -> String {
+        let mut body = format!("        setup: {:?},\n        actions: [\n", self.setup);
+        for action in &self.actions {
+            body += &format!("            {action:?},\n");
+        }
+
+        let body = body.replace('[', "vec![");
+        format!("fn {name}() -> Sequence {{\n    Sequence {{\n{body}        ],\n    }}\n}}")
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Setup {
+    /// The seed of the simulator's own timing.
+    pub(crate) seed: u64,
+    pub(crate) members: u16,
+    pub(crate) features: Vec<Feature>,
+}
+
+impl Setup {
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Feature {
+    /// Hooks update a load balancer.
+    Hooks,
+    /// The hosts take turns in three zones.
+    Zones,
+    /// The lease of the lock expires before every third action.
+    LapsingLock,
+    TimeSeries,
+    /// The rate of recovery has a value that KWDB shows rounded.
+    OddRate,
+    /// A member that is still lost at the end is replaced by Bob, not by Alice.
+    BobRepairs,
+    /// A member that is still lost at the end is replaced by a new machine with the same address.
+    RepairKeepsAddress,
+}
+
+/// The users of the library. Each has separate journals.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Operator {
+    Alice,
+    Bob,
+}
+
+/// A numbered machine. It exists from the first action that names it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Host(pub(crate) u16);
+
+impl Host {
+    pub(crate) fn name(self) -> HostName {
+        HostName::new(format!("n{}", self.0))
+    }
+
+    pub(crate) fn from_name(name: &HostName) -> Self {
+        Self(name.as_str().trim_start_matches('n').parse().unwrap())
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Action {
+    /// This operator lists the unfinished operations, and makes the calls that follow.
+    Turn(Operator),
+    /// Lets this many seconds pass.
+    Wait(u64),
+    Inject(Fault),
+    /// Puts an empty machine at the address of a lost one.
+    Reinstall(Host),
+    /// Asks for a plan, which may be refused.
+    Plan(Goal, Vec<Flag>),
+    /// Starts the last plan.
+    Start(Course),
+    /// Gives a command to one of the operations that the turn has listed. The newest has the index 0.
+    Tell(usize, Command, Course),
+    Recommission(NodeId),
+}
+
+/// Something that happens to the cluster without an operation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fault {
+    Dies(NodeId),
+    /// The node dies, and never returns.
+    IsLost(NodeId),
+    Returns(NodeId),
+    HookFails(Hook),
+    HooksWork,
+    DecommissionByHand(NodeId),
+    RecommissionByHand(NodeId),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Command {
+    Resume,
+    Undo,
+    Pause,
+}
+
+/// What happens to an operation while it runs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Course {
+    Undisturbed,
+    Interrupted(Moment, Interruption),
+}
+
+impl Course {
+    pub(crate) fn moment(self) -> Option<Moment> {
+        match self {
+            Self::Undisturbed => None,
+            Self::Interrupted(moment, _) => Some(moment),
+        }
+    }
+}
+
+/// The point of a run at which the test interrupts it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Moment {
+    /// As soon as the call that starts the run has returned.
+    AtOnce,
+    AfterSeconds(u64),
+    /// After this many acts and hooks of the library, during the next one.
+    AfterActs(u32),
+    /// After this many records, while the next one is written. The write never returns, so only a crash can
+    /// follow.
+    InRecord {
+        after: u32,
+        is_stored: bool,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Interruption {
+    Crash,
+    Shutdown,
+    StopRequest,
+    PauseRequest,
+    UndoRequest,
+    /// A fault, which is skipped if it is not possible at that moment.
+    By(Fault),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Goal {
+    Add(Vec<Host>),
+    Remove(Vec<NodeId>),
+    Replace(Vec<NodeId>, Vec<Host>),
+    Members(Vec<Host>),
+}
+
+impl Goal {
+    pub(crate) fn hosts(&self) -> &[Host] {
+        match self {
+            Self::Add(hosts) | Self::Replace(_, hosts) | Self::Members(hosts) => hosts,
+            Self::Remove(_) => &[],
+        }
+    }
+
+    pub(crate) fn to_change(&self, flags: &[Flag]) -> Change {
+        let hosts = self.hosts().iter().map(|host| host.name());
+        let change = match self {
+            Self::Add(_) => Change::add(hosts),
+            Self::Remove(nodes) => Change::remove(nodes.clone()),
+            Self::Replace(nodes, _) => Change::replace(nodes.clone(), hosts),
+            Self::Members(_) => Change::members(hosts),
+        };
+        flags.iter().fold(change.await_balance(false), |change, flag| flag.add_to(change))
+    }
+}
+
+/// An option of a change.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Flag {
+    Gone,
+    TakeOver,
+    OneByOne,
+    RedistributionOff,
+    OffDuring,
+    LeaveDrained,
+    AwaitBalance,
+    Drain,
+    MoveAside,
+    Delete,
+    ServerPace,
+    FullPace,
+    BatchOfOne,
+    IgnoreStreams,
+    RateMiB(u64),
+}
+
+impl Flag {
+    fn add_to(self, change: Change) -> Change {
+        match self {
+            Self::Gone => change.gone(),
+            Self::TakeOver => change.take_over(),
+            Self::OneByOne => change.one_by_one(),
+            Self::RedistributionOff => change.redistribution(Redistribution::Off),
+            Self::OffDuring => change.redistribution(Redistribution::OffDuring),
+            Self::LeaveDrained => change.finish(Finish::LeaveDrained),
+            Self::AwaitBalance => change.await_balance(true),
+            Self::Drain => change.drain(true),
+            Self::MoveAside => change.old_data(OldData::MoveAside),
+            Self::Delete => change.old_data(OldData::Delete),
+            Self::ServerPace => change.pace(Pace::Server),
+            Self::FullPace => change.pace(Pace::Full),
+            Self::BatchOfOne => change.batch(NonZeroU32::MIN),
+            Self::IgnoreStreams => change.streams(Streams::Ignore),
+            Self::RateMiB(rate) => change.rate(Rate::new(rate << 20).unwrap()),
+        }
+    }
+}

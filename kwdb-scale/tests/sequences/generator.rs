@@ -1,0 +1,269 @@
+//! Chooses a random cluster and random actions for it.
+//!
+//! The generator never calls the library: even a read takes virtual time, which a list of actions would not repeat.
+
+use kwdb_scale::core::plan::Plan;
+use kwdb_scale::{Cure, Hook, NodeId};
+
+use crate::action::{
+    Action, Command, Course, Fault, Feature, Flag, Goal, Host, Interruption, Moment, Operator, Setup,
+};
+use crate::nodes::Node;
+use crate::random::Random;
+use crate::scene::Scene;
+
+pub(crate) struct Generator {
+    seed: u64,
+    random: Random,
+    turns_left: usize,
+}
+
+impl Generator {
+    pub(crate) fn new(seed: u64) -> Self {
+        let mut random = Random::new(seed);
+        let turns_left = 4 + random.below(8);
+        Self { seed, random, turns_left }
+    }
+
+    pub(crate) fn choose_setup(&mut self) -> Setup {
+        let members = 3 + self.random.below(4) as u16;
+        let features = self.random.subset(&[
+            (Feature::Hooks, 80),
+            (Feature::Zones, 15),
+            (Feature::LapsingLock, 15),
+            (Feature::TimeSeries, 33),
+            (Feature::OddRate, 25),
+            (Feature::BobRepairs, 25),
+            (Feature::RepairKeepsAddress, 50),
+        ]);
+        Setup { seed: self.seed, members, features }
+    }
+
+    /// Returns the actions to perform before the next call, or `None` at the end of the sequence.
+    pub(crate) fn next_actions(&mut self, scene: &Scene) -> Option<Vec<Action>> {
+        if let Some(planned) = &scene.planned {
+            return Some(self.choose_start(scene, &planned.plan));
+        }
+
+        match scene.actions.last() {
+            None | Some(Action::Wait(_)) => {
+                self.turns_left = self.turns_left.checked_sub(1)?;
+                let operator = if self.random.one_in(4) { Operator::Bob } else { Operator::Alice };
+                Some(vec![Action::Turn(operator)])
+            }
+            Some(Action::Turn(_)) => Some(self.choose_turn(scene)),
+            Some(_) => Some(vec![Action::Wait(self.random.one_of([20, 20, 40, 120, 900]))]),
+        }
+    }
+
+    /// Returns the actions of a turn. If there are none, the turn is chosen again.
+    fn choose_turn(&mut self, scene: &Scene) -> Vec<Action> {
+        match self.random.below(10) {
+            0..2 => Vec::from_iter(self.choose_fault(scene).map(Action::Inject)),
+            2..6 if !scene.listed.is_empty() => vec![self.choose_command(scene)],
+            2 => {
+                let node = self.random.pick(&scene.ids(Node::is_leaving));
+                Vec::from_iter(node.map(Action::Recommission))
+            }
+            _ => self.choose_plan(scene),
+        }
+    }
+
+    fn choose_command(&mut self, scene: &Scene) -> Action {
+        let index = self.random.below(scene.listed.len());
+        let operation = &scene.listed[index];
+
+        let mut commands = vec![Command::Pause];
+        for cure in operation.cures() {
+            match cure {
+                Cure::Resume(_) => commands.push(Command::Resume),
+                Cure::Undo(_) => commands.push(Command::Undo),
+                _ => {}
+            }
+        }
+
+        let command = self.random.pick(&commands).unwrap();
+        Action::Tell(index, command, self.choose_course(scene, &operation.past().ledger().plan))
+    }
+
+    fn choose_plan(&mut self, scene: &Scene) -> Vec<Action> {
+        let mut flags = self.choose_flags();
+
+        if let Some(dead) = scene.nodes(Node::is_dead).pop()
+            && !self.random.one_in(4)
+        {
+            flags.push(Flag::Gone);
+            return self.choose_repair(scene, &dead, flags);
+        }
+
+        if let Some(marked) = scene.ids(Node::is_leaving).pop()
+            && self.random.one_in(2)
+        {
+            if !self.random.one_in(3) {
+                flags.push(Flag::TakeOver);
+            }
+            return vec![Action::Plan(Goal::Remove(vec![marked]), flags)];
+        }
+
+        let goal = self.choose_goal(scene);
+        if matches!(goal, Goal::Replace(..) | Goal::Members(_)) && self.random.one_in(2) {
+            flags.push(Flag::OneByOne);
+        }
+        vec![Action::Plan(goal, flags)]
+    }
+
+    fn choose_repair(&mut self, scene: &Scene, dead: &Node, flags: Vec<Flag>) -> Vec<Action> {
+        if self.random.one_in(3) {
+            return vec![Action::Plan(Goal::Remove(vec![dead.id]), flags)];
+        }
+
+        let mut actions = Vec::new();
+        let mut host = scene.next_host();
+        if scene.can_reinstall(dead) && self.random.one_in(2) {
+            host = dead.machine();
+            actions.push(Action::Reinstall(host));
+        }
+        actions.push(Action::Plan(Goal::Replace(vec![dead.id], vec![host]), flags));
+        actions
+    }
+
+    fn choose_goal(&mut self, scene: &Scene) -> Goal {
+        let mut members = scene.nodes(Node::is_member);
+        let spare = members.len().saturating_sub(3);
+        let count = self.random.one_of([1, 1, 2]);
+
+        let mut leaving = Vec::new();
+        for _ in 0..count.min(members.len()) {
+            leaving.push(self.random.take(&mut members).id);
+        }
+
+        match self.random.below(8) {
+            0..4 if spare >= count => Goal::Remove(leaving),
+            0..5 if spare < 4 => Goal::Add(self.choose_free_hosts(scene, count)),
+            7 => {
+                let staying = members.iter().map(Node::machine);
+                Goal::Members(staying.chain(self.choose_free_hosts(scene, 1)).collect())
+            }
+            _ => Goal::Replace(leaving, self.choose_free_hosts(scene, count)),
+        }
+    }
+
+    /// Returns hosts without a node. Prefers machines that were used or planned before.
+    fn choose_free_hosts(&mut self, scene: &Scene, count: usize) -> Vec<Host> {
+        let used = Vec::from_iter(scene.nodes(|node| !node.is_removed()).iter().map(Node::machine));
+        let mut next = scene.next_host();
+        let mut free = Vec::from_iter((1..next.0).map(Host).filter(|host| !used.contains(host)));
+
+        let mut chosen = Vec::new();
+        for _ in 0..count {
+            if free.is_empty() || self.random.one_in(4) {
+                chosen.push(next);
+                next.0 += 1;
+            } else {
+                chosen.push(self.random.take(&mut free));
+            }
+        }
+        chosen
+    }
+
+    fn choose_flags(&mut self) -> Vec<Flag> {
+        let mut flags = self.random.subset(&[
+            (Flag::LeaveDrained, 17),
+            (Flag::AwaitBalance, 33),
+            (Flag::Drain, 33),
+            (Flag::BatchOfOne, 33),
+            (Flag::IgnoreStreams, 12),
+        ]);
+
+        flags.push(self.random.one_of([Flag::MoveAside, Flag::Delete]));
+        flags.extend(self.random.one_of([None, Some(Flag::ServerPace), Some(Flag::FullPace)]));
+        if self.random.below(8) < 3 {
+            flags.push(self.random.one_of([Flag::OffDuring, Flag::OffDuring, Flag::RedistributionOff]));
+        }
+        if self.random.one_in(3) {
+            flags.push(Flag::RateMiB(self.random.one_of([64, 128])));
+        }
+        flags
+    }
+
+    fn choose_start(&mut self, scene: &Scene, plan: &Plan) -> Vec<Action> {
+        // The cluster may change between the plan and its start.
+        let fault = match self.random.below(8) {
+            0..3 if !plan.gone().is_empty() => self.choose_victim(scene, Fault::Returns),
+            0 => self.choose_fault(scene),
+            1 | 2 => Some(self.choose_failing_hook()),
+            _ => None,
+        };
+
+        let mut actions = Vec::from_iter(fault.map(Action::Inject));
+        actions.push(Action::Wait(5));
+        actions.push(Action::Start(self.choose_course(scene, plan)));
+        actions
+    }
+
+    fn choose_course(&mut self, scene: &Scene, plan: &Plan) -> Course {
+        let interruption = match self.random.below(14) {
+            0..3 => return Course::Undisturbed,
+            3..6 => return Course::Interrupted(self.choose_record(), Interruption::Crash),
+            6 => return Course::Interrupted(Moment::AtOnce, Interruption::Crash),
+            7 | 8 => Interruption::StopRequest,
+            9 => self.random.one_of([Interruption::Shutdown, Interruption::Crash]),
+            10 | 11 => Interruption::PauseRequest,
+            12 => Interruption::UndoRequest,
+            _ => match self.choose_fault_during(scene, plan) {
+                Some(fault) => Interruption::By(fault),
+                None => return Course::Undisturbed,
+            },
+        };
+
+        let moment = match self.random.below(8) {
+            0 => Moment::AtOnce,
+            1..4 => Moment::AfterSeconds(self.random.below(120) as u64),
+            _ => Moment::AfterActs(self.random.below(6) as u32),
+        };
+        Course::Interrupted(moment, interruption)
+    }
+
+    fn choose_record(&mut self) -> Moment {
+        let bound = self.random.one_of([2, 8, 30]);
+        Moment::InRecord { after: self.random.below(bound) as u32, is_stored: self.random.one_in(2) }
+    }
+
+    /// Returns a fault that is possible now, or that the plan will make possible.
+    fn choose_fault_during(&mut self, scene: &Scene, plan: &Plan) -> Option<Fault> {
+        match self.random.below(8) {
+            0 if !plan.change.add.is_empty() => {
+                let new = NodeId(scene.ids(|_| true).last()?.0 + 1);
+                Some(self.random.one_of([
+                    Fault::Dies(new),
+                    Fault::IsLost(new),
+                    Fault::DecommissionByHand(new),
+                ]))
+            }
+            1 => self.random.pick(&plan.change.remove).map(Fault::RecommissionByHand),
+            _ => self.choose_fault(scene),
+        }
+    }
+
+    /// Returns a fault that is possible now.
+    fn choose_fault(&mut self, scene: &Scene) -> Option<Fault> {
+        match self.random.below(10) {
+            0 | 1 => self.choose_victim(scene, Fault::Dies),
+            2 | 3 => self.choose_victim(scene, Fault::IsLost),
+            4 | 5 => self.choose_victim(scene, Fault::Returns),
+            6 => self.choose_victim(scene, Fault::DecommissionByHand),
+            7 => self.choose_victim(scene, Fault::RecommissionByHand),
+            8 => Some(self.choose_failing_hook()),
+            _ => Some(Fault::HooksWork),
+        }
+    }
+
+    fn choose_victim(&mut self, scene: &Scene, fault: fn(NodeId) -> Fault) -> Option<Fault> {
+        let victims = scene.ids(|node| scene.is_possible(fault(node.id)));
+        self.random.pick(&victims).map(fault)
+    }
+
+    fn choose_failing_hook(&mut self) -> Fault {
+        Fault::HookFails(self.random.one_of([Hook::Joined, Hook::Leaving, Hook::Removed]))
+    }
+}

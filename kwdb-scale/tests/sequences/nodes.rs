@@ -1,0 +1,81 @@
+//! The true state of the nodes, read from the simulator and not through the library.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use kwdb_scale::NodeId;
+use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale_sim::model::{MembershipStatus, Phase};
+
+use crate::action::Host;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    pub(crate) id: NodeId,
+    pub(crate) host: SimHost,
+    pub(crate) is_up: bool,
+    pub(crate) is_drained: bool,
+    pub(crate) is_marked: bool,
+    pub(crate) replicas: u64,
+}
+
+impl Node {
+    fn read(world: &World, id: NodeId, host: &SimHost) -> Self {
+        let is_marked = is_marked(world, id);
+        let model = world.cluster();
+        let process = model.process(&host.address).filter(|process| process.node == Some(id));
+
+        Self {
+            id,
+            host: host.clone(),
+            is_up: process.is_some() && model.listening(&host.address),
+            is_drained: process.is_some_and(|process| process.phase == Phase::Draining),
+            is_marked,
+            replicas: model.replica_count(id),
+        }
+    }
+
+    pub(crate) fn machine(&self) -> Host {
+        Host::from_name(&self.host.name)
+    }
+
+    pub(crate) fn is_member(&self) -> bool {
+        self.is_up && !self.is_marked
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_up && self.is_marked
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        !self.is_up && self.is_marked && self.replicas == 0
+    }
+
+    /// Returns `true` if the node is down but has not been removed.
+    pub(crate) fn is_dead(&self) -> bool {
+        !self.is_up && !self.is_removed()
+    }
+}
+
+/// All nodes that have ever joined. The simulator knows only the last node of each host.
+#[derive(Debug, Default)]
+pub(crate) struct Nodes(Mutex<BTreeMap<NodeId, SimHost>>);
+
+impl Nodes {
+    /// Returns the nodes in the order of their ids.
+    pub(crate) fn read(&self, world: &World) -> Vec<Node> {
+        let mut hosts = self.0.lock().unwrap();
+        for host in world.hosts() {
+            if let Some(node) = world.node_on(host.name.as_str()) {
+                hosts.insert(node, host);
+            }
+        }
+
+        hosts.iter().map(|(id, host)| Node::read(world, *id, host)).collect()
+    }
+}
+
+pub(crate) fn is_marked(world: &World, node: NodeId) -> bool {
+    use MembershipStatus::{Decommissioned, Decommissioning};
+    matches!(world.cluster().membership_status(node), Some(Decommissioning | Decommissioned))
+}

@@ -1,0 +1,270 @@
+//! Performs the calls of the library, follows the operations that they run, and interrupts them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kwdb_scale::{Cluster, End, Error, NodeId, Operation, Past, Plan, Start, StopReason, Unfinished, Why};
+use kwdb_scale::{Redistribution, Severity};
+use tokio::sync::Notify;
+
+use crate::Checked;
+use crate::action::{Command, Course, Flag, Goal, Interruption, Moment, Operator};
+use crate::probe::Hold;
+use crate::scene::Scene;
+
+/// A run that takes longer in virtual time counts as hanging.
+const LONGEST_RUN: Duration = Duration::from_secs(6 * 3600);
+
+pub(crate) struct Planned {
+    operator: Operator,
+    pub(crate) plan: Plan,
+}
+
+impl Scene {
+    pub(crate) async fn plan(
+        &mut self,
+        operator: Operator,
+        goal: &Goal,
+        flags: &[Flag],
+    ) -> Result<Planned, Error> {
+        for host in goal.hosts() {
+            self.create_hosts(*host);
+        }
+
+        let plan = self.cluster(operator).plan_within(goal.to_change(flags), Duration::from_secs(90)).await;
+        let plan = plan.inspect_err(|error| self.probe.note(format_args!("  {error}")))?;
+        let warnings = plan.findings.iter().filter(|finding| finding.severity == Severity::Warn);
+        self.reported.extend(warnings.map(|finding| format!("warning: {}", finding.message)));
+        Ok(Planned { operator, plan })
+    }
+
+    /// Starts a plan, and returns how its run ended. Returns `None` if it did not start, or crashed.
+    pub(crate) async fn start(&mut self, planned: Planned, course: Course) -> Checked<Option<End>> {
+        let Planned { operator, plan } = planned;
+        self.wants_redistribution_off |= plan.request.options.redistribution == Redistribution::Off;
+        let gone = plan.gone();
+        let order: Start = match plan.consent() {
+            Some(consent) => plan.approve(consent),
+            None => plan.into(),
+        };
+
+        let before = self.unfinished_states(operator).await;
+        let cluster = self.cluster(operator);
+        let end = self.run(&cluster, None, cluster.start(order), course).await?;
+
+        if !end.as_ref().is_some_and(is_refusal) {
+            let still_down = self.ids(|node| !node.is_up && gone.contains(&node.id));
+            self.lost.extend(still_down);
+        } else if before != self.unfinished_states(operator).await {
+            return Err("5: a refused plan has changed another operation".to_owned());
+        }
+        Ok(end)
+    }
+
+    pub(crate) async fn tell(
+        &mut self,
+        operator: Operator,
+        past: &Past,
+        command: Command,
+        course: Course,
+    ) -> Checked {
+        let why = past.why().unwrap();
+        self.probe.note(format_args!("{operator:?}: {command:?} of the {} ({why:?})", past.goal()));
+
+        // A service resumes an interrupted operation by itself. Only a person's resume ends a pause.
+        if command == Command::Resume && why != Why::Interrupted {
+            self.holds.retain(|id, hold| id != past.id() || hold.is_undo);
+        }
+
+        let cluster = self.cluster(operator);
+        let call = async {
+            match command {
+                Command::Resume => cluster.resume(past).await,
+                Command::Undo => cluster.undo(past).await,
+                Command::Pause => cluster.suspend(past).await,
+            }
+        };
+        self.run(&cluster, Some((past, command)), call, course).await.map(drop)
+    }
+
+    pub(crate) async fn recommission(&mut self, operator: Operator, nodes: &[NodeId]) {
+        let result = self.cluster(operator).recommission(nodes).await;
+        self.probe.note(format_args!("{operator:?} has recommissioned {nodes:?}: {result:?}"));
+        self.marked_by_hand.retain(|node| !nodes.contains(node));
+        self.reported.extend(result.err().map(|error| error.to_string()));
+    }
+
+    async fn unfinished_states(&self, operator: Operator) -> Vec<Why> {
+        self.unfinished(operator).await.iter().map(Unfinished::why).collect()
+    }
+
+    /// Makes a call that runs an operation, and waits until that has ended or crashed.
+    async fn run(
+        &mut self,
+        cluster: &Cluster,
+        command: Option<(&Past, Command)>,
+        call: impl Future<Output = Result<Operation, Error>>,
+        course: Course,
+    ) -> Checked<Option<End>> {
+        let due = Arc::new(Notify::new());
+        self.probe.record().interruption = course.moment().map(|moment| (moment, due.clone()));
+        let changes = self.probe.record().changes;
+
+        let may_crash_early = matches!(course.moment(), Some(Moment::InRecord { .. }));
+        let started = tokio::select! {
+            biased;
+            started = call => Some(started),
+            () = due.notified(), if may_crash_early => None,
+        };
+
+        let mut end = None;
+        match &started {
+            Some(Ok(operation)) => {
+                self.restrict(operation, command);
+                end = self.follow_in_time(cluster, operation, &due, course).await?;
+                self.log_end(end.as_ref());
+            }
+            Some(Err(error)) => self.probe.note(format_args!("  {error}")),
+            None => self.crash_during_call(cluster, command).await,
+        }
+        self.probe.record().interruption = None;
+        self.probe.record().hold = None;
+
+        let is_refused = matches!(started, Some(Err(_))) || end.as_ref().is_some_and(is_refusal);
+        if is_refused && self.probe.record().changes != changes {
+            return Err("5: a refusal has changed the cluster".to_owned());
+        }
+        self.probe.verdict()?;
+        Ok(end)
+    }
+
+    /// Tells the probe which undo or pause restricts the operation that has begun to run.
+    fn restrict(&mut self, operation: &Operation, command: Option<(&Past, Command)>) {
+        match command {
+            Some((past, Command::Undo)) => self.hold(past.id(), Hold { is_undo: true, ..Hold::default() }),
+            Some((past, Command::Pause)) => {
+                self.hold(past.id(), Hold { forbids_hooks: true, ..Hold::default() })
+            }
+            _ => self.probe.record().hold = self.holds.get(&operation.id()).cloned(),
+        }
+    }
+
+    async fn crash_during_call(&mut self, cluster: &Cluster, command: Option<(&Past, Command)>) {
+        self.probe.note("  the process crashes during the call");
+        cluster.simulate_crash().await;
+
+        // An undo or a pause that crashed must not leave a stopped operation that a service would resume and
+        // complete.
+        if let Some((past, Command::Undo | Command::Pause)) = command
+            && past.why() != Some(Why::Interrupted)
+        {
+            self.hold(past.id(), Hold::default());
+        }
+    }
+
+    async fn follow_in_time(
+        &mut self,
+        cluster: &Cluster,
+        operation: &Operation,
+        due: &Arc<Notify>,
+        course: Course,
+    ) -> Checked<Option<End>> {
+        let overdue = Arc::new(Notify::new());
+        self.notify_after(LONGEST_RUN, &overdue);
+
+        tokio::select! {
+            biased;
+            () = overdue.notified() => Err("1: the run does not end".to_owned()),
+            end = self.follow(cluster, operation, due, course) => Ok(end),
+        }
+    }
+
+    /// Waits for the end of a run, and interrupts it when that is due.
+    async fn follow(
+        &mut self,
+        cluster: &Cluster,
+        operation: &Operation,
+        due: &Arc<Notify>,
+        course: Course,
+    ) -> Option<End> {
+        match course.moment() {
+            Some(Moment::AtOnce) => due.notify_one(),
+            Some(Moment::AfterSeconds(seconds)) => self.notify_after(Duration::from_secs(seconds), due),
+            _ => {}
+        }
+
+        tokio::select! {
+            biased;
+            () = due.notified() => {}
+            _ = operation.wait() => return operation.snapshot().end,
+        }
+
+        match (operation.snapshot().end, course) {
+            (None, Course::Interrupted(_, how)) => self.interrupt(cluster, operation, how).await,
+            (end, _) => end,
+        }
+    }
+
+    async fn interrupt(
+        &mut self,
+        cluster: &Cluster,
+        operation: &Operation,
+        how: Interruption,
+    ) -> Option<End> {
+        self.probe.note(format_args!("  {how:?}"));
+        let hold = Hold { may_finish: self.probe.record().being_stopped.clone(), ..Hold::default() };
+
+        match how {
+            Interruption::Crash => {
+                cluster.simulate_crash().await;
+                return None;
+            }
+            Interruption::StopRequest => drop(operation.stop().await),
+            Interruption::Shutdown => drop(operation.shutdown().await),
+            Interruption::PauseRequest => {
+                if operation.suspend().is_ok() {
+                    self.hold(&operation.id(), hold);
+                }
+            }
+            Interruption::UndoRequest => {
+                self.hold(&operation.id(), Hold { is_undo: true, ..hold });
+                return Some(match operation.undo().await {
+                    Ok(proof) => End::Undone(proof.lines().to_vec()),
+                    Err(stopped) => stopped.end().clone(),
+                });
+            }
+            Interruption::By(fault) if self.is_possible(fault) => self.inject(fault),
+            Interruption::By(_) => self.probe.note("  that fault is not possible now"),
+        }
+
+        let _ = operation.wait().await;
+        operation.snapshot().end
+    }
+
+    fn hold(&mut self, id: &str, mut hold: Hold) {
+        hold.is_undo |= self.holds.get(id).is_some_and(|earlier| earlier.is_undo);
+        self.probe.record().hold = Some(hold.clone());
+
+        // A repair may undo the operation later, which runs hooks.
+        self.holds.insert(id.to_owned(), Hold { forbids_hooks: false, ..hold });
+    }
+
+    fn notify_after(&self, time: Duration, notify: &Arc<Notify>) {
+        let notify = notify.clone();
+        self.world.at(self.world.now() + time, move |_| notify.notify_one());
+    }
+
+    fn log_end(&self, end: Option<&End>) {
+        let line = match end {
+            Some(End::Done(lines)) => format!("done: {}", lines.last().map_or("", String::as_str)),
+            Some(End::Undone(lines)) => format!("undone: {}", lines.join("; ")),
+            Some(End::Stopped(stopped)) => format!("stopped ({:?}): {}", stopped.reason, stopped.message),
+            None => return,
+        };
+        self.probe.note(format_args!("  {line}"));
+    }
+}
+
+fn is_refusal(end: &End) -> bool {
+    matches!(end, End::Stopped(stopped) if stopped.reason == StopReason::Refused)
+}

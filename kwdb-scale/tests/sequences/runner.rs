@@ -1,0 +1,111 @@
+//! Runs sequences on all cores, and prints those that fail.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Mutex;
+
+use futures_util::FutureExt as _;
+
+use crate::Checked;
+use crate::action::{Sequence, Setup};
+use crate::generator::Generator;
+use crate::rest::come_to_rest;
+use crate::scene::Scene;
+
+pub(crate) enum Case {
+    Random(u64),
+    Listed(&'static str, Sequence),
+}
+
+/// Makes a case of each function, with that function's name.
+macro_rules! listed {
+    ($($function:ident),* $(,)?) => {
+        vec![$(Case::Listed(stringify!($function), $function())),*]
+    };
+}
+pub(crate) use listed;
+
+pub(crate) struct Report {
+    pub(crate) name: String,
+    /// The actions that were performed.
+    pub(crate) sequence: Sequence,
+    pub(crate) log: Vec<String>,
+    pub(crate) result: Checked,
+}
+
+impl Report {
+    pub(crate) fn print(&self) {
+        let name = &self.name;
+        let verdict = match &self.result {
+            Ok(()) => "passed".to_owned(),
+            Err(broken) => format!("FAILED: {broken}"),
+        };
+        println!(
+            "{name}:\n{}\n\n{}\n\n{name} {verdict}\n",
+            self.log.join("\n"),
+            self.sequence.to_source(name)
+        );
+    }
+}
+
+pub(crate) fn run_all(cases: Vec<Case>) -> Vec<Report> {
+    let cases = Mutex::new(cases.into_iter());
+    let reports = Mutex::new(Vec::new());
+    let is_verbose = std::env::var_os("KWDB_SCALE_VERBOSE").is_some();
+
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+            scope.spawn(|| {
+                for case in std::iter::from_fn(|| cases.lock().unwrap().next()) {
+                    let report = run(case);
+                    if is_verbose || report.result.is_err() {
+                        report.print();
+                    }
+                    reports.lock().unwrap().push(report);
+                }
+            });
+        }
+    });
+    reports.into_inner().unwrap()
+}
+
+pub(crate) fn run(case: Case) -> Report {
+    match case {
+        Case::Listed(name, sequence) => run_phases(name.to_owned(), sequence.setup, async |scene| {
+            for action in sequence.actions {
+                scene.perform(action).await?;
+            }
+            Ok(())
+        }),
+        Case::Random(seed) => {
+            let mut generator = Generator::new(seed);
+            run_phases(format!("seed_{seed}"), generator.choose_setup(), async |scene| {
+                while let Some(actions) = generator.next_actions(scene) {
+                    for action in actions {
+                        scene.perform(action).await?;
+                    }
+                }
+                Ok(())
+            })
+        }
+    }
+}
+
+fn run_phases(
+    name: String,
+    setup: Setup,
+    perform_actions: impl AsyncFnOnce(&mut Scene) -> Checked,
+) -> Report {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+
+    runtime.unwrap().block_on(async {
+        let mut scene = Scene::new(setup).await;
+        let phases = AssertUnwindSafe(async {
+            perform_actions(&mut scene).await?;
+            come_to_rest(&mut scene).await
+        });
+        let result = phases.catch_unwind().await.unwrap_or_else(|_| Err("it panicked".to_owned()));
+
+        let sequence = Sequence { setup: scene.setup, actions: scene.actions };
+        Report { name, sequence, log: scene.probe.log(), result }
+    })
+}
