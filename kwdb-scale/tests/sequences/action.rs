@@ -50,8 +50,12 @@ pub(crate) enum Feature {
     /// The lease of the lock expires before every third action.
     LapsingLock,
     TimeSeries,
+    /// There are so many ranges that KWDB's scanner takes minutes to empty a node.
+    ManyRanges,
     /// The rate of recovery has a value that KWDB shows rounded.
     OddRate,
+    /// A person has switched the balancing of ranges off.
+    BalancingOff,
     /// A member that is still lost at the end is replaced by Bob, not by Alice.
     BobRepairs,
     /// A member that is still lost at the end is replaced by a new machine with the same address.

@@ -4,7 +4,7 @@ use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::{Address, NodeId};
 
 use crate::action::{Fault, Host};
-use crate::nodes::Node;
+use crate::nodes::{FEWEST_MEMBERS, Node};
 use crate::scene::Scene;
 
 impl Scene {
@@ -20,7 +20,9 @@ impl Scene {
                 dead.is_empty() && self.ids(|node| node.is_up).contains(&id)
             }
             Fault::Returns(id) => dead.contains(&id) && !self.lost.contains(&id),
-            Fault::DecommissionByHand(id) => dead.is_empty() && members.len() > 3 && members.contains(&id),
+            Fault::DecommissionByHand(id) => {
+                dead.is_empty() && members.len() > FEWEST_MEMBERS && members.contains(&id)
+            }
             Fault::RecommissionByHand(id) => self.ids(Node::is_leaving).contains(&id),
         }
     }
@@ -41,7 +43,8 @@ impl Scene {
     }
 
     fn kill(&self, id: NodeId) {
-        self.world.kill(self.node(id).host.name.as_str());
+        let host = self.node(id).host;
+        self.probe.disturb(id, || self.world.kill(host.name.as_str()));
     }
 
     pub(crate) fn restart(&self, id: NodeId) {
@@ -65,16 +68,16 @@ impl Scene {
         self.world.cluster().wipe_store(&host.store_key(&host.stores[0]));
     }
 
-    fn decommission_by_hand(&mut self, id: NodeId) {
+    fn decommission_by_hand(&self, id: NodeId) {
         let gateway = self.gateway().unwrap();
-        self.world.cluster().decommission(&gateway, &[id]).unwrap();
-        self.marked_by_hand.insert(id);
+        self.probe.disturb(id, || self.world.cluster().decommission(&gateway, &[id])).unwrap();
+        self.probe.record().excuses.grant_for_mark(id);
     }
 
-    fn recommission_by_hand(&mut self, id: NodeId) {
+    fn recommission_by_hand(&self, id: NodeId) {
         let gateway = self.gateway().unwrap();
-        self.world.cluster().recommission(&gateway, &[id]).unwrap();
-        self.marked_by_hand.remove(&id);
+        self.probe.disturb(id, || self.world.cluster().recommission(&gateway, &[id])).unwrap();
+        self.probe.record().excuses.end_for_marks(&[id]);
 
         // A person who bypasses the hooks updates the load balancer too.
         let address = self.node(id).host.address;

@@ -8,7 +8,7 @@ use kwdb_scale::{Cure, Hook, NodeId};
 use crate::action::{
     Action, Command, Course, Fault, Feature, Flag, Goal, Host, Interruption, Moment, Operator, Setup,
 };
-use crate::nodes::Node;
+use crate::nodes::{FEWEST_MEMBERS, Node};
 use crate::random::Random;
 use crate::scene::Scene;
 
@@ -32,7 +32,8 @@ impl Generator {
             (Feature::Zones, 15),
             (Feature::LapsingLock, 15),
             (Feature::TimeSeries, 33),
-            (Feature::OddRate, 25),
+            (Feature::OddRate, 50),
+            (Feature::BalancingOff, 10),
             (Feature::BobRepairs, 25),
             (Feature::RepairKeepsAddress, 50),
         ]);
@@ -129,7 +130,7 @@ impl Generator {
 
     fn choose_goal(&mut self, scene: &Scene) -> Goal {
         let mut members = scene.nodes(Node::is_member);
-        let spare = members.len().saturating_sub(3);
+        let spare = members.len().saturating_sub(FEWEST_MEMBERS);
         let count = self.random.one_of([1, 1, 2]);
 
         let mut leaving = Vec::new();
@@ -139,6 +140,8 @@ impl Generator {
 
         match self.random.below(8) {
             0..4 if spare >= count => Goal::Remove(leaving),
+            // This leaves too few members, and must be refused.
+            0 => Goal::Remove(leaving),
             0..5 if spare < 4 => Goal::Add(self.choose_free_hosts(scene, count)),
             7 => {
                 let staying = members.iter().map(Node::machine);

@@ -1,14 +1,22 @@
 //! Random sequences of operations and faults on simulated clusters.
 //!
-//! A run performs actions (`action.rs`), which are random (`generator.rs`) or listed (`regressions.rs`). Then
-//! the cluster must come to rest (`rest.rs`). The invariants are:
+//! A run performs actions (`action.rs`), which are random (`generator.rs`) or listed (`regressions.rs`,
+//! `rare.rs`). Then the cluster must come to rest (`rest.rs`). The invariants are:
 //!
 //! 1. Coming to rest takes at most 20 actions.
 //! 2. We stop no node that has replicas, and touch no member's store.
-//! 3. Settings are as at the start and no live node is marked, unless the user asked for it or we named that setting or node.
-//! 4. A load balancer that follows the hooks has exactly the live members, unless we named that node and hook.
+//! 3. Settings are as at the start and no live node is marked, unless the user asked for it or an ending named
+//!    that setting or node, and we have not touched it since.
+//! 4. A load balancer that follows the hooks has exactly the live members, unless an ending named that node and
+//!    hook, and no hook has run for the node since.
 //! 5. A refusal has changed nothing. After an accepted undo or pause, no further node is marked or stopped until the user resumes.
 //! 6. A lost member can be replaced, whatever is unfinished.
+//! 7. An operation that is done has reached its goal (`promise.rs`).
+//! 8. At least three members remain.
+//! 9. No range loses its quorum, except at the moment when the test kills a node.
+//! 10. We request no move when we must not (`moves.rs`).
+//!
+//! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
 //! A seed repeats its run, because each run has one thread and paused time. To choose the seeds:
 //!
@@ -21,20 +29,28 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod action;
+mod excuses;
 mod faults;
 mod generator;
+mod moves;
 mod nodes;
 mod operations;
+mod outcomes;
+mod ports;
 mod probe;
+mod promise;
 mod random;
+mod rare;
 mod regressions;
 mod rest;
 mod runner;
 mod scene;
+mod settings;
 
 use std::ops::Range;
 
-use runner::{Case, Report, run, run_all};
+use outcomes::SEVERAL;
+use runner::{Case, run, run_all};
 
 /// `Err` describes the invariant that was broken.
 type Checked<T = ()> = Result<T, String>;
@@ -54,19 +70,27 @@ fn listed_actions_repeat_the_run_of_their_seed() {
 #[test]
 #[ignore = "slow"]
 fn random_sequences_keep_the_invariants() {
-    if let Ok(list) = std::env::var("KWDB_SCALE_SEEDS") {
-        let reports = run_all(list.split(',').flat_map(parse_seeds).map(Case::Random).collect());
-        return assert_passed(&reports);
+    let chosen_seeds = std::env::var("KWDB_SCALE_SEEDS").ok();
+    let reports = run_all(match &chosen_seeds {
+        Some(list) => list.split(',').flat_map(parse_seeds).map(Case::Random).collect(),
+        None => DEFAULT_SEEDS.map(Case::Random).chain(regressions::all()).chain(rare::all()).collect(),
+    });
+
+    let counts = outcomes::count(reports.iter().flat_map(|report| &report.outcomes).copied());
+    println!("outcomes: {counts:?}");
+
+    let mut failures = Vec::new();
+    for report in &reports {
+        if let Err(broken) = &report.result {
+            failures.push(format!("{}: {broken}", report.name));
+        }
     }
-
-    let reports = run_all(DEFAULT_SEEDS.map(Case::Random).chain(regressions::all()).collect());
-    assert_passed(&reports);
-}
-
-fn assert_passed(reports: &[Report]) {
-    let failed = reports.iter().filter(|report| report.result.is_err());
-    let names = Vec::from_iter(failed.map(|report| &report.name));
-    assert!(names.is_empty(), "these sequences failed: {names:?}");
+    for (outcome, count) in counts {
+        if chosen_seeds.is_none() && count < SEVERAL {
+            failures.push(format!("{outcome:?} was reached {count} times, and {SEVERAL} are needed"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 fn parse_seeds(text: &str) -> Range<u64> {

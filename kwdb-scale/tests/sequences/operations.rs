@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale::{Cluster, End, Error, NodeId, Operation, Past, Plan, Start, StopReason, Unfinished, Why};
-use kwdb_scale::{Redistribution, Severity};
 use tokio::sync::Notify;
 
 use crate::Checked;
 use crate::action::{Command, Course, Flag, Goal, Interruption, Moment, Operator};
+use crate::outcomes::Outcome;
 use crate::probe::Hold;
+use crate::promise::Promise;
 use crate::scene::Scene;
 
 /// A run that takes longer in virtual time counts as hanging.
@@ -18,11 +19,12 @@ const LONGEST_RUN: Duration = Duration::from_secs(6 * 3600);
 pub(crate) struct Planned {
     operator: Operator,
     pub(crate) plan: Plan,
+    promise: Promise,
 }
 
 impl Scene {
     pub(crate) async fn plan(
-        &mut self,
+        &self,
         operator: Operator,
         goal: &Goal,
         flags: &[Flag],
@@ -31,17 +33,23 @@ impl Scene {
             self.create_hosts(*host);
         }
 
-        let plan = self.cluster(operator).plan_within(goal.to_change(flags), Duration::from_secs(90)).await;
-        let plan = plan.inspect_err(|error| self.probe.note(format_args!("  {error}")))?;
-        let warnings = plan.findings.iter().filter(|finding| finding.severity == Severity::Warn);
-        self.reported.extend(warnings.map(|finding| format!("warning: {}", finding.message)));
-        Ok(Planned { operator, plan })
+        match self.cluster(operator).plan_within(goal.to_change(flags), Duration::from_secs(90)).await {
+            Ok(plan) => {
+                Ok(Planned { operator, plan, promise: Promise::new(goal, flags, &self.probe.nodes()) })
+            }
+            Err(error) => {
+                self.probe.note(format_args!("  {error}"));
+                self.probe.record().outcomes.push(Outcome::PlanRefused);
+                Err(error)
+            }
+        }
     }
 
     /// Starts a plan, and returns how its run ended. Returns `None` if it did not start, or crashed.
     pub(crate) async fn start(&mut self, planned: Planned, course: Course) -> Checked<Option<End>> {
-        let Planned { operator, plan } = planned;
-        self.wants_redistribution_off |= plan.request.options.redistribution == Redistribution::Off;
+        let Planned { operator, plan, promise } = planned;
+        self.probe.record().starting = Some(promise);
+
         let gone = plan.gone();
         let order: Start = match plan.consent() {
             Some(consent) => plan.approve(consent),
@@ -87,11 +95,13 @@ impl Scene {
         self.run(&cluster, Some((past, command)), call, course).await.map(drop)
     }
 
-    pub(crate) async fn recommission(&mut self, operator: Operator, nodes: &[NodeId]) {
+    pub(crate) async fn recommission(&self, operator: Operator, nodes: &[NodeId]) {
         let result = self.cluster(operator).recommission(nodes).await;
         self.probe.note(format_args!("{operator:?} has recommissioned {nodes:?}: {result:?}"));
-        self.marked_by_hand.retain(|node| !nodes.contains(node));
-        self.reported.extend(result.err().map(|error| error.to_string()));
+
+        if let Err(error) = result {
+            self.probe.record().excuses.read_ending(&error.to_string());
+        }
     }
 
     async fn unfinished_states(&self, operator: Operator) -> Vec<Why> {

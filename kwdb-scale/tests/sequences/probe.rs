@@ -1,25 +1,29 @@
-//! Ports and hooks that watch what the library does to the cluster, and that let the test interrupt it.
+//! Judges each act of the library at the moment when it happens. `ports.rs` reports the acts.
 
-use std::collections::BTreeSet;
-use std::future::pending;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jiff::Timestamp;
-use kwdb_scale::core::execute::{JournalRecord, Ports};
-use kwdb_scale::core::ports::{
-    BegunMark, ClearData, DecommissionControl, DecommissionStatus, Gateway, HostFacts, Journal, Journals,
-    LockGuard, NodeLifecycle, OperationLock, PortError, ProcessState, SettingsControl, StartNode,
-    StartOutcome, StopNode,
-};
+use kwdb_scale::core::journal::{self, Ledger};
+use kwdb_scale::core::plan::Step;
+use kwdb_scale::core::policy::TS_REBALANCE;
+use kwdb_scale::core::ports::StopNode;
+use kwdb_scale::core::rows::RangeRow;
+use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::World;
-use kwdb_scale::{Address, Hook, HookNode, HookResult, Hooks, HostName, NodeId, async_trait};
+use kwdb_scale::{Address, End, Hook, HookNode, HookResult, HostName, NodeId};
 use tokio::sync::Notify;
 
-use crate::Checked;
-use crate::action::Moment;
-use crate::nodes::{Node, Nodes, is_marked};
+use crate::action::{Flag, Moment, Operator, Setup};
+use crate::excuses::Excuses;
+use crate::nodes::{FEWEST_MEMBERS, Node, Nodes, is_marked};
+use crate::outcomes::{self, Outcome};
+use crate::promise::Promise;
+use crate::settings::Settings;
+use crate::{Checked, moves};
+
+/// The owner and the id of a journal.
+pub(crate) type OperationId = (Operator, String);
 
 /// An undo or a pause that the library has accepted.
 #[derive(Clone, Debug, Default)]
@@ -30,12 +34,25 @@ pub(crate) struct Hold {
     pub(crate) forbids_hooks: bool,
 }
 
+/// What was asked of an operation, and how far its journal has come.
+#[derive(Clone, Debug)]
+pub(crate) struct Tracked {
+    pub(crate) promise: Promise,
+    pub(crate) ledger: Ledger,
+}
+
+impl Tracked {
+    pub(crate) fn step(&self) -> Option<&Step> {
+        self.ledger.plan.steps.get(self.ledger.cursor)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     log: Vec<String>,
     /// The first invariant that was broken.
     broken: Option<String>,
-    /// Number of actions and hooks so far.
+    /// Number of acts, hooks and requests so far.
     pub(crate) changes: usize,
     /// The addresses in the load balancer.
     pub(crate) balancer: BTreeSet<Address>,
@@ -45,28 +62,54 @@ pub(crate) struct Record {
     /// The undo or pause that restricts the running operation.
     pub(crate) hold: Option<Hold>,
     pub(crate) interruption: Option<(Moment, Arc<Notify>)>,
+    /// The promise of the operation that is about to begin.
+    pub(crate) starting: Option<Promise>,
+    operations: BTreeMap<OperationId, Tracked>,
+    /// The operation that wrote the last record.
+    running: Option<OperationId>,
+    /// The ranges that had no quorum at the last check.
+    without_quorum: Vec<RangeId>,
+    pub(crate) settings: Settings,
+    pub(crate) excuses: Excuses,
+    pub(crate) outcomes: Vec<Outcome>,
+}
+
+impl Record {
+    fn running(&self) -> &Tracked {
+        &self.operations[self.running.as_ref().unwrap()]
+    }
 }
 
 #[derive(Debug)]
 pub(crate) struct Probe {
     world: World,
+    setup: Setup,
     began: Timestamp,
     nodes: Nodes,
+    /// The ranges at the start. No action creates or splits one.
+    ranges: BTreeMap<RangeId, RangeRow>,
     record: Mutex<Record>,
 }
 
 impl Probe {
-    pub(crate) fn new(world: &World) -> Arc<Self> {
+    pub(crate) fn new(world: &World, setup: &Setup) -> Arc<Self> {
+        let record = Record {
+            balancer: world.hosts().into_iter().map(|host| host.address).collect(),
+            settings: Settings::read(world),
+            ..Record::default()
+        };
         Arc::new(Self {
             world: world.clone(),
+            setup: setup.clone(),
             began: world.now(),
             nodes: Nodes::default(),
-            record: Mutex::default(),
+            ranges: moves::read_ranges(world),
+            record: Mutex::new(record),
         })
     }
 
     pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap()
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn nodes(&self) -> Vec<Node> {
@@ -75,7 +118,8 @@ impl Probe {
 
     /// Fails if an invariant has been broken.
     pub(crate) fn verdict(&self) -> Checked {
-        self.record().broken.take().map_or(Ok(()), Err)
+        self.check_quorum();
+        self.record().broken.clone().map_or(Ok(()), Err)
     }
 
     pub(crate) fn log(&self) -> Vec<String> {
@@ -87,23 +131,38 @@ impl Probe {
         self.record().log.push(format!("{seconds:>6}s {line}"));
     }
 
-    pub(crate) fn wrap(self: &Arc<Self>, ports: Ports) -> Ports {
-        let watched = Arc::new(Watched { probe: self.clone(), inner: ports.clone() });
-        Ports { lifecycle: watched.clone(), control: watched.clone(), settings: watched, ..ports }
+    /// Lets the test itself change a node. We are not blamed for a quorum that is lost during `fault`.
+    pub(crate) fn disturb<T>(&self, node: NodeId, fault: impl FnOnce() -> T) -> T {
+        self.check_quorum();
+        let result = fault();
+
+        self.nodes.note_fault(node, self.world.now());
+        let without_quorum = self.world.cluster().ranges_without_quorum();
+        self.record().without_quorum = without_quorum;
+        result
     }
 
-    pub(crate) fn journals(self: &Arc<Self>, inner: Arc<dyn Journals>) -> Arc<dyn Journals> {
-        Arc::new(Watched { probe: self.clone(), inner })
-    }
+    /// Blames us for each range that has lost its quorum since the last check.
+    pub(crate) fn check_quorum(&self) {
+        let now = self.world.cluster().ranges_without_quorum();
+        let before = std::mem::replace(&mut self.record().without_quorum, now.clone());
 
-    fn require(&self, holds: bool, otherwise: impl FnOnce() -> String) {
-        if !holds {
-            self.record().broken.get_or_insert_with(otherwise);
+        if let Some(range) = now.iter().find(|range| !before.contains(range)) {
+            self.fail(format!("9: {range} has lost its quorum"));
         }
     }
 
-    fn act(&self, what: String) {
+    fn fail(&self, invariant: String) {
+        if self.record().broken.is_none() {
+            self.note(format_args!("    BROKEN: {invariant}"));
+            self.record().broken = Some(invariant);
+        }
+    }
+
+    pub(crate) fn before_act(&self, what: String) {
+        self.check_quorum();
         self.note(format_args!("    {what}"));
+
         let mut record = self.record();
         record.changes += 1;
         match &mut record.interruption {
@@ -113,223 +172,162 @@ impl Probe {
         }
     }
 
-    fn mark(&self, nodes: &[NodeId]) {
-        self.act(format!("mark {nodes:?}"));
-        let is_held = self.record().hold.is_some();
-        let is_new = nodes.iter().any(|node| !is_marked(&self.world, *node));
-        self.require(!(is_held && is_new), || format!("5: {nodes:?} was marked after an undo or a pause"));
+    pub(crate) fn before_start(&self, host: &HostName) {
+        self.before_act(format!("start {host}"));
+
+        let host = self.world.host(host).unwrap();
+        if host.stores.iter().any(|path| self.world.cluster().store_files(&host.store_key(path)).len() > 1) {
+            self.fail(format!("2: a node was started on the old store of {}", host.name));
+        }
     }
 
-    fn end(&self, how: &str, target: &StopNode) {
-        self.act(format!("{how} {}", target.node));
-        let running = {
-            let model = self.world.cluster();
-            let node = model.process(&target.address).filter(|_| model.listening(&target.address));
-            node.and_then(|process| process.node).map(|node| (node, model.replica_count(node)))
+    pub(crate) fn before_clear(&self, host: &HostName) {
+        self.before_act(format!("clear {host}"));
+
+        let owner = self.world.node_on(host.as_str());
+        if self.nodes().iter().any(|node| Some(node.id) == owner && !node.is_removed()) {
+            self.fail(format!("2: the store of the member on {host} was cleared"));
+        }
+    }
+
+    pub(crate) fn before_mark(&self, ids: &[NodeId]) {
+        self.before_act(format!("mark {ids:?}"));
+        self.record().excuses.end_for_marks(ids);
+        if ids.iter().all(|id| is_marked(&self.world, *id)) {
+            return;
+        }
+
+        if self.record().hold.is_some() {
+            self.fail(format!("5: {ids:?} was marked after an undo or a pause"));
+        }
+
+        let remaining =
+            self.nodes().iter().filter(|node| node.may_seem_member() && !ids.contains(&node.id)).count();
+        if remaining < FEWEST_MEMBERS {
+            self.fail(format!("8: marking {ids:?} leaves {remaining} members"));
+        }
+    }
+
+    pub(crate) fn before_recommission(&self, ids: &[NodeId]) {
+        self.before_act(format!("recommission {ids:?}"));
+
+        let mut record = self.record();
+        record.being_stopped.retain(|node| !ids.contains(node));
+        record.excuses.end_for_marks(ids);
+    }
+
+    pub(crate) fn before_drain_or_stop(&self, how: &str, target: &StopNode) {
+        let id = target.node;
+        self.before_act(format!("{how} {id}"));
+
+        if let Some(hit) = self.nodes().iter().find(|node| node.is_up && node.host.address == target.address)
+            && (hit.id != id || hit.replicas > 0)
+        {
+            self.fail(format!("2: the {how} of {id} hit {} with {} replicas", hit.id, hit.replicas));
+        }
+        if self.record().hold.as_ref().is_some_and(|hold| !hold.may_finish.contains(&id)) {
+            self.fail(format!("5: {how} of {id} after an undo or a pause"));
+        }
+
+        let mut record = self.record();
+        record.being_stopped.insert(id);
+        record.excuses.end_for_marks(&[id]);
+    }
+
+    pub(crate) fn before_request(&self, range: RangeId) {
+        self.check_quorum();
+        self.record().changes += 1;
+        self.record().outcomes.push(Outcome::MoveRequested);
+
+        let why =
+            moves::why_forbidden(&self.world, &self.nodes(), self.record().running(), &self.ranges[&range]);
+        if let Some(why) = why {
+            self.fail(format!("10: a move of {range} was requested, although {why}"));
+        }
+    }
+
+    pub(crate) fn after_setting(&self, name: &str) {
+        let mut record = self.record();
+        let is_to_stay = name == TS_REBALANCE && record.running().promise.has(Flag::RedistributionOff);
+        let operation = record.running.clone().unwrap();
+        record.settings.note_write(&self.world, name, &operation, is_to_stay);
+    }
+
+    /// Follows an operation through its journal, which also shows the undos that a repair performs.
+    pub(crate) fn after_append(&self, id: &OperationId, entry: &journal::Record) {
+        self.check_quorum();
+
+        let mut record = self.record();
+        record.running = Some(id.clone());
+        if let journal::Record::Begun { plan } = entry {
+            let promise = record.starting.take().unwrap();
+            record.operations.insert(id.clone(), Tracked { promise, ledger: Ledger::new(*plan.clone()) });
+        } else {
+            record.operations.get_mut(id).unwrap().ledger.apply(entry).unwrap();
+        }
+        drop(record);
+
+        match entry {
+            journal::Record::Admitted => self.after_admission(),
+            journal::Record::Ended { end } => self.after_ending(end),
+            _ => {}
+        }
+    }
+
+    /// Makes us responsible for a mark that we take over, although we do not set it.
+    fn after_admission(&self) {
+        let operation = self.record().running().clone();
+        if operation.promise.has(Flag::TakeOver) {
+            self.record().excuses.end_for_marks(&operation.ledger.plan.change.remove);
+        }
+    }
+
+    fn after_ending(&self, end: &End) {
+        let operation = self.record().running().clone();
+        self.record().outcomes.extend(outcomes::reached_by(&operation, end, &self.setup));
+
+        if matches!(end, End::Done(_))
+            && let Err(broken) = operation.promise.check(&self.nodes())
+        {
+            self.fail(broken);
+        }
+
+        // An operation that can be resumed excuses nothing: its last ending must name what it leaves behind.
+        let lines = match end {
+            End::Done(lines) | End::Undone(lines) => lines,
+            End::Stopped(stopped) if stopped.reason.is_final() => &stopped.evidence,
+            End::Stopped(_) => return,
         };
-        self.require(running.is_none_or(|running| running == (target.node, 0)), || {
-            format!("2: the {how} of {} hit (node, replicas) {running:?}", target.node)
-        });
-        let is_held = self.record().hold.as_ref().is_some_and(|hold| !hold.may_finish.contains(&target.node));
-        self.require(!is_held, || format!("5: {how} of {} after an undo or a pause", target.node));
-        self.record().being_stopped.insert(target.node);
+        let mut record = self.record();
+        for line in lines {
+            record.settings.read_ending(line);
+            record.excuses.read_ending(line);
+        }
     }
 
-    async fn hook(&self, hook: Hook, node: &HookNode) -> HookResult {
+    pub(crate) async fn run_hook(&self, hook: Hook, node: &HookNode) -> HookResult {
         let fails = self.record().failing_hook == Some(hook);
-        self.act(format!(
-            "{hook} hook for {} at {}{}",
-            node.id,
-            node.address,
-            if fails { " fails" } else { "" }
-        ));
-        let is_forbidden = self.record().hold.as_ref().is_some_and(|hold| hold.forbids_hooks);
-        self.require(!is_forbidden, || format!("5: a pause of a stopped operation ran the {hook} hook"));
+        let result = if fails { " fails" } else { "" };
+        self.before_act(format!("{hook} hook for {} at {}{result}", node.id, node.address));
+
+        if self.record().hold.as_ref().is_some_and(|hold| hold.forbids_hooks) {
+            self.fail(format!("5: a pause of a stopped operation ran the {hook} hook"));
+        }
         if hook == Hook::Leaving {
             self.record().being_stopped.insert(node.id);
         }
+        self.record().excuses.end_for_hooks(node.id);
+
+        // Give an interruption the chance to arrive during the hook.
         for _ in 0..4 {
             tokio::task::yield_now().await;
         }
+
         match hook {
             _ if fails => return Err("the load balancer does not answer".into()),
             Hook::Joined => self.record().balancer.insert(node.address.clone()),
             _ => self.record().balancer.remove(&node.address),
         };
         Ok(())
-    }
-}
-
-#[async_trait]
-impl Hooks for Probe {
-    async fn joined(&self, node: &HookNode) -> HookResult {
-        self.hook(Hook::Joined, node).await
-    }
-
-    async fn leaving(&self, node: &HookNode) -> HookResult {
-        self.hook(Hook::Leaving, node).await
-    }
-
-    async fn removed(&self, node: &HookNode) -> HookResult {
-        self.hook(Hook::Removed, node).await
-    }
-}
-
-/// A lock whose lease expires before every third action.
-#[derive(Debug)]
-pub(crate) struct Lapsing<T>(pub(crate) T, pub(crate) AtomicU32);
-
-#[async_trait]
-impl OperationLock for Lapsing<Arc<dyn OperationLock>> {
-    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        Ok(Box::new(Lapsing(self.0.acquire(label).await?, AtomicU32::new(1))))
-    }
-}
-
-#[async_trait]
-impl LockGuard for Lapsing<Box<dyn LockGuard>> {
-    fn held_until(&self) -> Option<Timestamp> {
-        None
-    }
-
-    async fn extend(&self, _length: Duration) -> Result<(), PortError> {
-        self.1.fetch_add(1, Ordering::Relaxed);
-        Ok(())
-    }
-
-    fn lapses(&self) -> Result<u32, PortError> {
-        Ok(self.1.load(Ordering::Relaxed) / 3)
-    }
-}
-
-#[derive(Debug)]
-struct Watched<T> {
-    probe: Arc<Probe>,
-    inner: T,
-}
-
-#[async_trait]
-impl NodeLifecycle for Watched<Ports> {
-    fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
-        Some(self.inner.lifecycle.clone())
-    }
-
-    async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
-        self.inner.lifecycle.inspect(host).await
-    }
-
-    async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
-        self.probe.act(format!("start {}", node.host));
-        let world = &self.probe.world;
-        let host = world.host(&node.host)?;
-        let has_data =
-            host.stores.iter().any(|path| world.cluster().store_files(&host.store_key(path)).len() > 1);
-        self.probe.require(!has_data, || format!("2: a node was started on the old store of {}", node.host));
-        self.inner.lifecycle.start(node).await
-    }
-
-    async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
-        self.probe.act(format!("clear {}", job.host));
-        let world = &self.probe.world;
-        let is_removed = |node| is_marked(world, node) && world.cluster().replica_count(node) == 0;
-        self.probe.require(world.node_on(job.host.as_str()).is_none_or(is_removed), || {
-            format!("2: the store of the member on {} was cleared", job.host)
-        });
-        self.inner.lifecycle.clear_data(job).await
-    }
-
-    async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
-        self.probe.end("drain", node);
-        self.inner.lifecycle.drain(node).await
-    }
-
-    async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
-        self.probe.end("stop", node);
-        self.inner.lifecycle.stop(node).await
-    }
-
-    async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
-        self.inner.lifecycle.process(node).await
-    }
-}
-
-type Statuses = Result<Vec<DecommissionStatus>, PortError>;
-
-#[async_trait]
-impl DecommissionControl for Watched<Ports> {
-    async fn mark(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
-        self.probe.mark(nodes);
-        self.inner.control.mark(via, nodes, deadline).await
-    }
-
-    async fn recommission(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
-        self.probe.act(format!("recommission {nodes:?}"));
-        self.probe.record().being_stopped.retain(|node| !nodes.contains(node));
-        self.inner.control.recommission(via, nodes, deadline).await
-    }
-
-    async fn status(
-        &self,
-        via: &Gateway,
-        nodes: &[NodeId],
-        deadline: Duration,
-    ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
-        self.inner.control.status(via, nodes, deadline).await
-    }
-
-    async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
-        self.inner.control.mark_under_way(begun).await
-    }
-}
-
-#[async_trait]
-impl SettingsControl for Watched<Ports> {
-    async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError> {
-        self.inner.settings.get(gateway, name).await
-    }
-
-    async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
-        self.probe.act(format!("set {name} = {value}"));
-        self.inner.settings.set(gateway, name, value).await
-    }
-
-    async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
-        self.probe.act(format!("reset {name}"));
-        self.inner.settings.reset(gateway, name).await
-    }
-}
-
-#[async_trait]
-impl Journals for Watched<Arc<dyn Journals>> {
-    async fn list(&self) -> Result<Vec<String>, PortError> {
-        self.inner.list().await
-    }
-
-    async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
-        Ok(Arc::new(Watched { probe: self.probe.clone(), inner: self.inner.open(id).await? }))
-    }
-}
-
-#[async_trait]
-impl Journal for Watched<Arc<dyn Journal>> {
-    async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
-        let crash = match &mut self.probe.record().interruption {
-            Some((Moment::InRecord { after: 0, is_stored }, due)) => Some((*is_stored, due.clone())),
-            Some((Moment::InRecord { after, .. }, _)) => {
-                *after -= 1;
-                None
-            }
-            _ => None,
-        };
-        let Some((is_stored, due)) = crash else { return self.inner.append(record).await };
-        if is_stored {
-            self.inner.append(record).await?;
-        }
-        due.notify_one();
-        pending().await
-    }
-
-    async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
-        self.inner.records().await
     }
 }

@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kwdb_scale::core::policy::TS_REBALANCE;
-use kwdb_scale::{Cure, End, Error, Unfinished};
+use kwdb_scale::{Cure, End, Error, Hook, Unfinished};
 
 use crate::Checked;
 use crate::action::{Command, Course, Fault, Feature, Flag, Goal, Operator};
-use crate::nodes::Node;
-use crate::scene::{Scene, settings};
+use crate::nodes::{FEWEST_MEMBERS, Node};
+use crate::scene::Scene;
 
 const MOST_ACTIONS: usize = 20;
 /// Number of plans within which a lost member must be replaced.
@@ -37,8 +36,7 @@ pub(crate) async fn come_to_rest(scene: &mut Scene) -> Checked {
         let Some((operator, operation)) = least_tried(scene, &tries).await else {
             ask_a_person(scene);
             scene.world.advance(BETWEEN_ACTIONS);
-            read_endings(scene).await;
-            return check_settings(scene).and_then(|()| check_nodes(scene));
+            return check_end_state(scene);
         };
         let tried = tries.entry(operation.past().id().to_owned()).or_default();
         *tried += 1;
@@ -123,56 +121,42 @@ fn ask_a_person(scene: &mut Scene) {
     }
 }
 
-/// Adds the endings of all operations to what was reported.
-async fn read_endings(scene: &mut Scene) {
-    for operator in [Operator::Alice, Operator::Bob] {
-        for past in scene.cluster(operator).history().await.unwrap().operations() {
-            scene.reported.extend_from_slice(match &past.ledger().ended {
-                Some(End::Done(lines) | End::Undone(lines)) => lines,
-                Some(End::Stopped(stopped)) => &stopped.evidence,
-                None => &[],
-            });
+fn check_end_state(scene: &Scene) -> Checked {
+    scene.probe.verdict()?;
+    scene.probe.record().settings.check(&scene.world)?;
+
+    for node in scene.probe.nodes() {
+        if node.is_leaving() && !scene.probe.record().excuses.covers_mark(node.id) {
+            return Err(format!("3: {} is live and marked", node.id));
         }
+        check_balancer(scene, &node)?;
     }
-}
 
-/// Returns `true` if one reported line has `subject` and one of `phrases`.
-fn is_reported(scene: &Scene, subject: &str, phrases: &[&str]) -> bool {
-    let names = |line: &str| {
-        let mut rests = line.match_indices(subject).map(|(at, _)| &line[at + subject.len()..]);
-        rests.any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
-    };
-    scene.reported.iter().any(|line| names(line) && phrases.iter().any(|phrase| line.contains(phrase)))
-}
-
-fn check_settings(scene: &Scene) -> Checked {
-    for ((name, before), (_, now)) in scene.settings_at_start.iter().zip(settings(&scene.world)) {
-        let is_wanted = *name == TS_REBALANCE && scene.wants_redistribution_off;
-        if *before != now && !is_wanted && !is_reported(scene, name, &[&format!("{name} stays"), "warning"]) {
-            return Err(format!("3: {name} was {before:?}, and is {now:?}"));
-        }
+    let members = scene.ids(Node::is_member);
+    if members.len() < FEWEST_MEMBERS {
+        return Err(format!("8: only {members:?} remain"));
     }
     Ok(())
 }
 
-fn check_nodes(scene: &mut Scene) -> Checked {
-    let (nodes, balancer) = (scene.nodes(|_| true), scene.probe.record().balancer.clone());
-    let is_named = |node: &Node, phrases: &[&str]| {
-        scene.marked_by_hand.contains(&node.id) || is_reported(scene, &node.id.to_string(), phrases)
-    };
-    for node in &nodes {
-        if node.is_up && node.is_marked && !is_named(node, &["still marked", "stays marked", "stays on"]) {
-            return Err(format!("3: {} is live and marked", node.id));
-        }
-        // An address belongs to the newest node that had it.
-        let is_newest = nodes.iter().all(|other| other.host.name != node.host.name || other.id <= node.id);
-        // A node that is being emptied still serves clients, so it may be in the load balancer or not.
-        let is_decided = scene.setup.has(Feature::Hooks) && is_newest && !(node.is_up && node.is_marked);
-        let is_listed = balancer.contains(&node.host.address);
-        if is_decided && is_listed != node.is_member() && !is_named(node, &["by hand", "no hook runs"]) {
-            let is = if is_listed { "is" } else { "is not" };
-            return Err(format!("4: {} {is} in the load balancer", node.id));
-        }
+fn check_balancer(scene: &Scene, node: &Node) -> Checked {
+    // An address belongs to the newest node that had it. A node that is being emptied still serves clients, so
+    // it may be in the load balancer or not.
+    if !scene.setup.has(Feature::Hooks) || scene.has_successor(node) || node.is_leaving() {
+        return Ok(());
+    }
+
+    let record = scene.probe.record();
+    let is_listed = record.balancer.contains(&node.host.address);
+    if node.is_member() && !is_listed && !record.excuses.covers_hook(node.id, Hook::Joined) {
+        return Err(format!("4: {} is not in the load balancer", node.id));
+    }
+
+    // No operation is there to run the hook if a node dies while its mark is the user's.
+    let has_left_without_us = record.excuses.covers_mark(node.id) && !record.being_stopped.contains(&node.id);
+    let is_excused = has_left_without_us || record.excuses.covers_hook(node.id, Hook::Removed);
+    if !node.is_member() && is_listed && !is_excused {
+        return Err(format!("4: {} is in the load balancer", node.id));
     }
     Ok(())
 }

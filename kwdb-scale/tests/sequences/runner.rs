@@ -8,6 +8,7 @@ use futures_util::FutureExt as _;
 use crate::Checked;
 use crate::action::{Sequence, Setup};
 use crate::generator::Generator;
+use crate::outcomes::Outcome;
 use crate::rest::come_to_rest;
 use crate::scene::Scene;
 
@@ -29,6 +30,7 @@ pub(crate) struct Report {
     /// The actions that were performed.
     pub(crate) sequence: Sequence,
     pub(crate) log: Vec<String>,
+    pub(crate) outcomes: Vec<Outcome>,
     pub(crate) result: Checked,
 }
 
@@ -106,6 +108,7 @@ fn run_phases(
         let result = phases.catch_unwind().await.unwrap_or_else(|_| Err("it panicked".to_owned()));
 
         let sequence = Sequence { setup: scene.setup, actions: scene.actions };
-        Report { name, sequence, log: scene.probe.log(), result }
+        let outcomes = scene.probe.record().outcomes.clone();
+        Report { name, sequence, log: scene.probe.log(), outcomes, result }
     })
 }

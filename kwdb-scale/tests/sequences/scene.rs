@@ -4,18 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kwdb_scale::core::policy::{LOAD_BASED, RECOVERY_RATE, SETTINGS, TIME_BUDGET};
+use kwdb_scale::core::policy::{REBALANCE_THRESHOLD, RECOVERY_RATE};
 use kwdb_scale::core::ports::Ports;
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::StartMode;
-use kwdb_scale::sim::{Config, MemJournals, SimHost, TableSpec, World};
+use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Cluster, ClusterBuilder, NodeId, Unfinished};
 
 use crate::Checked;
 use crate::action::{Action, Feature, Host, Operator, Setup};
 use crate::nodes::Node;
 use crate::operations::Planned;
-use crate::probe::{Hold, Lapsing, Probe};
+use crate::ports::{Lapsing, watch_ports, watched_journals};
+use crate::probe::{Hold, Probe};
 
 pub(crate) struct Scene {
     pub(crate) setup: Setup,
@@ -30,13 +31,6 @@ pub(crate) struct Scene {
     pub(crate) listed: Vec<Unfinished>,
     /// The last plan, until it is started.
     pub(crate) planned: Option<Planned>,
-    pub(crate) settings_at_start: Vec<(&'static str, Option<String>)>,
-    /// The lines of warnings, endings and errors that the library has shown.
-    pub(crate) reported: Vec<String>,
-    /// The user has asked for the redistribution of time-series ranges to stay off.
-    pub(crate) wants_redistribution_off: bool,
-    /// The nodes that the user has marked by hand.
-    pub(crate) marked_by_hand: BTreeSet<NodeId>,
     /// The nodes whose machines never return.
     pub(crate) lost: BTreeSet<NodeId>,
     /// The accepted undos and pauses, by the id of the operation.
@@ -46,15 +40,12 @@ pub(crate) struct Scene {
 impl Scene {
     pub(crate) async fn new(setup: Setup) -> Self {
         let world = start_cluster(&setup);
-        let probe = Probe::new(&world);
-        probe.record().balancer = world.hosts().into_iter().map(|host| host.address).collect();
+        let probe = Probe::new(&world, &setup);
+        let alice = connect(&setup, &world, &probe, Operator::Alice).await;
+        let bob = connect(&setup, &world, &probe, Operator::Bob).await;
 
         Self {
-            handles: [connect(&setup, &world, &probe).await, connect(&setup, &world, &probe).await],
-            settings_at_start: settings(&world),
-            reported: Vec::new(),
-            wants_redistribution_off: false,
-            marked_by_hand: BTreeSet::new(),
+            handles: [alice, bob],
             setup,
             actions: Vec::new(),
             world,
@@ -152,20 +143,27 @@ fn start_cluster(setup: &Setup) -> World {
         let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "series", 3) };
         world.cluster().create_table(series).unwrap();
     }
+    if setup.has(Feature::ManyRanges) {
+        world.cluster().create_table(TableSpec::new("app", "small", 200)).unwrap();
+    }
     if setup.has(Feature::OddRate) {
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
     }
 
     world.advance(Duration::from_secs(900));
+    if setup.has(Feature::BalancingOff) {
+        // With a much higher value, a new node would lack no range that we could request.
+        world.cluster().set_setting(REBALANCE_THRESHOLD, "0.3").unwrap();
+    }
     world
 }
 
 /// Returns a handle with journals of its own, which the probe watches.
-async fn connect(setup: &Setup, world: &World, probe: &Arc<Probe>) -> Cluster {
-    let journals = probe.journals(Arc::new(MemJournals::default()));
+async fn connect(setup: &Setup, world: &World, probe: &Arc<Probe>, operator: Operator) -> Cluster {
+    let journals = watched_journals(probe, operator);
     let watcher = probe.clone();
     let mut builder =
-        ClusterBuilder::simulated(world).journals(journals).ports(move |ports| watcher.wrap(ports));
+        ClusterBuilder::simulated(world).journals(journals).ports(move |ports| watch_ports(&watcher, ports));
 
     if setup.has(Feature::LapsingLock) {
         builder = builder.ports(|ports| Ports { lock: Arc::new(Lapsing(ports.lock, 0.into())), ..ports });
@@ -174,10 +172,4 @@ async fn connect(setup: &Setup, world: &World, probe: &Arc<Probe>) -> Cluster {
         builder = builder.hooks(probe.clone());
     }
     builder.build().await.unwrap()
-}
-
-/// Returns the rows of `system.settings` for the settings that operations change.
-pub(crate) fn settings(world: &World) -> Vec<(&'static str, Option<String>)> {
-    let names = SETTINGS.into_iter().chain([TIME_BUDGET, LOAD_BASED]);
-    names.map(|name| (name, world.cluster().stored_setting(name).map(str::to_owned))).collect()
 }

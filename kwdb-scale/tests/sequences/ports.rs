@@ -1,0 +1,240 @@
+//! Ports, journals and hooks that report to the probe what the library does.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kwdb_scale::core::execute::{JournalRecord, Ports};
+use kwdb_scale::core::ports::{
+    BegunMark, ClearData, DecommissionControl, DecommissionStatus, Enqueued, Gateway, HostFacts, Journal,
+    Journals, LockGuard, NodeLifecycle, OperationLock, PortError, ProcessState, ReplicateQueue,
+    SettingsControl, StartNode, StartOutcome, StopNode,
+};
+use kwdb_scale::core::topology::RangeId;
+use kwdb_scale::sim::MemJournals;
+use kwdb_scale::{Address, Hook, HookNode, HookResult, Hooks, HostName, NodeId, async_trait};
+
+use crate::action::{Moment, Operator};
+use crate::probe::{OperationId, Probe};
+
+pub(crate) fn watch_ports(probe: &Arc<Probe>, ports: Ports) -> Ports {
+    let watched = Arc::new(Watched { probe: probe.clone(), inner: ports.clone() });
+    Ports {
+        lifecycle: watched.clone(),
+        control: watched.clone(),
+        settings: watched.clone(),
+        queue: Some(watched),
+        ..ports
+    }
+}
+
+pub(crate) fn watched_journals(probe: &Arc<Probe>, operator: Operator) -> Arc<dyn Journals> {
+    Arc::new(WatchedJournals { probe: probe.clone(), operator, inner: MemJournals::default() })
+}
+
+#[async_trait]
+impl Hooks for Probe {
+    async fn joined(&self, node: &HookNode) -> HookResult {
+        self.run_hook(Hook::Joined, node).await
+    }
+
+    async fn leaving(&self, node: &HookNode) -> HookResult {
+        self.run_hook(Hook::Leaving, node).await
+    }
+
+    async fn removed(&self, node: &HookNode) -> HookResult {
+        self.run_hook(Hook::Removed, node).await
+    }
+}
+
+/// A lock whose lease expires before every third action.
+#[derive(Debug)]
+pub(crate) struct Lapsing<T>(pub(crate) T, pub(crate) AtomicU32);
+
+#[async_trait]
+impl OperationLock for Lapsing<Arc<dyn OperationLock>> {
+    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        Ok(Box::new(Lapsing(self.0.acquire(label).await?, AtomicU32::new(1))))
+    }
+}
+
+#[async_trait]
+impl LockGuard for Lapsing<Box<dyn LockGuard>> {
+    fn held_until(&self) -> Option<Timestamp> {
+        None
+    }
+
+    async fn extend(&self, _length: Duration) -> Result<(), PortError> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn lapses(&self) -> Result<u32, PortError> {
+        Ok(self.1.load(Ordering::Relaxed) / 3)
+    }
+}
+
+#[derive(Debug)]
+struct Watched {
+    probe: Arc<Probe>,
+    inner: Ports,
+}
+
+#[async_trait]
+impl NodeLifecycle for Watched {
+    fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
+        Some(self.inner.lifecycle.clone())
+    }
+
+    async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
+        self.inner.lifecycle.inspect(host).await
+    }
+
+    async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
+        self.probe.before_start(&node.host);
+        self.inner.lifecycle.start(node).await
+    }
+
+    async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
+        self.probe.before_clear(&job.host);
+        self.inner.lifecycle.clear_data(job).await
+    }
+
+    async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
+        self.probe.before_drain_or_stop("drain", node);
+        self.inner.lifecycle.drain(node).await
+    }
+
+    async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
+        self.probe.before_drain_or_stop("stop", node);
+        self.inner.lifecycle.stop(node).await
+    }
+
+    async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
+        self.inner.lifecycle.process(node).await
+    }
+}
+
+type Statuses = Result<Vec<DecommissionStatus>, PortError>;
+
+#[async_trait]
+impl DecommissionControl for Watched {
+    async fn mark(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
+        self.probe.before_mark(nodes);
+        self.inner.control.mark(via, nodes, deadline).await
+    }
+
+    async fn recommission(&self, via: &Gateway, nodes: &[NodeId], deadline: Duration) -> Statuses {
+        self.probe.before_recommission(nodes);
+        self.inner.control.recommission(via, nodes, deadline).await
+    }
+
+    async fn status(
+        &self,
+        via: &Gateway,
+        nodes: &[NodeId],
+        deadline: Duration,
+    ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
+        self.inner.control.status(via, nodes, deadline).await
+    }
+
+    async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
+        self.inner.control.mark_under_way(begun).await
+    }
+}
+
+#[async_trait]
+impl SettingsControl for Watched {
+    async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError> {
+        self.inner.settings.get(gateway, name).await
+    }
+
+    async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
+        self.probe.before_act(format!("set {name} = {value}"));
+        self.inner.settings.set(gateway, name, value).await?;
+        self.probe.after_setting(name);
+        Ok(())
+    }
+
+    async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
+        self.probe.before_act(format!("reset {name}"));
+        self.inner.settings.reset(gateway, name).await?;
+        self.probe.after_setting(name);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl ReplicateQueue for Watched {
+    async fn enqueue(
+        &self,
+        via: &Gateway,
+        node: NodeId,
+        range: RangeId,
+        deadline: Duration,
+    ) -> Result<Enqueued, PortError> {
+        self.probe.before_request(range);
+        self.inner.queue.as_ref().unwrap().enqueue(via, node, range, deadline).await
+    }
+}
+
+#[derive(Debug)]
+struct WatchedJournals {
+    probe: Arc<Probe>,
+    operator: Operator,
+    inner: MemJournals,
+}
+
+#[async_trait]
+impl Journals for WatchedJournals {
+    async fn list(&self) -> Result<Vec<String>, PortError> {
+        self.inner.list().await
+    }
+
+    async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
+        let inner = self.inner.open(id).await?;
+        Ok(Arc::new(WatchedJournal { probe: self.probe.clone(), id: (self.operator, id.to_owned()), inner }))
+    }
+}
+
+#[derive(Debug)]
+struct WatchedJournal {
+    probe: Arc<Probe>,
+    id: OperationId,
+    inner: Arc<dyn Journal>,
+}
+
+impl WatchedJournal {
+    async fn store(&self, record: &JournalRecord) -> Result<(), PortError> {
+        self.inner.append(record).await?;
+        self.probe.after_append(&self.id, &record.record);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Journal for WatchedJournal {
+    async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
+        let crash = match &mut self.probe.record().interruption {
+            Some((Moment::InRecord { after: 0, is_stored }, due)) => Some((*is_stored, due.clone())),
+            Some((Moment::InRecord { after, .. }, _)) => {
+                *after -= 1;
+                None
+            }
+            _ => None,
+        };
+
+        let Some((is_stored, due)) = crash else { return self.store(record).await };
+        if is_stored {
+            self.store(record).await?;
+        }
+        due.notify_one();
+        pending().await
+    }
+
+    async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
+        self.inner.records().await
+    }
+}

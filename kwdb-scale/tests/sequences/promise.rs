@@ -1,0 +1,79 @@
+//! Invariant 7: what must be true when an operation is done. It follows from the request, not from the plan.
+
+use kwdb_scale::NodeId;
+
+use crate::Checked;
+use crate::action::{Flag, Goal, Host};
+use crate::nodes::Node;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Promise {
+    pub(crate) goal: Goal,
+    flags: Vec<Flag>,
+    leaving: Vec<NodeId>,
+    joining: Vec<Host>,
+    /// The highest id at the time of the request.
+    newest: NodeId,
+}
+
+impl Promise {
+    pub(crate) fn new(goal: &Goal, flags: &[Flag], nodes: &[Node]) -> Self {
+        let mut leaving = Vec::new();
+        let mut joining = goal.hosts().to_vec();
+
+        match goal {
+            Goal::Add(_) => {}
+            Goal::Remove(named) | Goal::Replace(named, _) => leaving.clone_from(named),
+            Goal::Members(hosts) => {
+                for member in nodes.iter().filter(|node| node.is_member()) {
+                    joining.retain(|host| *host != member.machine());
+                    if !hosts.contains(&member.machine()) {
+                        leaving.push(member.id);
+                    }
+                }
+            }
+        }
+
+        Self { goal: goal.clone(), flags: flags.to_vec(), leaving, joining, newest: nodes.last().unwrap().id }
+    }
+
+    pub(crate) fn has(&self, flag: Flag) -> bool {
+        self.flags.contains(&flag)
+    }
+
+    pub(crate) fn check(&self, nodes: &[Node]) -> Checked {
+        for node in nodes.iter().filter(|node| self.leaving.contains(&node.id)) {
+            if let Some(flaw) = self.why_not_left(node) {
+                return Err(format!("7: {:?} is done, but {} {flaw}", self.goal, node.id));
+            }
+        }
+
+        for host in &self.joining {
+            if !nodes.iter().any(|node| node.machine() == *host && self.has_joined(node)) {
+                return Err(format!("7: {:?} is done, but {host:?} has no new member", self.goal));
+            }
+        }
+        Ok(())
+    }
+
+    fn why_not_left(&self, node: &Node) -> Option<&'static str> {
+        let may_run = self.has(Flag::LeaveDrained) && !self.has(Flag::Gone);
+
+        if node.has_fresh_fault {
+            None
+        } else if !node.is_marked {
+            Some("is not marked")
+        } else if node.replicas > 0 {
+            Some("has replicas")
+        } else if node.is_up && !may_run {
+            Some("is still running")
+        } else {
+            None
+        }
+    }
+
+    fn has_joined(&self, node: &Node) -> bool {
+        // Someone else may have removed the new node while the operation was unfinished.
+        node.id > self.newest && (node.may_seem_member() || node.is_marked)
+    }
+}

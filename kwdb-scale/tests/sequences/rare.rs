@@ -1,0 +1,58 @@
+//! Situations that an invariant is about, and that a few random sequences seldom reach.
+
+use kwdb_scale::NodeId;
+
+use crate::action::{
+    Action::*, Command::*, Course::*, Fault::*, Feature::*, Flag::*, Goal::*, Host, Interruption::*,
+    Moment::*, Operator::*, Sequence, Setup,
+};
+use crate::runner::{Case, listed};
+
+pub(crate) fn all() -> Vec<Case> {
+    listed![
+        node_joins_while_balancing_is_off,
+        member_is_down_during_the_wait_for_balance,
+        member_is_down_while_a_node_is_emptied
+    ]
+}
+
+fn node_joins_while_balancing_is_off() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 5, features: vec![BalancingOff] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Add(vec![Host(6)]), vec![AwaitBalance, FullPace]),
+            Start(Interrupted(AfterSeconds(40), UndoRequest)),
+        ],
+    }
+}
+
+fn member_is_down_during_the_wait_for_balance() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 5, features: vec![] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Add(vec![Host(6)]), vec![AwaitBalance, FullPace]),
+            Start(Interrupted(InRecord { after: 5, is_stored: true }, Crash)),
+            Inject(Dies(NodeId(5))),
+            Wait(20),
+            Turn(Alice),
+            Tell(0, Resume, Interrupted(AfterSeconds(30), By(Returns(NodeId(5))))),
+        ],
+    }
+}
+
+fn member_is_down_while_a_node_is_emptied() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 6, features: vec![ManyRanges] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(6)]), vec![FullPace]),
+            Start(Interrupted(AfterActs(0), Crash)),
+            Inject(Dies(NodeId(5))),
+            Wait(30),
+            Turn(Alice),
+            Tell(0, Resume, Interrupted(AfterSeconds(30), By(Returns(NodeId(5))))),
+        ],
+    }
+}
