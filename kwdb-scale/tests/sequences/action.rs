@@ -99,6 +99,8 @@ pub(crate) enum Action {
     /// Gives a command to one of the operations that the turn has listed. The newest has the index 0.
     Tell(usize, Command, Course),
     Recommission(NodeId),
+    /// Restarts these members in turn, each as soon as `ok_to_stop` allows it. Ends at the first no.
+    RestartInTurn(Vec<NodeId>),
 }
 
 /// Something that happens to the cluster without an operation.

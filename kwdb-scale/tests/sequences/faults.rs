@@ -42,7 +42,7 @@ impl Scene {
         }
     }
 
-    fn kill(&self, id: NodeId) {
+    pub(crate) fn kill(&self, id: NodeId) {
         let host = self.node(id).host;
         self.probe.disturb(id, || self.world.kill(host.name.as_str()));
     }

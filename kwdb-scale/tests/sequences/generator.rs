@@ -59,13 +59,14 @@ impl Generator {
 
     /// Returns the actions of a turn. If there are none, the turn is chosen again.
     fn choose_turn(&mut self, scene: &Scene) -> Vec<Action> {
-        match self.random.below(10) {
+        match self.random.below(11) {
             0..2 => Vec::from_iter(self.choose_fault(scene).map(Action::Inject)),
             2..6 if !scene.listed.is_empty() => vec![self.choose_command(scene)],
             2 => {
                 let node = self.random.pick(&scene.ids(Node::is_leaving));
                 Vec::from_iter(node.map(Action::Recommission))
             }
+            10 => vec![Action::RestartInTurn(scene.ids(Node::is_member))],
             _ => self.choose_plan(scene),
         }
     }

@@ -15,6 +15,7 @@
 //! 8. At least three members remain.
 //! 9. No range loses its quorum, except at the moment when the test kills a node.
 //! 10. We request no move when we must not (`moves.rs`).
+//! 11. A stop that `ok_to_stop` has allowed halts no writes (`restarts.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -43,6 +44,7 @@ mod random;
 mod rare;
 mod regressions;
 mod rest;
+mod restarts;
 mod runner;
 mod scene;
 mod settings;

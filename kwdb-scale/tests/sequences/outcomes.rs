@@ -37,6 +37,7 @@ outcomes![
     Paused,
     PlanRefused,
     MoveRequested,
+    RestartedInTurn,
 ];
 
 /// Returns how often each outcome was reached, including those that never were.

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use kwdb_scale::core::execute::{JournalRecord, Ports};
 use kwdb_scale::core::ports::{
     BegunMark, ClearData, DecommissionControl, DecommissionStatus, Enqueued, Gateway, HostFacts, Journal,
-    Journals, LockGuard, NodeLifecycle, OperationLock, PortError, ProcessState, ReplicateQueue,
+    Journals, LockGuard, NodeLifecycle, OperationLock, PortError, ProcessState, RaftProgress, ReplicateQueue,
     SettingsControl, StartNode, StartOutcome, StopNode,
 };
 use kwdb_scale::core::topology::RangeId;
@@ -138,6 +138,15 @@ impl DecommissionControl for Watched {
         deadline: Duration,
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
         self.inner.control.status(via, nodes, deadline).await
+    }
+
+    async fn raft_progress(
+        &self,
+        node: &Address,
+        ranges: &[RangeId],
+        deadline: Duration,
+    ) -> Result<Option<Vec<RaftProgress>>, PortError> {
+        self.inner.control.raft_progress(node, ranges, deadline).await
     }
 
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {

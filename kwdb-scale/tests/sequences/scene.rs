@@ -83,6 +83,7 @@ impl Scene {
                 self.tell(self.operator, &operation.past().clone(), command, course).await?;
             }
             Action::Recommission(node) => self.recommission(self.operator, &[node]).await,
+            Action::RestartInTurn(nodes) => self.restart_in_turn(self.operator, &nodes).await?,
         }
 
         self.probe.verdict()
