@@ -225,6 +225,10 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
         .filter(|n| answer.nodes.contains(&n.id))
         .flat_map(|n| n.stores.keys().copied())
         .collect();
+    let others =
+        obs.nodes.values().filter(|node| node.class != NodeClass::Removed && !nodes.contains(&node.id));
+    let absent: Vec<NodeId> = others.filter(|node| !stays(node)).map(|node| node.id).collect();
+
     let (mut lost, mut thinner) = (Vec::new(), 0usize);
     for range in ranges {
         let left = range.replicas.iter().filter(|s| up.contains(s)).count();
@@ -247,12 +251,16 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
             "restart the nodes that are down, or stop fewer nodes at once; to remove a node permanently, scale it in first",
             Retry::WhenFactChanges("replicas of the ranges named".to_owned()),
         );
+        answer.evidence.extend(absent.iter().map(|node| format!("{node} is down or draining")));
     }
-    answer.evidence.push(format!(
-        "{} of {} ranges keep their quorum; {thinner} of them have a replica there that would be down",
-        ranges.len() - lost.len(),
-        ranges.len(),
-    ));
+
+    let kept = ranges.len() - lost.len();
+    if kept > 0 {
+        answer.evidence.push(format!(
+            "{kept} of {} ranges keep their quorum; {thinner} of them have a replica there that would be down",
+            ranges.len(),
+        ));
+    }
     answer
 }
 

@@ -195,6 +195,7 @@ fn stop_is_allowed_for_one_of_five_nodes_but_not_for_two_that_share_ranges() {
 
 #[test]
 fn dead_or_draining_nodes_do_not_count_towards_a_quorum() {
+    assert!(has(&stopping(&[5], |c| c.kill(4)), "node 4 is down"));
     refused(&stopping(&[5], |c| c.kill(4)), "would have no quorum");
     refused(&stopping(&[5], |c| c.live_row(4).draining = Some(true)), "would have no quorum");
     refused(&stopping(&[5], |c| c.live_row(4).draining = None), "would have no quorum");

@@ -66,7 +66,7 @@ pub(crate) struct RequestOptions {
 pub(super) fn wait(text: &str) -> Result<SignedDuration, String> {
     match text.parse::<SignedDuration>() {
         Ok(wait) if wait.is_positive() && wait <= LONGEST => Ok(wait),
-        _ => Err("expected a positive duration of at most one year, such as 30s, 10m or 1h".to_owned()),
+        _ => Err("expected a positive duration of at most one year, in hours, minutes or seconds, such as 30s, 10m or 1h".to_owned()),
     }
 }
 
