@@ -278,6 +278,12 @@ impl Operation {
         self.state.roster.update(&self.state.ledger, observation);
     }
 
+    /// Makes an undo leave settings alone that newer operations have changed for good.
+    #[doc(hidden)]
+    pub fn cede_settings(&mut self, names: Vec<String>) {
+        self.state.run.ceded_settings.extend(names);
+    }
+
     /// Sets the source of the inputs of checks that only the caller has.
     #[doc(hidden)]
     pub fn set_caller(&mut self, caller: Arc<dyn Caller>) {

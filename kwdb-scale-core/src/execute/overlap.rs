@@ -53,17 +53,24 @@ impl Ledger {
         let hosts = hosts.filter(|host| newer.touched_hosts().any(|other| other == *host));
         let removed = &newer.ended_there | &newer.removed_gone();
         let nodes = self.marked.intersection(&newer.marked).filter(|node| !removed.contains(node));
-        // A finished operation has restored the values that it found, which may be ours.
-        let is_kept = |name: &String| {
-            newer.saved.contains_key(name) && !(newer.is_done() && newer.wanted_back().contains_key(name))
-        };
-        let settings = self.restorable().into_keys().filter(is_kept);
+        let settings = self.restorable().into_keys().filter(|name| newer.keeps_setting(name));
         hosts
             .cloned()
             .map(Changed::Host)
             .chain(nodes.copied().map(Changed::Node))
             .chain(settings.map(Changed::Setting))
             .collect()
+    }
+
+    /// Returns the settings that this operation has changed for good: it is done, and did not restore them.
+    #[doc(hidden)]
+    pub fn lasting_settings(&self) -> impl Iterator<Item = &String> {
+        self.saved.keys().filter(|name| self.is_done() && self.keeps_setting(name))
+    }
+
+    /// A finished operation has restored the values that it found, unless they were to stay.
+    fn keeps_setting(&self, name: &str) -> bool {
+        self.saved.contains_key(name) && !(self.is_done() && self.wanted_back().contains_key(name))
     }
 
     fn touched_hosts(&self) -> impl Iterator<Item = &HostName> {

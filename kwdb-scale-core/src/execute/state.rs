@@ -79,6 +79,8 @@ pub(super) struct Run {
     /// The operations to undo once this repair passes its preflight. The preflight assumes that they are
     /// already undone.
     pub displaced: Vec<Ledger>,
+    /// The settings that an undo leaves alone, because newer operations have changed them for good.
+    pub ceded_settings: BTreeSet<String>,
     /// The observation and the findings of the last poll, if the driver has gathered the inputs of checks for it.
     pub checked: Option<Box<(Observation, Assessment)>>,
     /// The preflight has passed in an earlier run.

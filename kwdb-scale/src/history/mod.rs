@@ -551,6 +551,17 @@ impl History {
         unknown.map_or_else(|| self.overlaps(&of.id, &of.ledger), Err)
     }
 
+    /// Returns the settings that operations after `id` have changed for good.
+    pub(crate) fn lasting_settings_since(&self, id: &str) -> Vec<String> {
+        let mut names = Vec::new();
+        for entry in self.newer(id) {
+            if let Entry::Operation(past) = entry {
+                names.extend(past.ledger.lasting_settings().cloned());
+            }
+        }
+        names
+    }
+
     pub(crate) fn overlaps(&self, id: &str, ledger: &Ledger) -> Result<Vec<Overlap>, &Damaged> {
         let mut overlaps = Vec::new();
         for entry in self.newer(id) {
@@ -558,9 +569,13 @@ impl History {
                 Entry::Damaged(damaged) => return Err(damaged),
                 Entry::Operation(past) => past,
             };
-            let changed: Vec<Changed> = ledger.undo_overlap(&newer.ledger).into_iter().collect();
+            let mut changed = ledger.undo_overlap(&newer.ledger);
+            // A finished operation cannot be undone first, so the undo leaves its settings alone instead.
+            for name in newer.ledger.lasting_settings() {
+                changed.remove(&Changed::Setting(name.clone()));
+            }
             if !changed.is_empty() {
-                overlaps.push(Overlap { by: (**newer).clone(), changed });
+                overlaps.push(Overlap { by: (**newer).clone(), changed: Vec::from_iter(changed) });
             }
         }
         Ok(overlaps)

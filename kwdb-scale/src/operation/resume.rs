@@ -187,6 +187,11 @@ impl Cluster {
         lock: Arc<HeldLock>,
     ) -> Result<Reopened, Error> {
         let (ledger, journal) = (past.ledger(), self.journal(past.id()).await?);
+        let mut ceded = Vec::new();
+        if !ledger.saved.is_empty() {
+            ceded = self.history_of(&ledger.plan.cluster_id).await?.lasting_settings_since(past.id());
+        }
+
         // Other operations may have changed the members since the plan was made.
         let observation = self.observe_briefly().await;
         let leaving = ledger.plan.change.remove.iter().copied().collect();
@@ -201,6 +206,7 @@ impl Cluster {
             None => CoreOperation::resume_by(held, by, seen).await,
         };
         let mut operation = operation.map_err(|e| self.of_execution(e))?;
+        operation.cede_settings(ceded);
         if let Some(observation) = &observation {
             operation.see_members(observation);
         }

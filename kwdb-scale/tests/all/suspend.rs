@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use kwdb_scale::core::execute::{End, JournalRecord, Operation, Ports, StopReason};
 use kwdb_scale::core::plan::Plan;
+use kwdb_scale::core::policy::TS_REBALANCE;
 use kwdb_scale::core::ports::{Journal, LockGuard, OperationLock, PortError, PortErrorKind, async_trait};
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{SimHost, TableSpec, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, ErrorReason, Past, Why};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, ErrorReason, Past, Redistribution, Why};
 
 use crate::large::{PATIENCE, settings, until, world};
 
@@ -333,4 +334,26 @@ async fn operation_that_pauses_during_the_listing_is_not_listed_as_interrupted()
 
     let listed = service.build().await.unwrap().unfinished().await.unwrap().remove(0);
     assert_eq!(listed.why(), Why::Suspended);
+}
+
+#[tokio::test]
+async fn undo_leaves_a_setting_that_a_newer_operation_has_changed_for_good() {
+    let world = World::started(3);
+    let cluster = Cluster::simulated(&world);
+    world.add_host(SimHost::numbered(4));
+    world.add_host(SimHost::numbered(5));
+
+    let older = Change::add(["n4"]).redistribution(Redistribution::OffDuring);
+    let operation = cluster.start(cluster.plan(older).await.unwrap()).await.unwrap();
+    until(&operation, |_| world.cluster().replica_count(NodeId(4)) > 0).await;
+    operation.stop().await.unwrap_err();
+    let older = newest(&cluster).await;
+    world.cluster().set_setting(TS_REBALANCE, "true").unwrap();
+
+    let newer = Change::add(["n5"]).redistribution(Redistribution::Off).await_balance(false);
+    let plan = cluster.plan_within(newer, PATIENCE).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    cluster.undo(&older).await.unwrap().wait().await.unwrap();
+    assert_eq!(world.cluster().setting(TS_REBALANCE), Some("false"));
 }

@@ -149,6 +149,10 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
 fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
     work.settings.clear();
     for name in ctx.state.ledger.wanted_back().keys().rev() {
+        if ctx.state.run.ceded_settings.contains(name) {
+            work.settings.insert(0, format!("{name} stays as a newer operation has set it"));
+            continue;
+        }
         match setting::judge_restore(ctx, name) {
             Verdict::Done(outcome) => work.settings.insert(0, outcome),
             verdict => return Some(verdict),
