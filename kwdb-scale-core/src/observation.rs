@@ -411,9 +411,15 @@ impl Observation {
         })
     }
 
-    /// Returns the value of [`SYNC_PERIOD`] if it is above zero. KWDB then acknowledges time-series rows before another replica has them
-    /// (replica_raft.go).
+    /// Returns the value of [`SYNC_PERIOD`] if it makes KWDB acknowledge time-series rows before another replica has them
+    /// (`IsAsyncConsensus`, storage/engine.go).
     pub(crate) fn sync_period(&self) -> Fact<Option<&str>> {
+        // During an upgrade, one newer node is enough.
+        let mut releases = self.nodes.values().filter_map(|node| node.version().known().copied());
+        let may_be_newer = self.version().known().is_none();
+        if !may_be_newer && !releases.any(|release| Capabilities::of(Some(release)).async_consensus) {
+            return Fact::Known(None);
+        }
         self.setting(SYNC_PERIOD).map(|period| period.filter(|p| p.chars().any(|c| matches!(c, '1'..='9'))))
     }
 

@@ -85,6 +85,8 @@ pub struct Capabilities {
     pub(crate) time_budget_secs: u32,
     /// Default of `ts.raft_log.sync_period`, which exists from V3.0.0.
     pub(crate) sync_period_secs: u32,
+    /// With that period above zero, time-series rows are acknowledged before they are replicated (from V3.2.0).
+    pub(crate) async_consensus: bool,
     /// `deploy.sh join` accepts `--tls` (from V2.1.0). `join` and `decommission` themselves exist in every
     /// tag from V2.0.4.
     pub deploy_join_tls: bool,
@@ -108,6 +110,7 @@ impl Capabilities {
             snapshot_mib_per_s: if v >= Version::new(3, 2, 0) { 16 } else { 8 },
             time_budget_secs: if v >= Version::new(3, 2, 0) { 300 } else { 60 },
             sync_period_secs: if v >= Version::new(3, 2, 0) { 0 } else { 10 },
+            async_consensus: v >= Version::new(3, 2, 0),
             deploy_join_tls: v >= Version::new(2, 1, 0),
             deploy_join_waits: v >= Version::new(3, 1, 0),
             kw_status: v >= Version::new(3, 1, 0),

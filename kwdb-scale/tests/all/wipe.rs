@@ -6,8 +6,8 @@ use kwdb_scale::core::fact::Fact;
 use kwdb_scale::core::request::{OldData, Options};
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::safety::safe_to_wipe_with;
-use kwdb_scale::core::topology::NodeId;
-use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::core::topology::{NodeId, StartMode};
+use kwdb_scale::sim::{Config, SimHost, World};
 use kwdb_scale::{Change, Cluster};
 use kwdb_scale_sim::model::TableSpec;
 
@@ -40,4 +40,23 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     let answer = cluster.safe_to_wipe(["n6"]).await.unwrap();
     assert!(answer.is_yes() && answer.to_string().contains("is not running on host n6"), "{answer}");
     apply(Change::add(["n6"]).options(Options { old_data: OldData::Delete, ..Options::default() })).await;
+}
+
+#[tokio::test]
+async fn older_releases_replicate_rows_before_they_acknowledge_them() {
+    for (release, has_last_copy) in [("V3.1.0", false), ("V3.2.0", true)] {
+        let world = World::started_with(Config::release(release), StartMode::MultiReplica, 4);
+        let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", "rows", 5) };
+        world.cluster().create_table(table).unwrap();
+        world.cluster().set_setting("ts.raft_log.sync_period", "10s").unwrap();
+        world.kill("n4");
+        world.advance(PATIENCE);
+
+        let cluster = Cluster::simulated(&world);
+        let plan = cluster.plan(Change::remove(["n4"]).gone()).await.unwrap();
+        assert_eq!(plan.findings.iter().any(|finding| finding.check == "gone-last-copy"), has_last_copy);
+
+        cluster.start(plan).await.unwrap().wait().await.unwrap();
+        assert_eq!(cluster.safe_to_wipe(["n4"]).await.unwrap().is_yes(), !has_last_copy);
+    }
 }
