@@ -188,10 +188,11 @@ impl StoreFacts {
         self.mounts.known().is_some_and(|all| all.iter().any(|at| same_path(at, &self.path)))
     }
 
-    /// Returns the mount point of a separate disk that holds some or all of its time-series data.
+    /// Returns the mount point of a separate disk for its time-series data. Mounts further down are no disks:
+    /// V2.2 mounts its compressed segments there.
     pub(crate) fn series_mount(&self) -> Option<&str> {
         let directory = series_in(&self.path);
-        self.mounted_below().find(|at| std::path::Path::new(at).starts_with(&directory))
+        self.mounted_below().find(|at| same_path(at, &directory))
     }
 
     /// Returns the known mount points below it.

@@ -73,7 +73,7 @@ fn refuses_if_a_time_series_disk_would_be_too_full() {
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb".into()]);
     assert!(unknown_finding(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb/78".into()]);
-    assert!(unknown_finding(&scene).unwrap().contains("host h3: /data/n3/tsdb/78 is a separate disk"));
+    assert!(!unknown_finding(&scene).unwrap().contains("host h3"), "a compressed segment of V2.2");
     // The configured store belongs to another node, as if commands reached the wrong machine.
     scene.cluster.host_mut(2).stores[0].advertised = Fact::Known(Some(address(1)));
     let all = unknown_finding(&scene).unwrap();
