@@ -20,6 +20,8 @@ pub const TS_DEAD_REBALANCE: &str = "kv.allocator.ts_store_dead_rebalance.enable
 pub const TIME_UNTIL_DEAD: &str = "server.time_until_store_dead";
 /// Name of the setting for the period after which time-series rows reach the disks of the other replicas (since V3.0.0).
 pub const SYNC_PERIOD: &str = "ts.raft_log.sync_period";
+/// The setting that decides what happens to time-series rows of one device with the same timestamp.
+pub(crate) const DEDUP_RULE: &str = "ts.dedup.rule";
 /// Name of the setting that makes the cluster reject all writes and all changes to other settings.
 pub const READ_ONLY: &str = "default_transaction_read_only.enabled";
 /// Name of the setting for the threshold within which the allocator considers stores balanced.

@@ -87,6 +87,9 @@ pub struct Capabilities {
     pub(crate) sync_period_secs: u32,
     /// With that period above zero, time-series rows are acknowledged before they are replicated (from V3.2.0).
     pub(crate) async_consensus: bool,
+    /// Time-series ranges move reliably (from V3.2.0). Earlier targets may keep the rows of an interrupted copy, and
+    /// the ranges of a dropped database may get no new replica.
+    pub(crate) reliable_series_moves: bool,
     /// `deploy.sh join` accepts `--tls` (from V2.1.0). `join` and `decommission` themselves exist in every
     /// tag from V2.0.4.
     pub deploy_join_tls: bool,
@@ -111,6 +114,7 @@ impl Capabilities {
             time_budget_secs: if v >= Version::new(3, 2, 0) { 300 } else { 60 },
             sync_period_secs: if v >= Version::new(3, 2, 0) { 0 } else { 10 },
             async_consensus: v >= Version::new(3, 2, 0),
+            reliable_series_moves: v >= Version::new(3, 2, 0),
             deploy_join_tls: v >= Version::new(2, 1, 0),
             deploy_join_waits: v >= Version::new(3, 1, 0),
             kw_status: v >= Version::new(3, 1, 0),

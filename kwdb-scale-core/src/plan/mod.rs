@@ -10,6 +10,7 @@ mod fingerprint;
 mod gateways;
 mod gone;
 mod planner;
+mod series;
 mod text;
 
 use std::collections::BTreeSet;

@@ -33,6 +33,7 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
         ("server.shutdown.query_wait", "10s"),
         ("server.time_until_store_dead", "30m0s"),
         ("sql.ts_create.leaseholder_auto_relocated.enabled", "false"),
+        ("ts.dedup.rule", "override"),
     ]
     .into_iter()
     .map(|(k, v)| (k.to_owned(), v.to_owned()))

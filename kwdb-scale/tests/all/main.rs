@@ -17,6 +17,7 @@ mod ok_to_stop;
 mod outage;
 mod preflight;
 mod review;
+mod series;
 mod service;
 mod settings;
 mod spread;

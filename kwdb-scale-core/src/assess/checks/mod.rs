@@ -26,6 +26,7 @@ mod processes;
 mod ranges;
 mod rate;
 mod script;
+mod series;
 mod series_disks;
 mod service;
 mod settings;
@@ -525,6 +526,10 @@ static CATALOGUE: &[Check] = table! {
         "the settings do not have the values of a [pause](much-data.md)", "its journal may be lost, or on another machine";
     "ts-rebalance-off", [WARN NO WARN NO], [Cluster], [Plan Start], settings::ts_rebalance,
         "time-series ranges may move to the new node", "kv.allocator.ts_consider_rebalance.enabled";
+    "ts-duplicates", [WARN WARN WARN NO], [Cluster], [Plan Start], series::duplicates,
+        "`ts.dedup.rule` does not keep duplicates", "a move beside a writer doubles rows (replica_raftstorage.go)";
+    "ts-release", [WARN WARN WARN NO], [Cluster], [Plan Start], series::old_release,
+        "a cluster with time-series data runs V3.2.0 or newer", "ranges of a dropped database get no new replica up to V3.1.0 (replica_command.go)";
     "ts-pace", [WARN NO WARN NO], [Cluster], [Plan Start], settings::ts_pace,
         "the [pace](performance.md#a-scale-out) leaves the new node its share of time-series ranges", "KWDB stops balancing when the numbers of ranges are even";
     "ts-dead-rebalance-off", [INFO INFO INFO NO], [Cluster], [Plan Start], settings::ts_dead_rebalance,

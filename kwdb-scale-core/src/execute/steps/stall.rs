@@ -94,6 +94,11 @@ pub(super) fn stalled(
         evidence.push(format!("down: {}", names(ledger, &down)));
     }
     evidence.extend(ranges.iter().take(most).map(range_line));
+    if only_series && !ledger.plan.has_reliable_series_moves() {
+        let hint = "if these ranges are of a dropped time-series database, this release never moves them: undo the \
+                    operation, and upgrade to V3.2.0 or newer";
+        next.push(hint.to_owned());
+    }
     let is_down = |id: &NodeId| ctx.obs.nodes.get(id).is_some_and(|n| n.is_available == Fact::Known(false));
     if only_series && nodes.iter().any(is_down) {
         next.insert(

@@ -1,0 +1,38 @@
+//! Warnings about what can go wrong while time-series ranges move.
+
+use super::Problem;
+use crate::assess::Context;
+use crate::fact::Fact;
+use crate::policy::DEDUP_RULE;
+use crate::version::Capabilities;
+
+fn moves_series(cx: &Context<'_>) -> bool {
+    cx.obs.has_series() && !cx.single_replica()
+}
+
+/// Warns if duplicates are kept. A new replica gets the rows that are written during its copy twice: with the
+/// snapshot, and from the log (replica_raftstorage.go).
+pub(super) fn duplicates(cx: &Context<'_>) -> Vec<Problem> {
+    let Fact::Known(Some(rule)) = cx.obs.setting(DEDUP_RULE) else { return Vec::new() };
+    if !rule.starts_with("keep") || !moves_series(cx) {
+        return Vec::new();
+    }
+
+    let message = format!(
+        "{DEDUP_RULE} is {rule}, so time-series rows that are written while their range moves can be doubled"
+    );
+    vec![Problem::new(message).cure("stop the writers of time-series tables until no range moves any more")]
+}
+
+pub(super) fn old_release(cx: &Context<'_>) -> Vec<Problem> {
+    let Fact::Known(release) = cx.obs.version() else { return Vec::new() };
+    if Capabilities::of(Some(release)).reliable_series_moves || !moves_series(cx) {
+        return Vec::new();
+    }
+
+    let message = format!(
+        "on {release}, time-series ranges move only at KWDB's own pace, and those of a dropped database may never move, which stalls a \
+         removal"
+    );
+    vec![Problem::new(message).cure("upgrade to V3.2.0 or newer; replace a dead node before that")]
+}

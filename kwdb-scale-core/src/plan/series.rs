@@ -1,0 +1,14 @@
+//! What a plan knows about the moves of time-series ranges.
+
+use super::Plan;
+use crate::topology::NodeClass;
+use crate::version::{Capabilities, Version};
+
+impl Plan {
+    /// Returns `true` if every member is known to run V3.2.0 or newer. A new node must have a member's release.
+    pub(crate) fn has_reliable_series_moves(&self) -> bool {
+        let members = self.fingerprint.nodes.values().filter(|node| node.class == NodeClass::Member);
+        let mut releases = members.map(|node| Version::parse(node.build.known()?).ok());
+        releases.all(|release| release.is_some() && Capabilities::of(release).reliable_series_moves)
+    }
+}
