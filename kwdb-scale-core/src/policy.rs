@@ -22,6 +22,8 @@ pub const TIME_UNTIL_DEAD: &str = "server.time_until_store_dead";
 pub const SYNC_PERIOD: &str = "ts.raft_log.sync_period";
 /// The setting that decides what happens to time-series rows of one device with the same timestamp.
 pub(crate) const DEDUP_RULE: &str = "ts.dedup.rule";
+/// The uncompressed bytes a second at which time-series ranges are taken to be copied. No setting limits them.
+pub(crate) const SERIES_SPEED: u64 = 16 << 20;
 /// Name of the setting that makes the cluster reject all writes and all changes to other settings.
 pub const READ_ONLY: &str = "default_transaction_read_only.enabled";
 /// Name of the setting for the threshold within which the allocator considers stores balanced.

@@ -49,7 +49,9 @@ pub(crate) fn time_to_shrink(kinds: impl Iterator<Item = RangeKind>, is_hurried:
         kinds.fold((0, false), |(count, has), kind| (count + 1, has || kind != RangeKind::Relational));
     match (is_hurried, has_series) {
         (true, false) => about(SignedDuration::from_secs(count / RANGES_A_SECOND)),
-        (true, true) => "up to 20 minutes, because time-series ranges wait for KWDB's scanner".to_owned(),
+        (true, true) => {
+            "up to 20 minutes, because time-series ranges may have to wait for KWDB's scanner".to_owned()
+        }
         (false, _) => "up to 20 minutes, because they wait for KWDB's scanner".to_owned(),
     }
 }

@@ -541,8 +541,7 @@ pub fn encode(
 
 /// SQL condition for ranges that a server may safely be asked to process. It excludes ranges with a learner,
 /// because the server would remove the learner and so abort the copy (`AllocatorRemoveLearner`,
-/// allocator.go). It excludes time-series ranges, because an interrupted copy leaves its rows in the target's
-/// engine (store_snapshot.go).
+/// allocator.go). It excludes time-series ranges, which need the further facts of [`Query::Moves`].
 const QUEUEABLE: &str =
     "array_length(learner_replicas, 1) IS NULL AND range_type IS DISTINCT FROM 'TS_RANGE'";
 

@@ -28,7 +28,7 @@ pub(crate) struct Disk {
 impl Disk {
     /// Returns `None` if a figure is unknown. `own` is the store's own file system. It caps KWDB's figures if
     /// those include a second file system.
-    fn of(row: &StoreRow, own: Option<&Space>) -> Option<Self> {
+    pub(crate) fn of(row: &StoreRow, own: Option<&Space>) -> Option<Self> {
         let size = row.capacity?.min(own.map_or(u64::MAX, |space| space.size));
         let free = row.available?.min(own.map_or(u64::MAX, |space| space.free));
         let disk = match row.used? {

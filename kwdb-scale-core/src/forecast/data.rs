@@ -18,7 +18,7 @@ use crate::zone::ZoneSet;
 pub(super) struct Move {
     /// Number of replicas.
     pub replicas: f64,
-    /// Number of time-series replicas among them.
+    /// Number of time-series replicas among them that cannot be requested.
     pub series: f64,
     /// Effective number of receiving stores: `replicas` divided by the most that one store receives.
     pub takers: f64,
@@ -111,6 +111,7 @@ impl Moves {
         let mut wanted = vec![0.0; plan.change.add.len()];
         let has_tables = ranges.iter().any(|range| Data::of(range) != Data::System);
         let mut sized = DataReplicas::default();
+        let requests_series = plan.may_request_series();
         for range in ranges {
             let here = range.replicas.iter().filter(|store| gone.contains(store)).count();
             let (voters, stay) = (range.replicas.len(), range.replicas.len() - here);
@@ -122,7 +123,7 @@ impl Moves {
             let is_own = range.database.as_deref().is_some_and(|name| !["", "system"].contains(&name));
             leaving.all += here as f64;
             leaving.placed += placed;
-            if range.kind == RangeKind::TimeSeries {
+            if range.kind == RangeKind::TimeSeries && !requests_series {
                 leaving.series += placed;
             }
             if is_own {

@@ -19,7 +19,7 @@
 //! # Limits
 //!
 //! * Time-series data has no rate limit, and moves as fast as disks and network allow. Until an operation has
-//!   been measured, it is assumed to move like relational data.
+//!   been measured, it is assumed to move at 16 MiB/s.
 //! * Waits for people and machines are not included, such as a pause while a member is down.
 //! * All queries and commands together count as 1.5 s. An overloaded machine takes a few seconds more, which
 //!   is noticeable on a fast lab cluster.
@@ -34,7 +34,7 @@ use crate::fact::Fact;
 use crate::gone::known_to_all;
 use crate::observation::{Means, Observation};
 use crate::plan::{Plan, Step};
-use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
+use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, SERIES_SPEED};
 use crate::request::Pace;
 use crate::version::Capabilities;
 use crate::words::in_words;
@@ -97,7 +97,6 @@ impl Speed {
         };
         let idle = if self.pace == Pace::Server { IDLE.0 } else { IDLE.1 };
         let copied = step.replicas * self.bytes_per_replica / (self.rate * step.takers.max(1.0)) * idle;
-        // Time-series ranges are never requested, so they always wait for the scanners.
         moved.max(scanned(step.series)).max(copied)
     }
 }
@@ -134,7 +133,7 @@ pub(super) fn of(
     // The rate does not apply to time-series data.
     let rate = |setting| {
         let limit = rate.unwrap_or_else(|| obs.rate(setting)) as f64;
-        1.0 / ((1.0 - series) / limit + series / obs.rate(RECOVERY_RATE) as f64)
+        1.0 / ((1.0 - series) / limit + series / SERIES_SPEED as f64)
     };
     let speed = Speed {
         // Moves cannot be requested without the admin RPC.

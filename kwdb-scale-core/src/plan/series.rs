@@ -1,10 +1,18 @@
 //! What a plan knows about the moves of time-series ranges.
 
 use super::Plan;
+use crate::assess::SERIES_DISK_CHECKS;
 use crate::topology::NodeClass;
 use crate::version::{Capabilities, Version};
 
 impl Plan {
+    /// Returns `true` if the release and the disks allow requests to move time-series ranges.
+    pub(crate) fn may_request_series(&self) -> bool {
+        let lacks_room =
+            self.findings.iter().any(|finding| SERIES_DISK_CHECKS.contains(&finding.check.as_str()));
+        self.has_reliable_series_moves() && !lacks_room
+    }
+
     /// Returns `true` if every member is known to run V3.2.0 or newer. A new node must have a member's release.
     pub(crate) fn has_reliable_series_moves(&self) -> bool {
         let members = self.fingerprint.nodes.values().filter(|node| node.class == NodeClass::Member);

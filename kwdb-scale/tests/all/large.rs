@@ -137,7 +137,7 @@ impl ReplicateQueue for Recorded {
 }
 
 #[tokio::test]
-async fn no_move_is_requested_for_time_series_ranges_or_while_a_member_is_down() {
+async fn no_move_is_requested_while_a_member_is_down() {
     let world = world(1, 7, RangeKind::TimeSeries, 30, 64);
     world
         .cluster()
@@ -146,7 +146,6 @@ async fn no_move_is_requested_for_time_series_ranges_or_while_a_member_is_down()
     world.advance(Duration::from_secs(7200));
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan_within(at(Pace::Full), PATIENCE).await.unwrap();
-    let observation = cluster.observe().await.unwrap();
     let queue = Arc::new(Recorded(world.ports().queue.unwrap(), world.clone(), Mutex::default()));
     let ports = Ports { queue: Some(queue.clone()), ..world.ports() };
     let mut operation = Operation::begin(Plan::clone(&plan), ports).await.unwrap();
@@ -158,8 +157,7 @@ async fn no_move_is_requested_for_time_series_ranges_or_while_a_member_is_down()
     }
     let requests = queue.2.lock().unwrap().clone();
     assert!(requests.len() > 10 && world.cluster().replica_count(NodeId(4)) > 0, "{requests:?}");
-    let is_series = |range: RangeId| observation.range(range).unwrap().kind == RangeKind::TimeSeries;
-    assert!(!requests.iter().any(|(range, is_down)| *is_down || is_series(*range)), "{requests:?}");
+    assert!(!requests.iter().any(|(_, is_down)| *is_down), "{requests:?}");
 }
 
 #[tokio::test]

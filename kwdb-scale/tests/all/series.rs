@@ -2,10 +2,15 @@
 
 use std::time::Duration;
 
+use kwdb_scale::core::policy::TS_DEAD_REBALANCE;
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
-use kwdb_scale::{Change, Cluster, NodeId};
+use kwdb_scale::{Change, Cluster, NodeId, Pace, Redistribution};
+use kwdb_scale_sim::model::ZoneTarget;
+
+use crate::large;
+use crate::spread::Run;
 
 /// Returns a settled cluster with a spare host, and small time-series tables. KWDB creates five ranges for each.
 fn with_tables(release: &str, nodes: u16, tables: u32) -> World {
@@ -49,5 +54,62 @@ async fn plan_and_stall_advise_an_upgrade_before_v3_2() {
 
         let end = format!("{:?}", operation.snapshot().end);
         assert_eq!(end.contains("upgrade to V3.2.0"), advises, "{end}");
+    }
+}
+
+/// Asserts that a change takes at most half of the time that KWDB needs alone, and as long as forecast.
+async fn assert_faster(world: &World, change: Change) {
+    let alone = Run::new(world, change.clone().pace(Pace::Server)).await.finish().await.seconds();
+    let run = Run::new(world, change.clone().pace(Pace::Full)).await.finish().await;
+
+    let figures = format!("{change:?}: {} s, forecast {} s, alone {alone} s", run.seconds(), run.forecast);
+    assert!(run.series_requests() > 20 && run.seconds() <= 0.5 * alone, "{figures}");
+    assert!((0.5..=2.0).contains(&(run.forecast / run.seconds())), "{figures}");
+}
+
+#[tokio::test]
+async fn requests_speed_up_a_scale_in_and_a_repair() {
+    let world = with_tables("V3.2.1", 4, 20);
+    assert_faster(&world, Change::remove(["n4"])).await;
+    assert_faster(&world, Change::remove(["n4"]).redistribution(Redistribution::OffDuring)).await;
+
+    world.kill("n4");
+    world.advance(Duration::from_secs(30));
+    assert_faster(&world, Change::remove(["n4"]).gone()).await;
+}
+
+#[tokio::test]
+async fn ranges_that_must_drop_replicas_are_requested_at_any_pace_from_v3_2() {
+    for (release, is_requested) in [("V3.1.0", false), ("V3.2.0", true)] {
+        let world = with_tables(release, 5, 10);
+        world.cluster().configure_zone(ZoneTarget::Database("ts".to_owned()), Some(5), None).unwrap();
+        world.advance(Duration::from_secs(1800));
+
+        let run = Run::new(&world, Change::remove(["n5"]).pace(Pace::Server)).await.finish().await;
+        assert_eq!(run.series_requests() > 0, is_requested, "{release}");
+    }
+}
+
+#[tokio::test]
+async fn no_copy_is_requested_before_v3_2() {
+    let run = Run::new(&with_tables("V3.1.0", 4, 10), Change::remove(["n4"]).pace(Pace::Full)).await;
+    assert_eq!(run.finish().await.series_requests(), 0);
+}
+
+#[tokio::test]
+async fn no_repair_is_requested_while_it_is_switched_off() {
+    let world = large::world(1, 4, RangeKind::TimeSeries, 300, 32);
+    world.kill("n4");
+    world.advance(Duration::from_secs(30));
+
+    for is_on in [true, false] {
+        let mut run = Run::new(&world, Change::remove(["n4"]).gone().pace(Pace::Full)).await;
+        run.continue_for(20).await;
+        run.world.cluster().set_setting(TS_DEAD_REBALANCE, &is_on.to_string()).unwrap();
+        run.continue_for(5).await;
+
+        let before = run.series_requests();
+        run.continue_for(20).await;
+        assert_eq!(run.series_requests() > before, is_on);
     }
 }

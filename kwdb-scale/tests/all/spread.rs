@@ -85,18 +85,18 @@ impl ReplicateQueue for Recorder {
 }
 
 /// A change that runs on a copy of a cluster.
-struct Run {
-    world: World,
+pub(crate) struct Run {
+    pub(crate) world: World,
     operation: Operation,
     queue: Arc<Recorder>,
     began: Timestamp,
     added_before: u64,
-    forecast: f64,
+    pub(crate) forecast: f64,
     warnings: Vec<String>,
 }
 
 impl Run {
-    async fn new(world: &World, change: Change) -> Self {
+    pub(crate) async fn new(world: &World, change: Change) -> Self {
         Self::with(world, change, None, true).await
     }
 
@@ -128,7 +128,7 @@ impl Run {
         }
     }
 
-    fn seconds(&self) -> f64 {
+    pub(crate) fn seconds(&self) -> f64 {
         self.world.now().duration_since(self.began).as_secs_f64()
     }
 
@@ -152,7 +152,7 @@ impl Run {
         self.until_n4_has(ranges * 3 / 4 * 9 / 10).await
     }
 
-    async fn finish(mut self) -> Self {
+    pub(crate) async fn finish(mut self) -> Self {
         let end = self.operation.run().await;
         assert!(matches!(end, End::Done(_)), "{end:?}");
         self
@@ -164,6 +164,20 @@ impl Run {
 
     fn count(&self, is_counted: impl Fn(&Request) -> bool) -> usize {
         self.queue.requests.lock().unwrap().iter().filter(|request| is_counted(request)).count()
+    }
+
+    pub(crate) fn series_requests(&self) -> usize {
+        self.count(|request| request.range.kind == RangeKind::TimeSeries)
+    }
+
+    /// Continues for some simulated seconds, unless the operation ends before.
+    pub(crate) async fn continue_for(&mut self, seconds: u64) {
+        let until = self.world.now() + Duration::from_secs(seconds);
+        while self.world.now() < until {
+            if let Advance::Ended(_) = self.operation.advance(Duration::from_secs(3)).await {
+                return;
+            }
+        }
     }
 
     /// Counts the ranges of a table on n4.

@@ -52,6 +52,8 @@ pub(crate) enum Feature {
     TimeSeries,
     /// There are so many ranges that KWDB's scanner takes minutes to empty a node.
     ManyRanges,
+    /// The nodes run V3.1.0, whose time-series ranges must not be requested.
+    OldRelease,
     /// The rate of recovery has a value that KWDB shows rounded.
     OddRate,
     /// A person has switched the balancing of ranges off.

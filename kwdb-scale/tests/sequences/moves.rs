@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use kwdb_scale::core::plan::Step;
-use kwdb_scale::core::policy::REBALANCE_THRESHOLD;
+use kwdb_scale::core::policy::{REBALANCE_THRESHOLD, TS_REBALANCE};
 use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
 use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::World;
 
-use crate::action::Flag;
+use crate::action::{Feature, Flag, Setup};
 use crate::nodes::Node;
 use crate::probe::Tracked;
 
@@ -20,16 +20,22 @@ const HIGHEST_THRESHOLD: f64 = 0.25;
 /// Returns the reason why the operation must not request this range now, if there is one.
 pub(crate) fn why_forbidden(
     world: &World,
+    setup: &Setup,
     nodes: &[Node],
     operation: &Tracked,
     range: &RangeRow,
 ) -> Option<&'static str> {
+    let step = operation.step();
     if range.kind == RangeKind::TimeSeries {
-        return Some("it is a time-series range");
+        if setup.has(Feature::OldRelease) {
+            return Some("this release may keep the rows of an interrupted copy");
+        }
+        if step == Some(&Step::AwaitBalance) && world.cluster().setting(TS_REBALANCE) == Some("false") {
+            return Some("the balancing of time-series ranges is off");
+        }
     }
 
     // A mark changes how many replicas the system's ranges need. The guard requests those whatever happens.
-    let step = operation.step();
     if matches!(step, Some(Step::AwaitEmpty { .. })) && range.database.as_deref() != Some("app") {
         return None;
     }

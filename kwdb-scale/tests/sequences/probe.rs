@@ -239,8 +239,13 @@ impl Probe {
         self.record().changes += 1;
         self.record().outcomes.push(Outcome::MoveRequested);
 
-        let why =
-            moves::why_forbidden(&self.world, &self.nodes(), self.record().running(), &self.ranges[&range]);
+        let why = moves::why_forbidden(
+            &self.world,
+            &self.setup,
+            &self.nodes(),
+            self.record().running(),
+            &self.ranges[&range],
+        );
         if let Some(why) = why {
             self.fail(format!("10: a move of {range} was requested, although {why}"));
         }

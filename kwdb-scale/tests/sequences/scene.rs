@@ -134,14 +134,15 @@ fn numbered_host(setup: &Setup, number: u16) -> SimHost {
 }
 
 fn start_cluster(setup: &Setup) -> World {
-    let world = World::new(Config { seed: setup.seed, ..Config::default() });
+    let release = if setup.has(Feature::OldRelease) { Config::release("V3.1.0") } else { Config::default() };
+    let world = World::new(Config { seed: setup.seed, ..release });
     let hosts = (1..=setup.members).map(|number| numbered_host(setup, number));
     world.start_all(&StartMode::MultiReplica, hosts.collect());
 
     let rows = TableSpec { bytes_per_range: 32 << 20, ..TableSpec::new("app", "rows", 6) };
     world.cluster().create_table(rows).unwrap();
     if setup.has(Feature::TimeSeries) {
-        let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "series", 3) };
+        let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "series", 5) };
         world.cluster().create_table(series).unwrap();
     }
     if setup.has(Feature::ManyRanges) {

@@ -19,7 +19,7 @@ use crate::topology::{HostName, StoreId};
 /// Disk usage from which a store receives no replicas at all (`maxFractionUsedThreshold`).
 const FULL: f64 = 0.95;
 /// Disk usage from which a store receives no replicas by rebalancing (`rebalanceToMaxFractionUsedThreshold`).
-pub(super) const PROJECTED: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
+pub(crate) const PROJECTED: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
 pub(super) const PROJECTED_PERMILLE: u64 = 925;
 
 /// Returns the stores of the remaining members.

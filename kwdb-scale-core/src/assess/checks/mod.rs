@@ -36,6 +36,7 @@ mod subjects;
 mod take_over;
 mod zones;
 
+pub(crate) use capacity::PROJECTED;
 pub(crate) use flags::{FlagConflict, flag_conflicts};
 pub(crate) use install::models;
 pub(crate) use rate::time_budget;
@@ -249,6 +250,11 @@ macro_rules! table {
 fn elsewhere(_: &Context<'_>) -> Vec<Problem> {
     Vec::new()
 }
+
+const TS_DISK_FULL: &str = "ts-disk-full";
+const TS_DISK_SLOWS: &str = "ts-disk-slows";
+/// The checks that find a possible receiver of time-series ranges without room.
+pub(crate) const SERIES_DISK_CHECKS: [&str; 2] = [TS_DISK_FULL, TS_DISK_SLOWS];
 
 const PAGE: &str = "KWDB page \"Cluster Scaling\"";
 
@@ -507,7 +513,9 @@ static CATALOGUE: &[Check] = table! {
         "with [zones](#zones): the stores of a new host have room for its share", "diversity ranks above balance (allocator_scorer.go)";
     "disk-unknown", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], capacity::unknown,
         "how full the disks are is known", "unknown is never zero";
-    "ts-disk-full", [REFUSE REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], series_disks::full,
+    TS_DISK_SLOWS, [INFO INFO INFO NO], [Cluster Hosts], [Plan Start], series_disks::full_receivers,
+        "members whose time-series disk is so full that such ranges are [left to KWDB](time-series.md#speed)", "the allocator, not the request, chooses the receiver";
+    TS_DISK_FULL, [REFUSE REFUSE REFUSE NO], [Cluster Hosts], [Plan Start Mark], series_disks::full,
         "the time-series disks of remaining members and new hosts have room for their share; with `replace --gone`, those of the members only warn unless `ts_store_dead_rebalance` is off", "KWDB guards no such disk outside a store (storage/mvcc.go)";
     "ts-disk-unknown", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], series_disks::unknown,
         "how full the disks for time-series data are is known", "unknown is never zero";
@@ -531,7 +539,7 @@ static CATALOGUE: &[Check] = table! {
     "ts-release", [WARN WARN WARN NO], [Cluster], [Plan Start], series::old_release,
         "a cluster with time-series data runs V3.2.0 or newer", "ranges of a dropped database get no new replica up to V3.1.0 (replica_command.go)";
     "ts-pace", [WARN NO WARN NO], [Cluster], [Plan Start], settings::ts_pace,
-        "the [pace](performance.md#a-scale-out) leaves the new node its share of time-series ranges", "KWDB stops balancing when the numbers of ranges are even";
+        "before V3.2.0: the [pace](time-series.md#a-new-nodes-share) leaves the new node its share of time-series ranges", "KWDB stops balancing when the numbers of ranges are even";
     "ts-dead-rebalance-off", [INFO INFO INFO NO], [Cluster], [Plan Start], settings::ts_dead_rebalance,
         "time-series ranges on dead nodes are repaired", "kv.allocator.ts_store_dead_rebalance.enabled";
     "replica-moves", [NO INFO INFO NO], [Cluster], [Plan Start], notes::moves,

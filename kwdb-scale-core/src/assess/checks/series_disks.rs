@@ -149,6 +149,29 @@ fn full_on_members(cx: &Context<'_>) -> Vec<Problem> {
     cx.staying.iter().filter_map(problem).collect()
 }
 
+/// Finds members that could receive a time-series range although their disk is over the limit already. They need
+/// not be expected to receive one.
+pub(super) fn full_receivers(cx: &Context<'_>) -> Vec<Problem> {
+    let ranges = cx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
+    let all = ranges.iter().filter(|range| Data::of(range) == Data::Series).count() as u64;
+
+    let mut problems = Vec::new();
+    for node in &cx.staying {
+        if let Some(target) = target(cx, node)
+            && target.disk.used > target.limit()
+            && series_replicas(ranges, &[node]) < all
+        {
+            problems.push(Problem::new(format!(
+                "the time-series disk of {} ({}) is over {} full, so time-series ranges move only at KWDB's own pace",
+                node.id,
+                target.place,
+                percent(PROJECTED)
+            )));
+        }
+    }
+    problems
+}
+
 /// Returns `true` if a refusal would only fill the members' disks further. KWDB repairs the ranges of a dead node
 /// by itself unless that is switched off, and without the new node all of that data goes to the members.
 fn relieves_members(cx: &Context<'_>) -> bool {

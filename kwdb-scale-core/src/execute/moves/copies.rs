@@ -108,9 +108,8 @@ impl Copies {
         good.filter_map(|(range, copy)| Some((*range, copy.to?))).next()
     }
 
-    /// Returns `true` if only time-series ranges are left and none is being copied. They wait for KWDB's
-    /// scanner. We never request them, because a cancelled request aborts its copy, which can leave rows
-    /// behind.
+    /// Returns `true` if only time-series ranges are left and none is being copied. If that lasts,
+    /// they cannot be requested, and wait for KWDB's scanner.
     pub(in super::super) fn wait_for_scanner(&self) -> bool {
         self.is_idle_series
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod copies;
 pub(super) mod nudge;
+pub(super) mod permission;
 pub(super) mod receivers;
 pub(super) mod requests;
 pub(super) mod urgent;

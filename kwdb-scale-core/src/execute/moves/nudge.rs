@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::event::{Look, Looked};
+use super::permission::{self, is_balancing_series, may_request};
 use super::receivers::{self, Choice, Speed};
 use super::requests::{DEADLINE, Sender};
 use super::watch::{DrainWatch, LAST};
 use crate::observation::{Observation, Store};
-use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::ports::{Enqueued, Gateway, PortErrorKind};
 use crate::request::Pace;
 use crate::rows::{MoveRow, Query, RangeKind, Rows};
@@ -116,14 +116,13 @@ impl Nudges {
         if !self.wants_list() || self.list_next.is_some_and(|next| at < next) {
             return;
         }
-        let rate = Query::Settings(vec![RECOVERY_RATE.to_owned(), REBALANCE_RATE.to_owned()]);
         let sizes = (!stores.is_empty()).then_some(Query::Sizes);
         let moves = Query::Moves {
             stores,
             ranges: ranges.iter().take(LISTED as usize).copied().collect(),
             limit: LISTED,
         };
-        for query in [Query::Stores, rate].into_iter().chain(sizes).chain([moves]) {
+        for query in [Query::Stores, permission::settings()].into_iter().chain(sizes).chain([moves]) {
             look.add(&via.sql_address, query);
         }
     }
@@ -166,6 +165,13 @@ impl Nudges {
             self.small.clear();
         }
         self.send_small(sender);
+        if let Some(rows) = rows
+            && !is_balancing_series(sender.obs)
+        {
+            // KWDB may soon have moved these by itself, and a request would then rebalance them against the switch.
+            self.small
+                .retain(|(range, _)| !rows.iter().any(|row| row.range.range_id == *range && is_series(row)));
+        }
         let Some((listed, took)) = self.listed else { return };
         // Lists take at most half of the time for small ranges, a quarter for large ones, and a tenth if they only show progress.
         let (share, is_needed) = match (is_held, self.on, self.has_large) {
@@ -214,14 +220,12 @@ impl Nudges {
     /// that the request would interrupt.
     fn take_list(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>, rows: &[MoveRow]) {
         let (obs, speed) = (sender.obs, Speed::of(sender.obs, moving.filling));
-        // A cancelled copy of a time-series range leaves rows behind on its target.
-        let wanted =
-            rows.iter().filter(|row| row.range.kind == RangeKind::Relational && (moving.wanted)(row));
+        let wanted = rows.iter().filter(|row| (moving.wanted)(row) && may_request(sender, row));
         self.has_large = wanted.clone().any(|row| speed.is_large(row));
         let ready =
             wanted.filter(|row| row.range.learners.is_empty() && sender.requests.is_free(row.range.range_id));
         let (mut large, small): (Vec<&MoveRow>, Vec<&MoveRow>) =
-            ready.partition(|row| speed.is_large(row) && !moving.only_drops);
+            ready.partition(|row| speed.is_large(row) && (is_series(row) || !moving.only_drops));
         let holder = |row: &&MoveRow| Some((row.range.range_id, obs.node_of_store(row.lease_store?)?.id));
         self.small = small.iter().filter(|_| self.on).filter_map(holder).collect();
         let since = |row: &MoveRow| {
@@ -336,6 +340,10 @@ impl Nudges {
         self.at_once = (self.at_once / 2).max(1);
         self.paused_until = Some(later(at, PAUSE));
     }
+}
+
+fn is_series(row: &MoveRow) -> bool {
+    row.range.kind == RangeKind::TimeSeries
 }
 
 fn staying<'a>(obs: &'a Observation, leaving: &'a [NodeId]) -> impl Iterator<Item = &'a Store> {

@@ -13,8 +13,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::fact::Fact;
 use crate::observation::{Observation, Store};
-use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
-use crate::rows::MoveRow;
+use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, SERIES_SPEED};
+use crate::rows::{MoveRow, RangeKind};
 use crate::topology::{NodeClass, NodeId, RangeId, StoreId};
 
 /// A range is large if its copy takes this many seconds.
@@ -38,7 +38,9 @@ impl Speed {
 
     /// Returns the seconds that a copy takes. A range of unknown size counts as large.
     fn seconds(self, row: &MoveRow) -> f64 {
-        row.bytes.map_or(LARGE, |bytes| bytes as f64 / self.0.clamp(1, FASTEST) as f64)
+        let speed =
+            if row.range.kind == RangeKind::TimeSeries { SERIES_SPEED } else { self.0.clamp(1, FASTEST) };
+        row.bytes.map_or(LARGE, |bytes| bytes as f64 / speed as f64)
     }
 
     pub(in super::super) fn is_large(self, row: &MoveRow) -> bool {
@@ -129,7 +131,7 @@ pub(in super::super) fn choose(
 }
 
 /// Returns the stores of the live members that have no replica of the range.
-fn takers<'a>(obs: &'a Observation, row: &'a MoveRow) -> impl Iterator<Item = &'a Store> {
+pub(super) fn takers<'a>(obs: &'a Observation, row: &'a MoveRow) -> impl Iterator<Item = &'a Store> {
     let members = obs.of_class(NodeClass::Member);
     members
         .filter(|node| !row.range.replicas.iter().any(|store| node.stores.contains_key(store)))

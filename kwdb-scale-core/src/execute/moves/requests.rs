@@ -160,6 +160,8 @@ pub(in super::super) struct Sender<'a> {
     pub obs: &'a Observation,
     pub requests: &'a mut Requests,
     pub via: Gateway,
+    /// The plan allows requests for time-series ranges.
+    pub may_request_series: bool,
     /// The policy's interval between polls.
     pub poll: SignedDuration,
     /// Messages for the caller.

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::event::{Look, Looked};
-use super::nudge::LISTED;
+use super::super::event::Look;
+use super::nudge::{LISTED, listed};
+use super::permission::{self, may_request};
+use super::receivers::Speed;
 use super::requests::{DEADLINE, Sender};
 use crate::fact::Fact;
 use crate::ports::Gateway;
@@ -32,7 +34,7 @@ pub(in super::super) struct Wanted {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct Urgent {
     /// Ranges whose lease holders the next poll looks up.
-    to_list: Vec<RangeId>,
+    to_list: Vec<(RangeId, RangeKind)>,
     /// The result of the last lookup, and its time.
     to_ask: VecDeque<(RangeId, NodeId)>,
     listed: Option<Timestamp>,
@@ -46,26 +48,44 @@ pub(in super::super) struct Urgent {
 impl Urgent {
     /// Adds the lookup of lease holders to a poll.
     pub(in super::super) fn ask(&self, via: &Gateway, look: &mut Look) {
-        if !self.to_list.is_empty() {
-            look.add(&via.sql_address, Query::Stores);
-            look.add(&via.sql_address, Query::LeasesOf(self.to_list.clone()));
+        if self.to_list.is_empty() {
+            return;
+        }
+        look.add(&via.sql_address, Query::Stores);
+
+        let relational = self.ranges_to_list(RangeKind::Relational);
+        if !relational.is_empty() {
+            look.add(&via.sql_address, Query::LeasesOf(relational));
+        }
+
+        // Time-series ranges are also judged by their sizes, which cost the server more.
+        let ranges = self.ranges_to_list(RangeKind::TimeSeries);
+        if !ranges.is_empty() {
+            look.add(&via.sql_address, permission::settings());
+            look.add(&via.sql_address, Query::Moves { stores: Vec::new(), ranges, limit: LISTED });
         }
     }
 
-    /// Processes the result of a poll, and sends the requests that are due. Time-series ranges are left to
-    /// the servers.
+    fn ranges_to_list(&self, wanted: RangeKind) -> Vec<RangeId> {
+        self.to_list.iter().filter(|(_, kind)| *kind == wanted).map(|(range, _)| *range).collect()
+    }
+
+    /// Processes the result of a poll, and sends the requests that are due.
     pub(in super::super) fn judge(&mut self, sender: &mut Sender<'_>, wanted: &[Wanted]) {
         let (at, obs) = (sender.at, sender.obs);
         if !sender.requests.are_possible(sender.looked) {
             return self.pause();
         }
-        let wanted: BTreeMap<RangeId, &Wanted> =
-            wanted.iter().filter(|w| w.kind == RangeKind::Relational).map(|w| (w.range, w)).collect();
-        let leases = leases(sender.looked);
+        let wanted: BTreeMap<RangeId, &Wanted> = wanted
+            .iter()
+            .filter(|w| w.kind == RangeKind::Relational || sender.may_request_series)
+            .map(|w| (w.range, w))
+            .collect();
+        let leases = leases(sender);
         if !self.to_list.is_empty() {
             (self.listed, self.list_next) = (Some(at), Some(later(at, sender.looked.leases_took)));
         }
-        for range in self.to_list.drain(..) {
+        for (range, kind) in self.to_list.drain(..) {
             // If the lease holder is down, ask any live voter, which then acquires the lease.
             let stores = leases
                 .get(&range)
@@ -75,7 +95,9 @@ impl Urgent {
             let mut nodes = stores.filter_map(|store| obs.node_of_store(*store));
             match nodes.find(|n| n.is_available == Fact::Known(true) && n.is_live != Fact::Known(false)) {
                 Some(node) => self.to_ask.push_back((range, node.id)),
-                None => sender.requests.rest(range, later(at, AGAIN)),
+                None if kind == RangeKind::Relational => sender.requests.rest(range, later(at, AGAIN)),
+                // It may be left to KWDB for good, and must not keep the others from being listed.
+                None => sender.requests.rest(range, later(at, LIST_LASTS)),
             }
         }
         let is_fresh = self.listed.is_some_and(|listed| at.duration_since(listed) <= LIST_LASTS);
@@ -98,8 +120,8 @@ impl Urgent {
         if free().all(|range| self.seen.contains(range)) {
             self.seen.clear();
         }
-        self.to_list =
-            free().filter(|range| !self.seen.contains(range)).take(LISTED as usize).copied().collect();
+        let unseen = free().filter(|range| !self.seen.contains(range)).take(LISTED as usize);
+        self.to_list = unseen.filter_map(|range| Some((*range, wanted.get(range)?.kind))).collect();
     }
 
     /// Discards the lookups and requests that have not been sent.
@@ -114,11 +136,22 @@ impl Urgent {
     }
 }
 
-/// Returns the lease holders that the poll has read. Ranges that are being copied have no entry.
-fn leases(looked: &Looked) -> BTreeMap<RangeId, Option<StoreId>> {
-    let rows = looked.replies.iter().filter_map(|r| match &r.result.as_ref().ok()?.rows {
-        Rows::Leases(rows) => Some(rows),
-        _ => None,
-    });
-    rows.flatten().map(|row| (row.range_id, row.lease_store)).collect()
+/// Returns the lease holders of the listed ranges that may be requested now. Ranges that are being copied have no
+/// entry. Nor have large time-series ranges, because nothing here limits the copies for one receiver.
+fn leases(sender: &Sender<'_>) -> BTreeMap<RangeId, Option<StoreId>> {
+    let relational =
+        sender.looked.replies.iter().filter_map(|reply| match &reply.result.as_ref().ok()?.rows {
+            Rows::Leases(rows) => Some(rows),
+            _ => None,
+        });
+    let mut leases: BTreeMap<_, _> =
+        relational.flatten().map(|row| (row.range_id, row.lease_store)).collect();
+
+    let speed = Speed::of(sender.obs, &[]);
+    for row in listed(sender.looked).unwrap_or_default() {
+        if row.range.learners.is_empty() && !speed.is_large(row) && may_request(sender, row) {
+            leases.insert(row.range.range_id, row.lease_store);
+        }
+    }
+    leases
 }

@@ -295,16 +295,18 @@ impl Ranges {
         }
     }
 
-    /// Returns the ranges to send to the replicate queues: relational ones that are not being copied. Ranges
-    /// with surplus voters go before all others.
+    /// Returns the ranges to offer for requests, which are not being copied. Relational ranges with surplus voters
+    /// go before all others. Time-series ranges hold no other range up, because they may be left to KWDB.
     fn to_send(&self, rows: &[RangeRow]) -> Vec<RangeId> {
-        let ready = |r: &&RangeRow| r.kind == RangeKind::Relational && r.learners.is_empty();
-        let first: Vec<RangeId> =
-            rows.iter().filter(ready).map(|r| r.range_id).filter(|id| self.surplus.contains(id)).collect();
-        if !first.is_empty() {
-            return first;
+        let surplus = rows.iter().filter(|range| self.surplus.contains(&range.range_id));
+        let mut ready: Vec<&RangeRow> = surplus.filter(|range| range.learners.is_empty()).collect();
+
+        if !ready.iter().any(|range| range.kind == RangeKind::Relational) {
+            let others = self.on_dead.iter().filter(|range| !self.surplus.contains(&range.range_id));
+            ready.extend(others.filter(|range| range.learners.is_empty()));
         }
-        self.on_dead.iter().filter(ready).map(|r| r.range_id).collect()
+        ready.sort_by_key(|range| range.kind != RangeKind::Relational);
+        ready.iter().map(|range| range.range_id).collect()
     }
 }
 

@@ -5,7 +5,7 @@
 //! live ones. Therefore:
 //!
 //! 1. As soon as all remaining members show the mark, these ranges are sent to their replicate queues. No
-//!    data is copied. Time-series ranges are left to KWDB's scanner, which takes up to 20 minutes.
+//!    data is copied. Time-series ranges that may not be requested wait up to 20 minutes for KWDB's scanner.
 //! 2. The ranges are counted at every poll until none is left. Then each remaining member must renew its
 //!    liveness record once more, which proves that it was up throughout.
 //! 3. If a member is down or draining meanwhile, the live leaving nodes are recommissioned, and the ranges

@@ -124,6 +124,7 @@ impl Ctx<'_> {
             obs: self.obs,
             requests,
             via,
+            may_request_series: self.state.ledger.plan.may_request_series(),
             poll,
             notes: Vec::new(),
             wake: None,

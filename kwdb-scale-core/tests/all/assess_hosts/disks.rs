@@ -404,6 +404,14 @@ fn five_and_a_new_host(used: u64) -> Scene {
     scene
 }
 
+#[test]
+fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
+    assert_eq!(severity(&five_and_a_new_host(920), scale_out(&[NEW]), "ts-disk-slows"), None);
+    assert_eq!(severity(&five_and_a_new_host(930), scale_out(&[NEW]), "ts-disk-slows"), Some(Severity::Info));
+    // These members have every range already.
+    assert_eq!(severity(&three_and_a_new_host(930, 0), scale_out(&[NEW]), "ts-disk-slows"), None);
+}
+
 /// Each of the four remaining members therefore gets a twelfth.
 #[test]
 fn a_new_node_gets_two_thirds_if_there_are_three_candidates() {

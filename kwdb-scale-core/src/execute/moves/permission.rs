@@ -1,0 +1,59 @@
+//! Decides whether a range may be requested at all.
+//!
+//! A request bypasses KWDB's switches for time-series ranges, which only its scanner tests (`shouldQueue`,
+//! replicate_queue.go). And the server keeps changing a requested range until nothing is left to do, so a request
+//! that begins by dropping a replica may continue with a copy. These rules therefore hold for every request.
+
+use super::receivers::takers;
+use super::requests::Sender;
+use crate::assess::{Disk, PROJECTED};
+use crate::fact::Fact;
+use crate::observation::{Observation, Store};
+use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, TS_DEAD_REBALANCE, TS_REBALANCE};
+use crate::rows::{MoveRow, Query, RangeKind};
+
+/// Returns the query for the settings that requests depend on. It belongs in the poll that lists the ranges.
+pub(super) fn settings() -> Query {
+    Query::Settings(
+        [RECOVERY_RATE, REBALANCE_RATE, TS_REBALANCE, TS_DEAD_REBALANCE].map(str::to_owned).into(),
+    )
+}
+
+/// Returns `true` if the range of a row that this poll has listed may be requested.
+pub(super) fn may_request(sender: &Sender<'_>, row: &MoveRow) -> bool {
+    match row.range.kind {
+        RangeKind::Relational => true,
+        RangeKind::TimeSeries => {
+            sender.may_request_series
+                && switches_allow(sender.obs, row)
+                && takers(sender.obs, row).all(|store| has_room(store, row))
+        }
+        RangeKind::Unknown => false,
+    }
+}
+
+/// Returns `true` if KWDB is known to balance time-series ranges.
+pub(in crate::execute) fn is_balancing_series(obs: &Observation) -> bool {
+    obs.setting(TS_REBALANCE) == Fact::Known(Some("true"))
+}
+
+/// Returns `true` if no switch keeps KWDB's own scanner from queueing a time-series range.
+fn switches_allow(obs: &Observation, row: &MoveRow) -> bool {
+    let holders: Option<Vec<_>> = row.range.replicas.iter().map(|store| obs.node_of_store(*store)).collect();
+    let Some(holders) = holders else { return false };
+
+    let needs_repair = holders.iter().any(|node| node.is_available != Fact::Known(true));
+    if needs_repair && obs.setting(TS_DEAD_REBALANCE) != Fact::Known(Some("true")) {
+        return false;
+    }
+
+    // No switch stops a decommission.
+    is_balancing_series(obs) || holders.iter().any(|node| node.decommissioning == Fact::Known(true))
+}
+
+/// Tests the disk of a store. A separate time-series disk is tested by the plan, because KWDB does not report it.
+fn has_room(store: &Store, row: &MoveRow) -> bool {
+    Disk::of(&store.status, None)
+        .zip(row.bytes)
+        .is_some_and(|(disk, bytes)| disk.with(bytes).fraction() <= PROJECTED)
+}
