@@ -385,10 +385,11 @@ pub enum Pace {
     /// Never ask. This is the pace that KWDB documents.
     Server,
     /// Ask for large ranges while a store that could receive one is idle. Ask for small ranges when few are left, or when they move at
-    /// less than half the earlier rate. In the wait for balance, ask only after the new nodes have their share of time-series ranges.
+    /// less than half the earlier rate. If time-series ranges cannot be requested, as before V3.2.0, the wait for balance asks only
+    /// after the new nodes have their share of those.
     #[default]
     Tail,
-    /// Ask from the start. New nodes then get fewer time-series ranges, because balancing ends sooner.
+    /// Ask from the start. If time-series ranges cannot be requested, new nodes then get fewer of them, because balancing ends sooner.
     Full,
 }
 

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::assess::{
-    Data, Disks, Flow, Layout, Load, Member, Members, count_factors, is_never_measured, table_factors,
+    Data, Disks, Flow, Layout, Load, Member, Members, balances_series, count_factors, is_never_measured,
+    table_factors,
 };
 use crate::fact::Fact;
 use crate::health::needed;
@@ -156,7 +157,9 @@ impl Moves {
         // still lacks.
         let (all, series) = (ranges.len() as f64, count(Data::Series));
         let lacking = (all - series) * (1.0 - part(moves.spread.on_each, all)).max(0.0);
-        moves.unrequested = part(series, series + lacking);
+        if !requests_series || !balances_series(obs, &plan.request) {
+            moves.unrequested = part(series, series + lacking);
+        }
         moves.times = part(moves.emptied.iter().map(|m| m.replicas).sum(), leaving.placed);
         moves.added = part(sized.added, sized.before);
         moves.evened = part(moves.balanced(plan, &sized), sized.before);

@@ -113,3 +113,12 @@ async fn no_repair_is_requested_while_it_is_switched_off() {
         assert_eq!(run.series_requests() > before, is_on);
     }
 }
+
+#[tokio::test]
+async fn requests_speed_up_a_scale_out_unless_redistribution_is_off() {
+    let world = with_tables("V3.2.1", 3, 40);
+    assert_faster(&world, Change::add(["n4"])).await;
+
+    let change = Change::add(["n4"]).pace(Pace::Full).redistribution(Redistribution::OffDuring);
+    assert_eq!(Run::new(&world, change).await.finish().await.series_requests(), 0);
+}

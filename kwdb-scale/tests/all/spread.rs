@@ -265,8 +265,11 @@ async fn rebalance_rate_decides_which_ranges_count_as_large() {
 }
 
 #[tokio::test]
-async fn time_series_ranges_are_not_requested_and_keep_their_share_by_default() {
-    let world = three(1, 200, 0);
+async fn before_v3_2_time_series_ranges_are_not_requested_and_keep_their_share_by_default() {
+    let config = Config { version: "V3.1.0".to_owned(), ..Config::default() };
+    let world = World::started_with(config, StartMode::MultiReplica, 3);
+    world.add_host(SimHost::numbered(4));
+    add_table(&world, "large", RangeKind::Relational, 200, 0);
     add_table(&world, "series", RangeKind::TimeSeries, 60, 0);
     let mut shares = Vec::new();
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
@@ -281,6 +284,30 @@ async fn time_series_ranges_are_not_requested_and_keep_their_share_by_default() 
     println!("time-series ranges on the new node: {shares:?}");
     let [server, tail, full] = shares[..] else { panic!() };
     assert!(tail * 10 >= server * 9 && full * 2 >= server, "{shares:?}");
+}
+
+#[tokio::test]
+async fn new_node_gets_its_share_of_a_single_time_series_table() {
+    for seed in 1..=6 {
+        let world = three(seed, 1, 0);
+        add_table(&world, "series", RangeKind::TimeSeries, 5, 0);
+        for pace in [Pace::Tail, Pace::Full] {
+            let run = Run::add(&world, pace).await.finish().await;
+            assert!(run.on_n4("series") >= 4, "seed {seed}, {pace:?}: {}", run.on_n4("series"));
+            assert!(!run.warnings.contains(&"ts-pace".to_owned()));
+        }
+    }
+}
+
+#[tokio::test]
+async fn large_time_series_ranges_are_requested_one_at_a_time_whatever_the_rate() {
+    let world = three(1, 1, 0);
+    add_table(&world, "series", RangeKind::TimeSeries, 20, 32);
+
+    let change = Change::add(["n4"]).pace(Pace::Full).rate("1GiB".parse().unwrap());
+    let run = Run::new(&world, change).await.finish().await;
+    assert!(run.series_requests() > 0);
+    assert_eq!(run.count(|r| is_of(&r.range, "series") && r.beside.iter().any(|o| is_of(o, "series"))), 0);
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use crate::policy::{
 };
 use crate::request::{Options, Pace, Redistribution, Request};
 use crate::rows::JobRow;
+use crate::version::Capabilities;
 
 pub(super) fn jobs(cx: &Context<'_>) -> Vec<Problem> {
     let problems = known_or(&cx.obs.jobs, "which jobs run", |rows| {
@@ -155,7 +156,8 @@ pub(super) fn ts_pace(cx: &Context<'_>) -> Vec<Problem> {
     let asks =
         pace == Pace::Full && await_balance && !matches!(cx.obs.means, Some(Means::CommandLine { .. }));
     let is_affected = !cx.single_replica() && cx.obs.has_series() && balances_series(cx.obs, cx.request);
-    Vec::from_iter((asks && is_affected).then(|| {
+    let is_old = !Capabilities::of(cx.obs.version().known().copied()).reliable_series_moves;
+    Vec::from_iter((asks && is_affected && is_old).then(|| {
         Problem::new("at the full pace, relational ranges fill the new node first, so it gets fewer time-series ranges")
             .cure("use the default pace if time-series data is what needs to be spread")
     }))

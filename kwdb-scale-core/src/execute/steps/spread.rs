@@ -1,6 +1,6 @@
 //! Requests that move ranges to new nodes during the wait for balance.
 //!
-//! Each scan of the ranges begins a round of requests, for a sample of the relational ranges that a new node
+//! Each scan of the ranges begins a round of requests, for a sample of the ranges that a new node
 //! lacks. The allocator decides what a request does, and may only move a lease or do nothing. The requests
 //! end after several consecutive rounds that move no replica.
 //!
@@ -9,8 +9,8 @@
 //! sample:
 //!
 //! * The order of the ranges is pseudo-random, and small ranges do not overtake more than a few large ones.
-//! * The share of time-series ranges is left free, because those are never requested.
-//! * [`Pace::Tail`] requests nothing until the time-series ranges have arrived.
+//! * Time-series ranges come first, up to their exact share. There may be only five, which hold most of the data.
+//! * If those cannot be requested, [`Pace::Tail`] requests nothing until KWDB has moved them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,7 @@ use super::super::state::{State, scan_pause};
 use super::super::work::{Balancing, Rounds};
 use super::targets::{Threshold, factors, targets};
 use super::verdict::Ctx;
+use crate::execute::moves::permission::is_balancing_series;
 use crate::fact::Fact;
 use crate::observation::{Node, Observation};
 use crate::policy::TS_REBALANCE;
@@ -104,72 +105,119 @@ fn may_ask(ctx: &Ctx<'_>) -> bool {
         && Threshold::read(obs).is_some_and(|threshold| !threshold.is_off())
 }
 
-/// Evaluates the last round. Returns the number of relational replicas that the new nodes lack, and the
-/// ranges to request next.
+/// Evaluates the last round. Returns the number of replicas that requests can still bring to the new nodes, and
+/// the ranges to request next.
 ///
 /// Returns `None` if the poll has not listed the ranges, or a new node has not reported its stores.
 fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64, Vec<RangeId>)> {
-    let (obs, joined) = (ctx.obs, &ctx.state.ledger.joined);
+    let obs = ctx.obs;
     let ranges = obs.ranges.known()?;
-    let node = |id| obs.nodes.get(id).filter(|node| !node.stores.is_empty());
-    let new: Vec<&Node> = joined.values().map(node).collect::<Option<_>>()?;
-    let has = |node: &Node, range: &RangeRow| holders(range).any(|store| node.stores.contains_key(&store));
-    let on_new = |range: &RangeRow| new.iter().filter(|node| has(node, range)).count();
-    let answered = BTreeSet::from_iter(std::mem::take(&mut rounds.answered));
-    if !answered.is_empty() {
-        answered.iter().for_each(|range| *rounds.tries.entry(*range).or_default() += 1);
-        let has_moved = |range: &RangeRow| {
-            answered.contains(&range.range_id)
-                && rounds.before.get(&range.range_id).is_some_and(|before| on_new(range) > *before)
-        };
-        rounds.futile = Some(if ranges.iter().any(has_moved) { 0 } else { rounds.futile.unwrap_or(0) + 1 });
-    }
-    let lacking = |kind| {
-        let mut lacking = lacking(obs, ranges, kind);
-        lacking.retain(|id, count| *count > 0 && new.iter().any(|node| node.id == *id));
-        lacking
-    };
-    let relational = lacking(RangeKind::Relational);
-    let left: u64 = relational.values().sum();
+    let joined =
+        ctx.state.ledger.joined.values().map(|id| obs.nodes.get(id).filter(|node| !node.stores.is_empty()));
+    let new: Vec<&Node> = joined.collect::<Option<_>>()?;
+    score_last_round(rounds, ranges, &new);
+
+    let relational = Shortfall::new(obs, ranges, &new, RangeKind::Relational);
+    let series = Shortfall::new(obs, ranges, &new, RangeKind::TimeSeries);
+    let awaits_series = series.replicas > 0 && is_balancing_series(obs);
+    let requests_series = awaits_series && ctx.state.ledger.plan.may_request_series();
+    let left = relational.replicas + if requests_series { series.replicas } else { 0 };
+
     let is_futile = rounds.futile >= Some(FUTILE);
     rounds.is_over = left == 0 || is_futile;
-    // KWDB often stops a little short of its own limits, so report only a large shortfall.
-    if is_futile && left > TRIAL as u64 {
+    if is_futile && !is_near_share(left, ranges, &new) {
         ctx.note("requests no longer move replicas to the new nodes: KWDB continues at its own pace");
     }
-    let awaits_series = pace == Pace::Tail
-        && obs.setting(TS_REBALANCE) != Fact::Known(Some("false"))
-        && !lacking(RangeKind::TimeSeries).is_empty();
-    if rounds.is_over || awaits_series {
+    if rounds.is_over || awaits_series && !requests_series && pace == Pace::Tail {
         return Some((left, Vec::new()));
     }
-    let short: Vec<&Node> = new.iter().copied().filter(|node| relational.contains_key(&node.id)).collect();
-    rounds.filling = short.iter().flat_map(|node| node.stores.keys().copied()).collect();
-    let is_wanted = |range: &&RangeRow| {
-        range.kind == RangeKind::Relational
-            && range.learners.is_empty()
-            && short.iter().any(|node| !has(node, range))
-    };
-    let mut wanted: Vec<&RangeRow> = ranges.iter().filter(is_wanted).collect();
+
+    let shortfall = if requests_series { series } else { relational };
+    let chosen = choose_ranges(ranges, &shortfall, rounds);
+    rounds.filling = shortfall.nodes.iter().flat_map(|node| node.stores.keys().copied()).collect();
+    rounds.before.retain(|range, _| ctx.state.run.requests.is_open(*range));
+    for range in &chosen {
+        rounds.before.entry(range.range_id).or_insert(replicas_on(&new, range));
+    }
+    Some((left, chosen.iter().map(|range| range.range_id).collect()))
+}
+
+/// The ranges of one kind that the new nodes lack.
+struct Shortfall<'a> {
+    kind: RangeKind,
+    /// The new nodes that lack any.
+    nodes: Vec<&'a Node>,
+    replicas: u64,
+}
+
+impl<'a> Shortfall<'a> {
+    fn new(obs: &Observation, ranges: &[RangeRow], new: &[&'a Node], kind: RangeKind) -> Self {
+        let mut lacking = lacking(obs, ranges, kind);
+        lacking.retain(|id, count| *count > 0 && new.iter().any(|node| node.id == *id));
+
+        let nodes = new.iter().copied().filter(|node| lacking.contains_key(&node.id)).collect();
+        Self { kind, nodes, replicas: lacking.values().sum() }
+    }
+}
+
+/// Records whether the requests that were answered since the last scan have moved a replica to a new node.
+fn score_last_round(rounds: &mut Rounds, ranges: &[RangeRow], new: &[&Node]) {
+    let answered = BTreeSet::from_iter(std::mem::take(&mut rounds.answered));
+    if answered.is_empty() {
+        return;
+    }
+    for range in &answered {
+        *rounds.tries.entry(*range).or_default() += 1;
+    }
+
+    let has_moved = ranges.iter().filter(|range| answered.contains(&range.range_id)).any(|range| {
+        rounds.before.get(&range.range_id).is_some_and(|before| replicas_on(new, range) > *before)
+    });
+    rounds.futile = Some(if has_moved { 0 } else { rounds.futile.unwrap_or(0) + 1 });
+}
+
+/// Returns `true` if the new nodes lack no more than KWDB itself leaves. It compares a holder only with the stores
+/// that could replace it, so a fourth node stops at 93 % of its share (allocator_scorer.go).
+fn is_near_share(lacking: u64, ranges: &[RangeRow], new: &[&Node]) -> bool {
+    let held: usize = ranges.iter().map(|range| replicas_on(new, range)).sum();
+    lacking <= TRIAL.max(held / 10) as u64
+}
+
+fn choose_ranges<'a>(
+    ranges: &'a [RangeRow],
+    shortfall: &Shortfall<'_>,
+    rounds: &Rounds,
+) -> Vec<&'a RangeRow> {
+    let idle = ranges.iter().filter(|range| range.kind == shortfall.kind && range.learners.is_empty());
+    let mut wanted: Vec<&RangeRow> =
+        idle.filter(|range| replicas_on(&shortfall.nodes, range) < shortfall.nodes.len()).collect();
+
     // Request a range twice before moving on to others, because the first request often only transfers its
     // lease.
-    let failures = |range: RangeId| rounds.tries.get(&range).map_or(0, |tries| tries / 2);
-    wanted.sort_by_cached_key(|range| (failures(range.range_id), shuffled(range.range_id)));
-    let most = if rounds.futile == Some(0) { usize::MAX } else { TRIAL };
+    wanted.sort_by_cached_key(|range| {
+        let failures = rounds.tries.get(&range.range_id).map_or(0, |tries| tries / 2);
+        (failures, shuffled(range.range_id))
+    });
+
     // Request only half of the missing ranges, because KWDB moves others by itself meanwhile.
-    wanted.truncate(most.min(usize::try_from(left.div_ceil(2)).unwrap_or(usize::MAX)));
-    rounds.before.retain(|range, _| ctx.state.run.requests.is_open(*range));
-    for range in &wanted {
-        rounds.before.entry(range.range_id).or_insert(on_new(range));
+    wanted.truncate(usize::try_from(shortfall.replicas.div_ceil(2)).unwrap_or(usize::MAX));
+    if rounds.futile != Some(0) {
+        wanted.truncate(TRIAL);
     }
-    Some((left, wanted.iter().map(|range| range.range_id).collect()))
+    wanted
+}
+
+/// Counts those of `nodes` that have a replica of a range, or are receiving one.
+fn replicas_on(nodes: &[&Node], range: &RangeRow) -> usize {
+    nodes.iter().filter(|node| holders(range).any(|store| node.stores.contains_key(&store))).count()
 }
 
 fn holders(range: &RangeRow) -> impl Iterator<Item = StoreId> {
     range.replicas.iter().chain(&range.learners).copied()
 }
 
-/// Returns for each member how many more ranges of one kind it needs before KWDB considers it balanced.
+/// Returns for each member how many more ranges of one kind it needs. KWDB's tolerance is for all ranges
+/// together, so it is applied once, to the relational ones.
 fn lacking(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<NodeId, u64> {
     let ranges = ranges.iter().filter(|range| range.kind == kind);
     let mut counts: BTreeMap<StoreId, u64> = BTreeMap::new();
@@ -181,7 +229,9 @@ fn lacking(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<
     let threshold = Threshold::read(obs).unwrap_or_default();
     let mut lacking = BTreeMap::new();
     for ((node, count), target) in stores.iter().zip(targets(obs, &factors(ranges), stores.iter().copied())) {
-        *lacking.entry(*node).or_default() += threshold.least(target).saturating_sub(*count);
+        let needed =
+            if kind == RangeKind::TimeSeries { target.round() as u64 } else { threshold.least(target) };
+        *lacking.entry(*node).or_default() += needed.saturating_sub(*count);
     }
     lacking
 }
