@@ -536,6 +536,8 @@ static CATALOGUE: &[Check] = table! {
         "time-series ranges may move to the new node", "kv.allocator.ts_consider_rebalance.enabled";
     "ts-duplicates", [WARN WARN WARN NO], [Cluster], [Plan Start], series::duplicates,
         "`ts.dedup.rule` does not keep duplicates", "a move beside a writer doubles rows (replica_raftstorage.go)";
+    "ts-space", [WARN NO WARN NO], [Cluster], [Plan Start], series::kept_files,
+        "the [disk space](time-series.md#disk-space) of time-series ranges that move to a new node returns only with a vacuum", "observed on V3.2.1";
     "ts-release", [WARN WARN WARN NO], [Cluster], [Plan Start], series::old_release,
         "a cluster with time-series data runs V3.2.0 or newer", "ranges of a dropped database get no new replica up to V3.1.0 (replica_command.go)";
     "ts-pace", [WARN NO WARN NO], [Cluster], [Plan Start], settings::ts_pace,

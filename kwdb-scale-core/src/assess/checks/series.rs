@@ -1,6 +1,6 @@
 //! Warnings about what can go wrong while time-series ranges move.
 
-use super::Problem;
+use super::{Problem, balances_series};
 use crate::assess::Context;
 use crate::fact::Fact;
 use crate::policy::DEDUP_RULE;
@@ -35,4 +35,22 @@ pub(super) fn old_release(cx: &Context<'_>) -> Vec<Problem> {
          removal"
     );
     vec![Problem::new(message).cure("upgrade to V3.2.0 or newer; replace a dead node before that")]
+}
+
+/// Warns that a scale-out frees no space by itself. The hourly vacuum skips the newest partition, and those that
+/// changed in the last 24 hours (ts_version.cpp, ts_vgroup.cpp).
+pub(super) fn kept_files(cx: &Context<'_>) -> Vec<Problem> {
+    let grows = cx.change.add.len() > cx.change.remove.len();
+    if !grows || !moves_series(cx) || !balances_series(cx.obs, cx.request) {
+        return Vec::new();
+    }
+
+    let cure = if Capabilities::of(cx.obs.version().known().copied()).series_vacuum {
+        "to free that space, run `VACUUM TS DATABASES` afterwards; it needs room, and delays copies"
+    } else {
+        "upgrade to V3.1.0 or newer, which can free that space on request"
+    };
+    let message =
+        "the members keep the files of time-series ranges that leave them, so their disks stay full at first";
+    vec![Problem::new(message).cure(cure)]
 }
