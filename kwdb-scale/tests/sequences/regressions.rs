@@ -32,6 +32,7 @@ pub(crate) fn all() -> Vec<Case> {
         mark_is_cleared_under_a_crashed_scale_in,
         paused_change_is_resumed_after_a_repair_removed_its_node,
         setting_of_a_crashed_resume_is_switched_off_for_good,
+        host_to_be_cleared_has_a_newer_node_that_is_down,
     ]
 }
 
@@ -887,6 +888,39 @@ fn setting_of_a_crashed_resume_is_switched_off_for_good() -> Sequence {
             Plan(Remove(vec![NodeId(7)]), vec![AwaitBalance, Delete, FullPace, RedistributionOff]),
             Wait(5),
             Start(Interrupted(AfterSeconds(93), Shutdown)),
+            Wait(900),
+        ],
+    }
+}
+
+fn host_to_be_cleared_has_a_newer_node_that_is_down() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 618, members: 6, features: vec![Hooks, TimeSeries, OddRate] },
+        actions: vec![
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(1)]), vec![BatchOfOne, MoveAside, ServerPace, RateMiB(64)]),
+            Wait(5),
+            Start(Undisturbed),
+            Wait(900),
+            Turn(Bob),
+            Plan(Add(vec![Host(1), Host(7)]), vec![AwaitBalance, BatchOfOne, Delete, OffDuring, RateMiB(64)]),
+            Inject(HookFails(Joined)),
+            Wait(5),
+            Start(Interrupted(InRecord { after: 6, is_stored: false }, Crash)),
+            Wait(40),
+            Turn(Alice),
+            RestartInTurn(vec![NodeId(2), NodeId(3), NodeId(4), NodeId(5), NodeId(6)]),
+            Wait(20),
+            Turn(Alice),
+            Plan(Add(vec![Host(1)]), vec![BatchOfOne, Delete, FullPace]),
+            Wait(5),
+            Start(Interrupted(InRecord { after: 12, is_stored: false }, Crash)),
+            Wait(40),
+            Turn(Alice),
+            Tell(0, Pause, Interrupted(AfterSeconds(42), StopRequest)),
+            Wait(40),
+            Turn(Bob),
+            Inject(Dies(NodeId(7))),
             Wait(900),
         ],
     }

@@ -1,8 +1,8 @@
 //! Clears the data that removed nodes left on a joining host.
 //!
 //! The action requires that two members see the nodes as removed (marked and expired), no range has a replica
-//! on their stores, no node is live at the host's address, nothing listens there, and no process uses the
-//! directories. The step is done when the directories hold no files of a node.
+//! on their stores, no live or newer node has the host's address, nothing listens there, and no process uses
+//! the directories. The step is done when the directories hold no files of a node.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,10 @@ use crate::topology::{HostName, NodeId, StoreId};
 pub(super) fn look(state: &State, at: Timestamp, host: &HostName, stores: &BTreeSet<StoreId>) -> Look {
     let queries =
         [Query::Liveness, Query::Nodes, Query::ReplicaCounts(stores.iter().copied().collect::<Vec<_>>())];
-    let mut look = ask(state, at, &queries, &queries);
+    // Gossip forgets the address of a node that is down, but its stores keep it.
+    let with_stores = [&queries[..], &[Query::Stores]].concat();
+
+    let mut look = ask(state, at, &with_stores, &queries);
     look.hosts.push(host.clone());
     look
 }
@@ -160,10 +163,18 @@ fn not_removed(
     let live = views.iter().filter_map(|v| v.nodes()).flatten().find(|row| {
         row.address.as_ref() == address && row.is_live == Some(true) && !nodes.contains(&row.node_id)
     });
-    live.map(|row| {
+    if let Some(row) = live {
         let message = format!("{} is live at the address of host {host}; nothing was cleared", row.node_id);
-        Verdict::stop(StopReason::GateClosed, message)
-    })
+        return Some(Verdict::stop(StopReason::GateClosed, message));
+    }
+
+    // The consent does not cover a node that has joined there since, even if it is down.
+    let mut newer = ctx.obs.nodes.values().filter(|node| !ctx.state.ledger.plan.known_ids.contains(&node.id));
+    let successor = newer.find(|node| node.address.known() == address)?.id;
+    let message =
+        format!("{successor} has joined on host {host} since the plan was made; nothing was cleared");
+    let advice = "undo this operation, and make a new plan".to_owned();
+    Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![advice]))
 }
 
 fn describe_cleared(
