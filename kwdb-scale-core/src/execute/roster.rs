@@ -82,6 +82,11 @@ impl Roster {
         self.emptied.contains(&node)
     }
 
+    /// Returns `true` for a marked node that is empty and down.
+    pub(super) fn is_removed(&self, node: NodeId) -> bool {
+        self.is_emptied(node) && self.marked.get(&node) == Some(&false)
+    }
+
     /// Returns the gateways for the current step: those of the plan, then other live members.
     pub(super) fn gateways<'a>(&'a self, ledger: &'a Ledger) -> Vec<&'a Gateway> {
         // A joining or leaving node must not be asked to confirm its own state.

@@ -33,6 +33,7 @@ pub(crate) fn all() -> Vec<Case> {
         paused_change_is_resumed_after_a_repair_removed_its_node,
         setting_of_a_crashed_resume_is_switched_off_for_good,
         host_to_be_cleared_has_a_newer_node_that_is_down,
+        other_operator_removes_our_node_and_leaves_another_drained,
     ]
 }
 
@@ -922,6 +923,43 @@ fn host_to_be_cleared_has_a_newer_node_that_is_down() -> Sequence {
             Turn(Bob),
             Inject(Dies(NodeId(7))),
             Wait(900),
+        ],
+    }
+}
+
+fn other_operator_removes_our_node_and_leaves_another_drained() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 767, members: 6, features: vec![Hooks, BobRepairs] },
+        actions: vec![
+            Turn(Bob),
+            Plan(
+                Replace(vec![NodeId(5)], vec![Host(7)]),
+                vec![LeaveDrained, AwaitBalance, MoveAside, RedistributionOff, OneByOne],
+            ),
+            Inject(HookFails(Leaving)),
+            Wait(5),
+            Start(Interrupted(AfterSeconds(12), StopRequest)),
+            Wait(20),
+            Turn(Alice),
+            Inject(DecommissionByHand(NodeId(2))),
+            Wait(900),
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(5)]), vec![AwaitBalance, Delete, FullPace]),
+            Inject(HookFails(Removed)),
+            Wait(5),
+            Start(Interrupted(AfterActs(1), By(Dies(NodeId(2))))),
+            Wait(20),
+            Turn(Alice),
+            Plan(
+                Remove(vec![NodeId(6)]),
+                vec![LeaveDrained, AwaitBalance, IgnoreStreams, MoveAside, ServerPace, OffDuring],
+            ),
+            Wait(5),
+            Start(Interrupted(AfterSeconds(15), Shutdown)),
+            Wait(120),
+            Turn(Alice),
+            Tell(1, Resume, Interrupted(AfterActs(4), Shutdown)),
+            Wait(20),
         ],
     }
 }

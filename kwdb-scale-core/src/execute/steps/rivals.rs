@@ -43,6 +43,11 @@ pub(super) fn marked_by_others(ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
 /// Decides what to do about nodes that others have marked since our mark. Returns `None` if the step can
 /// continue.
 pub(super) fn judge(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdict> {
+    // Once our nodes are removed, neither waiting nor yielding changes anything.
+    if nodes.iter().all(|node| ctx.state.roster.is_removed(*node)) {
+        return None;
+    }
+
     let theirs = marked_by_others(ctx);
     let at = ctx.at;
     let Some(lowest) = theirs.first().copied() else {

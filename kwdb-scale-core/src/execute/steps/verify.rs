@@ -87,7 +87,13 @@ pub(super) fn judge(
     super::streams::remember(ctx);
     let witnesses =
         ctx.state.members().into_iter().filter(|g| views.iter().any(|view| *view.gateway == g.sql_address));
-    let end = if finish == Finish::Stop { "removed" } else { "empty, still marked and running" };
+    let end = if finish == Finish::Stop {
+        "removed"
+    } else if left.iter().all(|node| ctx.state.roster.is_leaving(*node)) {
+        "empty, still marked and running"
+    } else {
+        "empty and still marked"
+    };
     let left = match left {
         [] => String::new(),
         _ => format!("{} {} {end}; ", names(&ctx.state.ledger, left), verb(left, "is", "are")),
