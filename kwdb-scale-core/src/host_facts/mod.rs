@@ -277,6 +277,15 @@ pub struct HostFacts {
 }
 
 impl HostFacts {
+    /// Drops the facts that change on their own: the machine's time, free space and processes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_volatile(mut self) -> Self {
+        self.machine = None;
+        self.setup.processes.clear();
+        self
+    }
+
     /// Creates facts that are all unknown, with no [store](Self::stores). The caller fills in those that it
     /// can read. `secure` is `true` if the host is configured for a secure cluster.
     pub fn new(host: impl Into<HostName>, secure: bool) -> Self {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{
-    Clock, DecommissionControl, FactSource, Gateway, HostFacts, NodeLifecycle, PortErrorKind, ProcessState,
-    StartNode, StartOutcome, StopNode, StoreContent,
+    Clock, DecommissionControl, FactSource, Gateway, NodeLifecycle, PortErrorKind, ProcessState, StartNode,
+    StartOutcome, StopNode, StoreContent,
 };
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 
@@ -85,12 +85,7 @@ async fn looks(f: &LifecycleFixture<'_>) {
     }
     assert_eq!(known("what listens", &first.listening), &Vec::<Address>::new());
     let second = must("looking again", f.lifecycle.inspect(&f.fresh.0).await);
-    // Ignore the machine's time, free space and processes, which change on their own.
-    let lasting = |mut facts: HostFacts| {
-        facts.machine = None;
-        facts
-    };
-    assert_eq!(lasting(second), lasting(first), "looking changes nothing");
+    assert_eq!(second.without_volatile(), first.without_volatile(), "looking changes nothing");
 
     let error = fails("looking at an unknown host", f.lifecycle.inspect(&"no-such-host".into()).await);
     assert_eq!(error.kind(), PortErrorKind::Config, "{}", error.chain());
