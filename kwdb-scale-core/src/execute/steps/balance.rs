@@ -34,7 +34,7 @@ const LEASE_THRESHOLD: f64 = 0.05;
 const LEASES_LEFT: f64 = 5.0;
 /// The time without progress after which a spread that is nearly even has settled. For any other, the copies are
 /// watched from then on.
-const QUIET: SignedDuration = SignedDuration::from_secs(20);
+const QUIET: SignedDuration = STATUS_INTERVAL.saturating_mul(2);
 
 pub(super) fn look(state: &State, work: &Balancing, at: Timestamp) -> Look {
     let setting = Query::Settings(vec![REBALANCE_THRESHOLD.to_owned()]);
@@ -122,16 +122,13 @@ fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
         return;
     };
     work.factors = factors(ranges);
+    let Some(copies) = &mut work.stalled else { return };
 
     // In a busy cluster, copies between old members never stop.
     let new_nodes = ctx.state.ledger.joined.values().filter_map(|id| ctx.obs.nodes.get(id));
     let new_stores: Vec<StoreId> = new_nodes.flat_map(|node| node.stores.keys().copied()).collect();
     let watched = ranges.iter().filter(|range| range.learners.iter().all(|store| new_stores.contains(store)));
-
-    work.moves.watch.copying(ctx.at, watched.clone());
-    if let Some(copies) = &mut work.stalled {
-        copies.seen(ctx.at, watched);
-    }
+    copies.seen(ctx.at, watched);
 }
 
 /// Records the unevenness of the counts, and returns the time since the last progress.
