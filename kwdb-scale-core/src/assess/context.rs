@@ -124,6 +124,11 @@ impl<'a> Context<'a> {
         self.obs.counted_members() + self.leaving.iter().filter(|node| self.adopts(node)).count()
     }
 
+    /// Returns `true` if the cluster has time-series ranges that KWDB can move.
+    pub(crate) fn moves_series(&self) -> bool {
+        !self.single_replica() && self.obs.has_series()
+    }
+
     /// Returns the number of live members after the change.
     pub(crate) fn live_after(&self) -> usize {
         self.staying.len() + self.change.add.len()

@@ -153,11 +153,11 @@ impl Moves {
         let parts = parts(obs, plan, ranges, &zones);
         let mut moves = Self { kept, series, leaving: leaving.all, parts, ..Self::default() };
         moves.walk(obs, plan, &leaving, &wanted);
-        // The scanners fill the share that is left for time-series ranges with any range that a new node
-        // still lacks.
-        let (all, series) = (ranges.len() as f64, count(Data::Series));
-        let lacking = (all - series) * (1.0 - part(moves.spread.on_each, all)).max(0.0);
         if !requests_series || !balances_series(obs, &plan.request) {
+            // The scanners fill the share that is left for time-series ranges with any range that a new node
+            // still lacks.
+            let (all, series) = (ranges.len() as f64, count(Data::Series));
+            let lacking = (all - series) * (1.0 - part(moves.spread.on_each, all)).max(0.0);
             moves.unrequested = part(series, series + lacking);
         }
         moves.times = part(moves.emptied.iter().map(|m| m.replicas).sum(), leaving.placed);

@@ -6,15 +6,11 @@ use crate::fact::Fact;
 use crate::policy::DEDUP_RULE;
 use crate::version::Capabilities;
 
-fn moves_series(cx: &Context<'_>) -> bool {
-    cx.obs.has_series() && !cx.single_replica()
-}
-
 /// Warns if duplicates are kept. A new replica gets the rows that are written during its copy twice: with the
 /// snapshot, and from the log (replica_raftstorage.go).
 pub(super) fn duplicates(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(Some(rule)) = cx.obs.setting(DEDUP_RULE) else { return Vec::new() };
-    if !rule.starts_with("keep") || !moves_series(cx) {
+    if !rule.starts_with("keep") || !cx.moves_series() {
         return Vec::new();
     }
 
@@ -26,7 +22,7 @@ pub(super) fn duplicates(cx: &Context<'_>) -> Vec<Problem> {
 
 pub(super) fn old_release(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(release) = cx.obs.version() else { return Vec::new() };
-    if Capabilities::of(Some(release)).reliable_series_moves || !moves_series(cx) {
+    if Capabilities::of(Some(release)).reliable_series_moves || !cx.moves_series() {
         return Vec::new();
     }
 
@@ -41,7 +37,7 @@ pub(super) fn old_release(cx: &Context<'_>) -> Vec<Problem> {
 /// changed in the last 24 hours (ts_version.cpp, ts_vgroup.cpp).
 pub(super) fn kept_files(cx: &Context<'_>) -> Vec<Problem> {
     let grows = cx.change.add.len() > cx.change.remove.len();
-    if !grows || !moves_series(cx) || !balances_series(cx.obs, cx.request) {
+    if !grows || !cx.moves_series() || !balances_series(cx.obs, cx.request) {
         return Vec::new();
     }
 

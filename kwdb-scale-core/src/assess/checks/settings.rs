@@ -155,7 +155,7 @@ pub(super) fn ts_pace(cx: &Context<'_>) -> Vec<Problem> {
     let Options { pace, await_balance, .. } = cx.request.options;
     let asks =
         pace == Pace::Full && await_balance && !matches!(cx.obs.means, Some(Means::CommandLine { .. }));
-    let is_affected = !cx.single_replica() && cx.obs.has_series() && balances_series(cx.obs, cx.request);
+    let is_affected = cx.moves_series() && balances_series(cx.obs, cx.request);
     let is_old = !Capabilities::of(cx.obs.version().known().copied()).reliable_series_moves;
     Vec::from_iter((asks && is_affected && is_old).then(|| {
         Problem::new("at the full pace, relational ranges fill the new node first, so it gets fewer time-series ranges")
