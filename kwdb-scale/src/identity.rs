@@ -16,7 +16,8 @@ use crate::error::Error;
 use crate::history::Past;
 use crate::store::{Owner, Store};
 
-/// Number of recent journals that [`last_members`] searches.
+/// Number of recent journals that [`last_members`] asks for. It searches all that are returned, so that those of
+/// another cluster do not hide the local ones.
 const JOURNALS: usize = 3;
 
 /// The addresses of the seeds and hosts in a configuration.
@@ -96,7 +97,7 @@ impl Cluster {
         Err(Error::refused("store", &message, cure, vec![Cure::Person(cure.to_owned())]))
     }
 
-    /// Decides whose the store is, unless that is known already. Returns `None` if it cannot be told yet.
+    /// Determines which cluster owns the store, and caches that. Returns `None` while it is unknown.
     pub(crate) async fn identify_store(&self) -> Option<&Owner> {
         let store = self.0.extras.store.as_ref()?;
         if store.owner().is_none() {

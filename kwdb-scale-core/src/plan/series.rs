@@ -1,4 +1,4 @@
-//! What a plan knows about the moves of time-series ranges.
+//! Decides from a plan whether time-series ranges may be requested.
 
 use super::Plan;
 use crate::assess::SERIES_DISK_CHECKS;

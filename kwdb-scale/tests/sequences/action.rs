@@ -125,7 +125,7 @@ pub(crate) enum Command {
     Pause,
 }
 
-/// What happens to an operation while it runs.
+/// The interruption of a running operation, if any.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Course {
     Undisturbed,

@@ -34,7 +34,7 @@ pub(crate) struct Hold {
     pub(crate) forbids_hooks: bool,
 }
 
-/// What was asked of an operation, and how far its journal has come.
+/// The goal of an operation, and the state of its journal.
 #[derive(Clone, Debug)]
 pub(crate) struct Tracked {
     pub(crate) promise: Promise,

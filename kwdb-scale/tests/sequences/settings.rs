@@ -15,7 +15,7 @@ pub(crate) struct Settings(BTreeMap<&'static str, Setting>);
 struct Setting {
     at_start: Option<String>,
     now: Value,
-    /// What each operation has overwritten and not put back.
+    /// The value that each operation has overwritten and not restored.
     overwritten: BTreeMap<OperationId, Value>,
 }
 

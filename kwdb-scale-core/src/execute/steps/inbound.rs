@@ -1,7 +1,7 @@
 //! Tests whether the members can connect to a node that has started.
 //!
 //! The node joins over connections that it opens itself. And before it listens, a firewall that rejects the
-//! members cannot be told from a free port.
+//! members looks the same as a free port.
 
 use std::collections::BTreeSet;
 
