@@ -89,6 +89,9 @@ pub enum Query {
     /// The rows of `system.settings` with these names. A setting has a row only if it was set and not reset. The values are exact, and in
     /// KWDB's internal form.
     StoredSettings(Vec<String>),
+    /// The compressed size of this time-series database on each node, from `SHOW DISTRIBUTION FROM DATABASE` (from V3.1.0).
+    /// The gateway calls every node, and one that does not answer has no row.
+    Blocks(String),
 }
 
 impl Query {
@@ -104,6 +107,7 @@ impl Query {
                 | Self::Abandoned
                 | Self::Statements
                 | Self::StoredSettings(_)
+                | Self::Blocks(_)
         )
     }
 }
@@ -145,6 +149,8 @@ pub enum Rows {
     Abandoned(Vec<AbandonedRow>),
     /// Answer to [`Query::Statements`].
     Statements(Vec<StatementsRow>),
+    /// Answer to [`Query::Blocks`].
+    Blocks(Vec<BlocksRow>),
 }
 
 impl Rows {
@@ -356,7 +362,7 @@ pub struct MoveRow {
     pub range: RangeRow,
     /// The store that holds its lease.
     pub lease_store: Option<StoreId>,
-    /// Its uncompressed size. For a time-series range this is an estimate.
+    /// Its uncompressed size. For a time-series range, the rows that were written times their declared width.
     pub bytes: Option<u64>,
 }
 
@@ -369,6 +375,26 @@ pub struct SizeRow {
     pub logical_bytes: Option<u64>,
     /// The uncompressed size of its largest replica.
     pub largest_replica: Option<u64>,
+}
+
+/// See [`Query::Blocks`]. The blocks include those of ranges that have left the node, until a vacuum. They lack
+/// the rows that are still in memory, so zero does not mean that there is no data.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct BlocksRow {
+    /// The node.
+    pub node_id: NodeId,
+    /// The size of its blocks.
+    pub bytes: u64,
+    /// The number of rows in those blocks times their declared width.
+    pub logical_bytes: u64,
+}
+
+impl BlocksRow {
+    /// Creates a row.
+    pub fn new(node_id: NodeId, bytes: u64, logical_bytes: u64) -> Self {
+        Self { node_id, bytes, logical_bytes }
+    }
 }
 
 /// See [`Query::Abandoned`].
@@ -496,9 +522,14 @@ impl StreamRow {
     }
 }
 
+/// Quotes a name as a SQL identifier.
+pub(crate) fn identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
 /// Formats the name of a stream as a SQL identifier, without control characters.
 pub(crate) fn stream_name(name: &str) -> String {
     let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
-    if is_plain { name.to_owned() } else { format!("\"{}\"", text(name).replace('"', "\"\"")) }
+    if is_plain { name.to_owned() } else { identifier(&text(name)) }
 }

@@ -7,8 +7,8 @@
 //! Every statement has the same form: one row with the server's clock, `LEFT JOIN`ed with the requested rows.
 //! The result therefore contains the clock even if no rows match, in which case the column `present` is NULL.
 //! Every column is cast to `STRING`. The dialect is that of KWDB 2.2.1 to 3.2.1 (CockroachDB 20.1). All
-//! statements are read-only, and access only `kwdb_internal`, `system.rangelog`, `system.settings` and the
-//! ids in `system.zones`. All except [`Query::Cluster`] require the admin role.
+//! statements are read-only, and access only `kwdb_internal`, `system.rangelog`, `system.settings`, the
+//! ids in `system.zones` and `SHOW DISTRIBUTION`. All except [`Query::Cluster`] require the admin role.
 //!
 //! `kwdb_internal.ranges` is never used, because it contacts every leaseholder and hangs on an unavailable
 //! range. `ranges_no_leases` scans only the meta ranges. It lists learners and voters, including the incoming
@@ -23,7 +23,7 @@ use std::fmt::Write as _;
 use jiff::Timestamp;
 
 use crate::port_error::{PortError, PortErrorKind};
-use crate::rows::{Answer, Query, Rows};
+use crate::rows::{Answer, Query, Rows, identifier};
 use crate::topology::{Address, RangeId, StoreId};
 use cell::Table;
 
@@ -117,6 +117,7 @@ pub fn name(query: &Query) -> &'static str {
         Query::Sizes => "sizes of stores",
         Query::Abandoned => "abandoned copies",
         Query::Statements => "statements",
+        Query::Blocks(_) => "time-series blocks",
     }
 }
 
@@ -187,6 +188,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
         Query::Ranges | Query::RangesOn { .. } => MOVE_COLUMNS.split_at(MOVE_COLUMNS.len() - 2).0,
         Query::Moves { .. } => MOVE_COLUMNS,
         Query::Statements => &["server_time", "present", "node_id", "runs_export"],
+        Query::Blocks(_) => &["server_time", "present", "node_id", "bytes", "logical_bytes"],
         Query::Abandoned => &["server_time", "present", "range_id", "removed_at"],
         Query::Sizes => &["server_time", "present", "store_id", "logical_bytes", "largest_replica"],
         Query::ReplicaCounts(_) => &["server_time", "present", "store_id", "replicas"],
@@ -334,6 +336,15 @@ pub fn sql(query: &Query) -> String {
                 .to_owned(),
             "r.store_id",
         ),
+        Query::Blocks(database) => (
+            format!(
+                "SELECT true AS present, node_id, block_size AS bytes, \
+                 (block_size * compression_ratio::DECIMAL)::INT8 AS logical_bytes \
+                 FROM [SHOW DISTRIBUTION FROM DATABASE {}] WHERE node_id <> 'total'",
+                identifier(database)
+            ),
+            "r.node_id",
+        ),
         Query::Zones => (
             "WITH z AS (SELECT true AS present, zone_id, subzone_id, target, range_name, database_name, table_name, \
              index_name, partition_name, raw_config_sql, full_config_sql FROM kwdb_internal.zones) \
@@ -429,6 +440,11 @@ pub fn query_of(text: &str) -> Option<Query> {
         candidates.extend(literals(list).map(Query::Settings));
         candidates.extend(literals(list).map(Query::StoredSettings));
     }
+    if let Some((_, rest)) = text.split_once("FROM DATABASE \"")
+        && let Some((database, _)) = rest.rsplit_once('"')
+    {
+        candidates.push(Query::Blocks(database.replace("\"\"", "\"")));
+    }
     candidates.into_iter().find(|query| sql(query) == text)
 }
 
@@ -476,6 +492,7 @@ pub fn parse<C: AsRef<str>>(
         Query::Streams => Rows::Streams(table.each(row::stream)?),
         Query::Moves { .. } => Rows::Moves(table.each(row::moving)?),
         Query::Sizes => Rows::Sizes(table.each(row::size)?),
+        Query::Blocks(_) => Rows::Blocks(table.each(row::blocks)?),
         Query::Abandoned => Rows::Abandoned(table.each(row::abandoned)?),
         Query::Statements => Rows::Statements(table.each(row::statements)?),
     };
@@ -516,6 +533,7 @@ pub fn encode(
         (Query::Moves { .. }, Rows::Moves(rows)) => rows.iter().map(row::moving_cells).collect(),
         (Query::Sizes, Rows::Sizes(rows)) => rows.iter().map(row::size_cells).collect(),
         (Query::Statements, Rows::Statements(rows)) => rows.iter().map(row::statements_cells).collect(),
+        (Query::Blocks(_), Rows::Blocks(rows)) => rows.iter().map(row::blocks_cells).collect(),
         (Query::Abandoned, Rows::Abandoned(rows)) => {
             rows.iter().map(|r| vec![Some(r.range_id.0.to_string()), r.at.map(cell::timestamp)]).collect()
         }

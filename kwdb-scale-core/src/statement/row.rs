@@ -5,8 +5,9 @@ use super::StatementError;
 use super::cell::{self, Cells};
 use crate::fact::Fact;
 use crate::rows::{
-    AbandonedRow, ClusterRow, JobRow, LeaseRow, LivenessRow, MoveRow, NodeRow, RangeKind, RangeRow,
-    ReplicaCountRow, SettingRow, SizeRow, StartFlagsRow, StatementsRow, StoreRow, StreamRow, ZoneRow,
+    AbandonedRow, BlocksRow, ClusterRow, JobRow, LeaseRow, LivenessRow, MoveRow, NodeRow, RangeKind,
+    RangeRow, ReplicaCountRow, SettingRow, SizeRow, StartFlagsRow, StatementsRow, StoreRow, StreamRow,
+    ZoneRow,
 };
 use crate::start_command::{Arguments, SharedFlags};
 use crate::topology::{Address, Locality, NodeId, RangeId, StartMode, StoreId};
@@ -210,6 +211,18 @@ pub(super) fn size_cells(row: &SizeRow) -> Vec<Option<String>> {
     [Some(row.store_id.0.into()), row.logical_bytes, row.largest_replica]
         .map(|n| n.map(|n| n.to_string()))
         .into()
+}
+
+pub(super) fn blocks(c: &Cells<'_>) -> Result<BlocksRow, StatementError> {
+    Ok(BlocksRow {
+        node_id: NodeId(c.required_number("node_id")?),
+        bytes: c.required_number("bytes")?,
+        logical_bytes: c.required_number("logical_bytes")?,
+    })
+}
+
+pub(super) fn blocks_cells(row: &BlocksRow) -> Vec<Option<String>> {
+    [row.node_id.0.into(), row.bytes, row.logical_bytes].map(|n| Some(n.to_string())).into()
 }
 
 pub(super) fn abandoned(c: &Cells<'_>) -> Result<AbandonedRow, StatementError> {

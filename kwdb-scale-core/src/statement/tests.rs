@@ -218,12 +218,20 @@ fn sql_of_every_query_matches_the_snapshot() {
         Query::StoredSettings(vec!["kv.snapshot_recovery.max_rate".into()]),
         Query::Moves { stores: vec![StoreId(4)], ranges: vec![RangeId(7), RangeId(9)], limit: 20 },
         Query::Moves { stores: Vec::new(), ranges: Vec::new(), limit: 1 },
+        Query::Blocks("d".into()),
     ]
     .iter()
     .map(|q| format!("-- {}\n{};", name(q), sql(q)))
     .collect::<Vec<_>>()
     .join("\n");
     insta::assert_snapshot!(text);
+}
+
+#[test]
+fn name_of_a_database_stays_an_identifier() {
+    let query = Query::Blocks("Plant\"]; DROP DATABASE d; --".into());
+    assert!(sql(&query).contains(r#"DATABASE "Plant""]; DROP DATABASE d; --"] WHERE"#));
+    assert_eq!(query_of(&sql(&query)), Some(query));
 }
 
 #[test]

@@ -77,6 +77,8 @@ pub struct Cluster {
     /// The ids of the exports whose statement was interrupted.
     pub(crate) interrupted_exports: Vec<u64>,
     pub(crate) streams: BTreeMap<String, StreamRow>,
+    /// The declared size of time-series rows divided by the size of their blocks.
+    pub(crate) series_compression: u64,
     /// Flags of the next process at each RPC address, if they are not the defaults.
     pub(crate) start_flags: BTreeMap<Address, SharedFlags>,
     /// Attributes of all stores of the node at each RPC address.
@@ -116,6 +118,7 @@ impl Cluster {
             jobs: Vec::new(),
             interrupted_exports: Vec::new(),
             streams: BTreeMap::new(),
+            series_compression: 1,
             start_flags: BTreeMap::new(),
             attributes: BTreeMap::new(),
             counted_nodes: 0,

@@ -50,6 +50,7 @@ mod replicas;
 mod rows;
 mod scanner;
 mod schema;
+mod series;
 mod settings;
 mod state;
 mod streams;

@@ -172,7 +172,7 @@ impl Cluster {
             self.read_settings.snapshot_rate as f64 / self.default_rate()
         };
         let rate = (self.config.timings.snapshot_bytes_per_second as f64 * factor).max(1.0);
-        nanos(Duration::from_secs_f64(range.bytes as f64 / rate))
+        nanos(Duration::from_secs_f64(self.sent_bytes(range) as f64 / rate))
     }
 
     fn default_rate(&self) -> f64 {

@@ -139,6 +139,7 @@ impl Cluster {
                 };
                 Rows::StartFlags(self.members.iter().filter_map(row).collect())
             }
+            Query::Blocks(database) => Rows::Blocks(self.blocks_rows(database)?),
             Query::Streams => Rows::Streams(self.stream_rows()?),
             // The simulator cannot answer a query that a newer core has added.
             _ => return Err(QueryError::Hang),

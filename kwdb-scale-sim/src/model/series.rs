@@ -1,0 +1,50 @@
+//! The blocks in which the time-series engine stores and sends rows.
+
+use std::num::NonZeroU64;
+
+use kwdb_scale_core::rows::{BlocksRow, RangeKind};
+use kwdb_scale_core::version::Version;
+
+use super::cluster::Cluster;
+use super::state::{Member, Range};
+use super::types::QueryError;
+
+impl Cluster {
+    /// Sets how many times smaller time-series blocks are than the size that their ranges report. The default is 1.
+    /// Real sensor rows with a `VARCHAR` have about 30.
+    pub fn set_series_compression(&mut self, ratio: NonZeroU64) {
+        self.series_compression = ratio.get();
+    }
+
+    /// Returns the bytes that a copy of a range sends.
+    pub(super) fn sent_bytes(&self, range: &Range) -> u64 {
+        if range.kind == RangeKind::TimeSeries { range.bytes / self.series_compression } else { range.bytes }
+    }
+
+    /// Answers `SHOW DISTRIBUTION FROM DATABASE`, as if the nodes had just been vacuumed.
+    pub(super) fn blocks_rows(&self, database: &str) -> Result<Vec<BlocksRow>, QueryError> {
+        if Version::parse(&self.config.version).is_ok_and(|version| version < Version::new(3, 1, 0)) {
+            return Err(QueryError::NoSuchTable);
+        }
+
+        let running = self.members.iter().filter(|member| {
+            self.processes.get(member.process as usize).is_some_and(|process| process.is_running())
+        });
+        Ok(running.map(|member| self.blocks_on(member, database)).collect())
+    }
+
+    fn blocks_on(&self, member: &Member, database: &str) -> BlocksRow {
+        let mut row = BlocksRow::new(member.id, 0, 0);
+        for range in self.ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries) {
+            let table = range.table.and_then(|table| self.tables.get(table));
+            let mut holders = range.voters.iter().filter_map(|store| self.store(*store));
+            if table.is_some_and(|table| table.database == database)
+                && holders.any(|store| store.node == member.id)
+            {
+                row.bytes += self.sent_bytes(range);
+                row.logical_bytes += range.bytes;
+            }
+        }
+        row
+    }
+}
