@@ -114,6 +114,7 @@ pub mod statement;
 mod time;
 pub mod topology;
 pub mod version;
+mod volume;
 pub mod words;
 mod zone;
 

@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::bytes::{Amount, apart, stores, total};
+use super::measured::Measured;
 use crate::assess::{
-    Data, Disks, Flow, Layout, Load, Member, Members, balances_series, count_factors, is_never_measured,
-    table_factors,
+    Data, Flow, Layout, Load, Member, Members, balances_series, count_factors, table_factors,
 };
 use crate::fact::Fact;
 use crate::health::needed;
-use crate::observation::{HostMap, Node, Observation};
+use crate::observation::{Node, Observation};
 use crate::plan::{Plan, Step};
-use crate::rows::{RangeKind, RangeRow, SizeRow};
+use crate::rows::{RangeKind, RangeRow};
 use crate::topology::{NodeClass, StartMode, StoreId};
 use crate::zone::ZoneSet;
 
@@ -48,9 +49,9 @@ pub(super) struct Moves {
     /// replicas.
     pub kept: f64,
     /// Average number of times that the same data moves. Above 1 if nodes leave in batches.
-    times: f64,
+    pub times: f64,
     /// Fraction of all members' data that balancing moves to new nodes.
-    evened: f64,
+    pub evened: f64,
     /// Fraction of all members' data that gets an extra copy, because ranges need more replicas.
     pub added: f64,
     /// The shares of each remaining and each new node.
@@ -279,117 +280,42 @@ fn mean(nodes: &[(Member, f64)]) -> f64 {
     nodes.iter().map(|(_, n)| n).sum::<f64>() / nodes.len().max(1) as f64
 }
 
-/// Estimated bytes to copy.
-pub(super) struct Amount {
-    pub bytes: Fact<u64>,
-    pub relational: Fact<u64>,
-    pub series: Fact<u64>,
-}
-
-impl Amount {
-    pub(super) fn of(obs: &Observation, plan: &Plan, moves: &Fact<Moves>, sizes: &[SizeRow]) -> Self {
-        let moves = match moves {
-            Fact::Known(moves) => moves,
-            Fact::Unknown(why) => {
-                let unknown = || Fact::Unknown(why.clone());
-                return Self { bytes: unknown(), relational: unknown(), series: unknown() };
-            }
-        };
-        let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
-        let members: Vec<&Node> = obs.of_class(NodeClass::Member).collect();
-        let (out, over) = (moves.kept * moves.times, moves.evened + moves.added);
-        let of = |data: &dyn Fn(&Node) -> Fact<u64>| {
-            let sum = |nodes: &[&Node], share: f64| match share > 0.0 {
-                true => total(nodes.iter().map(|node| data(node))).map(|bytes| bytes as f64 * share),
-                false => Fact::Known(0.0),
+/// Returns the bytes that a plan sends.
+pub(super) fn amount_sent(
+    obs: &Observation,
+    plan: &Plan,
+    moves: &Fact<Moves>,
+    measured: &Measured,
+) -> Amount {
+    let moves = match moves {
+        Fact::Known(moves) => moves,
+        Fact::Unknown(why) => {
+            let unknown = || Fact::Unknown(why.clone());
+            return Amount {
+                bytes: unknown(),
+                relational: unknown(),
+                series: unknown(),
+                is_upper_bound: false,
             };
-            match (sum(&leaving, out), sum(&members, over)) {
-                (Fact::Known(out), Fact::Known(over)) => Fact::Known(whole(out + over)),
-                (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => Fact::Unknown(why),
-            }
-        };
-        let stores = |plan, node: &Node| {
-            uncompressed(obs, plan, node, sizes).map_or_else(|| stores(plan, node), Fact::Known)
-        };
-        Self {
-            bytes: of(&|node| stores(plan, node).map(|bytes| bytes.saturating_add(apart(obs, plan, node)))),
-            relational: of(&|node| match series(obs, plan, node) {
-                Fact::Known(_) => stores(plan, node),
-                unknown => unknown,
-            }),
-            series: of(&|node| series(obs, plan, node)),
         }
-    }
-}
-
-/// Returns the uncompressed bytes in the stores of a node, without a separate time-series disk.
-pub(super) fn uncompressed(obs: &Observation, plan: &Plan, node: &Node, sizes: &[SizeRow]) -> Option<u64> {
-    let of = |store: &StoreId| sizes.iter().find(|row| row.store_id == *store)?.logical_bytes;
-    // KWDB reports zero until its first measurement.
-    let logical = node.stores.keys().map(of).sum::<Option<u64>>().filter(|bytes| *bytes > 0)?;
-    Some(match apart(obs, plan, node) {
-        // The files of a store include logs and preallocated space, which are not copied.
-        0 => logical,
-        // The figure includes only an estimate of the time-series data.
-        apart => logical.saturating_sub(apart).max(stores(plan, node).known().copied().unwrap_or(0)),
-    })
-}
-
-pub(super) fn total(facts: impl Iterator<Item = Fact<u64>>) -> Fact<u64> {
-    let mut sum = 0_u64;
-    for fact in facts {
-        match fact {
-            Fact::Known(bytes) => sum = sum.saturating_add(bytes),
-            unknown => return unknown,
-        }
-    }
-    Fact::Known(sum)
-}
-
-/// Returns a node's display name.
-pub(super) fn name(plan: &Plan, node: &Node) -> String {
-    plan.host_of(node.id).map_or_else(|| node.id.to_string(), ToString::to_string)
-}
-
-/// Returns the bytes in the stores of a node. Unknown in the first minute after a start, when KWDB reports 0.
-pub(super) fn stores(plan: &Plan, node: &Node) -> Fact<u64> {
-    let name = || name(plan, node);
-    if node.stores.is_empty() {
-        return Fact::unknown(format!("{} has not reported its stores", name()));
-    }
-    total(node.stores.values().map(|store| match (store.status.used, &store.replicas) {
-        (Some(0), Fact::Known(0)) => Fact::Known(0),
-        _ if is_never_measured(&store.status) => {
-            Fact::unknown(format!("{} reports 0 bytes, as it does if its store is a symbolic link", name()))
-        }
-        (Some(0), _) => Fact::unknown(format!("{} started less than a minute ago", name())),
-        (Some(used), _) => Fact::Known(used),
-        (None, _) => Fact::unknown(format!("{} does not report its size", name())),
-    }))
-}
-
-/// Returns the bytes of time-series data on a node.
-fn series(obs: &Observation, plan: &Plan, node: &Node) -> Fact<u64> {
-    let has_some = match &obs.ranges {
-        Fact::Known(ranges) => ranges.iter().any(|range| {
-            range.kind == RangeKind::TimeSeries && range.replicas.iter().any(|s| node.stores.contains_key(s))
-        }),
-        Fact::Unknown(why) => return Fact::unknown(format!("ranges: {why}")),
     };
-    if !has_some {
-        return Fact::Known(0);
-    }
-    let hosts = HostMap::new(obs, &plan.request.inventory);
-    let disks = Disks::new(&hosts);
-    match disks.of_series(node) {
-        Ok(Some(series)) if series.is_own => Fact::Known(disks.series_bytes(node, &series)),
-        Ok(_) => Fact::unknown(format!("{} reports one size for both", name(plan, node))),
-        Err(why) => Fact::Unknown(why),
-    }
-}
 
-/// Returns the bytes of time-series data that a node keeps outside its stores' disks, or 0 if that is
-/// unknown.
-pub(super) fn apart(obs: &Observation, plan: &Plan, node: &Node) -> u64 {
-    series(obs, plan, node).known().copied().unwrap_or_default()
+    let leaving = plan.leaving.iter().filter_map(|leaving| obs.nodes.get(&leaving.node));
+    let emptied = leaving.map(|node| (node, moves.kept * moves.times));
+    let balanced = obs.of_class(NodeClass::Member).map(|node| (node, moves.evened + moves.added));
+    let senders: Vec<(Amount, f64)> = emptied
+        .chain(balanced)
+        .filter(|(_, share)| *share > 0.0)
+        .map(|(node, share)| (Amount::on_node(obs, plan, node, measured), share))
+        .collect();
+
+    let sum = |part: fn(&Amount) -> &Fact<u64>| {
+        total(senders.iter().map(|(held, share)| part(held).clone().map(|bytes| whole(bytes as f64 * share))))
+    };
+    Amount {
+        bytes: sum(|held| &held.bytes),
+        relational: sum(|held| &held.relational),
+        series: sum(|held| &held.series),
+        is_upper_bound: senders.iter().any(|(held, _)| held.is_upper_bound),
+    }
 }

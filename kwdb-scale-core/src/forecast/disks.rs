@@ -4,13 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::data::{Moves, apart, name, staying, stores, total, uncompressed, whole};
+use super::bytes::{Amount, apart, name, stores, total};
+use super::data::{Moves, staying, whole};
+use super::measured::Measured;
 use crate::assess::{Disk, Disks, Member};
 use crate::fact::Fact;
 use crate::host_facts::{DirectoryUse, Space};
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::Plan;
-use crate::rows::SizeRow;
 use crate::topology::{HostName, NodeId};
 
 /// The fullest disk of the members that stay.
@@ -87,15 +88,15 @@ pub(super) fn of(
     obs: &Observation,
     plan: &Plan,
     moves: &Fact<Moves>,
-    sizes: &[SizeRow],
+    measured: &Measured,
 ) -> Fact<Vec<DiskUse>> {
     match moves {
-        Fact::Known(moves) => uses(obs, plan, moves, sizes).map_or_else(Fact::Unknown, Fact::Known),
+        Fact::Known(moves) => uses(obs, plan, moves, measured).map_or_else(Fact::Unknown, Fact::Known),
         Fact::Unknown(why) => Fact::Unknown(why.clone()),
     }
 }
 
-fn uses(obs: &Observation, plan: &Plan, moves: &Moves, sizes: &[SizeRow]) -> Result<Vec<DiskUse>, String> {
+fn uses(obs: &Observation, plan: &Plan, moves: &Moves, measured: &Measured) -> Result<Vec<DiskUse>, String> {
     let staying = &staying(obs, plan);
     let hosts = HostMap::new(obs, &plan.request.inventory);
     let disks = Disks::new(&hosts);
@@ -103,10 +104,7 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, sizes: &[SizeRow]) -> Res
         return Err(format!("a time-series disk was not read: {why}"));
     }
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
-    // Bytes beyond the uncompressed size of a store's data, such as write-ahead logs, do not move.
-    let data = |node: &Node| {
-        stores(plan, node).map(|used| used.min(uncompressed(obs, plan, node, sizes).unwrap_or(used)))
-    };
+    let data = |node: &Node| data_in_stores(obs, plan, node, measured);
     let sum = |nodes: &[&Node]| match total(nodes.iter().map(|node| data(node))) {
         Fact::Known(bytes) => Ok(bytes as f64),
         Fact::Unknown(why) => Err(why),
@@ -178,6 +176,13 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, sizes: &[SizeRow]) -> Res
     };
     found.extend(plan.change.add.iter().filter_map(joining));
     Ok(found)
+}
+
+/// Returns the bytes in the stores of a node that can move. Others, such as write-ahead logs, do not.
+fn data_in_stores(obs: &Observation, plan: &Plan, node: &Node, measured: &Measured) -> Fact<u64> {
+    let held = Amount::on_node(obs, plan, node, measured);
+    let data = if apart(obs, plan, node) > 0 { held.relational } else { held.bytes };
+    stores(plan, node).map(|used| data.known().map_or(used, |data| used.min(*data)))
 }
 
 /// Returns the file systems of a host's stores, if the host was inspected.

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | the servers' scanners, for ranges that we do not request | nearly two rounds: a store visits one replica a second, and all of them within 10 minutes |
 //! | the overhead of each replica change, which dominates for small ranges | 8 replicas a second |
-//! | the uncompressed bytes | those of the store that receives the most, at `kv.snapshot_recovery.max_rate`, or `kv.snapshot_rebalance.max_rate` for balance |
+//! | the bytes | those of the store that receives the most, at `kv.snapshot_recovery.max_rate`, or `kv.snapshot_rebalance.max_rate` for balance |
 //!
 //! Fixed waits are added: the samples that must agree, and the time until the other members consider a
 //! stopped node gone. They depend on the policy and the release.
@@ -27,16 +27,18 @@
 
 use jiff::SignedDuration;
 
-use super::data::{Amount, Move, Moves};
+use super::bytes::Amount;
+use super::data::{Move, Moves};
 use super::measured::{Former, Measured, drops, samples};
 use crate::assess::balances_series;
 use crate::fact::Fact;
 use crate::gone::known_to_all;
 use crate::observation::{Means, Observation};
 use crate::plan::{Plan, Step};
-use crate::policy::{REBALANCE_RATE, RECOVERY_RATE, SERIES_SPEED};
+use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::request::Pace;
 use crate::version::Capabilities;
+use crate::volume::mixed_speed;
 use crate::words::in_words;
 
 /// Seconds for which a store's scanner waits before each replica (`KWBASE_SCAN_MAX_IDLE_TIME`).
@@ -130,11 +132,7 @@ pub(super) fn of(
         Fact::Known(series) => *series as f64 / copied.max(1.0),
         Fact::Unknown(_) => moves.series,
     };
-    // The rate does not apply to time-series data.
-    let rate = |setting| {
-        let limit = rate.unwrap_or_else(|| obs.rate(setting)) as f64;
-        1.0 / ((1.0 - series) / limit + series / SERIES_SPEED as f64)
-    };
+    let rate = |setting| mixed_speed(rate.unwrap_or_else(|| obs.rate(setting)), series);
     let speed = Speed {
         // Moves cannot be requested without the admin RPC.
         pace: match obs.means {

@@ -1,16 +1,18 @@
-//! Measurements from earlier operations on a cluster.
+//! Measurements of a cluster: the size of its data, and the speed of earlier operations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::journal::{Act, ActResult, JournalRecord, Record};
+use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
 use crate::request::Pace;
-use crate::rows::SizeRow;
+use crate::rows::{BlocksRow, MoveRow, Query, RangeKind, Rows, SizeRow};
 use crate::topology::ClusterId;
+use crate::volume::sample_query;
 
 /// Measurements of a cluster that improve a forecast.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -24,11 +26,23 @@ pub struct Measured {
     /// The uncompressed sizes of the stores. Without them the forecast uses the bytes on disk, which may be far fewer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sizes: Vec<SizeRow>,
+    /// The sizes of all ranges, or of a sample. Read only if there is time-series data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) ranges: Vec<MoveRow>,
+    /// The blocks of each time-series database.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) blocks: BTreeMap<String, Vec<BlocksRow>>,
 }
 
 impl Default for Measured {
     fn default() -> Self {
-        Self { former: Vec::new(), clock: 1.0, sizes: Vec::new() }
+        Self {
+            former: Vec::new(),
+            clock: 1.0,
+            sizes: Vec::new(),
+            ranges: Vec::new(),
+            blocks: BTreeMap::new(),
+        }
     }
 }
 
@@ -36,6 +50,39 @@ impl Measured {
     /// Creates measurements from earlier removals, newest first.
     pub fn by(former: Vec<Former>) -> Self {
         Self { former, ..Self::default() }
+    }
+
+    /// Returns the queries that measure the data of a plan, the most useful first. Pass their answers to
+    /// [`record`](Self::record). Any of them may fail or be skipped, which makes the forecast less exact.
+    pub fn queries(observation: &Observation, plan: &Plan) -> Vec<Query> {
+        let ranges = observation.ranges.known().map_or(&[][..], Vec::as_slice);
+        let series = ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries);
+        let databases: BTreeSet<&Option<String>> = series.map(|range| &range.database).collect();
+
+        // The further queries would make a repair wait for its dead node.
+        let mut queries = vec![Query::Sizes];
+        if !databases.is_empty() && plan.gone().is_empty() {
+            queries.extend(
+                [RangeKind::TimeSeries, RangeKind::Relational].map(|kind| sample_query(ranges, kind)),
+            );
+            queries.extend(databases.into_iter().flatten().cloned().map(Query::Blocks));
+        }
+        queries
+    }
+
+    /// Records the answer to one of the [`queries`](Self::queries).
+    pub fn record(&mut self, query: Query, rows: Rows) {
+        match (query, rows) {
+            (_, Rows::Sizes(sizes)) => self.sizes = sizes,
+            (Query::Moves { ranges, .. }, Rows::Moves(rows)) => {
+                // Each answer also lists the ranges that are being copied.
+                self.ranges.extend(rows.into_iter().filter(|row| ranges.contains(&row.range.range_id)));
+            }
+            (Query::Blocks(database), Rows::Blocks(rows)) => {
+                self.blocks.insert(database, rows);
+            }
+            _ => {}
+        }
     }
 
     /// Sets the speed of the servers' clocks relative to the caller's.

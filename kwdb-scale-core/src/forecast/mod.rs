@@ -5,6 +5,7 @@
 //! of two; `duration.rs` describes the model and its limits. A plan does not include its forecast, because
 //! the same plan takes longer on a busier day.
 
+mod bytes;
 mod data;
 mod disks;
 mod duration;
@@ -34,12 +35,16 @@ const LONG: SignedDuration = SignedDuration::from_mins(10);
 pub struct Forecast {
     /// Number of replicas that are copied.
     pub replicas: Fact<u64>,
-    /// Bytes that are copied, uncompressed if [`Measured::sizes`] is known. They include time-series data.
+    /// Bytes that are sent: relational data uncompressed, and time-series data as its blocks. Without the answers
+    /// to [`Measured::queries`], the bytes on disk.
     pub bytes: Fact<u64>,
     /// Bytes of relational data among them.
     pub relational_bytes: Fact<u64>,
     /// Bytes of time-series data that are copied.
     pub time_series_bytes: Fact<u64>,
+    /// `true` if the compression of time-series data is unknown, so that the bytes and the duration may be far too high.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_upper_bound: bool,
     /// The fullest disk of the members that stay, when everything has moved.
     pub fullest: Fact<Fullest>,
     /// The duration of the operation.
@@ -78,7 +83,7 @@ pub struct Faster {
 pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measured>) -> Forecast {
     let measured = measured.cloned().unwrap_or_default();
     let moves = data::Moves::of(observation, plan);
-    let amount = data::Amount::of(observation, plan, &moves, &measured.sizes);
+    let amount = data::amount_sent(observation, plan, &moves, &measured);
     let at = |rate: Option<Rate>| {
         duration::of(observation, plan, &moves, &amount, &measured, rate.map(Rate::bytes_per_second))
     };
@@ -87,7 +92,7 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let (duration, basis) = at(asked);
     let higher = Rate::new(rate.saturating_mul(4))
         .filter(|_| duration.known().is_some_and(|duration| *duration > LONG));
-    let disks = disks::of(observation, plan, &moves, &measured.sizes);
+    let disks = disks::of(observation, plan, &moves, &measured);
     Forecast {
         faster: higher.and_then(|rate| Some(Faster { rate, duration: *at(Some(rate)).0.known()? })),
         fullest: disks::fullest(&disks),
@@ -96,6 +101,7 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
         bytes: amount.bytes,
         relational_bytes: amount.relational,
         time_series_bytes: amount.series,
+        is_upper_bound: amount.is_upper_bound,
         duration,
         basis,
     }
@@ -106,13 +112,20 @@ impl fmt::Display for Forecast {
         if self.duration == Fact::Known(SignedDuration::ZERO) {
             return writeln!(f, "moves nothing, and takes no time");
         }
-        f.write_str("moves ")?;
+        f.write_str(if self.is_upper_bound && self.bytes.known().is_some() {
+            "moves at most "
+        } else {
+            "moves "
+        })?;
         match (&self.bytes, &self.relational_bytes, &self.time_series_bytes) {
             (_, Fact::Known(relational), Fact::Known(0)) => {
                 write!(f, "{} of relational data", size(*relational))?
             }
             (_, Fact::Known(relational), Fact::Known(series)) => {
                 write!(f, "{} of relational and {} of time-series data", size(*relational), size(*series))?;
+                if self.is_upper_bound {
+                    f.write_str(", whose compression is unknown")?;
+                }
             }
             (Fact::Known(bytes), _, Fact::Unknown(why)) => {
                 write!(f, "{} of data; time-series: unknown, because {why}", size(*bytes))?;
@@ -127,7 +140,8 @@ impl fmt::Display for Forecast {
         }
         match &self.duration {
             Fact::Known(duration) => {
-                writeln!(f, "takes {}, based on {}", about(*duration), self.basis)?;
+                let or_less = if self.is_upper_bound { " or less" } else { "" };
+                writeln!(f, "takes {}{or_less}, based on {}", about(*duration), self.basis)?;
                 let Some(faster) = &self.faster else { return Ok(()) };
                 match about(faster.duration) {
                     takes if takes == about(*duration) => f.write_str("a higher rate would save nothing")?,

@@ -1,17 +1,22 @@
 //! Cost estimates for a plan, based on the cluster's earlier operations.
 
+use std::pin::pin;
+
+use futures_util::future::select;
 use jiff::SignedDuration;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::forecast::{Forecast, Former, Measured, forecast};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::rows::{Query, Rows};
+use kwdb_scale_core::rows::Query;
 use kwdb_scale_core::topology::ClusterId;
 
 use crate::cluster::Cluster;
 
 /// Number of recent journals that are searched for earlier removals.
 const JOURNALS: usize = 20;
+/// Deadline for all queries that measure the data.
+const MEASURING: SignedDuration = SignedDuration::from_secs(15);
 /// If the servers' clock differs from ours by more than this, its speed is measured.
 const APART: SignedDuration = SignedDuration::from_secs(10);
 /// The interval between the two readings that measure the speed of the servers' clock.
@@ -21,12 +26,24 @@ impl Cluster {
     /// Estimates the cost of a plan. `observation` must be the one that the plan was based on, or a newer one.
     pub(crate) async fn estimate(&self, observation: &Observation, plan: &Plan) -> Forecast {
         let mut measured = Measured::by(self.removals(&plan.cluster_id).await);
-        if let Ok(Rows::Sizes(sizes)) =
-            self.ports().facts.fetch(&observation.gateway, &Query::Sizes).await.map(|answer| answer.rows)
-        {
-            measured.sizes = sizes;
-        }
+        self.measure_data(observation, plan, &mut measured).await;
         forecast(observation, plan, Some(&measured.with_clock(self.clock(observation).await)))
+    }
+
+    /// Records the sizes that the cluster reports within [`MEASURING`].
+    async fn measure_data(&self, observation: &Observation, plan: &Plan, measured: &mut Measured) {
+        let ports = self.ports();
+        let now = ports.clock.now();
+        let deadline = now.checked_add(MEASURING).unwrap_or(now);
+
+        let reading = async {
+            for query in Measured::queries(observation, plan) {
+                if let Ok(answer) = ports.facts.fetch(&observation.gateway, &query).await {
+                    measured.record(query, answer.rows);
+                }
+            }
+        };
+        select(pin!(reading), ports.clock.await_deadline(deadline)).await;
     }
 
     /// Returns the measurements of recent removals, newest first. Skips unreadable journals.

@@ -30,6 +30,7 @@ use crate::policy::TS_REBALANCE;
 use crate::request::Pace;
 use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
 use crate::topology::{NodeClass, NodeId, RangeId, StartMode, StoreId};
+use crate::volume::shuffled;
 
 /// Maximum number of ranges in the first round, and in a round after one that moved no replica.
 const TRIAL: usize = 16;
@@ -234,12 +235,6 @@ fn lacking(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<
         *lacking.entry(*node).or_default() += needed.saturating_sub(*count);
     }
     lacking
-}
-
-/// Returns a pseudo-random sort key, which spreads the ranges of each table evenly among all others
-/// (Fibonacci hashing).
-fn shuffled(range: RangeId) -> u64 {
-    range.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 /// Returns the ranges of `offered` that may be requested now: those up to the first few large ones in `rows`.

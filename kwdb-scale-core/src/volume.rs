@@ -1,0 +1,175 @@
+//! Converts the sizes that ranges report into the bytes that their copies send.
+//!
+//! A relational copy sends its logical bytes. A time-series copy sends compressed blocks, while its range counts
+//! every row that was written at its declared width, even after the row has expired (replica_proposal.go).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::policy::SERIES_SPEED;
+use crate::rows::{BlocksRow, MoveRow, Query, RangeKind, RangeRow};
+use crate::topology::{NodeId, RangeId};
+
+/// Maximum number of ranges in a sample. Each costs the server two requests.
+const SAMPLE: usize = 1024;
+
+/// The bytes that copies send.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Volume {
+    pub relational: u64,
+    pub series: u64,
+    /// `true` if the compression of some time-series data is unknown, so that `series` may be far too high.
+    pub is_upper_bound: bool,
+}
+
+impl Volume {
+    pub(crate) fn total(self) -> u64 {
+        self.relational.saturating_add(self.series)
+    }
+
+    /// Returns the fraction that is time-series data.
+    pub(crate) fn series_share(self) -> f64 {
+        self.series as f64 / self.total().max(1) as f64
+    }
+}
+
+/// Returns the bytes a second at which a mix of data is copied. KWDB's `rate` limits only the relational part.
+pub(crate) fn mixed_speed(rate: u64, series_share: f64) -> f64 {
+    1.0 / ((1.0 - series_share) / rate.max(1) as f64 + series_share / SERIES_SPEED as f64)
+}
+
+/// The logical bytes of some replicas.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Logical {
+    relational: f64,
+    /// Time-series data by database. A dropped database has no name.
+    series: BTreeMap<Option<String>, f64>,
+}
+
+impl Logical {
+    /// Sums ranges, each of which counts `weight` times. Returns `None` if a size is unknown.
+    pub(crate) fn sum(rows: &[MoveRow], weight: impl Fn(&RangeRow) -> f64) -> Option<Self> {
+        let mut sum = Self::default();
+        for row in rows {
+            let bytes = row.bytes? as f64 * weight(&row.range);
+            if row.range.kind != RangeKind::TimeSeries {
+                sum.relational += bytes;
+            } else if bytes > 0.0 {
+                *sum.series.entry(row.range.database.clone()).or_default() += bytes;
+            }
+        }
+        Some(sum)
+    }
+
+    /// Scales a sample up to the `total` of all replicas. If the sample has no data, all of it counts as relational.
+    pub(crate) fn scale_to(&mut self, total: f64) {
+        let sampled = self.relational + self.series.values().sum::<f64>();
+        for bytes in self.series.values_mut() {
+            *bytes *= total / sampled;
+        }
+        self.relational = total - self.series.values().sum::<f64>();
+    }
+
+    /// Returns the time-series databases that have data.
+    pub(crate) fn databases(&self) -> impl Iterator<Item = &String> {
+        self.series.keys().flatten()
+    }
+
+    /// Returns the bytes that are sent for each logical byte of a database, whose replicas are on `nodes`.
+    /// Returns `None` while all its rows are in memory.
+    pub(crate) fn sent_fraction(
+        &self,
+        database: &str,
+        blocks: &[BlocksRow],
+        nodes: &[NodeId],
+    ) -> Option<f64> {
+        let stored: f64 = blocks.iter().map(|row| row.bytes as f64).sum();
+        let logical: f64 = blocks.iter().map(|row| row.logical_bytes as f64).sum();
+        if stored <= 0.0 || logical <= 0.0 {
+            return None;
+        }
+
+        // Compression alone would count expired rows, and the nodes' blocks alone the ranges that have left them.
+        let by_compression = stored / logical;
+        let own_blocks =
+            nodes.iter().map(|node| blocks.iter().find(|row| row.node_id == *node && row.bytes > 0));
+        let own_stored: Option<f64> = own_blocks.map(|row| Some(row?.bytes as f64)).sum();
+        let own_logical = self.series.get(&Some(database.to_owned()))?;
+        Some(own_stored.map_or(by_compression, |stored| by_compression.min(stored / own_logical)))
+    }
+
+    /// Returns the bytes that are sent, given the [`sent_fraction`](Self::sent_fraction) of each database.
+    pub(crate) fn volume(&self, sent_fraction: impl Fn(&str) -> Option<f64>) -> Volume {
+        let mut volume = Volume { relational: self.relational as u64, ..Volume::default() };
+        for (database, bytes) in &self.series {
+            let fraction = database.as_deref().and_then(&sent_fraction);
+            volume.is_upper_bound |= fraction.is_none();
+            volume.series = volume.series.saturating_add((bytes * fraction.unwrap_or(1.0)).round() as u64);
+        }
+        volume
+    }
+}
+
+/// Returns a query for the sizes and leases of the ranges of one kind, or of a fair sample if they are many.
+pub(crate) fn sample_query(ranges: &[RangeRow], kind: RangeKind) -> Query {
+    let of_kind = ranges.iter().filter(|range| range.kind == kind);
+    let order: BTreeSet<(u64, RangeId)> =
+        of_kind.map(|range| (shuffled(range.range_id), range.range_id)).collect();
+    let sample = order.into_iter().take(SAMPLE).map(|(_, range)| range).collect();
+    Query::Moves { stores: Vec::new(), ranges: sample, limit: SAMPLE as u32 }
+}
+
+/// Returns a pseudo-random sort key, which spreads the ranges of each table evenly among all others
+/// (Fibonacci hashing).
+pub(crate) fn shuffled(range: RangeId) -> u64 {
+    range.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::Rows;
+    use crate::statement::parse;
+    use crate::topology::Address;
+
+    /// Answers of KWDB V3.2.1 for sensor rows with a `VARCHAR`, and for a row that had just been written.
+    const STORED: &str = include_str!("statement/recorded/blocks.tsv");
+    const IN_MEMORY: &str = include_str!("statement/recorded/blocks-in-memory.tsv");
+    /// What the ranges on node 2 reported at the time of `STORED`, and the size of its blocks.
+    const LOGICAL: f64 = 32_262_000.0;
+    const BLOCKS: u64 = 1_099_049;
+
+    fn volume_on(node: u32, logical: f64, recording: &str) -> Volume {
+        let mut lines = recording.lines().map(|line| line.split('\t'));
+        let columns: Vec<&str> = lines.next().unwrap().collect();
+        let rows: Vec<_> = lines.map(|cells| cells.map(|cell| Some(cell.to_owned())).collect()).collect();
+        let answer = parse(&Query::Blocks("d".into()), &Address::new("a:1"), &columns, &rows).unwrap();
+        let Rows::Blocks(blocks) = answer.rows else { panic!("{answer:?}") };
+
+        let logical = Logical { relational: 0.0, series: [(Some("d".into()), logical)].into() };
+        logical.volume(|database| logical.sent_fraction(database, &blocks, &[NodeId(node)]))
+    }
+
+    #[test]
+    fn only_the_blocks_of_current_rows_are_sent() {
+        for (case, node, logical, sent) in [
+            ("as recorded", 2, LOGICAL, BLOCKS),
+            ("half of the ranges have left", 2, LOGICAL / 2.0, BLOCKS / 2),
+            ("most rows have expired", 2, LOGICAL * 10.0, BLOCKS),
+            ("the node did not answer", 5, LOGICAL, BLOCKS),
+        ] {
+            let volume = volume_on(node, logical, STORED);
+            assert!(
+                volume.series.abs_diff(sent) < sent / 100 && !volume.is_upper_bound,
+                "{case}: {volume:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn rows_in_memory_are_not_taken_as_no_data() {
+        assert_eq!(
+            volume_on(2, 500.0, IN_MEMORY),
+            Volume { relational: 0, series: 500, is_upper_bound: true }
+        );
+    }
+}
