@@ -121,9 +121,13 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, measured: &Measured) -> R
         staying.iter().map(|node| (node, Role::Stays)).chain(leaving.iter().map(|node| (node, Role::Leaves)))
     {
         let parts = moves.parts_of(&Member::Node(node.id));
-        let gain = |own: f64, coming: f64, in_all: f64| match role {
+        let freed = freed_fraction(obs, plan, node, measured);
+        let gain = |own: f64, coming: f64, in_all: f64, freed: f64| match role {
             Role::Leaves => -own,
-            _ if new > 0 && !moves.parts.is_empty() => in_all * parts.of_data - own,
+            _ if new > 0 && !moves.parts.is_empty() => {
+                let change = in_all * parts.of_data - own;
+                if change < 0.0 { change * freed } else { change }
+            }
             _ => coming * parts.of_leaving,
         };
         let data_part = match (data(node), stores(plan, node)) {
@@ -137,7 +141,7 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, measured: &Measured) -> R
             let (count, own) = (node.stores.len() as f64, store.status.used.unwrap_or(0) as f64 * data_part);
             match by_df.next().flatten().or(disk) {
                 Some(disk) => {
-                    all.push((None, percents(disk, gain(own, coming[0] / count, in_all[0] / count))))
+                    all.push((None, percents(disk, gain(own, coming[0] / count, in_all[0] / count, freed))))
                 }
                 None if role == Role::Leaves => {}
                 None => return Err(format!("{} does not report its disk usage", name(plan, node))),
@@ -147,7 +151,7 @@ fn uses(obs: &Observation, plan: &Plan, moves: &Moves, measured: &Measured) -> R
             && own.is_own
         {
             let sharing = disks.sharing(node, staying.iter().copied()) as f64;
-            let gain = gain(disks.series_bytes(node, &own) as f64, coming[1], in_all[1]);
+            let gain = gain(disks.series_bytes(node, &own) as f64, coming[1], in_all[1], 0.0);
             all.push((
                 Some(own.directory.to_owned()),
                 percents(as_df(obs, own.host, own.space), sharing * gain),
@@ -183,6 +187,21 @@ fn data_in_stores(obs: &Observation, plan: &Plan, node: &Node, measured: &Measur
     let held = Amount::on_node(obs, plan, node, measured);
     let data = if apart(obs, plan, node) > 0 { held.relational } else { held.bytes };
     stores(plan, node).map(|used| data.known().map_or(used, |data| used.min(*data)))
+}
+
+/// Returns the fraction of the data that leaves a node's stores whose space is freed. Time-series files stay
+/// until a vacuum, so nothing is promised if their share is unknown.
+fn freed_fraction(obs: &Observation, plan: &Plan, node: &Node, measured: &Measured) -> f64 {
+    if apart(obs, plan, node) > 0 {
+        return 1.0;
+    }
+
+    // The size of relational data on disk is not reported, so take it as what the time-series files leave.
+    let series = Amount::on_node(obs, plan, node, measured).series;
+    match (series, data_in_stores(obs, plan, node, measured)) {
+        (Fact::Known(series), Fact::Known(data @ 1..)) => data.saturating_sub(series) as f64 / data as f64,
+        _ => 0.0,
+    }
 }
 
 /// Returns the file systems of a host's stores, if the host was inspected.

@@ -1,5 +1,6 @@
 //! Tests the checks on the disks of stores and on separate time-series disks.
 
+use kwdb_scale_core::forecast::{Role, forecast};
 use kwdb_scale_core::request::NodeRef;
 use kwdb_scale_core::rows::RangeRow;
 
@@ -457,4 +458,33 @@ fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
         space.mount = "/data".into();
     }
     scene.warns("host-disk-mounted", &["store /data/n6 of host h6 is on the root file system"]);
+}
+
+#[test]
+fn scale_out_promises_free_space_only_for_relational_data() {
+    for (kind, has_own_disk, frees) in [
+        (RangeKind::Relational, false, true),
+        (RangeKind::TimeSeries, false, false),
+        (RangeKind::TimeSeries, true, false),
+    ] {
+        let mut scene = Scene::new();
+        spread_evenly(&mut scene, kind);
+        for node in 1..NEW {
+            let space =
+                Space { source: "/dev/sda".into(), mount: "/".into(), size: 100 << 30, free: 40 << 30 };
+            scene.machine(node).file_systems[0].space = Fact::Known(space);
+            figures(&mut scene, node, 100, 40, 60);
+            if has_own_disk {
+                series(&mut scene, node, "/ts", 800);
+            }
+        }
+        series(&mut scene, NEW, "/ts", 0);
+
+        let observation = scene.cluster.observe();
+        let plan = plan(&observation, &scene.cluster.request(scale_out(&[NEW])), &Policy::default()).unwrap();
+        let disks = forecast(&observation, &plan, None).disks;
+
+        let old = disks.iter().find(|disk| disk.role == Role::Stays).unwrap();
+        assert_eq!(old.after < old.now, frees, "{kind:?}: {old:?}");
+    }
 }
