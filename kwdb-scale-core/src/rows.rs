@@ -90,7 +90,7 @@ pub enum Query {
     /// KWDB's internal form.
     StoredSettings(Vec<String>),
     /// The compressed size of this time-series database on each node, from `SHOW DISTRIBUTION FROM DATABASE` (from V3.1.0).
-    /// The gateway calls every node, and one that does not answer has no row.
+    /// The gateway calls every node, and one that does not answer has no row. Any error only makes sizes less exact.
     Blocks(String),
 }
 
@@ -107,7 +107,6 @@ impl Query {
                 | Self::Abandoned
                 | Self::Statements
                 | Self::StoredSettings(_)
-                | Self::Blocks(_)
         )
     }
 }

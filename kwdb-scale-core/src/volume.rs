@@ -38,7 +38,7 @@ pub(crate) fn mixed_speed(rate: u64, series_share: f64) -> f64 {
 }
 
 /// The logical bytes of some replicas.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Logical {
     relational: f64,
     /// Time-series data by database. A dropped database has no name.

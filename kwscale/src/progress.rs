@@ -105,6 +105,11 @@ impl Screen {
             Progress::Bytes { left, of, .. } => {
                 self.bytes = (*of >= MIN_BYTES_SHOWN).then_some((of.saturating_sub(*left), *of, text))
             }
+            Progress::TimeSeriesBytes { .. } => {
+                if let Some((_, _, figures)) = &mut self.bytes {
+                    *figures = format!("{figures}; {text}");
+                }
+            }
             Progress::Spread { ranges, of } => self.replicas = Some((*ranges, *of, text)),
             Progress::WaitReason { .. } => (self.counted, self.waits) = (text, None),
             Progress::Waiting { .. } if self.replicas.is_some() && text == self.counted => self.waits = None,
@@ -140,7 +145,7 @@ impl Screen {
             (Some(waits), _) => waits.clone(),
             (None, Some((_, 0, words))) => words.clone(),
             (None, Some((moved, of, words))) => {
-                let wide = columns.saturating_sub(FIGURES + 4).clamp(10, 40);
+                let wide = columns.saturating_sub(FIGURES.max(width(words)) + 4).clamp(10, 40);
                 let part = u128::from(*moved) * wide as u128 / u128::from(*of);
                 let full = usize::try_from(part).unwrap_or(wide).min(wide);
                 format!("{}{}  {words}", "█".repeat(full), "░".repeat(wide - full))
@@ -168,8 +173,9 @@ impl Plain {
                 self.ui.say(text);
             }
             Progress::Replicas { left, .. } => self.passing("replicas", &text, *left == 0),
-            Progress::Bytes { of, .. } if *of < MIN_BYTES_SHOWN => {}
+            Progress::Bytes { of, .. } | Progress::TimeSeriesBytes { of, .. } if *of < MIN_BYTES_SHOWN => {}
             Progress::Bytes { .. } => self.passing("bytes", &text, false),
+            Progress::TimeSeriesBytes { .. } => self.passing("time-series bytes", &text, false),
             Progress::Spread { .. } => self.passing("spread", &text, false),
             Progress::WaitReason { .. } => self.counted = text,
             Progress::Waiting { .. } if text == self.counted => {}

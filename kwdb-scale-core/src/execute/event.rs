@@ -295,7 +295,7 @@ pub enum Progress {
     },
     /// Data is moving off leaving nodes. Sent in addition to [`Replicas`](Self::Replicas) when the size is known.
     Bytes {
-        /// Uncompressed bytes that are left, on all leaving nodes together.
+        /// Bytes that are left to send, on all leaving nodes together. Relational data counts uncompressed.
         left: u64,
         /// The most that were left in this run.
         of: u64,
@@ -306,6 +306,15 @@ pub enum Progress {
     Detail {
         /// One line.
         text: String,
+    },
+    /// The part of the preceding [`Bytes`](Self::Bytes) that is time-series data, if the nodes had any. The rest is relational.
+    TimeSeriesBytes {
+        /// Bytes that are left to send.
+        left: u64,
+        /// The most that were left in this run.
+        of: u64,
+        /// `true` if their compression is unknown, so that far less may be sent.
+        is_upper_bound: bool,
     },
 }
 

@@ -196,7 +196,7 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
     state.run.requests.add_to(&mut look, at, via.as_ref());
     // A failed query skips the later queries to its gateway, so the optional ones come last.
     look.asks.sort_by_key(|(_, query)| {
-        matches!(query, Query::Abandoned | Query::Moves { .. } | Query::StoredSettings(_))
+        matches!(query, Query::Abandoned | Query::Moves { .. } | Query::StoredSettings(_) | Query::Blocks(_))
     });
     look.longest_scan = state.run.longest_scan;
     effects.push(Effect::Look(look));

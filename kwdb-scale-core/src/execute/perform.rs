@@ -74,6 +74,8 @@ async fn fetch(
     let late = match query {
         // A lease holder that hangs must not hold up the poll.
         _ if asks_leases(query) => LATE.saturating_add(longest_scan.saturating_mul(2)),
+        // The gateway waits for every node, and the answer only serves to show progress.
+        Query::Blocks(_) => LATE,
         _ if is_quick(query) => LATE,
         _ => return fetch.await,
     };

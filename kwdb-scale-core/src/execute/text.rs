@@ -115,6 +115,9 @@ fn progress(progress: &Progress) -> String {
             let eta = eta.filter(|_| *left > 0).map_or_else(String::new, |eta| format!(", {}", about(eta)));
             format!("{} of {} left{eta}", size(*left), size(*of))
         }
+        Progress::TimeSeriesBytes { left, is_upper_bound, .. } => {
+            format!("time-series: {}{}", if *is_upper_bound { "at most " } else { "" }, size(*left))
+        }
         Progress::Spread { ranges, of } => format!("{ranges} of {of} ranges on the new nodes"),
         Progress::Waiting { waiting_for, .. } => format!("waiting: {waiting_for}"),
         Progress::WaitReason { reason } => format!("waiting: {reason}"),

@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::event::Look;
 use super::moves::copies::Copies;
 use super::moves::nudge::Nudges;
+use super::moves::sizes::SizeWatch;
 use super::moves::urgent::Urgent;
 use super::moves::watch::{DrainWatch, Samples};
 use crate::assess::Factors;
@@ -154,6 +155,7 @@ pub(super) struct Emptying {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Removal {
     pub moves: Moves,
+    pub sizes: SizeWatch,
     pub samples: Samples,
     /// One member has counted zero, so both are asked from now on.
     pub is_confirming: bool,

@@ -465,6 +465,7 @@ fn events() -> Vec<Progress> {
         Progress::Note { text: "t".into() },
         Progress::Detail { text: "t".into() },
         Progress::Bytes { left: 1 << 30, of: 1 << 40, eta: None },
+        Progress::TimeSeriesBytes { left: 1 << 30, of: 1 << 40, is_upper_bound: false },
         Progress::StepDone { step: 1, note: "n".into() },
     ];
     events.extend(acts().into_iter().map(|act| Progress::Acting { act }));

@@ -44,9 +44,15 @@ pub struct Snapshot {
     pub doing: Option<String>,
     /// The number of replicas left to move, and their highest number during the step.
     pub replicas: Option<(u64, u64)>,
-    /// The uncompressed bytes left to move, and their number at the start of this run.
+    /// The bytes left to send, and their number at the start of this run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<(u64, u64)>,
+    /// The part of `bytes` that is time-series data, if there is any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_series_bytes: Option<(u64, u64)>,
+    /// `true` if the compression of that data is unknown, so that far less may be sent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_upper_bound: bool,
     /// The number of ranges on new nodes, and their number once the spread is even.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<(u64, u64)>,
@@ -81,6 +87,8 @@ impl Snapshot {
             doing: None,
             replicas: None,
             bytes: None,
+            time_series_bytes: None,
+            is_upper_bound: false,
             spread: None,
             last_progress: Some(since),
             eta: None,
@@ -109,6 +117,8 @@ impl Snapshot {
             Progress::Spread { ranges, of } => self.spread = Some((*ranges, *of)),
             Progress::StepStarted { step, of, what } => {
                 (self.step, self.of, self.bytes, self.spread) = (*step, *of, None, None);
+                self.time_series_bytes = None;
+                self.is_upper_bound = false;
                 (self.doing, self.replicas, self.eta, self.waiting_for) =
                     (Some(what.clone()), None, None, None);
             }
@@ -117,6 +127,10 @@ impl Snapshot {
                 (self.replicas, self.eta) = (Some((*left, *of)), *eta);
             }
             Progress::Bytes { left, of, eta } => (self.bytes, self.eta) = (Some((*left, *of)), *eta),
+            Progress::TimeSeriesBytes { left, of, is_upper_bound } => {
+                self.time_series_bytes = Some((*left, *of));
+                self.is_upper_bound = *is_upper_bound;
+            }
             Progress::Waiting { waiting_for, .. } => self.waiting_for = Some(waiting_for.clone()),
             Progress::Ended { end } => {
                 self.waiting_for = None;
@@ -150,7 +164,7 @@ impl fmt::Display for Snapshot {
             (Some((left, of)), _) => {
                 write!(f, ", {left} of {of} replicas left")?;
                 if let Some((bytes, _)) = self.bytes.filter(|_| left > 0) {
-                    write!(f, " ({})", size(bytes))?;
+                    write!(f, " ({}{})", if self.is_upper_bound { "at most " } else { "" }, size(bytes))?;
                 }
                 if let Some(eta) = self.eta.filter(|_| left > 0) {
                     write!(f, ", {}", about(eta))?;
@@ -277,6 +291,8 @@ mod tests {
             doing: Some("wait until n5 holds no data".to_owned()),
             replicas: None,
             bytes: None,
+            time_series_bytes: None,
+            is_upper_bound: false,
             spread: None,
             last_progress: None,
             eta: None,

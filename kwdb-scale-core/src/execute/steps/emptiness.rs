@@ -18,9 +18,10 @@ use super::view::{self, Bit, bit, seen};
 use crate::journal::StopReason;
 use crate::plan::Plan;
 use crate::policy::RECOVERY_RATE;
-use crate::rows::{MoveRow, Query};
+use crate::rows::Query;
 use crate::time::later;
 use crate::topology::{NodeId, StoreId};
+use crate::volume::{Logical, mixed_speed};
 
 /// The replica counts of one poll.
 pub(super) struct Counts {
@@ -183,30 +184,55 @@ fn report(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left: u64) {
 
 /// Records the size of the `replicas` that are left, if this poll has read it, and reports it if it has changed.
 fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replicas: u64) {
-    let stores = pinned(&ctx.state.ledger.plan, nodes);
-    let Some(left) = bytes_on(ctx, &stores, replicas) else { return };
+    let plan = ctx.plan();
+    let has_blocks = work.sizes.record_blocks(ctx.looked, nodes);
+    match logical_on(ctx, &pinned(&plan, nodes), replicas) {
+        Some(logical) => work.sizes.record_list(logical),
+        None if has_blocks => {}
+        None => return,
+    }
+
+    // An upper bound would remain as the total, so wait for the measurements. A repair takes none.
+    let is_repair = nodes.iter().any(|node| plan.gone().contains(node));
+    if work.sizes.next_query().is_some() && !is_repair {
+        return;
+    }
+
+    let left = work.sizes.left();
+    let speed = mixed_speed(ctx.obs.rate(RECOVERY_RATE), left.series_share());
     let watch = &mut work.moves.watch;
-    if let Some(of) = watch.sized(ctx.at, left, ctx.obs.rate(RECOVERY_RATE)) {
-        ctx.notify.push(Progress::Bytes { left, of, eta: watch.pace().1 });
+    let Some(of) = watch.sized(ctx.at, left.total(), speed.round() as u64) else { return };
+    ctx.notify.push(Progress::Bytes { left: left.total(), of, eta: watch.pace().1 });
+
+    let of = work.sizes.most_series(left.series);
+    if of > 0 {
+        ctx.notify.push(Progress::TimeSeriesBytes {
+            left: left.series,
+            of,
+            is_upper_bound: left.is_upper_bound,
+        });
     }
 }
 
-fn bytes_on(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<u64> {
+/// Returns the logical bytes of the `replicas` that are left on `stores`, if this poll has read them.
+fn logical_on(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<Logical> {
     let rows = nudge::listed(ctx.looked)?;
     let sizes = ctx.details().sizes?.known()?.clone();
+    let mut logical = Logical::sum(rows, |range| {
+        range.replicas.iter().filter(|store| stores.contains(store)).count() as f64
+    })?;
     if rows.len() < LISTED as usize {
-        let size = |row: &MoveRow| {
-            Some(row.bytes? * row.range.replicas.iter().filter(|s| stores.contains(s)).count() as u64)
-        };
-        return rows.iter().map(size).sum();
+        return Some(logical);
     }
+
     // A store's own figures lag, and those of a dead store never change. Scale its size by the share of its
     // replicas that are left.
     let bytes: Option<u64> =
         sizes.iter().filter(|row| stores.contains(&row.store_id)).map(|row| row.logical_bytes).sum();
     let reported: Option<u64> =
         stores.iter().map(|store| ctx.obs.node_of_store(*store)?.stores.get(store)?.status.range_count).sum();
-    Some((bytes? as f64 * (replicas as f64 / reported?.max(1) as f64).min(1.0)) as u64)
+    logical.scale_to(bytes? as f64 * (replicas as f64 / reported?.max(1) as f64).min(1.0));
+    Some(logical)
 }
 
 /// Schedules the next poll for `due`, or for the next allowed scan if that is later.

@@ -104,6 +104,9 @@ pub(super) fn look_empty(state: &State, work: &Emptying, at: Timestamp, nodes: &
     // on one that has no quorum.
     if let Some(via) = state.gateways(at).first().filter(|_| !work.guard.is_urgent() && !work.is_hindered) {
         work.removal.moves.nudges.ask(at, via, stores, &[], &mut look);
+        if let Some(query) = work.removal.sizes.next_query() {
+            look.add(&via.sql_address, query);
+        }
     }
     look
 }
