@@ -166,6 +166,11 @@ pub struct Store {
 }
 
 impl Node {
+    /// Returns `true` if the node has a voting replica of a range.
+    pub(crate) fn holds(&self, range: &RangeRow) -> bool {
+        range.replicas.iter().any(|store| self.stores.contains_key(store))
+    }
+
     /// Returns the release, parsed from the build tag.
     pub fn version(&self) -> Fact<Version> {
         match &self.build {

@@ -300,6 +300,12 @@ pub struct RangeRow {
     pub learners: Vec<StoreId>,
 }
 
+impl RangeRow {
+    pub(crate) fn is_series(&self) -> bool {
+        self.kind == RangeKind::TimeSeries
+    }
+}
+
 /// See [`Query::ReplicaCounts`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ReplicaCountRow {

@@ -185,6 +185,7 @@ fn look(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
             return await_hook(state, at, effects);
         }
         let mut notes = state.ledger.notes.clone();
+        notes.append(&mut state.run.shares);
         notes.extend(state.ledger.failed_hooks());
         notes.extend(state.ledger.plan.never_again());
         notes.extend(state.ledger.stream_gaps.iter().map(ToString::to_string));

@@ -71,6 +71,8 @@ impl Stage {
 /// State that is kept across steps, but not across a resume.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Run {
+    /// The lines about time-series data with which a scale-out ends.
+    pub shares: Vec<String>,
     pub resting: BTreeMap<Address, Rest>,
     /// Start of the period in which too few members have answered.
     pub blind_since: Option<Timestamp>,

@@ -13,6 +13,7 @@ use super::moves::watch::{DrainWatch, Samples};
 use crate::assess::Factors;
 use crate::plan::Step;
 use crate::ports::Gateway;
+use crate::rows::Query;
 use crate::shrinking::Shrinking;
 use crate::topology::{Address, HostName, NodeId, RangeId, StoreId};
 
@@ -37,6 +38,7 @@ pub(super) enum Work {
     Gated(Gate),
     Empty(Box<Emptying>),
     Repair(Removal),
+    Verify(Verifying),
     Undo(Undoing),
     Suspend,
     Continue {
@@ -56,6 +58,7 @@ impl Work {
             }
             Some(Step::AwaitEmpty { .. }) => Self::Empty(Box::default()),
             Some(Step::AwaitRepair { .. }) => Self::Repair(Removal::default()),
+            Some(Step::Verify { .. }) => Self::Verify(Verifying::default()),
             _ => Self::Stateless,
         }
     }
@@ -159,6 +162,12 @@ pub(super) struct Removal {
     pub samples: Samples,
     /// One member has counted zero, so both are asked from now on.
     pub is_confirming: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Verifying {
+    /// The query for the members' shares of time-series data, if the next poll reads them.
+    pub shares: Option<Query>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -5,7 +5,7 @@ use crate::assess::{Disks, is_never_measured};
 use crate::fact::Fact;
 use crate::observation::{HostMap, Node, Observation};
 use crate::plan::Plan;
-use crate::rows::{RangeKind, RangeRow};
+use crate::rows::RangeKind;
 use crate::volume::{Logical, Volume};
 
 /// Estimated bytes to copy.
@@ -59,7 +59,7 @@ fn measured_volume(obs: &Observation, node: &Node, measured: &Measured) -> Optio
     let relational_weight = sample_weight(obs, measured, RangeKind::Relational)?;
 
     let mut logical = Logical::sum(&measured.ranges, |range| match range.kind {
-        _ if !is_on(node, range) => 0.0,
+        _ if !node.holds(range) => 0.0,
         RangeKind::TimeSeries => series_weight,
         _ => relational_weight,
     })?;
@@ -82,10 +82,6 @@ fn sample_weight(obs: &Observation, measured: &Measured, kind: RangeKind) -> Opt
     }
     let all = obs.ranges.known()?.iter().filter(|range| range.kind == kind).count();
     Some(all as f64 / sampled as f64)
-}
-
-fn is_on(node: &Node, range: &RangeRow) -> bool {
-    range.replicas.iter().any(|store| node.stores.contains_key(store))
 }
 
 /// Returns the logical bytes that the stores of a node report. KWDB reports zero until its first measurement.
@@ -134,7 +130,7 @@ pub(super) fn stores(plan: &Plan, node: &Node) -> Fact<u64> {
 fn series_by_disk(obs: &Observation, plan: &Plan, node: &Node) -> Fact<u64> {
     let has_some = match &obs.ranges {
         Fact::Known(ranges) => {
-            ranges.iter().any(|range| range.kind == RangeKind::TimeSeries && is_on(node, range))
+            ranges.iter().any(|range| range.kind == RangeKind::TimeSeries && node.holds(range))
         }
         Fact::Unknown(why) => return Fact::unknown(format!("ranges: {why}")),
     };

@@ -21,6 +21,7 @@ mod preflight;
 mod recheck;
 mod rivals;
 mod setting;
+mod shares;
 mod spread;
 mod stall;
 mod started;
@@ -72,7 +73,7 @@ fn look_for_step(state: &State, at: Timestamp) -> Look {
         (Some(Step::Drain { node }), Work::Gated(gate)) => stop::look_at_gate(state, gate, at, &[*node]),
         (Some(Step::Stop { .. }), Work::Gated(gate)) => stop::look(state, gate, at),
         (Some(Step::Hook { hook, node }), _) => hook::look(state, at, *hook, node),
-        (Some(Step::Verify { left, .. }), _) => verify::look(state, at, left),
+        (Some(Step::Verify { left, .. }), Work::Verify(work)) => verify::look(state, work, at, left),
         _ => Look::default(),
     }
 }
@@ -111,8 +112,8 @@ pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
         (Some(Step::AwaitRepair { nodes }), Work::Repair(work)) => gone::judge_repair(ctx, work, nodes),
         (Some(Step::Drain { node }), Work::Gated(gate)) => stop::judge_drain(ctx, gate, *node),
         (Some(Step::Stop { node }), Work::Gated(gate)) => stop::judge(ctx, gate, *node),
-        (Some(Step::Verify { members, joined, left, finish }), _) => {
-            verify::judge(ctx, members, joined, left, *finish)
+        (Some(Step::Verify { members, joined, left, finish }), Work::Verify(work)) => {
+            verify::judge(ctx, work, members, joined, left, *finish)
         }
         // The step and its state do not match, because the caller has changed the public ledger between two
         // events.

@@ -7,18 +7,21 @@ use jiff::Timestamp;
 use super::super::event::Look;
 use super::super::state::State;
 use super::names::{name, names, short, verb};
+use super::shares;
 use super::verdict::{self, Ctx, Verdict};
 use super::view::{Bit, ask, bit, counted, health_queries, replicated, seen, successor, unfit};
+use crate::execute::work::Verifying;
 use crate::fact::Fact;
 use crate::ports::ProcessState;
 use crate::request::Finish;
 use crate::rows::Query;
 use crate::topology::{HostName, NodeClass, NodeId};
 
-pub(super) fn look(state: &State, at: Timestamp, left: &[NodeId]) -> Look {
+pub(super) fn look(state: &State, work: &Verifying, at: Timestamp, left: &[NodeId]) -> Look {
     let mut first = vec![Query::Cluster];
     first.extend(health_queries());
     first.push(Query::Streams);
+    first.extend(work.shares.clone());
     let mut look = ask(state, at, &first, &[Query::Cluster, Query::Liveness]);
     look.processes.extend(left.iter().filter_map(|n| state.stop_target(*n, at)));
     look.certificates = super::certify::look_end(state, at);
@@ -27,11 +30,16 @@ pub(super) fn look(state: &State, at: Timestamp, left: &[NodeId]) -> Look {
 
 pub(super) fn judge(
     ctx: &mut Ctx<'_>,
+    work: &mut Verifying,
     members: &[NodeId],
     joined: &[HostName],
     left: &[NodeId],
     finish: Finish,
 ) -> Verdict {
+    if work.shares.take().is_some() {
+        ctx.state.run.shares = shares::describe(ctx);
+    }
+
     let mut why = Vec::new();
     let mut expected: BTreeSet<NodeId> = members.iter().copied().collect();
     for host in joined {
@@ -84,6 +92,13 @@ pub(super) fn judge(
     if let Some(verdict) = super::certify::judge_end(ctx) {
         return verdict;
     }
+    if ctx.state.run.shares.is_empty()
+        && let Some(query) = shares::query(ctx)
+    {
+        work.shares = Some(query);
+        return Verdict::Again;
+    }
+
     super::streams::remember(ctx);
     let witnesses =
         ctx.state.members().into_iter().filter(|g| views.iter().any(|view| *view.gateway == g.sql_address));

@@ -1,0 +1,75 @@
+//! Describes how time-series data is spread at the end of a scale-out.
+//!
+//! KWDB balances the number of ranges, so a balanced cluster can still be uneven in bytes and in queries.
+
+use super::names::short;
+use super::verdict::Ctx;
+use crate::execute::moves::nudge::listed;
+use crate::rows::{MoveRow, Query, RangeKind, RangeRow};
+use crate::topology::NodeClass;
+use crate::version::Capabilities;
+use crate::volume::sample_query;
+
+/// Returns the query that [`describe`] needs, if the operation has grown a cluster that has time-series data.
+pub(super) fn query(ctx: &Ctx<'_>) -> Option<Query> {
+    let change = &ctx.state.ledger.plan.change;
+    let ranges = ctx.obs.ranges.known()?;
+    let has_grown = change.add.len() > change.remove.len();
+    (has_grown && ranges.iter().any(RangeRow::is_series)).then(|| sample_query(ranges, RangeKind::TimeSeries))
+}
+
+/// Returns a few lines: what each member holds and leads, and what to do about clients and disks.
+pub(super) fn describe(ctx: &Ctx<'_>) -> Vec<String> {
+    let ledger = &ctx.state.ledger;
+    let mut lines = vec![
+        shares(ctx).unwrap_or_else(|| "the nodes' shares of time-series data could not be read".to_owned()),
+    ];
+
+    let new_nodes: Vec<String> = ledger.joined.values().map(|node| short(ledger, *node)).collect();
+    lines.push(format!(
+        "send clients to {} too: leases follow the clients, and a lease holder serves the queries",
+        new_nodes.join(", ")
+    ));
+
+    if has_moved_series(ctx) {
+        let cure = if Capabilities::of(ctx.obs.version().known().copied()).series_vacuum {
+            "`VACUUM TS DATABASES` frees that space; it needs room, and delays copies"
+        } else {
+            "from V3.1.0, KWDB can free that space on request"
+        };
+        lines.push(format!(
+            "the other nodes keep the files of time-series ranges that have left them: {cure}"
+        ));
+    }
+    lines
+}
+
+fn shares(ctx: &Ctx<'_>) -> Option<String> {
+    let rows: Vec<&MoveRow> = listed(ctx.looked)?.iter().filter(|row| row.range.is_series()).collect();
+    let all_bytes: u64 = rows.iter().map(|row| row.bytes).sum::<Option<u64>>()?;
+
+    let mut shares = Vec::new();
+    for node in ctx.obs.of_class(NodeClass::Member) {
+        let bytes = rows.iter().filter(|row| node.holds(&row.range)).filter_map(|row| row.bytes).sum();
+        let leases =
+            rows.iter().filter_map(|row| row.lease_store).filter(|store| node.stores.contains_key(store));
+        shares.push(format!(
+            "{} {:.0} % / {:.0} %",
+            short(&ctx.state.ledger, node.id),
+            percent(bytes, all_bytes),
+            percent(leases.count() as u64, rows.len() as u64),
+        ));
+    }
+    Some(format!("time-series bytes held / ranges led: {}", shares.join(", ")))
+}
+
+/// Returns `true` if a new node has received a time-series range.
+fn has_moved_series(ctx: &Ctx<'_>) -> bool {
+    let ranges = ctx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
+    let mut new_nodes = ctx.state.ledger.joined.values().filter_map(|node| ctx.obs.nodes.get(node));
+    new_nodes.any(|node| ranges.iter().any(|range| range.is_series() && node.holds(range)))
+}
+
+fn percent(part: u64, all: u64) -> f64 {
+    100.0 * part as f64 / all.max(1) as f64
+}
