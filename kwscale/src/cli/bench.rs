@@ -29,12 +29,20 @@ pub(crate) struct BenchArgs {
     /// Create a table with this many ranges.
     #[arg(long, value_name = "N", default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) ranges: u32,
-    /// Fill each range with this much data, such as 128MiB. The fourth node of a scale-in gets a replica of all but one in twelve.
+    /// Create this many time-series tables of sensor rows instead, with five ranges each, and count the rows of every
+    /// replica after each run. Needs V3.2.0 or newer.
+    #[arg(long, value_name = "N", conflicts_with_all = ["ranges", "secure"], value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) ts_tables: Option<u32>,
+    /// Fill each range with this much data, such as 128MiB. The fourth node of a scale-in gets a replica of all but one in twelve, or of three
+    /// time-series ranges in four.
     #[arg(long, value_name = "BYTES", value_parser = range_size)]
     pub(crate) range_size: Option<u64>,
     /// Repeat both ways this many times, and report the median runs.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=25))]
     pub(crate) runs: u32,
+    /// Run the documented commands only once, and compare every run of kwscale with that.
+    #[arg(long)]
+    pub(crate) one_baseline: bool,
     /// The --rate that kwscale uses.
     #[arg(long, value_name = "BYTES")]
     pub(crate) rate: Option<Rate>,
@@ -44,6 +52,13 @@ pub(crate) struct BenchArgs {
     /// Use a secure cluster.
     #[arg(long)]
     pub(crate) secure: bool,
+}
+
+impl BenchArgs {
+    /// Returns `--range-size`, unless it applies to time-series tables.
+    pub(crate) fn relational_range_size(&self) -> Option<u64> {
+        if self.ts_tables.is_some() { None } else { self.range_size }
+    }
 }
 
 /// Parses `--range-size`. The maximum is below 512 MiB, at which KWDB splits a range.

@@ -9,6 +9,8 @@ mod program;
 mod rig;
 mod scale_in;
 mod scale_out;
+mod series;
+mod session;
 
 use std::time::Duration;
 
@@ -62,7 +64,7 @@ async fn make_lab(ui: &Ui, args: &BenchArgs, nodes: usize, signals: &mut StopSig
     }
     let options = LabOptions {
         nodes,
-        ranges: if args.range_size.is_some() { 0 } else { args.ranges },
+        ranges: if args.range_size.is_some() || args.ts_tables.is_some() { 0 } else { args.ranges },
         secure: args.secure,
         kwbase: Some(args.kwbase.clone()),
         deadline: LONGEST,
@@ -72,7 +74,7 @@ async fn make_lab(ui: &Ui, args: &BenchArgs, nodes: usize, signals: &mut StopSig
     if std::fs::read_dir(&args.dir).is_ok_and(|mut dir| dir.next().is_some()) {
         return Err(Failure::usage(format!("--dir {} is not empty", args.dir.display())));
     }
-    ui.say(format_args!("making {nodes} nodes with {} ranges in {} …", args.ranges, args.dir.display()));
+    ui.say(format_args!("making {nodes} nodes in {} …", args.dir.display()));
     let made = make(options, Vec::new(), signals).await;
     if made.is_err()
         && let Ok(left) = Lab::open(&args.dir)
@@ -90,11 +92,16 @@ async fn compare<W: Clone>(
     kwscale: impl AsyncFn() -> Result<W, Failure>,
     key: fn(&W) -> f64,
 ) -> Result<(W, W, Vec<(W, W)>), Failure> {
-    let mut runs = Vec::new();
+    let mut runs: Vec<(W, W)> = Vec::new();
     for _ in 0..rig.args.runs {
-        rig.restore().await?;
-        ui.say("the documented commands …");
-        let theirs = documented().await?;
+        let theirs = match runs.first() {
+            Some((theirs, _)) if rig.args.one_baseline => theirs.clone(),
+            _ => {
+                rig.restore().await?;
+                ui.say("the documented commands …");
+                documented().await?
+            }
+        };
         ui.say(format_args!("… {:.1} s; the same data again, by kwscale …", key(&theirs)));
         rig.restore().await?;
         let ours = kwscale().await?;

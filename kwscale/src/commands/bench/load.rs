@@ -1,12 +1,14 @@
 //! The data of the benchmark, and the client whose latency it measures.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use kwdb_scale_core::topology::Address;
-use kwdb_scale_sim::lab::{Lab, LabError, LabInfo};
+use kwdb_scale_sim::lab::{Lab, LabError};
 use tokio::time::sleep;
 
 use super::LONGEST;
+use super::series::Sensors;
+use super::session::Session;
 use crate::failure::Failure;
 
 /// The size of a row. Its text repeats, so that the stores stay small.
@@ -93,31 +95,28 @@ impl Latencies {
     }
 }
 
-/// Alternately writes and reads a row, and records the latencies. Returns only on an error. Does nothing on a
-/// secure cluster.
-pub(super) async fn client(info: &LabInfo, gateway: &Address, latencies: &mut Latencies) -> Failure {
-    if info.certs_dir.is_some() {
-        return std::future::pending().await;
-    }
-    let failed = |e: tokio_postgres::Error| Failure::other(format!("the client failed at {gateway}: {e:?}"));
-    let (client, connection) = match tokio_postgres::connect(
-        &format!("postgresql://root@{gateway}/defaultdb"),
-        tokio_postgres::NoTls,
-    )
-    .await
-    {
-        Ok(connected) => connected,
-        Err(e) => return failed(e),
-    };
-    tokio::spawn(connection);
-    loop {
-        for statement in ["UPSERT INTO client VALUES (1, 1)", "SELECT v FROM client WHERE k = 1"] {
-            let begun = Instant::now();
-            if let Err(e) = client.simple_query(statement).await {
-                return failed(e);
+/// Alternately writes and reads a row until `is_over` is set. Returns the number of rows written, and the latencies.
+pub(super) async fn client(
+    session: &Session,
+    sensors: Option<Sensors>,
+    is_over: &AtomicBool,
+) -> Result<(u64, Latencies), Failure> {
+    let mut latencies = Latencies::default();
+    let mut rounds = 0;
+    while !is_over.load(Ordering::Relaxed) {
+        let statements = match sensors {
+            Some(sensors) => sensors.client_round(rounds),
+            None => {
+                ["UPSERT INTO client VALUES (1, 1)", "SELECT v FROM client WHERE k = 1"].map(str::to_owned)
             }
+        };
+        for statement in statements {
+            let begun = Instant::now();
+            session.run(&statement).await?;
             latencies.0.push((begun, begun.elapsed()));
             sleep(THINKING).await;
         }
+        rounds += 1;
     }
+    Ok((rounds, latencies))
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
@@ -16,6 +17,8 @@ use tokio::time::{sleep, timeout};
 
 use super::super::lab::blocking;
 use super::program::{Finished, finished};
+use super::series::Sensors;
+use super::session::Session;
 use super::{HOSTS, LONGEST, POLL, load};
 use crate::cli::{BenchArgs, change_line};
 use crate::failure::Failure;
@@ -28,7 +31,9 @@ const SETTLED: Duration = Duration::from_secs(30);
 const FIT: &str = "5m";
 
 pub(super) struct Rig<'a> {
+    ui: Ui,
     pub args: &'a BenchArgs,
+    sensors: Option<Sensors>,
     pub info: LabInfo,
     pub cluster: Cluster,
     /// The host of the gateway, and the host that leaves or joins.
@@ -45,7 +50,7 @@ pub(super) struct Rig<'a> {
 impl<'a> Rig<'a> {
     /// Fills the lab in `args.dir`, waits until nothing moves, and copies its stores.
     pub(super) async fn prepare(ui: &Ui, args: &'a BenchArgs, members: usize) -> Result<Self, Failure> {
-        let (dir, count, range_size) = (args.dir.clone(), args.ranges, args.range_size);
+        let (dir, count, range_size) = (args.dir.clone(), args.ranges, args.relational_range_size());
         let info = blocking(move || {
             let mut lab = Lab::open(&dir)?;
             load::fill(&lab, count, range_size)?;
@@ -64,9 +69,16 @@ impl<'a> Rig<'a> {
         std::fs::write(&control, text.replacen("[cluster]\n", "[cluster]\ncontrol = \"rpc\"\n", 1))
             .map_err(|e| Failure::other(format!("{} cannot be written: {e}", control.display())))?;
         let cluster = Cluster::open(&file).await?;
+        let sensors = args.ts_tables.map(|tables| Sensors::new(tables, args.range_size));
+        if let Some(sensors) = sensors {
+            ui.say("loading the time-series tables …");
+            sensors.load(&Session::connect(&first.sql_address).await?, &cluster, members).await?;
+        }
+
         ui.say("waiting until nothing moves …");
         let ranges = settle(&cluster).await?;
-        let mut rig = Self { args, info, cluster, first, last, members, ranges, bytes: None };
+        let mut rig =
+            Self { ui: *ui, args, sensors, info, cluster, first, last, members, ranges, bytes: None };
         rig.bytes = rig.bytes_on_last().await?;
         stop(&rig.info).await?;
         copy(&rig.stores(), &copy_of(&rig.info), false).await?;
@@ -88,7 +100,7 @@ impl<'a> Rig<'a> {
         stop(&self.info).await?;
         copy(&self.stores(), &copy_of(&self.info), true).await?;
         start(&self.info, &self.cluster, self.members).await?;
-        if let Some(range_size) = self.args.range_size {
+        if let Some(range_size) = self.args.relational_range_size() {
             let (dir, count) = (self.info.dir.clone(), self.args.ranges);
             blocking(move || load::spread_leases(&Lab::open(&dir)?, count, range_size)).await?;
         }
@@ -132,7 +144,7 @@ impl<'a> Rig<'a> {
     }
 
     /// Runs `work` while the client runs and the ranges are polled. Passes each list of ranges to `see`,
-    /// which returns the delay before the next poll.
+    /// which returns the delay before the next poll. Then proves the time-series rows. A secure cluster has no client.
     pub(super) async fn watch<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -149,12 +161,26 @@ impl<'a> Rig<'a> {
                 sleep(pause).await;
             }
         };
-        let mut latencies = load::Latencies::default();
-        let done = tokio::select! {
-            failure = load::client(&self.info, gateway, &mut latencies) => return Err(failure),
-            failure = listing => return Err(failure),
-            done = work => done?,
+        let is_over = AtomicBool::new(false);
+        let working = async {
+            let done = tokio::select! {
+                failure = listing => Err(failure),
+                done = work => done,
+            };
+            is_over.store(true, Ordering::Relaxed);
+            done
         };
+        if self.info.certs_dir.is_some() {
+            return Ok((working.await?, load::Latencies::default()));
+        }
+
+        let session = Session::connect(gateway).await?;
+        let (done, (written, latencies)) =
+            tokio::try_join!(working, load::client(&session, self.sensors, &is_over))?;
+        if let Some(sensors) = self.sensors {
+            let rows = sensors.prove(&session, &self.cluster, written).await?;
+            self.ui.say(format_args!("… every replica has its part of all {rows} rows"));
+        }
         Ok((done, latencies))
     }
 }

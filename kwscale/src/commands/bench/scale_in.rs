@@ -104,7 +104,7 @@ impl Report {
         let latencies = latencies(self.documented.client_p99_ms, self.kwscale.client_p99_ms);
         let bytes = self.bytes.map_or("an unknown amount".to_owned(), size);
         let forecast = self.kwscale.forecast.as_ref().map(ToString::to_string).unwrap_or_default();
-        format!("\n{latencies}\nthe node held {bytes}; the plan said:\n{forecast}")
+        format!("\n{latencies}\nthe node held {bytes}, uncompressed; the plan said:\n{forecast}")
     }
 }
 
@@ -128,7 +128,8 @@ async fn watched(
         fewest = ranges.iter().map(|r| r.replicas.len()).chain(fewest).min();
         if left <= CLOSE.0 && empty.is_none() { CLOSE.1 } else { POLL }
     };
-    let (told, latencies) = rig.watch(work, see).await?;
+    let work = async { Ok((work.await?, Instant::now())) };
+    let ((told, ended), latencies) = rig.watch(work, see).await?;
     let since = |at: Instant| at.duration_since(begun).as_secs_f64();
     Ok(Measurement {
         client_p99_ms: latencies.p99_ms(empty),
@@ -136,7 +137,7 @@ async fn watched(
         empty_s: empty.map(since),
         noticed_s: told.noticed.map(since),
         told_s: since(told.at),
-        whole_s: since(Instant::now()),
+        whole_s: since(ended),
         fewest_replicas: fewest,
         replicas,
     })

@@ -31,7 +31,7 @@ struct Measurement {
     moves: usize,
     /// The uncompressed bytes on the new node at that time.
     bytes: Option<u64>,
-    /// The time that those bytes take at the rate limit for balancing.
+    /// The time that those bytes take at the rate limit for balancing. Time-series data has none.
     limit_s: Option<f64>,
     /// The 99th percentile of a client's latency until the data was spread. Not measured on a secure cluster.
     client_p99_ms: Option<f64>,
@@ -108,7 +108,10 @@ async fn watched<T>(
     let observation = rig.cluster.observe().await?;
     let old: BTreeSet<StoreId> =
         observation.nodes.values().flat_map(|node| node.stores.keys().copied()).collect();
-    let rate = rate.or_else(|| parse_size(observation.setting(REBALANCE_RATE).known().copied()??));
+    let rate = match rig.args.ts_tables {
+        Some(_) => None,
+        None => rate.or_else(|| parse_size(observation.setting(REBALANCE_RATE).known().copied()??)),
+    };
     let (begun, mut spread, mut moves, mut last) = (Instant::now(), None, 0, None);
     let see = |ranges: &[RangeRow]| {
         let replicas: BTreeSet<_> =
