@@ -18,6 +18,7 @@ mod outage;
 mod preflight;
 mod review;
 mod series;
+mod series_bytes;
 mod service;
 mod settings;
 mod spread;

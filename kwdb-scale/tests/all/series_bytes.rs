@@ -1,0 +1,217 @@
+//! The size of time-series data in plans, in the progress, and at the end of a scale-out.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kwdb_scale::core::execute::{Ports, Progress};
+use kwdb_scale::core::policy::TS_REBALANCE;
+use kwdb_scale::core::ports::{FactSource, PortError, PortErrorKind, async_trait};
+use kwdb_scale::core::rows::{Answer, MoveRow, Query, RangeKind, Rows};
+use kwdb_scale::core::topology::{Address, StoreId};
+use kwdb_scale::sim::{SimHost, World};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Event, Forecast, NodeId, Pace};
+
+use crate::large;
+
+const COMPRESSION: u64 = 32;
+const RANGE_MIB: u64 = 64;
+
+/// Returns a settled cluster whose only table has this many time-series ranges.
+fn sensors(nodes: u16, ranges: u32) -> World {
+    let world = large::world(1, nodes, RangeKind::TimeSeries, ranges, RANGE_MIB);
+    world.cluster().set_series_compression(COMPRESSION.try_into().unwrap());
+    world.add_host(SimHost::numbered(nodes + 1));
+    world
+}
+
+fn rows(world: &World, query: &Query) -> Rows {
+    world.cluster().rows(&SimHost::numbered(1).address, query).unwrap().rows
+}
+
+fn store_of_n4(world: &World) -> StoreId {
+    let Rows::Stores(stores) = rows(world, &Query::Stores) else { panic!() };
+    stores.iter().find(|row| row.node_id == NodeId(4)).unwrap().store_id
+}
+
+fn ranges_on_n4(world: &World, kind: RangeKind) -> Vec<MoveRow> {
+    let query = Query::Moves { stores: vec![store_of_n4(world)], ranges: Vec::new(), limit: u32::MAX };
+    let Rows::Moves(ranges) = rows(world, &query) else { panic!() };
+    ranges.into_iter().filter(|row| row.range.kind == kind).collect()
+}
+
+fn logical_on_n4(world: &World, kind: RangeKind) -> u64 {
+    ranges_on_n4(world, kind).iter().filter_map(|row| row.bytes).sum()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    BlocksHang,
+    BlocksAreUnsupported,
+}
+
+/// Records the queries, and lets some fail.
+#[derive(Debug)]
+struct Facts {
+    inner: Arc<dyn FactSource>,
+    fault: Option<Fault>,
+    asked: Mutex<Vec<Query>>,
+}
+
+#[async_trait]
+impl FactSource for Facts {
+    fn seeds(&self) -> Vec<Address> {
+        self.inner.seeds()
+    }
+
+    async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
+        self.asked.lock().unwrap().push(query.clone());
+        match (self.fault, query) {
+            (Some(Fault::BlocksHang), Query::Blocks(_)) => std::future::pending().await,
+            (Some(Fault::BlocksAreUnsupported), Query::Blocks(_)) => {
+                Err(PortError::new(PortErrorKind::Unsupported, "no such query"))
+            }
+            _ => self.inner.fetch(gateway, query).await,
+        }
+    }
+}
+
+impl Facts {
+    /// Returns the number of queries for blocks since the last call.
+    fn take_blocks(&self) -> usize {
+        self.asked.lock().unwrap().drain(..).filter(|query| matches!(query, Query::Blocks(_))).count()
+    }
+}
+
+async fn watched(world: &World, fault: Option<Fault>) -> (Cluster, Arc<Facts>) {
+    let facts = Arc::new(Facts { inner: world.ports().facts, fault, asked: Mutex::default() });
+    let shared = facts.clone();
+    let builder =
+        ClusterBuilder::simulated(world).ports(move |ports| Ports { facts: shared.clone(), ..ports });
+    (builder.build().await.unwrap(), facts)
+}
+
+async fn forecast(cluster: &Cluster, change: Change) -> Forecast {
+    cluster.review(change).await.unwrap().forecast.unwrap()
+}
+
+/// Applies a change, and returns its events and its ending.
+async fn apply(cluster: &Cluster, change: Change) -> (Vec<Progress>, String) {
+    let operation = cluster.start(cluster.plan(change).await.unwrap()).await.unwrap();
+    let mut events = operation.events();
+    let mut seen = Vec::new();
+    while let Some(event) = events.next().await {
+        if let Event::Progress { progress, .. } = event {
+            seen.push(progress);
+        }
+    }
+    (seen, operation.wait().await.unwrap().lines().join("\n"))
+}
+
+/// Returns the last reported total of time-series bytes, and whether the first report was an upper bound.
+fn reported_total(events: &[Progress]) -> (u64, bool) {
+    let mut reports = events.iter().filter_map(|event| match event {
+        Progress::TimeSeriesBytes { of, is_upper_bound, .. } => Some((*of, *is_upper_bound)),
+        _ => None,
+    });
+    let first = reports.next().unwrap();
+    (reports.next_back().unwrap_or(first).0, first.1)
+}
+
+#[track_caller]
+fn assert_near(found: u64, expected: u64) {
+    assert!(found.abs_diff(expected) <= expected / 10, "{found} instead of {expected}");
+}
+
+#[tokio::test]
+async fn plan_gives_the_bytes_that_are_sent_for_each_kind() {
+    // The larger cluster is measured by a sample.
+    for ranges in [20, 1500] {
+        let world = sensors(4, ranges);
+        let forecast = forecast(&Cluster::simulated(&world), Change::remove(["n4"])).await;
+
+        let series = logical_on_n4(&world, RangeKind::TimeSeries) / COMPRESSION;
+        assert_near(*forecast.time_series_bytes.known().unwrap(), series);
+        assert_near(
+            *forecast.relational_bytes.known().unwrap(),
+            logical_on_n4(&world, RangeKind::Relational),
+        );
+        assert!(!forecast.is_upper_bound, "{forecast}");
+    }
+}
+
+#[tokio::test]
+async fn progress_gives_the_bytes_that_are_sent_and_measures_them_once() {
+    let world = sensors(4, 40);
+    let sent = logical_on_n4(&world, RangeKind::TimeSeries) / COMPRESSION;
+    let (cluster, facts) = watched(&world, None).await;
+
+    let (events, _) = apply(&cluster, Change::remove(["n4"])).await;
+
+    let (total, is_upper_bound) = reported_total(&events);
+    assert_near(total, sent);
+    assert!(!is_upper_bound);
+    assert_eq!(facts.take_blocks(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn size_is_an_upper_bound_if_the_blocks_cannot_be_read() {
+    for fault in [Fault::BlocksHang, Fault::BlocksAreUnsupported] {
+        let world = sensors(4, 40);
+        let (cluster, facts) = watched(&world, Some(fault)).await;
+
+        let forecast = forecast(&cluster, Change::remove(["n4"])).await;
+        assert!(forecast.to_string().starts_with("moves at most "), "{fault:?}: {forecast}");
+        assert_near(
+            *forecast.time_series_bytes.known().unwrap(),
+            logical_on_n4(&world, RangeKind::TimeSeries),
+        );
+        assert_eq!(facts.take_blocks(), 1);
+
+        let (events, _) = apply(&cluster, Change::remove(["n4"])).await;
+        assert!(reported_total(&events).1, "{fault:?}");
+        assert_eq!(facts.take_blocks(), 1, "{fault:?}");
+    }
+}
+
+#[tokio::test]
+async fn repair_does_not_wait_for_measurements() {
+    let world = sensors(4, 40);
+    world.kill("n4");
+    world.advance(Duration::from_secs(30));
+    let (cluster, facts) = watched(&world, None).await;
+
+    assert!(forecast(&cluster, Change::remove(["n4"]).gone()).await.is_upper_bound);
+    let (events, _) = apply(&cluster, Change::remove(["n4"]).gone()).await;
+
+    assert!(reported_total(&events).1);
+    assert_eq!(facts.take_blocks(), 0);
+}
+
+#[tokio::test]
+async fn scale_out_ends_with_the_shares_of_time_series_data() {
+    let world = sensors(3, 20);
+    let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
+
+    let held = ranges_on_n4(&world, RangeKind::TimeSeries);
+    let led = held.iter().filter(|row| row.lease_store == Some(store_of_n4(&world))).count();
+    assert!(ending.contains(&format!("n4 {} % / {} %", held.len() * 5, led * 5)), "{ending}");
+    assert!(ending.contains("send clients to n4") && ending.contains("VACUUM TS DATABASES"), "{ending}");
+}
+
+#[tokio::test]
+async fn ending_advises_no_vacuum_if_no_time_series_range_has_moved() {
+    let world = sensors(3, 20);
+    world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
+    let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"])).await;
+
+    assert!(ending.contains("n4 0 % / 0 %") && !ending.contains("VACUUM"), "{ending}");
+}
+
+#[tokio::test]
+async fn ending_is_silent_without_time_series_data() {
+    let world = large::world(1, 3, RangeKind::Relational, 20, 1);
+    world.add_host(SimHost::numbered(4));
+    let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"])).await;
+
+    assert!(!ending.contains("time-series") && !ending.contains("clients"), "{ending}");
+}
