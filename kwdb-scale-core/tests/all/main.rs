@@ -1,6 +1,5 @@
 //! All tests of the public API, in one program.
 
-#![allow(deprecated, reason = "released functions must keep working")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -16,6 +15,7 @@ mod assess_hosts;
 mod assess_prop;
 mod configuration;
 mod deploy_adapter;
+mod deprecated;
 mod docs_links;
 mod imports;
 mod kwbase_adapter;

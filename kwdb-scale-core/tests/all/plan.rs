@@ -3,11 +3,11 @@
 use crate::support;
 
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::{Plan, PlanError, diff, plan};
+use kwdb_scale_core::plan::{Plan, PlanError, diff};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{Finish, Goal, Options, Redistribution};
 use kwdb_scale_core::schema::ReadError;
-use support::{Cluster, reach, replace, scale_in, scale_out};
+use support::{Cluster, plan, reach, replace, scale_in, scale_out};
 
 fn made(cluster: &Cluster, operation: Goal, options: Options) -> Plan {
     let mut request = cluster.request(operation);

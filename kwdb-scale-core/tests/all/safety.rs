@@ -8,7 +8,7 @@ use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser, HostFacts, StoreContent};
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::rows::RangeKind;
-use kwdb_scale_core::safety::{Answer, ok_to_stop, safe_to_wipe, safe_to_wipe_with};
+use kwdb_scale_core::safety::{Answer, ok_to_stop, safe_to_wipe_with};
 use kwdb_scale_core::topology::NodeId;
 use support::*;
 
@@ -23,7 +23,7 @@ fn asked(change: impl FnOnce(&mut Observation)) -> Answer {
     change(&mut observation);
     // Round-trip through JSON, as a program that stores observations would.
     let text = serde_json::to_string(&observation).unwrap();
-    safe_to_wipe(&Observation::from_json(&text).unwrap(), &[GONE])
+    safe_to_wipe_with(&Observation::from_json(&text).unwrap(), &Details::default(), &[GONE])
 }
 
 fn has(answer: &Answer, words: &str) -> bool {
@@ -133,7 +133,7 @@ fn with_host(change: impl FnOnce(&mut HostFacts)) -> Answer {
     host.stores[0].advertised = Fact::Known(Some(address(5)));
     change(&mut host);
     let observation = cluster.observe();
-    let answer = safe_to_wipe(&observation, &[GONE]);
+    let answer = safe_to_wipe_with(&observation, &Details::default(), &[GONE]);
     assert!(answer.is_yes(), "{answer}");
     answer.with_directories(&observation, &host)
 }

@@ -1,6 +1,5 @@
 //! All tests of the public API, in one program.
 
-#![allow(deprecated, reason = "released functions must keep working")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -26,3 +25,4 @@ mod model_rules;
 mod model_support;
 mod observed;
 mod observed_support;
+mod planning;

@@ -8,13 +8,15 @@ use kwdb_scale_core::execute::{End, Operation};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::forecast::{Forecast, Former, Measured, forecast};
 use kwdb_scale_core::observation::Observation;
-use kwdb_scale_core::plan::{Plan, plan};
+use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{Goal, NodeRef, Options, Pace, Request};
 use kwdb_scale_core::rows::{Query, RangeKind, Rows};
 use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
 use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::{Config, TableSpec};
+
+use crate::planning::plan;
 
 const MIB: u64 = 1 << 20;
 
@@ -41,7 +43,7 @@ async fn planned(world: &World, leaving: &[u32], pace: Pace) -> (Observation, Pl
         options: Options { pace, ..Options::default() },
     };
     let observation = world.ports().observe(&request).await.unwrap();
-    let plan = plan(&observation, &request, &Policy::default()).unwrap();
+    let plan = plan(&world.ports(), &observation, &request, &Policy::default()).await.unwrap();
     (observation, plan)
 }
 
@@ -290,7 +292,7 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
         for store in observation.nodes.values_mut().flat_map(|node| node.stores.values_mut()) {
             store.status.used = Some(3 * logical);
         }
-        let plan = plan(&observation, &request, &Policy::default()).unwrap();
+        let plan = plan(&world.ports(), &observation, &request, &Policy::default()).await.unwrap();
         let bytes = *forecast(&observation, &plan, Some(&measured)).bytes.known().unwrap();
         assert!((logical..=logical * 3 / 2).contains(&bytes), "{bytes} of {logical}");
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use kwdb_scale_core::execute::{Act, Cancel, End, JournalRecord, Operation, Ports, Record, Stopped};
 use kwdb_scale_core::kwbase::Kwbase;
-use kwdb_scale_core::plan::{Plan, Refusal, check, plan};
+use kwdb_scale_core::plan::{Plan, Refusal, check};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{Journal, PortError, PortErrorKind, async_trait};
 use kwdb_scale_core::request::{Goal, NodeRef, Options, Request};
@@ -15,6 +15,8 @@ use kwdb_scale_core::rows::{Query, RangeKind, Rows};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, RangeId, StartMode, StoreId};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, MemLock, SimHost, Which, World};
 use kwdb_scale_sim::model::{Cluster, Config, Security, TableSpec, ZoneTarget};
+
+use crate::planning::plan;
 
 const REPAIR: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
 
@@ -62,7 +64,7 @@ fn replace(world: &World, node: u32, with: u16) -> Goal {
 async fn planned(world: &World, ports: &Ports, operation: Goal) -> Result<Plan, Refusal> {
     let request = Request { operation, inventory: world.inventory(), options: Options::default() };
     let observation = ports.observe(&request).await.unwrap();
-    let plan = plan(&observation, &request, &Policy::default())?;
+    let plan = plan(ports, &observation, &request, &Policy::default()).await?;
     let violations = check(&plan, Some(&observation));
     assert!(violations.is_empty(), "{violations:#?}");
     Ok(plan)

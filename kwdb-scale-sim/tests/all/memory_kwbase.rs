@@ -7,7 +7,6 @@ use std::time::Duration;
 use kwdb_scale_core::execute::{End, Operation, Ports};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::kwbase::Kwbase;
-use kwdb_scale_core::plan::plan;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{
     DecommissionControl, Gateway, HostFacts, NodeLifecycle, PortError, PortErrorKind, PortState,
@@ -18,6 +17,8 @@ use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, SimHost, SimTransport, Which, World};
 use kwdb_scale_sim::model::{Config, Security, TableSpec};
+
+use crate::planning::plan;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -40,7 +41,7 @@ fn stop_of(world: &World, n: u16) -> StopNode {
 async fn apply(world: &World, ports: Ports, operation: Goal) -> End {
     let request = Request { operation, inventory: world.inventory(), options: Options::default() };
     let seen = ports.observe(&request).await.unwrap();
-    let plan = plan(&seen, &request, &Policy::default()).unwrap();
+    let plan = plan(&ports, &seen, &request, &Policy::default()).await.unwrap();
     Operation::begin(plan, ports).await.unwrap().run().await
 }
 
@@ -267,7 +268,8 @@ async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> E
         Firewall { world: world.clone(), hosts: world.ports().lifecycle, port: port.into(), results };
     let ports = Ports { lifecycle: Arc::new(firewall), ..world.ports() };
 
-    let plan = plan(&ports.observe(&request).await.unwrap(), &request, &Policy::default()).unwrap();
+    let plan =
+        plan(&ports, &ports.observe(&request).await.unwrap(), &request, &Policy::default()).await.unwrap();
     Operation::begin(plan, ports).await.unwrap().run().await
 }
 

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use jiff::SignedDuration;
+use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::{
     Advance, End, JournalRecord, ObserveOptions, Operation, Ports, Progress, Record, StopReason, Stopped,
     observe,
 };
-use kwdb_scale_core::plan::{Plan, Refusal, Step, plan};
+use kwdb_scale_core::plan::{Plan, Refusal, Step};
 use kwdb_scale_core::policy::{Policy, TS_REBALANCE};
 use kwdb_scale_core::ports::{
     DecommissionControl, DecommissionStatus, FactSource, Gateway, Journal as _, PortError, PortErrorKind,
@@ -19,10 +20,12 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::request::{Goal, NodeRef, OldData, Options, Pace, Request};
 use kwdb_scale_core::rows::{Answer, Query, RangeKind, Rows};
-use kwdb_scale_core::safety::safe_to_wipe;
+use kwdb_scale_core::safety::safe_to_wipe_with;
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, MemLock, SimHost, Which, World};
 use kwdb_scale_sim::model::{Config, TableSpec, ZoneTarget};
+
+use crate::planning::plan;
 
 async fn planned(world: &World, ports: &Ports, operation: Goal) -> Result<Plan, Refusal> {
     planned_with(world, ports, operation, Options::default()).await
@@ -38,7 +41,7 @@ async fn planned_with(
     let observation = ports.observe(&request).await.unwrap();
     // Shorten the deadline, so that a stuck operation does not run for a simulated day.
     let policy = Policy { empty_deadline: SignedDuration::from_mins(100), ..Policy::default() };
-    plan(&observation, &request, &policy)
+    plan(&world.ports(), &observation, &request, &policy).await
 }
 
 async fn run(world: &World, ports: Ports, operation: Goal) -> End {
@@ -135,7 +138,7 @@ async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
     let node = &observation.nodes[&NodeId(4)];
     assert!(node.sql_address.known().is_none(), "the gossip remembers it: this shows nothing");
     assert_eq!(node.address.known(), Some(&address(4)));
-    assert!(safe_to_wipe(&observation, &[NodeId(4)]).is_yes());
+    assert!(safe_to_wipe_with(&observation, &Details::default(), &[NodeId(4)]).is_yes());
 
     let options = Options { old_data: OldData::MoveAside, ..Options::default() };
     let plan = planned_with(&world, &ports, scale_out(&["n4"]), options).await.unwrap();

@@ -5,12 +5,13 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, StreamExt as _};
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{Act, Advance, End, Operation, Progress};
-use kwdb_scale_core::plan::plan;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{Goal, NodeRef, Options, Request};
 use kwdb_scale_core::topology::{NodeId, StartMode};
 use kwdb_scale_sim::memory::World;
 use kwdb_scale_sim::model::{Config, TableSpec};
+
+use crate::planning::plan;
 
 /// An operation's progress events with their times, and the time at which the last leaving node became empty.
 struct Timeline {
@@ -33,7 +34,7 @@ async fn scaled_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timeline {
     let goal = Goal::ScaleIn { nodes: leaving.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() };
     let request = Request { operation: goal, inventory: world.inventory(), options: Options::default() };
     let observation = ports.observe(&request).await.unwrap();
-    let plan = plan(&observation, &request, &Policy::default()).unwrap();
+    let plan = plan(&ports, &observation, &request, &Policy::default()).await.unwrap();
     let mut operation = Operation::begin(plan, ports).await.unwrap();
     let mut stream = operation.events();
     let mut events = Vec::new();

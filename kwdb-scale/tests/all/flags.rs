@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use kwdb_scale::core::assess::{Assessment, Severity};
+use kwdb_scale::core::assess::{Assessment, Severity, assess_with};
 use kwdb_scale::core::execute::StopReason;
 use kwdb_scale::core::fact::Fact;
 use kwdb_scale::core::start_command::SharedFlags;
 use kwdb_scale::core::topology::{Address, StartMode};
 use kwdb_scale::sim::{SimHost, World};
-use kwdb_scale::{Change, Cluster};
+use kwdb_scale::{Change, Cluster, Review};
 use kwdb_scale_sim::model::{Config, TableSpec, ZoneTarget};
 
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -58,9 +58,7 @@ async fn start_flags_of_members_and_new_hosts_are_compared_by_value() {
         for (members, new) in [(one, other), (other, one)] {
             let cluster = Cluster::simulated(&world(members, new));
             for change in [Change::add(["n4"]), Change::replace(["n3"], ["n4"])] {
-                let request = cluster.request(change).unwrap();
-                let observation = cluster.observe_for(&request).await.unwrap();
-                let assessment = cluster.assess_for(&observation, &request).await;
+                let assessment = cluster.review(change).await.unwrap().assessment;
                 assert_eq!(findings(&assessment), Vec::from_iter(expected), "{members:?} and {new:?}");
             }
         }
@@ -70,8 +68,8 @@ async fn start_flags_of_members_and_new_hosts_are_compared_by_value() {
 #[tokio::test]
 async fn unreadable_start_flags_refuse_and_unreported_ones_warn() {
     let cluster = Cluster::simulated(&world("", ""));
-    let request = cluster.request(Change::add(["n4"])).unwrap();
-    let mut observation = cluster.observe_for(&request).await.unwrap();
+    let Review { request, mut observation, .. } = cluster.review(Change::add(["n4"])).await.unwrap();
+    let details = cluster.details(&observation).await;
     for (flags, expected) in [
         (Some(Fact::unknown("no access")), ("host-flags", Severity::Refuse)),
         (None, ("host-flags-unreported", Severity::Warn)),
@@ -80,7 +78,7 @@ async fn unreadable_start_flags_refuse_and_unreported_ones_warn() {
             panic!("n4 is unknown")
         };
         host.start_flags = flags;
-        assert_eq!(findings(&cluster.assess_for(&observation, &request).await), [expected]);
+        assert_eq!(findings(&assess_with(&observation, &details, &request, cluster.policy())), [expected]);
     }
 }
 

@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-use kwdb_scale::core::forecast::Forecast;
+use kwdb_scale::core::forecast::{self, Forecast};
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster, Plan};
 
 async fn plan_and_forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
-    let request = cluster.request(change).unwrap();
-    let observation = cluster.observe_for(&request).await.unwrap();
-    let plan = cluster.plan_for(&observation, &request).await.unwrap();
-    let forecast = cluster.forecast(&observation, &plan).await;
-    (plan, forecast)
+    let review = cluster.review(change).await.unwrap();
+    (review.plan.unwrap(), review.forecast.unwrap())
 }
 
 /// The first removal is estimated from the servers' settings, and the second from the first's journal.
@@ -51,8 +48,8 @@ async fn scale_out_forecast_matches_the_replicas_moved_and_the_duration() {
     let has = world.cluster().replica_count(new);
     assert!(has.abs_diff(moved) <= moved / 4 + 2, "{has} replicas came: {forecast:?}");
 
-    let (nothing, forecast) =
-        plan_and_forecast(&cluster, Change::members(["n1", "n2", "n3", "n4", "n5", "n6"])).await;
+    let nothing = cluster.plan(Change::members(["n1", "n2", "n3", "n4", "n5", "n6"])).await.unwrap();
     assert!(nothing.is_empty());
+    let forecast = forecast::forecast(&cluster.observe().await.unwrap(), &nothing, None);
     assert_eq!(forecast.to_string(), "moves nothing, and takes no time\n");
 }

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use kwdb_scale::core::execute::{End, Operation, StopReason};
-use kwdb_scale::core::plan::plan;
-use kwdb_scale::core::policy::Policy;
+use kwdb_scale::core::plan::Plan;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster};
@@ -22,9 +21,8 @@ async fn stranded(meanwhile: impl FnOnce(&World)) -> (StopReason, String, i64) {
     let world = World::new(Config { security: Security::Ca("ours".into()), ..Config::default() });
     world.start_all(&StartMode::MultiReplica, (1..=3).map(|number| signed_by("ours", number)).collect());
     world.add_host(signed_by("another", 4));
-    let request = Cluster::simulated(&world).request(Change::add(["n4"])).unwrap();
-    let plan = plan(&world.ports().observe(&request).await.unwrap(), &request, &Policy::default()).unwrap();
-    let mut operation = Operation::begin(plan, world.ports()).await.unwrap();
+    let plan = Cluster::simulated(&world).plan(Change::add(["n4"])).await.unwrap();
+    let mut operation = Operation::begin(Plan::clone(&plan), world.ports()).await.unwrap();
     let begun = world.now();
     operation.advance(Duration::from_secs(60)).await;
     meanwhile(&world);

@@ -12,7 +12,7 @@ use kwdb_scale::core::request::{Options, Pace};
 use kwdb_scale::core::rows::{Query, RangeKind, RangeRow, Rows};
 use kwdb_scale::core::topology::{NodeId, RangeId, StartMode};
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
-use kwdb_scale::{Change, Cluster, Error, Event};
+use kwdb_scale::{Change, Cluster, Error, Event, ReviewRequest};
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -196,8 +196,8 @@ async fn removing_a_dead_node_refuses_to_lower_the_copy_rate() {
 async fn long_forecast_shows_the_time_that_a_higher_rate_would_save() {
     for (kind, saves) in [(RangeKind::Relational, true), (RangeKind::TimeSeries, false)] {
         let cluster = Cluster::simulated(&world(1, 4, kind, 200, 512));
-        let plan = cluster.plan_within(at(Pace::Tail), PATIENCE).await.unwrap();
-        let forecast = cluster.forecast(&cluster.observe().await.unwrap(), &plan).await;
+        let review = cluster.review(ReviewRequest::new(at(Pace::Tail)).patience(PATIENCE)).await.unwrap();
+        let forecast = review.forecast.unwrap();
         let faster = forecast.faster.as_ref().unwrap();
         assert_eq!(faster.duration * 2 < *forecast.duration.known().unwrap(), saves, "{forecast}");
         assert!(forecast.to_string().contains("time-series data is not affected"), "{forecast}");

@@ -1,10 +1,10 @@
 //! Tests of the library's API on simulated clusters.
 
-#![allow(deprecated, reason = "released functions must keep working")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
 mod balance;
 mod cluster;
+mod deprecated;
 mod flags;
 mod forecast;
 mod hooks;

@@ -11,8 +11,8 @@ use kwdb_scale::core::ports::{
 };
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{
-    Change, Cluster, ClusterBuilder, ClusterSpec, Cure, Error, Finding, HostName, HostSpec, NodeId, Severity,
-    SpecError, StopReason, Why, async_trait,
+    Change, Cluster, ClusterBuilder, ClusterSpec, Cure, Error, Finding, HostName, HostSpec, NodeId,
+    ResumeOptions, Severity, SpecError, StopReason, Why, async_trait,
 };
 use serde_json::json;
 use tracing::Instrument as _;
@@ -89,7 +89,8 @@ async fn panic_in_a_port_stops_the_operation_as_panicked() {
     assert!(!stopped.evidence().is_empty() && operation.snapshot().end.is_some());
     let past = newest(&cluster).await;
     assert_eq!(past.why(), Some(Why::Stopped(StopReason::Panicked)));
-    Cluster::simulated(&world).resume_by(&past, "ops").await.unwrap().wait().await.unwrap();
+    let options = ResumeOptions::default().by("ops");
+    Cluster::simulated(&world).resume_with(&past, options).await.unwrap().wait().await.unwrap();
     assert_eq!(json!(newest(&cluster).await).pointer("/resumed/0/by"), Some(&json!("ops")));
 }
 

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale::core::execute::StopReason;
+use kwdb_scale::core::plan::plan_with;
 use kwdb_scale::core::request::Options;
 use kwdb_scale::core::rows::{Query, Rows};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, SimHost, World};
-use kwdb_scale::{Change, Cluster, Cure, Error, Operation, Plan, Streams};
+use kwdb_scale::{Change, Cluster, Cure, Error, Operation, Plan, ResumeOptions, ReviewRequest, Streams};
 
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -64,11 +65,11 @@ async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
 async fn ignoring_streams_changes_the_plan_id_and_is_kept_in_cures() {
     let cluster = Cluster::simulated(&world());
     let change = Change::remove(["n4"]);
-    let request = cluster.request(change.clone()).unwrap();
-    let observation = cluster.observe_within(&request, PATIENCE, |_| {}).await.unwrap();
-    let ignoring = cluster.request(change.clone().streams(Streams::Ignore)).unwrap();
-    let plain = cluster.plan_for(&observation, &request).await.unwrap();
-    assert_ne!(plain.id, cluster.plan_for(&observation, &ignoring).await.unwrap().id);
+    let plain = cluster.review(ReviewRequest::new(change.clone()).patience(PATIENCE)).await.unwrap();
+    let ignoring = cluster.review(change.clone().streams(Streams::Ignore)).await.unwrap();
+    let details = cluster.details(&plain.observation).await;
+    let id_of = |request| plan_with(&plain.observation, &details, request, cluster.policy()).unwrap().id;
+    assert_ne!(id_of(&plain.request), id_of(&ignoring.request));
     assert_eq!(change.clone().streams(Streams::Ignore).streams(Streams::Refuse), change);
 
     let refused = cluster.plan(Change::remove(["n3", "n4"]).streams(Streams::Ignore)).await.unwrap_err();
@@ -109,7 +110,8 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
         let again = cluster.resume(paused.past()).await.unwrap().wait().await.unwrap_err();
         assert_eq!(again.reason(), Some(StopReason::Streams));
 
-        let proof = cluster.resume_ignoring_streams(paused.past()).await.unwrap().wait().await.unwrap();
+        let options = ResumeOptions::default().ignore_streams();
+        let proof = cluster.resume_with(paused.past(), options).await.unwrap().wait().await.unwrap();
         assert_ne!(runs(), ran);
         assert_eq!(off.duration_since(missing_from(&proof.to_string())).as_secs(), 60, "{proof}");
     }

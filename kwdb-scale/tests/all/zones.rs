@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use kwdb_scale::core::forecast::{DiskUse, Forecast, Role};
+use kwdb_scale::core::forecast::{self, DiskUse, Forecast, Measured, Role};
+use kwdb_scale::core::rows::Query;
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
-use kwdb_scale::{Change, Cluster, Plan};
+use kwdb_scale::{Change, Cluster, Plan, ReviewRequest};
 
 use crate::large::PATIENCE;
 
@@ -42,11 +43,8 @@ async fn a_node_in_a_third_zone_gets_a_replica_of_every_range() {
 }
 
 async fn forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
-    let request = cluster.request(change).unwrap();
-    let observation = cluster.observe_within(&request, PATIENCE, |_| {}).await.unwrap();
-    let plan = cluster.plan_for(&observation, &request).await.unwrap();
-    let forecast = cluster.forecast(&observation, &plan).await;
-    (plan, forecast)
+    let review = cluster.review(ReviewRequest::new(change).patience(PATIENCE)).await.unwrap();
+    (review.plan.unwrap(), review.forecast.unwrap())
 }
 
 #[tokio::test]
@@ -128,13 +126,15 @@ async fn wait_for_balance_expects_each_node_to_get_its_share_of_its_zone() {
 async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks() {
     let world = world("abcabc", "");
     let cluster = Cluster::simulated(&world);
-    let request = cluster.request(Change::remove(["n6"])).unwrap();
-    let mut observation = cluster.observe_within(&request, PATIENCE, |_| {}).await.unwrap();
-    let plan = cluster.plan_for(&observation, &request).await.unwrap();
-    let without_logs = cluster.forecast(&observation, &plan).await.fullest;
+    let review = cluster.review(ReviewRequest::new(Change::remove(["n6"])).patience(PATIENCE)).await.unwrap();
+    let without_logs = review.forecast.unwrap().fullest;
+
+    let mut observation = review.observation;
+    let mut measured = Measured::default();
+    measured.record(Query::Sizes, world.cluster().rows(&observation.gateway, &Query::Sizes).unwrap().rows);
     for store in observation.nodes.get_mut(&world.node_on("n6").unwrap()).unwrap().stores.values_mut() {
         store.status.used = store.status.used.map(|used| used + (8 << 30));
     }
-    let with_logs = cluster.forecast(&observation, &plan).await.fullest;
+    let with_logs = forecast::forecast(&observation, &review.plan.unwrap(), Some(&measured)).fullest;
     assert!(with_logs.known().unwrap().percent.abs_diff(without_logs.known().unwrap().percent) <= 1);
 }

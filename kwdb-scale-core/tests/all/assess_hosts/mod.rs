@@ -7,12 +7,12 @@ mod owners;
 use crate::support;
 
 use jiff::SignedDuration;
-use kwdb_scale_core::assess::{Assessment, Choice, Finding, Severity, assess};
+use kwdb_scale_core::assess::{Assessment, Choice, Finding, Severity};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::*;
 use kwdb_scale_core::observation::{Reach, Service};
 use kwdb_scale_core::owner::{Described, Owner, StartLine};
-use kwdb_scale_core::plan::{Step, plan};
+use kwdb_scale_core::plan::Step;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{AuthorityFacts, AuthorityKeyFile, PortState};
 use kwdb_scale_core::request::{Certificates, ExtraOptions, Finish, Goal, Install, OldData, Request};

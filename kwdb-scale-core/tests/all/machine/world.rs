@@ -7,7 +7,7 @@ use kwdb_scale_core::execute::{Act, ActResult, Look, Looked, Nudge, Nudged, Orde
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::needed;
 use kwdb_scale_core::observation::{Observation, Reply, full_survey, view_survey};
-use kwdb_scale_core::plan::{Plan, plan};
+use kwdb_scale_core::plan::Plan;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::ports::{
     CertificateFacts, CertificateState, DecommissionStatus, Enqueued, Gateway, HostFacts, PortErrorKind,
@@ -19,6 +19,8 @@ use kwdb_scale_core::rows::{
     Rows, SettingRow, StoreRow, ZoneRow,
 };
 use kwdb_scale_core::topology::{Address, ClusterId, HostName, NodeId, RangeId, StartMode, StoreId};
+
+use crate::support::plan;
 
 fn zone(factor: u32) -> String {
     format!(

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use kwdb_scale_core::assess::OperationKind;
-use kwdb_scale_core::plan::{Plan, check, plan};
+use kwdb_scale_core::plan::{Plan, check};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{Finish, Goal, NodeRef, OldData, Options, Redistribution, Request};
 use kwdb_scale_core::rows::SettingRow;
@@ -16,6 +16,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use super::fixture::{
     Cluster, address, free_host, host, inventory, partition_row, range_row, store, store_row, zone_row,
 };
+use crate::support::plan;
 
 /// A fault or an unusual property of a cluster. A draining member is not included: for a scale-out, the
 /// planner still chooses it as a gateway, which the rule `observed-gateways` correctly rejects.

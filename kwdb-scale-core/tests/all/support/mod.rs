@@ -2,10 +2,12 @@
 //! Store ids differ from node ids.
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its part")]
 
+mod planning;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::assess::{Assessment, Severity, assess};
+use kwdb_scale_core::assess::{Assessment, Severity};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::needed;
 use kwdb_scale_core::observation::{Observation, Reply};
@@ -16,7 +18,10 @@ use kwdb_scale_core::rows::{
     Answer, ClusterRow, JobRow, LivenessRow, NodeRow, Query, RangeKind, RangeRow, Rows, SettingRow, StoreRow,
     ZoneRow,
 };
+use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, ClusterId, HostName, NodeId, RangeId, StartMode, StoreId};
+
+pub use planning::{assess, healthy_details, plan};
 
 /// Number of hosts in the inventory, regardless of the number of nodes.
 pub const HOSTS: u32 = 12;
@@ -403,6 +408,7 @@ pub fn host_facts(node: u32, member: bool) -> HostFacts {
     facts.stores = vec![StoreFacts::new(format!("/data/n{node}"), Fact::Known(content))];
     facts.listening = Fact::Known(if member { vec![address(node)] } else { Vec::new() });
     facts.can_authenticate = Fact::Known(true);
+    facts.start_flags = Some(Fact::Known(SharedFlags::default()));
     facts.users = Fact::Known(Vec::new());
     facts
 }

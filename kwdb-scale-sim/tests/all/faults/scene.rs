@@ -10,7 +10,7 @@ use kwdb_scale_core::execute::{
     Cancel, Canceller, End, ExecuteError, JournalRecord, Operation, Ports, Record,
 };
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::plan::{Plan, Refusal, Step, plan};
+use kwdb_scale_core::plan::{Plan, Refusal, Step};
 use kwdb_scale_core::policy::{Policy, TS_REBALANCE};
 use kwdb_scale_core::ports::{
     AuthorityFacts, CertificateControl, CertificateFacts, CertifyHost, ClearData, Clock, DecommissionControl,
@@ -24,6 +24,8 @@ use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode, StoreId};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, SimHost, Which, World};
 use kwdb_scale_sim::model::{Cluster, Config, MembershipStatus, Phase, Security, TableSpec};
+
+use crate::planning::plan;
 
 /// The position of a crash relative to a journal record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -449,7 +451,7 @@ pub(crate) async fn planned(world: &World, operation: Goal, options: Options) ->
     let ports = world.ports();
     let request = Request { operation, inventory: world.inventory(), options };
     let observation = ports.observe(&request).await.unwrap();
-    plan(&observation, &request, &policy())
+    plan(&ports, &observation, &request, &policy()).await
 }
 
 impl Scene {

@@ -1,16 +1,14 @@
 //! Writes the `memory` samples by running the current code on clusters that are simulated in memory. See
 //! `tests/data/compat/README.md` for how to run it.
 
-#![allow(deprecated, reason = "released functions must keep working")]
-
 use std::fs;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kwdb_scale_core::execute::journal::encode;
-use kwdb_scale_core::execute::{Advance, Cancel, End, Operation, Ports, Record, StopReason};
-use kwdb_scale_core::plan::plan;
+use kwdb_scale_core::execute::{Advance, Cancel, End, Operation, Ports, Record, StopReason, observe_details};
+use kwdb_scale_core::plan::plan_with;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{
     Certificates, Finish, Goal, NodeRef, OldData, Options, Pace, Redistribution, Request,
@@ -138,7 +136,9 @@ fn replace(node: u32, host: &str) -> Goal {
 async fn begin(world: &World, ports: Ports, operation: Goal, options: Options) -> Operation {
     let request = Request { operation, inventory: world.inventory(), options };
     let observation = ports.observe(&request).await.unwrap();
-    let plan = plan(&observation, &request, &Policy::default()).unwrap_or_else(|e| panic!("{e}"));
+    let details = observe_details(&*ports.facts, &observation).await;
+    let plan =
+        plan_with(&observation, &details, &request, &Policy::default()).unwrap_or_else(|e| panic!("{e}"));
     let consent = plan.consent();
     Operation::begin_with_consent(plan, ports, consent.as_deref()).await.unwrap()
 }
