@@ -1,12 +1,12 @@
 //! The checks of the caller's configuration.
 
-use kwdb_scale_core::assess::{Severity, assess_with, check_configuration};
+use kwdb_scale_core::assess::{Severity, check_configuration};
 use kwdb_scale_core::details::{ConfiguredHost, Details};
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::InventoryHost;
 use kwdb_scale_core::topology::Address;
 
-use crate::support::{Cluster, checks, scale_in};
+use crate::support::{Cluster, assess_declared, checks, scale_in};
 
 const TWO: [&str; 2] = ["10.0.0.1:1", "10.0.0.2:1"];
 
@@ -33,6 +33,7 @@ fn findings(address: &str, is_local: bool, nodes: &[&str], others: &[&str]) -> V
     let resolved =
         names.map(|(name, ips)| (name.to_owned(), ips.split(' ').map(|ip| ip.parse().unwrap()).collect()));
     details.configuration.resolved = resolved.into();
+    assess_declared(&cluster.observe(), &details, &request, &Policy::default());
     let found = check_configuration(&cluster.observe(), &details, &request);
     found
         .iter()
@@ -91,8 +92,12 @@ fn a_client_certificate_that_expires_within_a_week_is_a_warning() {
             .configuration
             .client_certificates
             .insert("root".into(), cluster.now + jiff::SignedDuration::from_hours(24 * days));
-        let found =
-            assess_with(&cluster.observe(), &details, &cluster.request(scale_in(&[4])), &Policy::default());
+        let found = assess_declared(
+            &cluster.observe(),
+            &details,
+            &cluster.request(scale_in(&[4])),
+            &Policy::default(),
+        );
         assert_eq!(
             checks(&found, Severity::Warn).contains(&"client-certificate-end".to_owned()),
             warns,

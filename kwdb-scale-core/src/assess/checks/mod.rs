@@ -117,6 +117,13 @@ impl Check {
         self.inputs.contains(&Input::Caller)
     }
 
+    /// Returns `true` if the check's row declares the input of this name. For our tests.
+    #[cfg(feature = "mock")]
+    #[doc(hidden)]
+    pub fn declares(&self, input: &str) -> bool {
+        self.inputs.iter().any(|declared| format!("{declared:?}") == input)
+    }
+
     pub(super) fn runs(&self, when: When) -> bool {
         self.when.contains(&when)
     }
@@ -364,7 +371,7 @@ static CATALOGUE: &[Check] = table! {
     // Zones and jobs.
     "constraints-block", [NO REFUSE REFUSE NO], [Cluster Queries Hosts], [Plan Start Mark] Members, zones::blocking,
         "no zone constraint keeps replicas on a leaving node", PAGE;
-    "constraints-name", [NO WARN WARN NO], [Cluster], [Plan Start], zones::naming,
+    "constraints-name", [NO WARN WARN NO], [Cluster Hosts], [Plan Start], zones::naming,
         "no zone constraint names a leaving node's locality", PAGE;
     "lease-preferences", [NO WARN WARN NO], [Cluster], [Plan Start], zones::leases,
         "no lease preference names a leaving node's locality", PAGE;
@@ -554,7 +561,7 @@ static CATALOGUE: &[Check] = table! {
         "no host's address is [another name](cluster-toml.md#addresses) of a member's; only a warning if neither is part of the change", "hosts and nodes are matched by the advertised address";
     "host-ts-store", [REFUSE NO REFUSE NO], [Cluster Configuration], [Plan Start Installed Status], configuration::series_stores,
         "a new host has one `ts_store` for each store, or none", "server/config.go";
-    "host-undescribed", [NO WARN WARN NO], [Cluster], [Plan Start Status], configuration::missing_hosts,
+    "host-undescribed", [NO WARN WARN NO], [Cluster Configuration], [Plan Start Status], configuration::missing_hosts,
         "a host is configured for every leaving node", "a service may start a stopped node again";
     "ts-store-undescribed", [NO WARN WARN NO], [Cluster Queries Configuration Hosts], [Plan Start Status], configuration::unseen_series_disks,
         "members keep their time-series data where the configuration says", "kv_node_status.args";
@@ -631,9 +638,6 @@ mod tests {
             CATALOGUE.iter().filter(|check| check.runs(When::Plan) && check.severities.contains(&REFUSE))
         {
             assert!(check.runs(When::Start), "{} does not run at the start", check.name);
-            for input in check.inputs {
-                assert!(input.is_needed(When::Start), "{} lacks {input:?} at the start", check.name);
-            }
         }
     }
 

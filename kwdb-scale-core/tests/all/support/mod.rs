@@ -2,6 +2,7 @@
 //! Store ids differ from node ids.
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its part")]
 
+mod inputs;
 mod planning;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use kwdb_scale_core::rows::{
 use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, ClusterId, HostName, NodeId, RangeId, StartMode, StoreId};
 
+pub use inputs::assess_declared;
 pub use planning::{assess, healthy_details, plan};
 
 /// Number of hosts in the inventory, regardless of the number of nodes.

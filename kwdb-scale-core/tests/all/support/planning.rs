@@ -1,6 +1,6 @@
 //! Runs the checks and the planner with the details of a healthy cluster.
 
-use kwdb_scale_core::assess::{Assessment, assess_with};
+use kwdb_scale_core::assess::Assessment;
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
@@ -9,6 +9,8 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::Request;
 use kwdb_scale_core::rows::StartFlagsRow;
 use kwdb_scale_core::start_command::SharedFlags;
+
+use super::assess_declared;
 
 /// Returns the details of a cluster that has no streams, and whose nodes run with default flags.
 pub fn healthy_details(observation: &Observation) -> Details {
@@ -22,7 +24,7 @@ pub fn healthy_details(observation: &Observation) -> Details {
 }
 
 pub fn assess(observation: &Observation, request: &Request, policy: &Policy) -> Assessment {
-    assess_with(observation, &healthy_details(observation), request, policy)
+    assess_declared(observation, &healthy_details(observation), request, policy)
 }
 
 pub fn plan(observation: &Observation, request: &Request, policy: &Policy) -> Result<Plan, Refusal> {
