@@ -25,7 +25,9 @@
 //! KWDB_SCALE_SEEDS=0..1000 cargo test --release -p kwdb-scale --test sequences -- --ignored
 //! ```
 //!
-//! With `KWDB_SCALE_VERBOSE=1` and `--nocapture`, the sequences that pass are printed too.
+//! With `KWDB_SCALE_VERBOSE=1` and `--nocapture`, the sequences that pass are printed too. With `KWDB_SCALE_LOGS=DIR`, each
+//! sequence writes its journal records and events to a file there. `diff -r` then shows whether a change has altered
+//! any behaviour.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
@@ -66,7 +68,10 @@ fn listed_actions_repeat_the_run_of_their_seed() {
     assert_eq!(random.result, Ok(()));
 
     let listed = run(Case::Listed("listed", random.sequence));
-    assert_eq!(listed.log, random.log);
+    assert_eq!(listed.transcript, random.transcript);
+    for kind in ["record ", "event "] {
+        assert!(random.transcript.iter().any(|line| line.starts_with(kind)), "no {kind}in the transcript");
+    }
 }
 
 #[test]

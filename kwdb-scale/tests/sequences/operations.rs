@@ -130,6 +130,7 @@ impl Scene {
         let mut end = None;
         match &started {
             Some(Ok(operation)) => {
+                tokio::spawn(self.probe.clone().transcribe_events(operation.events()));
                 self.restrict(operation, command);
                 end = self.follow_in_time(cluster, operation, &due, course).await?;
                 self.log_end(end.as_ref());

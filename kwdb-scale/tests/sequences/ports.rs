@@ -218,6 +218,7 @@ struct WatchedJournal {
 impl WatchedJournal {
     async fn store(&self, record: &JournalRecord) -> Result<(), PortError> {
         self.inner.append(record).await?;
+        self.probe.transcribe(format!("record {}", serde_json::to_string(record).unwrap()));
         self.probe.after_append(&self.id, &record.record);
         Ok(())
     }

@@ -11,7 +11,7 @@ use kwdb_scale::core::ports::StopNode;
 use kwdb_scale::core::rows::RangeRow;
 use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::World;
-use kwdb_scale::{Address, End, Hook, HookNode, HookResult, HostName, NodeId};
+use kwdb_scale::{Address, End, Event, Events, Hook, HookNode, HookResult, HostName, NodeId};
 use tokio::sync::Notify;
 
 use crate::action::{Flag, Moment, Operator, Setup};
@@ -50,6 +50,8 @@ impl Tracked {
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     log: Vec<String>,
+    /// The log, with every journal record and every event in between.
+    pub(crate) transcript: Vec<String>,
     /// The first invariant that was broken.
     broken: Option<String>,
     /// Number of acts, hooks and requests so far.
@@ -128,7 +130,23 @@ impl Probe {
 
     pub(crate) fn note(&self, line: impl std::fmt::Display) {
         let seconds = self.world.now().duration_since(self.began).as_secs();
-        self.record().log.push(format!("{seconds:>6}s {line}"));
+        let line = format!("{seconds:>6}s {line}");
+        self.transcribe(line.clone());
+        self.record().log.push(line);
+    }
+
+    pub(crate) fn transcribe(&self, line: String) {
+        self.record().transcript.push(line);
+    }
+
+    /// Transcribes the events of a run that has just begun.
+    pub(crate) async fn transcribe_events(self: Arc<Self>, mut events: Events) {
+        while let Some(event) = events.next().await {
+            // A snapshot has the id of this process.
+            if let Event::Progress { progress, .. } = event {
+                self.transcribe(format!("event {}", progress.to_json().unwrap()));
+            }
+        }
     }
 
     /// Lets the test itself change a node. We are not blamed for a quorum that is lost during `fault`.

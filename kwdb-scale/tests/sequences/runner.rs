@@ -1,6 +1,7 @@
 //! Runs sequences on all cores, and prints those that fail.
 
 use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
 use std::sync::Mutex;
 
 use futures_util::FutureExt as _;
@@ -30,11 +31,21 @@ pub(crate) struct Report {
     /// The actions that were performed.
     pub(crate) sequence: Sequence,
     pub(crate) log: Vec<String>,
+    pub(crate) transcript: Vec<String>,
     pub(crate) outcomes: Vec<Outcome>,
     pub(crate) result: Checked,
 }
 
 impl Report {
+    /// Writes the transcript to the directory `KWDB_SCALE_LOGS`, if that is set, and frees its memory.
+    fn save_transcript(&mut self) {
+        let transcript = std::mem::take(&mut self.transcript);
+        let Some(directory) = std::env::var_os("KWDB_SCALE_LOGS").map(PathBuf::from) else { return };
+
+        std::fs::create_dir_all(&directory).unwrap();
+        std::fs::write(directory.join(format!("{}.log", self.name)), transcript.join("\n") + "\n").unwrap();
+    }
+
     pub(crate) fn print(&self) {
         let name = &self.name;
         let verdict = match &self.result {
@@ -58,7 +69,8 @@ pub(crate) fn run_all(cases: Vec<Case>) -> Vec<Report> {
         for _ in 0..std::thread::available_parallelism().unwrap().get() {
             scope.spawn(|| {
                 for case in std::iter::from_fn(|| cases.lock().unwrap().next()) {
-                    let report = run(case);
+                    let mut report = run(case);
+                    report.save_transcript();
                     if is_verbose || report.result.is_err() {
                         report.print();
                     }
@@ -109,6 +121,7 @@ fn run_phases(
 
         let sequence = Sequence { setup: scene.setup, actions: scene.actions };
         let outcomes = scene.probe.record().outcomes.clone();
-        Report { name, sequence, log: scene.probe.log(), outcomes, result }
+        let transcript = std::mem::take(&mut scene.probe.record().transcript);
+        Report { name, sequence, log: scene.probe.log(), transcript, outcomes, result }
     })
 }
