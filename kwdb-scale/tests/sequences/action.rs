@@ -164,6 +164,10 @@ pub(crate) enum Interruption {
     StopRequest,
     PauseRequest,
     UndoRequest,
+    /// Every append fails until the run has ended.
+    JournalFails,
+    /// The lock reports that someone else has taken it, until the run has ended.
+    LockIsLost,
     /// A fault, which is skipped if it is not possible at that moment.
     By(Fault),
 }

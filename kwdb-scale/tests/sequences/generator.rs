@@ -207,7 +207,7 @@ impl Generator {
     }
 
     fn choose_course(&mut self, scene: &Scene, plan: &Plan) -> Course {
-        let interruption = match self.random.below(14) {
+        let interruption = match self.random.below(16) {
             0..3 => return Course::Undisturbed,
             3..6 => return Course::Interrupted(self.choose_record(), Interruption::Crash),
             6 => return Course::Interrupted(Moment::AtOnce, Interruption::Crash),
@@ -215,6 +215,8 @@ impl Generator {
             9 => self.random.one_of([Interruption::Shutdown, Interruption::Crash]),
             10 | 11 => Interruption::PauseRequest,
             12 => Interruption::UndoRequest,
+            13 => Interruption::JournalFails,
+            14 => Interruption::LockIsLost,
             _ => match self.choose_fault_during(scene, plan) {
                 Some(fault) => Interruption::By(fault),
                 None => return Course::Undisturbed,

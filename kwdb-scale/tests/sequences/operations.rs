@@ -140,6 +140,8 @@ impl Scene {
         }
         self.probe.record().interruption = None;
         self.probe.record().hold = None;
+        self.probe.record().journal_fails = false;
+        self.probe.record().is_lock_lost = false;
 
         let is_refused = matches!(started, Some(Err(_))) || end.as_ref().is_some_and(is_refusal);
         if is_refused && self.probe.record().changes != changes {
@@ -244,11 +246,19 @@ impl Scene {
                     Err(stopped) => stopped.end().clone(),
                 });
             }
+            Interruption::JournalFails => self.probe.record().journal_fails = true,
+            Interruption::LockIsLost => self.probe.record().is_lock_lost = true,
             Interruption::By(fault) if self.is_possible(fault) => self.inject(fault),
             Interruption::By(_) => self.probe.note("  that fault is not possible now"),
         }
 
-        let _ = operation.wait().await;
+        if operation.wait().await.is_err_and(|stopped| stopped.reason() == Some(StopReason::Journal)) {
+            let outcome = match how {
+                Interruption::LockIsLost => Outcome::StoppedWithoutLock,
+                _ => Outcome::StoppedWithoutJournal,
+            };
+            self.probe.record().outcomes.push(outcome);
+        }
         operation.snapshot().end
     }
 

@@ -35,6 +35,8 @@ outcomes![
     OddRateRestored,
     Undone,
     Paused,
+    StoppedWithoutJournal,
+    StoppedWithoutLock,
     PlanRefused,
     MoveRequested,
     RestartedInTurn,

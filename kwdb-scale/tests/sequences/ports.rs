@@ -9,8 +9,8 @@ use jiff::Timestamp;
 use kwdb_scale::core::execute::{JournalRecord, Ports};
 use kwdb_scale::core::ports::{
     BegunMark, ClearData, DecommissionControl, DecommissionStatus, Enqueued, Gateway, HostFacts, Journal,
-    Journals, LockGuard, NodeLifecycle, OperationLock, PortError, ProcessState, RaftProgress, ReplicateQueue,
-    SettingsControl, StartNode, StartOutcome, StopNode,
+    Journals, LockGuard, NodeLifecycle, OperationLock, PortError, PortErrorKind, ProcessState, RaftProgress,
+    ReplicateQueue, SettingsControl, StartNode, StartOutcome, StopNode,
 };
 use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::MemJournals;
@@ -25,6 +25,7 @@ pub(crate) fn watch_ports(probe: &Arc<Probe>, ports: Ports) -> Ports {
         lifecycle: watched.clone(),
         control: watched.clone(),
         settings: watched.clone(),
+        lock: watched.clone(),
         queue: Some(watched),
         ..ports
     }
@@ -72,7 +73,7 @@ impl LockGuard for Lapsing<Box<dyn LockGuard>> {
     }
 
     fn lapses(&self) -> Result<u32, PortError> {
-        Ok(self.1.load(Ordering::Relaxed) / 3)
+        Ok(self.0.lapses()? + self.1.load(Ordering::Relaxed) / 3)
     }
 }
 
@@ -114,6 +115,46 @@ impl NodeLifecycle for Watched {
 
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         self.inner.lifecycle.process(node).await
+    }
+}
+
+#[async_trait]
+impl OperationLock for Watched {
+    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        Ok(Box::new(WatchedGuard { probe: self.probe.clone(), inner: self.inner.lock.acquire(label).await? }))
+    }
+
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        self.inner.lock.holder().await
+    }
+}
+
+#[derive(Debug)]
+struct WatchedGuard {
+    probe: Arc<Probe>,
+    inner: Box<dyn LockGuard>,
+}
+
+#[async_trait]
+impl LockGuard for WatchedGuard {
+    fn held_until(&self) -> Option<Timestamp> {
+        self.inner.held_until()
+    }
+
+    async fn extend(&self, length: Duration) -> Result<(), PortError> {
+        self.lapses()?;
+        self.inner.extend(length).await
+    }
+
+    fn lapses(&self) -> Result<u32, PortError> {
+        if self.probe.record().is_lock_lost {
+            return Err(PortError::new(PortErrorKind::Denied, "someone else has the lock"));
+        }
+        self.inner.lapses()
+    }
+
+    async fn release(&self) -> Result<(), PortError> {
+        self.inner.release().await
     }
 }
 
@@ -227,6 +268,10 @@ impl WatchedJournal {
 #[async_trait]
 impl Journal for WatchedJournal {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
+        if self.probe.record().journal_fails {
+            return Err(PortError::new(PortErrorKind::Unreachable, "the journal does not answer"));
+        }
+
         let crash = match &mut self.probe.record().interruption {
             Some((Moment::InRecord { after: 0, is_stored }, due)) => Some((*is_stored, due.clone())),
             Some((Moment::InRecord { after, .. }, _)) => {

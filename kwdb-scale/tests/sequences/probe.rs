@@ -59,6 +59,8 @@ pub(crate) struct Record {
     /// The addresses in the load balancer.
     pub(crate) balancer: BTreeSet<Address>,
     pub(crate) failing_hook: Option<Hook>,
+    pub(crate) journal_fails: bool,
+    pub(crate) is_lock_lost: bool,
     /// The nodes whose `leaving`, drain or stop has begun.
     pub(crate) being_stopped: BTreeSet<NodeId>,
     /// The undo or pause that restricts the running operation.

@@ -12,7 +12,8 @@ pub(crate) fn all() -> Vec<Case> {
     listed![
         node_joins_while_balancing_is_off,
         member_is_down_during_the_wait_for_balance,
-        member_is_down_while_a_node_is_emptied
+        member_is_down_while_a_node_is_emptied,
+        journal_fails_while_a_mark_is_taken_over
     ]
 }
 
@@ -53,6 +54,19 @@ fn member_is_down_while_a_node_is_emptied() -> Sequence {
             Wait(30),
             Turn(Alice),
             Tell(0, Resume, Interrupted(AfterSeconds(30), By(Returns(NodeId(5))))),
+        ],
+    }
+}
+
+fn journal_fails_while_a_mark_is_taken_over() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 0, members: 6, features: vec![ManyRanges] },
+        actions: vec![
+            Inject(DecommissionByHand(NodeId(6))),
+            Wait(20),
+            Turn(Alice),
+            Plan(Remove(vec![NodeId(6)]), vec![TakeOver]),
+            Start(Interrupted(AfterSeconds(5), JournalFails)),
         ],
     }
 }
