@@ -304,6 +304,12 @@ impl RangeRow {
     pub(crate) fn is_series(&self) -> bool {
         self.kind == RangeKind::TimeSeries
     }
+
+    /// Returns `true` for a range of a dropped time-series database that awaits garbage collection. On V3.2.1, its
+    /// copy fails on a node that has never had the table.
+    pub(crate) fn is_dropped_series(&self) -> bool {
+        self.is_series() && self.table.is_some() && self.database.is_none()
+    }
 }
 
 /// See [`Query::ReplicaCounts`].

@@ -272,7 +272,8 @@ impl Cluster {
             kind: r.kind,
             start_key: r.start_key.clone(),
             table_id: table.map(|t| t.id).or_else(|| table_of_key(&r.start_key)),
-            database: table.map(|t| t.database.clone()),
+            // KWDB reports an empty name for a dropped database.
+            database: table.map(|t| t.database.clone()).filter(|name| !name.is_empty()),
             table: table.map(|t| t.name.clone()),
             index: None,
             replicas: sorted(&r.voters),

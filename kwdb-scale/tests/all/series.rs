@@ -139,3 +139,28 @@ async fn requests_speed_up_a_scale_out_unless_redistribution_is_off() {
     let change = Change::add(["n4"]).pace(Pace::Full).redistribution(Redistribution::OffDuring);
     assert_eq!(Run::new(&world, change).await.finish().await.series_requests(), 0);
 }
+
+/// Adds a table whose database has been dropped, and so has no name.
+fn add_dropped_table(world: &World) {
+    let spec = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("", "dropped", 20) };
+    world.cluster().create_table(spec).unwrap();
+    world.advance(Duration::from_secs(1800));
+}
+
+#[tokio::test]
+async fn plan_warns_if_ranges_of_a_dropped_database_have_to_move() {
+    let world = with_tables("V3.2.1", 4, 1);
+    assert!(!removal_warns(&world, "ts-dropped").await);
+
+    add_dropped_table(&world);
+    assert!(removal_warns(&world, "ts-dropped").await);
+}
+
+#[tokio::test]
+async fn scale_out_requests_no_range_of_a_dropped_database() {
+    let world = with_tables("V3.2.1", 3, 0);
+    add_dropped_table(&world);
+
+    let run = Run::new(&world, Change::add(["n4"]).pace(Pace::Full)).await;
+    assert_eq!(run.finish().await.series_requests(), 0);
+}

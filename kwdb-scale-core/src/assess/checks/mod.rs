@@ -547,6 +547,8 @@ static CATALOGUE: &[Check] = table! {
         "the [disk space](time-series.md#disk-space) of time-series ranges that move to a new node returns only with a vacuum", "observed on V3.2.1";
     "ts-release", [WARN WARN WARN NO], [Cluster], [Plan Start], series::old_release,
         "a cluster with time-series data runs V3.2.0 or newer", "ranges of a dropped database get no new replica up to V3.1.0 (replica_command.go)";
+    "ts-dropped", [NO WARN WARN NO], [Cluster], [Plan Start], series::dropped_database,
+        "no range of a [dropped time-series database](time-series.md#dropped-databases) has to move", "observed on V3.2.1";
     "ts-pace", [WARN NO WARN NO], [Cluster], [Plan Start], settings::ts_pace,
         "before V3.2.0: the [pace](time-series.md#a-new-nodes-share) leaves the new node its share of time-series ranges", "KWDB stops balancing when the numbers of ranges are even";
     "ts-dead-rebalance-off", [INFO INFO INFO NO], [Cluster], [Plan Start], settings::ts_dead_rebalance,

@@ -33,6 +33,21 @@ pub(super) fn old_release(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure("upgrade to V3.2.0 or newer; replace a dead node before that")]
 }
 
+pub(super) fn dropped_database(cx: &Context<'_>) -> Vec<Problem> {
+    let dropped = cx.obs.ranges.known().into_iter().flatten().filter(|range| range.is_dropped_series());
+    let count = dropped.filter(|range| cx.leaving.iter().any(|node| node.holds(range))).count();
+    if count == 0 {
+        return Vec::new();
+    }
+
+    let message = format!(
+        "ranges of a dropped time-series database have to move: {count}; a node that has never had their table cannot \
+         receive them, which stalls the removal"
+    );
+    let cure = "if it stalls, resume it when the job `GC for DROP DATABASE` has ended, `gc.ttlseconds` after the drop";
+    vec![Problem::new(message).cure(cure)]
+}
+
 /// Warns that a scale-out frees no space by itself. The hourly vacuum skips the newest partition, and those that
 /// changed in the last 24 hours (ts_version.cpp, ts_vgroup.cpp).
 pub(super) fn kept_files(cx: &Context<'_>) -> Vec<Problem> {

@@ -21,7 +21,7 @@ use super::view::ask;
 use crate::execute::moves::copies::Copies;
 use crate::fact::Fact;
 use crate::policy::REBALANCE_THRESHOLD;
-use crate::rows::{Query, RangeKind};
+use crate::rows::Query;
 use crate::time::later;
 use crate::topology::{NodeClass, NodeId, StoreId};
 
@@ -168,7 +168,8 @@ fn with_series(ctx: &Ctx<'_>, note: String) -> String {
             return format!("{note}; how many time-series ranges the new nodes have is unknown: {why}");
         }
     };
-    let series: Vec<_> = ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries).collect();
+    let series: Vec<_> =
+        ranges.iter().filter(|range| range.is_series() && !range.is_dropped_series()).collect();
     if series.is_empty() {
         return note;
     }

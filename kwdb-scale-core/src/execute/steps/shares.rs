@@ -45,7 +45,10 @@ pub(super) fn describe(ctx: &Ctx<'_>) -> Vec<String> {
 }
 
 fn shares(ctx: &Ctx<'_>) -> Option<String> {
-    let rows: Vec<&MoveRow> = listed(ctx.looked)?.iter().filter(|row| row.range.is_series()).collect();
+    let rows: Vec<&MoveRow> = listed(ctx.looked)?
+        .iter()
+        .filter(|row| row.range.is_series() && !row.range.is_dropped_series())
+        .collect();
     let all_bytes: u64 = rows.iter().map(|row| row.bytes).sum::<Option<u64>>()?;
 
     let mut shares = Vec::new();

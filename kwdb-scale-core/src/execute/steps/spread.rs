@@ -189,7 +189,7 @@ fn choose_ranges<'a>(
     shortfall: &Shortfall<'_>,
     rounds: &Rounds,
 ) -> Vec<&'a RangeRow> {
-    let idle = ranges.iter().filter(|range| range.kind == shortfall.kind && range.learners.is_empty());
+    let idle = movable(ranges, shortfall.kind).filter(|range| range.learners.is_empty());
     let mut wanted: Vec<&RangeRow> =
         idle.filter(|range| replicas_on(&shortfall.nodes, range) < shortfall.nodes.len()).collect();
 
@@ -208,6 +208,11 @@ fn choose_ranges<'a>(
     wanted
 }
 
+/// Returns the ranges of one kind that a new node can receive.
+fn movable(ranges: &[RangeRow], kind: RangeKind) -> impl Iterator<Item = &RangeRow> + Clone {
+    ranges.iter().filter(move |range| range.kind == kind && !range.is_dropped_series())
+}
+
 /// Counts those of `nodes` that have a replica of a range, or are receiving one.
 fn replicas_on(nodes: &[&Node], range: &RangeRow) -> usize {
     nodes.iter().filter(|node| holders(range).any(|store| node.stores.contains_key(&store))).count()
@@ -220,7 +225,7 @@ fn holders(range: &RangeRow) -> impl Iterator<Item = StoreId> {
 /// Returns for each member how many more ranges of one kind it needs. KWDB's tolerance is for all ranges
 /// together, so it is applied once, to the relational ones.
 fn lacking(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<NodeId, u64> {
-    let ranges = ranges.iter().filter(|range| range.kind == kind);
+    let ranges = movable(ranges, kind);
     let mut counts: BTreeMap<StoreId, u64> = BTreeMap::new();
     ranges.clone().flat_map(holders).for_each(|store| *counts.entry(store).or_default() += 1);
     let of_node = |node: &Node| {
