@@ -15,18 +15,19 @@ use jiff::{SignedDuration, Timestamp};
 use tracing::{Instrument as _, Span};
 
 use super::canceller::Canceller;
+use super::ending::Course;
 use super::event::{ACT_MARGIN, Effect, Event, Look, Looked, Order, Progress};
 use super::hooks::RunningHook;
 use super::inputs::{Caller, check_in_poll};
 use super::lease::Lease;
-use super::machine::{hook_ended, observation, step_on, stop};
+use super::machine::{hook_ended, observation, shut_down, step_on, stop};
 use super::moves::requests::Running;
 use super::perform::{perform_act, perform_look};
 use super::recorder::Recorder;
 use super::state::{Stage, State};
 use super::steps::guard;
 use crate::assess::Assessment;
-use crate::journal::{Act, ActResult, Cancel, End, Ledger, OutOfOrder, Purpose, Record, StopReason, Stopped};
+use crate::journal::{Act, ActResult, End, Ledger, OutOfOrder, Purpose, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step, Violation, check};
 use crate::ports::{HookRunner, LockGuard, PortError, PortErrorKind, Ports};
@@ -304,11 +305,12 @@ impl Operation {
         self.effects.extend(effects);
     }
 
-    /// Undoes the operation so that dead nodes can be removed. Unlike [`Cancel::Undo`], this leaves nodes marked that are down.
+    /// Undoes the operation so that dead nodes can be removed. Unlike [`Cancel::Undo`](super::Cancel::Undo), this leaves nodes marked that are down.
     pub fn give_way(&mut self) {
         let mut effects = Vec::new();
         self.state.record(Record::GaveWay, &mut effects);
         self.state.stage = Stage::Undo;
+        self.state.ending.course = Course::GiveWay;
         self.effects.extend(effects);
     }
 
@@ -449,13 +451,13 @@ impl Operation {
             if let Some(when) =
                 self.canceller.take_suspension().filter(|_| self.state.ledger.plan.gone().is_empty())
             {
-                let due = &mut self.state.run.suspend_at;
-                (*due, self.sleeping) = (Some(due.map_or(when, |due| due.min(when))), None);
+                self.state.ending.pause_no_later_than(when);
+                self.sleeping = None;
             }
             let asked = self.canceller.take();
-            let shuts_down = asked.is_none() && self.canceller.take_shutdown() && !self.state.run.leaves_soon;
-            if let Some(how) = asked.or(shuts_down.then_some(Cancel::Leave)) {
-                self.state.run.shuts_down = shuts_down;
+            let shuts_down =
+                asked.is_none() && self.canceller.take_shutdown() && self.state.ending.halt.is_none();
+            if asked.is_some() || shuts_down {
                 // Abandon the current poll or sleep. An action is never abandoned: `perform` has awaited it,
                 // and its outcome is recorded before the cancellation.
                 self.sleeping = None;
@@ -463,7 +465,10 @@ impl Operation {
                     self.feed(now, event);
                     self.effects.retain(|e| matches!(e, Effect::Record(_) | Effect::Notify(_)));
                 }
-                self.feed(now, Event::Cancel(how));
+                match asked {
+                    Some(how) => self.feed(now, Event::Cancel(how)),
+                    None => self.effects.extend(shut_down(&mut self.state, now)),
+                }
                 continue;
             }
             if self.tend_hook().await {

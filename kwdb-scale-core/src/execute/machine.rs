@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::ending::{Course, Halt};
 use super::event::{Effect, Event, Looked, Order, Progress};
 use super::state::{Stage, State, scan_pause};
 use super::steps::names::name;
@@ -64,18 +65,21 @@ pub(super) fn step_on(next: &mut State, at: Timestamp, event: Event) -> Vec<Effe
             next.record(Record::Outcome { step, result }, &mut effects);
             look(next, at, &mut effects);
         }
-        Event::Cancel(how) => cancel(next, at, how, &mut effects),
+        Event::Cancel(Cancel::Leave) => halt(next, at, Halt::Stop, &mut effects),
+        Event::Cancel(Cancel::Undo) => undo(next, at, &mut effects),
     }
     effects
 }
 
 /// Journals a suspension as soon as it is due, because the safe point for it may be minutes away.
 fn accept_suspension(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
-    if state.ledger.is_suspending() {
-        state.run.suspend_at.get_or_insert(at);
-    } else if state.stage != Stage::Undo && state.run.suspend_at.is_some_and(|due| due <= at) {
-        state.run.suspend_at = Some(at);
-        state.record(Record::SuspensionDue, effects);
+    match state.ending.course {
+        Course::Pause { since: None } => state.ending.course = Course::Pause { since: Some(at) },
+        Course::PauseAt(due) if due <= at => {
+            state.ending.course = Course::Pause { since: Some(at) };
+            state.record(Record::SuspensionDue, effects);
+        }
+        _ => {}
     }
 }
 
@@ -99,31 +103,43 @@ fn announce(state: &State, effects: &mut Vec<Effect>) {
     }
 }
 
-fn cancel(state: &mut State, at: Timestamp, how: Cancel, effects: &mut Vec<Effect>) {
-    if state.stage == Stage::Undo && how == Cancel::Undo {
+pub(super) fn shut_down(state: &mut State, at: Timestamp) -> Vec<Effect> {
+    let mut effects = Vec::new();
+    if state.ledger.ended.is_none() {
+        accept_suspension(state, at, &mut effects);
+        halt(state, at, Halt::Shutdown, &mut effects);
+    }
+    effects
+}
+
+fn halt(state: &mut State, at: Timestamp, halt: Halt, effects: &mut Vec<Effect>) {
+    let is_first = state.ending.halt.replace(halt).is_none();
+    if is_first && steps::guard::is_needed(state) {
         return look(state, at, effects);
     }
-    if how == Cancel::Leave && !state.run.leaves_soon && steps::guard::is_needed(state) {
-        state.run.leaves_soon = true;
-        return look(state, at, effects);
-    }
-    if how == Cancel::Leave && state.run.shuts_down {
-        return stop(
-            state,
-            Stopped::new(StopReason::Shutdown, "its process is shutting down; nothing was undone"),
-            effects,
-        );
-    }
-    state.record(Record::CancelAsked { how }, effects);
-    match how {
-        Cancel::Leave => {
-            stop(state, Stopped::new(StopReason::Cancelled, "on request; nothing was undone"), effects)
+
+    let stopped = match halt {
+        Halt::Shutdown => {
+            Stopped::new(StopReason::Shutdown, "its process is shutting down; nothing was undone")
         }
-        Cancel::Undo => {
-            state.enter(Stage::Undo, at);
-            look(state, at, effects);
+        Halt::Stop => {
+            state.record(Record::CancelAsked { how: Cancel::Leave }, effects);
+            Stopped::new(StopReason::Cancelled, "on request; nothing was undone")
         }
+    };
+    stop(state, stopped, effects);
+}
+
+fn undo(state: &mut State, at: Timestamp, effects: &mut Vec<Effect>) {
+    if let Some(halt) = &mut state.ending.halt {
+        *halt = Halt::Stop;
     }
+    if !state.ending.is_undoing() {
+        state.record(Record::CancelAsked { how: Cancel::Undo }, effects);
+        state.ending.course = Course::Undo;
+        state.enter(Stage::Undo, at);
+    }
+    look(state, at, effects);
 }
 
 /// Records the end of the hook that was running.
@@ -258,10 +274,12 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
     if !matches!(verdict, Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_)) {
         state.run.requests.withdraw();
     }
-    if state.run.leaves_soon && may_leave(state, &verdict) {
-        return cancel(state, at, Cancel::Leave, effects);
+    if let Some(requested) = state.ending.halt
+        && may_leave(state, &verdict)
+    {
+        return halt(state, at, requested, effects);
     }
-    if state.ledger.is_suspending() {
+    if state.ending.is_pausing() {
         if steps::suspend::is_possible(state, &verdict, at) {
             if let Verdict::Stop(stopped) = verdict {
                 effects
@@ -306,6 +324,7 @@ fn judge(state: &mut State, at: Timestamp, looked: &Looked, effects: &mut Vec<Ef
         }
         Verdict::Yield(to) => {
             state.record(Record::Yielded { to }, effects);
+            state.ending.course = Course::Undo;
             state.enter(Stage::Undo, at);
             look(state, at, effects);
         }
@@ -457,7 +476,7 @@ fn wait(state: &mut State, at: Timestamp, waiting_for: String, effects: &mut Vec
     };
     // Never sleep past the deadline.
     let until = later(at, pause).min(later(entered, limit));
-    let until = state.run.suspend_at.filter(|due| at < *due).map_or(until, |due| due.min(until));
+    let until = state.ending.pause_time().filter(|due| at < *due).map_or(until, |due| due.min(until));
     effects.push(Effect::Notify(Progress::Waiting { waiting_for: waiting_for.clone(), until }));
     effects.push(Effect::Sleep { until, waiting_for });
 }

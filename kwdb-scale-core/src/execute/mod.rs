@@ -7,6 +7,7 @@
 mod awaited;
 mod canceller;
 mod driver;
+mod ending;
 mod event;
 mod hooks;
 mod inputs;

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
+use super::ending::Ending;
 use super::event::{Effect, WaitReason};
 use super::moves::requests::Requests;
 use super::roster::Roster;
 use super::work::{Undoing, Work};
 use crate::assess::Assessment;
 use crate::hook::Hook;
-use crate::journal::{Act, Cancel, End, HookRun, Ledger, Record, StopReason, Stopped};
+use crate::journal::{Act, End, Ledger, Record, StopReason, Stopped};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::policy::Policy;
@@ -36,6 +37,7 @@ pub struct State {
     /// The durable part, which replaying the journal restores.
     pub ledger: Ledger,
     pub(super) stage: Stage,
+    pub(super) ending: Ending,
     pub(super) roster: Roster,
     pub(super) run: Run,
     pub(super) pacing: Pacing,
@@ -56,6 +58,16 @@ pub(super) enum Stage {
 }
 
 impl Stage {
+    fn at_resume(ledger: &Ledger, ending: Ending) -> Self {
+        match ledger.suspended {
+            _ if ending.is_undoing() => Self::Undo,
+            Some(_) if ending.is_pausing() => Self::Suspend,
+            Some(_) => Self::Continue,
+            None if ledger.admitted => Self::Step,
+            None => Self::Preflight,
+        }
+    }
+
     fn work(self, ledger: &Ledger) -> Work {
         match self {
             Self::Preflight => Work::Preflight { polls: 0 },
@@ -89,18 +101,12 @@ pub(super) struct Run {
     pub is_resumed: bool,
     /// The checks for the next mark have passed.
     pub is_rechecked: bool,
-    /// The caller wants to stop as soon as no range drops replicas.
-    pub leaves_soon: bool,
-    /// That stop is a shutdown, not a person's request.
-    pub shuts_down: bool,
     /// The hooks that were started in this run and have not ended. They run one after another.
     pub hooks: Vec<(Hook, NodeId)>,
     /// The hooks of a repair that an earlier run did not finish, and that have not been started again.
     pub interrupted_hooks: Vec<(Hook, NodeId)>,
     /// The operation has nothing to do until the first of `hooks` has ended.
     pub awaits_hook: bool,
-    /// Time from which the operation suspends itself at the next safe point.
-    pub suspend_at: Option<Timestamp>,
     /// The nodes whose `leaving` hook, drain or stop began in this run. A suspension lets only these finish.
     pub finishing: BTreeSet<NodeId>,
     /// The longest time that the scans of one poll took.
@@ -146,24 +152,25 @@ impl State {
 
     /// Creates the state of an operation from its replayed journal.
     pub fn resume(ledger: Ledger) -> Self {
-        let stage = match (ledger.cancel, ledger.admitted) {
-            (Some(Cancel::Undo), _) => Stage::Undo,
-            _ if ledger.suspended.is_some() && ledger.is_suspending() => Stage::Suspend,
-            _ if ledger.suspended.is_some() => Stage::Continue,
-            (_, true) => Stage::Step,
-            (_, false) => Stage::Preflight,
-        };
-        let work = stage.work(&ledger);
+        let ending = Ending::from_ledger(&ledger);
+        let stage = Stage::at_resume(&ledger, ending);
+
         // A repair does not wait for its hooks, so a finished step may have an unfinished hook.
-        let is_owed = |run: &&HookRun| {
-            stage == Stage::Step && ledger.plan.request.operation.is_gone() && run.result.is_none()
-        };
-        let run = Run {
-            interrupted_hooks: ledger.hooks.iter().filter(is_owed).map(|run| (run.hook, run.node)).collect(),
-            is_resumed: ledger.admitted,
-            ..Run::default()
-        };
-        Self { roster: Roster::new(&ledger.plan), ledger, stage, run, pacing: Pacing::default(), work }
+        let mut run = Run { is_resumed: ledger.admitted, ..Run::default() };
+        if stage == Stage::Step && ledger.plan.request.operation.is_gone() {
+            let unfinished = ledger.hooks.iter().filter(|run| run.result.is_none());
+            run.interrupted_hooks = unfinished.map(|run| (run.hook, run.node)).collect();
+        }
+
+        Self {
+            roster: Roster::new(&ledger.plan),
+            work: stage.work(&ledger),
+            pacing: Pacing::default(),
+            ledger,
+            stage,
+            ending,
+            run,
+        }
     }
 
     pub(super) fn policy(&self) -> &Policy {

@@ -97,7 +97,7 @@ pub struct Ledger {
     /// The row of `system.settings` for the setting that the next action changes.
     found: Option<(String, Option<String>)>,
     /// The operation is being undone so that dead nodes can be removed.
-    pub(crate) gives_way: bool,
+    gives_way: bool,
     /// The goal of the plan, with the options that were changed when the operation was resumed.
     pub(crate) goal: Goal,
     /// Hosts on which we may have installed something, each with the report of its removal once that is done.
@@ -312,6 +312,15 @@ impl Ledger {
     /// Returns `true` if a suspension was accepted and is not complete. Resuming the operation completes the suspension.
     pub fn is_suspending(&self) -> bool {
         self.suspension_due && self.cancel != Some(Cancel::Undo)
+    }
+
+    /// Returns what a resume has to complete instead of the plan.
+    pub(crate) fn purpose(&self) -> Option<Purpose> {
+        match self.cancel {
+            Some(Cancel::Undo) if self.gives_way => Some(Purpose::GiveWay),
+            Some(Cancel::Undo) => Some(Purpose::Undo),
+            _ => self.suspension_due.then_some(Purpose::Suspend),
+        }
     }
 
     /// Returns `true` if the last attempt to mark this node failed. It may be marked anyway.

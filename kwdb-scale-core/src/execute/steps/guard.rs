@@ -168,7 +168,7 @@ fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdi
         remaining(ctx).filter_map(|n| trouble(ctx, n).map(|why| (n.id, why))).collect();
     if !left.ranges.is_empty() {
         guard.unproven = None;
-        if ctx.state.run.leaves_soon {
+        if ctx.state.ending.halt.is_some() {
             let kinds = left.ranges.iter().map(|range| range.kind);
             let takes = time_to_shrink(kinds, ctx.state.run.requests.are_possible(ctx.looked));
             if !std::mem::replace(&mut guard.is_explained, true) {

@@ -60,7 +60,7 @@ fn is_proving_empty(state: &State, at: Timestamp) -> bool {
     let policy = state.policy();
     let proof = policy.sample_spacing.saturating_mul(i32::try_from(policy.samples).unwrap_or(i32::MAX));
     matches!(&state.work, Work::Empty(work) if work.removal.is_confirming && state.ledger.withdrawn.is_empty())
-        && state.run.suspend_at.is_some_and(|due| at < later(due, proof.saturating_mul(2)))
+        && state.ending.pause_time().is_some_and(|due| at < later(due, proof.saturating_mul(2)))
 }
 
 pub(super) fn look(state: &State, at: Timestamp) -> Look {

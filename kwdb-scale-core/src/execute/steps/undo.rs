@@ -38,13 +38,13 @@ pub(super) fn look(state: &State, work: &Undoing, at: Timestamp) -> Look {
 
 pub(super) fn judge(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     let needed = ctx.state.views_needed();
-    if ctx.state.ledger.gives_way
+    if ctx.state.ending.gives_way()
         && let Some(verdict) = restore_settings(ctx, work)
     {
         return verdict;
     }
     let Some(removed) = removed(ctx, work) else { return Verdict::Again };
-    let back = match ctx.state.ledger.gives_way {
+    let back = match ctx.state.ending.gives_way() {
         true if ctx.obs.membership.known().is_none() => {
             return Verdict::Wait("a member to list the nodes".into());
         }
@@ -305,7 +305,7 @@ pub(in super::super) fn summary(state: &State, note: String) -> Vec<String> {
         lines.extend(nodes.iter().map(line));
     }
     lines.extend(marks_kept(state));
-    if state.ledger.gives_way {
+    if state.ending.gives_way() {
         let drained = state.ledger.withdrawable().into_iter().filter(|node| state.roster.is_leaving(*node));
         lines.extend(drained.map(|node| {
             format!(

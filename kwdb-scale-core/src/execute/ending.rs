@@ -1,0 +1,81 @@
+//! The reasons why a run ends before its plan does.
+
+use jiff::Timestamp;
+
+use crate::journal::{Ledger, Purpose};
+
+/// Says why a run is ending.
+///
+/// The two parts are independent, because the caller can also halt an undo or a pause.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Ending {
+    pub course: Course,
+    /// The run ends where it is, as soon as no range drops replicas.
+    pub halt: Option<Halt>,
+}
+
+/// The end that an operation works towards. The journal has it, except for a pause that is not due yet.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) enum Course {
+    #[default]
+    Finish,
+    /// Follows the plan until this time.
+    PauseAt(Timestamp),
+    /// Pauses at the next safe point. `since` is `None` until a resumed run has begun.
+    Pause {
+        since: Option<Timestamp>,
+    },
+    Undo,
+    /// Undoes the operation so that dead nodes can be removed.
+    GiveWay,
+}
+
+/// The origin of a request to end a run without undoing anything.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Halt {
+    /// A person has asked, so only a person resumes the operation.
+    Stop,
+    Shutdown,
+}
+
+impl Ending {
+    pub(super) fn from_ledger(ledger: &Ledger) -> Self {
+        let course = match ledger.purpose() {
+            None => Course::Finish,
+            Some(Purpose::Suspend) => Course::Pause { since: None },
+            Some(Purpose::Undo) => Course::Undo,
+            Some(Purpose::GiveWay) => Course::GiveWay,
+        };
+        Self { course, halt: None }
+    }
+
+    pub(super) fn pause_no_later_than(&mut self, when: Timestamp) {
+        let earliest = self.pause_time().map_or(when, |before| before.min(when));
+        match self.course {
+            Course::Finish | Course::PauseAt(_) => self.course = Course::PauseAt(earliest),
+            Course::Pause { .. } => self.course = Course::Pause { since: Some(earliest) },
+            Course::Undo | Course::GiveWay => {}
+        }
+    }
+
+    /// Returns the time at which a pause falls due, or fell due.
+    pub(super) fn pause_time(&self) -> Option<Timestamp> {
+        match self.course {
+            Course::PauseAt(when) => Some(when),
+            Course::Pause { since } => since,
+            Course::Finish | Course::Undo | Course::GiveWay => None,
+        }
+    }
+
+    pub(super) fn is_pausing(&self) -> bool {
+        matches!(self.course, Course::Pause { .. })
+    }
+
+    pub(super) fn is_undoing(&self) -> bool {
+        matches!(self.course, Course::Undo | Course::GiveWay)
+    }
+
+    pub(super) fn gives_way(&self) -> bool {
+        self.course == Course::GiveWay
+    }
+}
