@@ -20,7 +20,7 @@ use super::event::{ACT_MARGIN, Effect, Event, Look, Looked, Order, Progress};
 use super::hooks::RunningHook;
 use super::inputs::{Caller, check_in_poll};
 use super::lease::Lease;
-use super::machine::{hook_ended, observation, shut_down, step_on, stop};
+use super::machine::{Transition, observation};
 use super::moves::requests::Running;
 use super::perform::{perform_act, perform_look};
 use super::recorder::Recorder;
@@ -300,14 +300,14 @@ impl Operation {
     ///
     /// The journal records this, so it also holds after later interruptions.
     pub fn ignore_streams(&mut self) {
-        let mut effects = Vec::new();
+        let mut effects = VecDeque::new();
         self.state.record(Record::StreamsIgnored, &mut effects);
         self.effects.extend(effects);
     }
 
     /// Undoes the operation so that dead nodes can be removed. Unlike [`Cancel::Undo`](super::Cancel::Undo), this leaves nodes marked that are down.
     pub fn give_way(&mut self) {
-        let mut effects = Vec::new();
+        let mut effects = VecDeque::new();
         self.state.record(Record::GaveWay, &mut effects);
         self.state.stage = Stage::Undo;
         self.state.ending.course = Course::GiveWay;
@@ -392,9 +392,10 @@ impl Operation {
         self.recorder.abandon();
         self.effects.clear();
         let stopped = Stopped::new(StopReason::Panicked, format!("a port panicked: {message}"));
-        let mut effects = Vec::new();
+        let mut effects = VecDeque::new();
         self.state.ledger.ended = None;
-        stop(&mut self.state, stopped.clone(), &mut effects);
+        Transition { state: &mut self.state, at: Timestamp::MIN, effects: &mut effects }
+            .stop(stopped.clone());
         for effect in effects.into_iter().filter(|effect| is_in_step || matches!(effect, Effect::Notify(_))) {
             let _ = AssertUnwindSafe(self.perform(effect)).catch_unwind().await;
             if !matches!(AssertUnwindSafe(self.recorder.flush()).catch_unwind().await, Ok(Ok(()))) {
@@ -429,7 +430,7 @@ impl Operation {
             let _ = poll_fn(|cx| Poll::Ready(self.hook.poll(cx))).await;
         }
         let Some(result) = self.hook.take() else { return false };
-        self.effects.extend(hook_ended(&mut self.state, result));
+        self.transition(self.ports.clock.now()).finish_hook(result);
         self.sleeping = None;
         true
     }
@@ -467,7 +468,7 @@ impl Operation {
                 }
                 match asked {
                     Some(how) => self.feed(now, Event::Cancel(how)),
-                    None => self.effects.extend(shut_down(&mut self.state, now)),
+                    None => self.transition(now).shut_down(),
                 }
                 continue;
             }
@@ -505,7 +506,11 @@ impl Operation {
         if let Event::Looked(looked) = &mut event {
             looked.nudged = self.requests.take_answers();
         }
-        self.effects.extend(step_on(&mut self.state, now, event));
+        self.transition(now).handle(event);
+    }
+
+    fn transition(&mut self, at: Timestamp) -> Transition<'_> {
+        Transition { state: &mut self.state, at, effects: &mut self.effects }
     }
 
     /// Sleeps until `until`, a cancellation, or the answer to a request.

@@ -1,6 +1,6 @@
 //! The state of an operation: the durable part, and the results of its polls so far.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -173,6 +173,15 @@ impl State {
         }
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        self.ledger.ended.is_some()
+    }
+
+    /// Returns `true` if the operation removes dead nodes.
+    pub(super) fn is_repair(&self) -> bool {
+        self.ledger.plan.request.operation.is_gone()
+    }
+
     pub(super) fn policy(&self) -> &Policy {
         &self.ledger.plan.policy
     }
@@ -236,14 +245,14 @@ impl State {
         self.work = stage.work(&self.ledger);
     }
 
-    pub(super) fn record(&mut self, record: Record, effects: &mut Vec<Effect>) {
+    pub(super) fn record(&mut self, record: Record, effects: &mut VecDeque<Effect>) {
         // The state machine produces its records in order, so only a bug can make this fail. Stop the
         // operation in that case.
         if let Err(e) = self.ledger.apply(&record) {
             self.ledger.ended = Some(End::Stopped(Stopped::new(StopReason::Journal, e.to_string())));
             return;
         }
-        effects.push(Effect::Record(record));
+        effects.push_back(Effect::Record(record));
     }
 }
 

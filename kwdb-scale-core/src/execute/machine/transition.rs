@@ -1,0 +1,508 @@
+//! Moves an operation through its stages and steps.
+//!
+//! Each step is a small reconciler: it polls, evaluates the fresh facts, and then acts, waits or finishes.
+//! Every decision starts from the current facts, so resuming after a crash needs no special code: the journal
+//! is replayed, and the current step polls again.
+
+use std::collections::VecDeque;
+
+use jiff::Timestamp;
+
+use super::sight::{self, Sight};
+use super::waits;
+use crate::assess::Assessment;
+use crate::execute::ending::{Course, Halt};
+use crate::execute::event::{Effect, Event, Looked, Order, Progress, WaitReason};
+use crate::execute::state::{Stage, State};
+use crate::execute::steps::names::name;
+use crate::execute::steps::verdict::{self, Ctx, Verdict};
+use crate::execute::steps::{self, guard, hook, limits};
+use crate::execute::summary;
+use crate::fact::Fact;
+use crate::hook::Hook;
+use crate::journal::{Act, ActResult, Cancel, End, Record, StopReason, Stopped};
+use crate::observation::Observation;
+use crate::rows::Query;
+use crate::time::later;
+use crate::topology::NodeId;
+
+/// One change of the state, at one time, with the queue for its effects.
+pub(in crate::execute) struct Transition<'a> {
+    pub state: &'a mut State,
+    pub at: Timestamp,
+    pub effects: &'a mut VecDeque<Effect>,
+}
+
+impl Transition<'_> {
+    pub(in crate::execute) fn handle(&mut self, event: Event) {
+        if self.state.has_ended() {
+            return;
+        }
+
+        self.accept_due_pause();
+        match event {
+            Event::Start => self.begin(self.state.stage),
+            Event::Woke => self.poll(),
+            Event::Looked(looked) => self.evaluate_poll(&looked),
+            Event::Acted(result) => self.finish_action(result),
+            Event::Cancel(Cancel::Leave) => self.halt(Halt::Stop),
+            Event::Cancel(Cancel::Undo) => self.undo(),
+        }
+    }
+
+    pub(in crate::execute) fn shut_down(&mut self) {
+        if !self.state.has_ended() {
+            self.accept_due_pause();
+            self.halt(Halt::Shutdown);
+        }
+    }
+
+    /// Journals a pause as soon as it is due, because the safe point for it may be minutes away.
+    fn accept_due_pause(&mut self) {
+        match self.state.ending.course {
+            Course::PauseAt(due) if due <= self.at => self.record(Record::SuspensionDue),
+            Course::Pause { since: None } => {}
+            _ => return,
+        }
+        self.state.ending.course = Course::Pause { since: Some(self.at) };
+    }
+
+    /// Ends the run. The first request waits while ranges drop replicas.
+    fn halt(&mut self, halt: Halt) {
+        let is_first = self.state.ending.halt.replace(halt).is_none();
+        if is_first && guard::is_needed(self.state) {
+            return self.poll();
+        }
+
+        match halt {
+            Halt::Shutdown => {
+                self.stop(Stopped::new(
+                    StopReason::Shutdown,
+                    "its process is shutting down; nothing was undone",
+                ));
+            }
+            Halt::Stop => {
+                self.record(Record::CancelAsked { how: Cancel::Leave });
+                self.stop(Stopped::new(StopReason::Cancelled, "on request; nothing was undone"));
+            }
+        }
+    }
+
+    fn undo(&mut self) {
+        // A person has taken charge, so a pending shutdown counts as that person's stop.
+        if let Some(halt) = &mut self.state.ending.halt {
+            *halt = Halt::Stop;
+        }
+
+        if self.state.ending.is_undoing() {
+            self.poll();
+        } else {
+            self.begin_undo(Record::CancelAsked { how: Cancel::Undo });
+        }
+    }
+
+    fn begin_undo(&mut self, reason: Record) {
+        self.record(reason);
+        self.state.ending.course = Course::Undo;
+        self.begin(Stage::Undo);
+    }
+
+    fn begin(&mut self, stage: Stage) {
+        self.state.enter(stage, self.at);
+
+        if stage == Stage::Step && self.state.step_at_hand().is_some() {
+            let ledger = &self.state.ledger;
+            self.notify(Progress::StepStarted {
+                step: ledger.cursor + 1,
+                of: ledger.plan.steps.len(),
+                what: ledger.plan.describe(ledger.cursor),
+            });
+        }
+        self.poll();
+    }
+
+    fn poll(&mut self) {
+        let state = &mut *self.state;
+        if state.has_ended() {
+            return;
+        }
+
+        state.run.awaits_hook = false;
+        if state.stage == Stage::Step
+            && state.step_at_hand().is_none()
+            && state.run.interrupted_hooks.is_empty()
+        {
+            return self.finish_plan();
+        }
+
+        let mut look = steps::look(state, self.at);
+        look.begun.extend(steps::interrupted::look(state, self.at));
+        look.longest_scan = state.run.longest_scan;
+
+        let via = state.gateways(self.at).first().map(|gateway| gateway.sql_address.clone());
+        state.run.requests.add_to(&mut look, self.at, via.as_ref());
+
+        // A failed query skips the later queries to its gateway, so the optional ones come last.
+        look.asks.sort_by_key(|(_, query)| {
+            matches!(
+                query,
+                Query::Abandoned | Query::Moves { .. } | Query::StoredSettings(_) | Query::Blocks(_)
+            )
+        });
+        self.effects.push_back(Effect::Look(look));
+    }
+
+    fn evaluate_poll(&mut self, looked: &Looked) {
+        sight::update_backoffs(self.state, self.at, looked);
+        self.state.pacing.scan_took = looked.scan_took;
+        self.state.pacing.wake = None;
+        self.state.run.longest_scan = self.state.run.longest_scan.max(looked.scan_took);
+        if let Some(text) = self.state.run.requests.answered(self.at, looked) {
+            self.note(text);
+        }
+
+        match sight::assess(self.state, self.at, looked) {
+            Sight::Enough => {}
+            Sight::AskOthers => return self.poll(),
+            Sight::Blind(stopped) => return self.stop(stopped),
+        }
+
+        let (obs, assessment) = match self.state.run.checked.take() {
+            Some(checked) => (checked.0, Some(checked.1)),
+            None => (sight::observation(self.state, looked), None),
+        };
+        self.state.roster.update(&self.state.ledger, &obs);
+        self.state.run.requests.expire(self.at, &obs);
+
+        let verdict = self.ask_step(looked, &obs, assessment);
+        if !matches!(verdict, Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_)) {
+            self.state.run.requests.withdraw();
+        }
+
+        if let Some(halt) = self.state.ending.halt
+            && self.may_halt_instead_of(&verdict)
+        {
+            return self.halt(halt);
+        }
+        if self.state.ending.is_pausing() {
+            if steps::suspend::is_possible(self.state, &verdict, self.at) {
+                return self.pause_instead_of(verdict);
+            }
+            self.explain_late_pause(&verdict);
+        }
+        self.follow(verdict, looked, &obs);
+    }
+
+    /// Returns the decision of the current step, and queues its events and records.
+    fn ask_step(&mut self, looked: &Looked, obs: &Observation, assessment: Option<Assessment>) -> Verdict {
+        let mut events = Vec::new();
+        let mut records = Vec::new();
+        let mut work = std::mem::take(&mut self.state.work);
+
+        let mut ctx = Ctx {
+            at: self.at,
+            state: self.state,
+            looked,
+            obs,
+            assessment,
+            notify: &mut events,
+            records: &mut records,
+        };
+        let verdict =
+            steps::interrupted::judge(&mut ctx).unwrap_or_else(|| steps::judge(&mut ctx, &mut work));
+
+        self.state.work = work;
+        self.effects.extend(events.into_iter().map(Effect::Notify));
+        for record in records {
+            self.record(record);
+        }
+        verdict
+    }
+
+    /// Returns `true` if no quorum needs guarding, or if an action other than a recommission is next.
+    fn may_halt_instead_of(&self, verdict: &Verdict) -> bool {
+        match verdict {
+            Verdict::Stop(_) => false,
+            Verdict::Act(act) => !matches!(act, Act::Recommission { .. }),
+            _ => !guard::is_needed(self.state),
+        }
+    }
+
+    fn pause_instead_of(&mut self, verdict: Verdict) {
+        if let Verdict::Stop(stopped) = verdict {
+            self.note(format!("warning: {}", stopped.message));
+        }
+
+        self.state.run.requests.withdraw();
+        self.record(Record::Suspending { since: self.at });
+        self.begin(Stage::Suspend);
+    }
+
+    fn explain_late_pause(&mut self, verdict: &Verdict) {
+        let text = "pausing as soon as no range is dropping replicas, no hook runs, and no node is being drained \
+                    or stopped";
+        let waits = matches!(verdict, Verdict::Wait(_) | Verdict::Moving(_) | Verdict::AwaitHook);
+        if self.state.stage == Stage::Step && waits && self.state.pacing.said.insert(text.to_owned()) {
+            self.note(text.to_owned());
+        }
+    }
+
+    fn follow(&mut self, verdict: Verdict, looked: &Looked, obs: &Observation) {
+        match verdict {
+            Verdict::Again => self.poll(),
+            Verdict::Wait(waiting_for) => {
+                self.state.pacing.reason = None;
+                self.wait(sight::describe_silence(self.state, looked).unwrap_or(waiting_for));
+            }
+            Verdict::Moving(reason) => self.wait_for_moves(reason),
+            Verdict::Unfit(problems) => self.return_to_preflight(problems),
+            Verdict::Act(Act::Mark { nodes }) if self.needs_recheck(obs, &nodes) => {
+                self.begin(Stage::Recheck)
+            }
+            Verdict::Act(act) => self.order(act),
+            Verdict::StartHook(hook, node) => self.queue_hook(hook, node),
+            Verdict::AwaitHook => self.await_hook(),
+            Verdict::Yield(to) => self.begin_undo(Record::Yielded { to }),
+            Verdict::Stop(stopped) => self.stop(stopped),
+            Verdict::Done(note) => self.finish_stage(note),
+        }
+    }
+
+    fn needs_recheck(&self, obs: &Observation, to_mark: &[NodeId]) -> bool {
+        let are_marked = to_mark
+            .iter()
+            .all(|id| obs.nodes.get(id).is_some_and(|node| node.decommissioning == Fact::Known(true)));
+        self.state.run.is_resumed && !self.state.run.is_rechecked && !are_marked
+    }
+
+    fn wait_for_moves(&mut self, reason: WaitReason) {
+        let waiting_for = reason.to_string();
+        if self.state.pacing.reason.as_ref() != Some(&reason) {
+            self.state.pacing.reason = Some(reason.clone());
+            self.notify(Progress::WaitReason { reason });
+        }
+        self.wait(waiting_for);
+    }
+
+    fn wait(&mut self, waiting_for: String) {
+        let entered = *self.state.pacing.entered.get_or_insert(self.at);
+        let deadline = later(entered, waits::time_limit(self.state));
+
+        if self.at >= deadline {
+            self.stop(waits::timed_out(self.state, &waiting_for));
+        } else if self.state.run.requests.has_due() {
+            self.poll();
+        } else {
+            self.sleep(waits::time_of_next_poll(self.state, self.at).min(deadline), waiting_for);
+        }
+    }
+
+    fn sleep(&mut self, until: Timestamp, waiting_for: String) {
+        self.notify(Progress::Waiting { waiting_for: waiting_for.clone(), until });
+        self.effects.push_back(Effect::Sleep { until, waiting_for });
+    }
+
+    /// Handles a cluster that is unhealthy before the first action. If a node has just died, the preflight
+    /// reports it as a change from the plan once its liveness has expired.
+    fn return_to_preflight(&mut self, problems: Vec<String>) {
+        let since = *self.state.run.unfit_since.get_or_insert(self.at);
+        let limit = self.state.policy().stall_after;
+        let first = problems.first().cloned().unwrap_or_default();
+
+        if self.at.duration_since(since) >= limit {
+            return self.stop(Stopped {
+                reason: StopReason::Refused,
+                message: format!("could not start within {limit:#}: {first}; nothing was done"),
+                evidence: problems,
+                next: vec!["fix the listed problems, then make a new plan".to_owned()],
+            });
+        }
+
+        self.state.enter(Stage::Preflight, self.at);
+        self.wait(format!("the cluster to be healthy before the start: {first}"));
+    }
+
+    /// Queues the record of an action, and then the action.
+    fn order(&mut self, act: Act) {
+        let Some(order) = self.prepare_order(act.clone()) else {
+            let message = "the plan has no remaining member to work through";
+            return self.stop(Stopped::new(StopReason::GateClosed, message));
+        };
+
+        self.state.run.over.retain(|(earlier, _)| *earlier != act);
+        self.state.pacing.quiet.retain(|(earlier, _)| *earlier != act);
+        self.record(Record::Intent { step: self.state.ledger.cursor, act: act.clone() });
+        if self.state.has_ended() {
+            return;
+        }
+
+        self.state.pacing.reason = None;
+        self.state.pacing.acted_via = Some(order.via.sql_address.clone());
+        self.notify(Progress::Acting { act });
+        self.effects.push_back(Effect::Act(Box::new(order)));
+    }
+
+    fn prepare_order(&mut self, act: Act) -> Option<Order> {
+        let state = &mut *self.state;
+        let mut gateways = state.gateways(self.at).into_iter().cloned();
+        let deadline = limits::act_deadline(state, &act);
+        let mut order =
+            Order { act, via: gateways.next()?, also: None, target: None, certify: None, deadline };
+
+        match &order.act {
+            Act::Confirm { .. } => order.also = gateways.next(),
+            Act::Drain { node } | Act::Stop { node } => {
+                state.run.finishing.insert(*node);
+                order.target = state.stop_target(*node, self.at);
+            }
+            Act::Certify { job } | Act::RestoreCertificates { job } | Act::CleanCertificates { job } => {
+                order.certify = Some(steps::certify::job(state, self.at, job));
+            }
+            Act::Recommission { .. } => state.run.is_rechecked = false,
+            _ => {}
+        }
+        Some(order)
+    }
+
+    fn finish_action(&mut self, result: ActResult) {
+        let state = &mut *self.state;
+        state.pacing.acted_at = Some(self.at);
+        state.work.acted();
+
+        if let ActResult::Failed { kind, .. } = &result {
+            state.pacing.tries += 1;
+            state.pacing.failing_since.get_or_insert(self.at);
+            if kind.is_transient()
+                && let Some(gateway) = state.pacing.acted_via.clone()
+            {
+                state.rest(gateway, self.at);
+            }
+        }
+
+        self.record(Record::Outcome { step: self.state.ledger.cursor, result });
+        self.poll();
+    }
+
+    fn queue_hook(&mut self, hook: Hook, node: NodeId) {
+        self.record(Record::HookStarted { hook, node });
+        self.state.pacing.hooks.insert((hook, node));
+        self.state.run.hooks.push((hook, node));
+        if hook == Hook::Leaving {
+            self.state.run.finishing.insert(node);
+        }
+        self.poll();
+    }
+
+    /// Sleeps until the running hook has ended. The hook has its own deadline.
+    fn await_hook(&mut self) {
+        let Some(&(hook, node)) = self.state.run.hooks.first() else {
+            return self.poll();
+        };
+
+        self.state.run.awaits_hook = true;
+        let waiting_for = format!("the {hook} hook for {}", name(&self.state.ledger, node));
+        self.sleep(later(self.at, self.state.policy().poll), waiting_for);
+    }
+
+    pub(in crate::execute) fn finish_hook(&mut self, result: Result<(), String>) {
+        if self.state.has_ended() || self.state.run.hooks.is_empty() {
+            return;
+        }
+
+        let (hook, node) = self.state.run.hooks.remove(0);
+        self.record(Record::HookEnded { hook, node, error: result.err() });
+
+        // No step of a repair waits for the result, so report a failure here.
+        let ledger = &self.state.ledger;
+        if self.state.stage == Stage::Step
+            && self.state.is_repair()
+            && let Some(warning) = ledger.hook(hook, node).and_then(|run| hook::failure(ledger, run))
+        {
+            self.note(warning);
+        }
+    }
+
+    fn finish_stage(&mut self, note: String) {
+        match self.state.stage {
+            Stage::Preflight => {
+                self.record(Record::Admitted);
+                self.note(note);
+            }
+            Stage::Suspend | Stage::Continue => {
+                self.record(Record::Continued);
+                self.note(note);
+            }
+            Stage::Step => {
+                let step = self.state.ledger.cursor;
+                self.state.run.is_rechecked = false;
+                self.record(Record::StepDone { step, note: note.clone() });
+                self.notify(Progress::StepDone { step: step + 1, note });
+            }
+            Stage::Recheck => return self.finish_recheck(note),
+            Stage::Undo => return self.finish_undo(note),
+        }
+        self.begin(Stage::Step);
+    }
+
+    /// Returns to the step that the checks have interrupted, without announcing it again.
+    fn finish_recheck(&mut self, note: String) {
+        self.state.run.is_rechecked = true;
+        self.notify(Progress::Detail { text: note });
+        self.state.enter(Stage::Step, self.at);
+        self.poll();
+    }
+
+    fn finish_undo(&mut self, note: String) {
+        if !self.state.run.hooks.is_empty() {
+            return self.await_hook();
+        }
+
+        let mut notes = steps::undo::summary(self.state, note);
+        notes.extend(self.state.ledger.stream_gaps.iter().map(ToString::to_string));
+
+        if self.state.ledger.yielded_to.is_empty() {
+            self.end(End::Undone(notes));
+        } else {
+            self.end(End::Stopped(verdict::yielded(self.state, notes)));
+        }
+    }
+
+    fn finish_plan(&mut self) {
+        if !self.state.run.hooks.is_empty() {
+            return self.await_hook();
+        }
+
+        let ledger = &self.state.ledger;
+        let mut notes = ledger.notes.clone();
+        notes.append(&mut self.state.run.shares);
+        notes.extend(ledger.failed_hooks());
+        notes.extend(ledger.plan.never_again());
+        notes.extend(ledger.stream_gaps.iter().map(ToString::to_string));
+        self.end(End::Done(notes));
+    }
+
+    pub(in crate::execute) fn stop(&mut self, mut stopped: Stopped) {
+        if !stopped.reason.is_final() {
+            stopped.evidence.extend(self.state.ledger.standing(stopped.reason));
+            stopped.evidence.extend(summary::certificates(self.state));
+        }
+        self.end(End::Stopped(stopped));
+    }
+
+    fn end(&mut self, end: End) {
+        self.record(Record::Ended { end: end.clone() });
+        self.notify(Progress::Ended { end });
+    }
+
+    fn record(&mut self, record: Record) {
+        self.state.record(record, self.effects);
+    }
+
+    fn note(&mut self, text: String) {
+        self.notify(Progress::Note { text });
+    }
+
+    fn notify(&mut self, progress: Progress) {
+        self.effects.push_back(Effect::Notify(progress));
+    }
+}

@@ -1,0 +1,70 @@
+//! Decides how long a step may wait, and how often it polls meanwhile.
+
+use jiff::{SignedDuration, Timestamp};
+
+use crate::execute::state::{Stage, State, scan_pause};
+use crate::execute::steps::{interrupted, limits};
+use crate::execute::work::{Removal, Work};
+use crate::journal::{StopReason, Stopped};
+use crate::plan::Step;
+use crate::time::later;
+
+/// Interval between polls when the leaving nodes are almost empty.
+const NEAR_THE_END: SignedDuration = SignedDuration::from_millis(500);
+const SHORTEST_INTERVAL: SignedDuration = SignedDuration::from_millis(20);
+
+/// Returns the time limit of the current stage, including the time that interrupted actions need to end.
+pub(super) fn time_limit(state: &State) -> SignedDuration {
+    let limit = match state.stage {
+        Stage::Step => limits::deadline(state),
+        _ => state.policy().join_deadline,
+    };
+    limit.saturating_add(interrupted::extra_time(state))
+}
+
+pub(super) fn timed_out(state: &State, waiting_for: &str) -> Stopped {
+    let message = format!("timed out after {:#} while waiting for {waiting_for}", time_limit(state));
+    let mut stopped = Stopped::new(StopReason::Deadline, message);
+
+    if let Work::Join(work) = &state.work
+        && let Some(Step::Join { host, .. }) = state.step_at_hand()
+        && !work.started.log.is_empty()
+    {
+        stopped.evidence.clone_from(&work.started.log);
+        stopped.next.push(format!(
+            "read logs/kwbase.log in the first store on host {host}, and fix the cause; to undo the operation, \
+             stop that node first"
+        ));
+    }
+    stopped
+}
+
+pub(super) fn time_of_next_poll(state: &State, at: Timestamp) -> Timestamp {
+    let mut interval = usual_interval(state);
+    if let Some(wake) = state.pacing.wake {
+        interval = interval.min(wake.duration_since(at)).max(SHORTEST_INTERVAL);
+    }
+
+    let next = later(at, interval);
+    match state.ending.pause_time() {
+        Some(due) if at < due => due.min(next),
+        _ => next,
+    }
+}
+
+/// Scans of the meta ranges may take at most a tenth of the time. The steps that empty nodes space their own
+/// scans, so they poll more often with cheap queries.
+fn usual_interval(state: &State) -> SignedDuration {
+    let poll = state.policy().poll;
+    match &state.work {
+        Work::Empty(_) if !state.ledger.withdrawn.is_empty() => poll.max(scan_pause(state)),
+        Work::Empty(work) if !work.guard.is_over => poll.min(NEAR_THE_END),
+        Work::Empty(work) => interval_of_removal(&work.removal, poll),
+        Work::Repair(removal) => interval_of_removal(removal, poll),
+        _ => poll.max(scan_pause(state)),
+    }
+}
+
+fn interval_of_removal(removal: &Removal, poll: SignedDuration) -> SignedDuration {
+    if removal.moves.watch.ends_soon(poll) { poll.min(NEAR_THE_END) } else { poll }
+}
