@@ -80,6 +80,13 @@ pub struct Order {
     pub deadline: SignedDuration,
 }
 
+impl Order {
+    /// Returns the time after which the driver abandons the action.
+    pub(super) fn time_limit(&self) -> SignedDuration {
+        self.deadline.saturating_add(ACT_MARGIN)
+    }
+}
+
 /// A poll: everything to read from the cluster and the hosts in one round.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]

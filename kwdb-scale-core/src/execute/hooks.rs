@@ -30,10 +30,6 @@ impl RunningHook {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn is_idle(&self) -> bool {
-        matches!(*self.slot(), Slot::Idle)
-    }
-
     pub(super) fn start(
         &self,
         runner: Option<Arc<dyn HookRunner>>,
@@ -43,10 +39,8 @@ impl RunningHook {
     ) {
         let node = describe(ledger, node);
         let run = async move {
-            let (runner, node) = (
-                runner.ok_or("it is in the plan, but no longer configured")?,
-                node.ok_or("the plan does not have this node")?,
-            );
+            let runner = runner.ok_or("it is in the plan, but no longer configured")?;
+            let node = node.ok_or("the plan does not have this node")?;
             runner.run(hook, &node).await.map_err(|e| e.chain())
         };
         *self.slot() = Slot::Running(run.boxed());
@@ -78,7 +72,8 @@ impl RunningHook {
 }
 
 fn describe(ledger: &Ledger, id: NodeId) -> Option<HookNode> {
-    let (address, host) = (names::address(ledger, id)?, names::host(ledger, id));
+    let address = names::address(ledger, id)?;
+    let host = names::host(ledger, id);
     let node = hook_node(id, address, host, &ledger.plan.request.inventory);
     Some(HookNode { is_gone: ledger.plan.gone().contains(&id), ..node })
 }

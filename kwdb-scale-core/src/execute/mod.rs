@@ -1,8 +1,8 @@
 //! Execution of a plan.
 //!
-//! The state machine, [`step`], is a pure function from events to effects. [`Operation`] drives it and
-//! performs the effects through the [ports](crate::ports). It records each action before performing it and
-//! the outcome afterwards, so it can be resumed from its journal at any point.
+//! A pure state machine makes every decision. [`Operation`] drives it through the [ports](crate::ports). It
+//! records each action before performing it and the outcome afterwards, so it can be resumed from its journal
+//! at any point. [`step`] offers the same machine to callers who perform its effects themselves.
 
 mod awaited;
 mod canceller;
@@ -11,11 +11,11 @@ mod ending;
 mod event;
 mod hooks;
 mod inputs;
-mod lease;
 mod leftovers;
 mod machine;
 mod moves;
 mod observe;
+mod operation;
 mod overlap;
 mod owed;
 mod perform;
@@ -36,7 +36,7 @@ pub use crate::journal::{
 pub use crate::ports::Ports;
 pub use awaited::Awaited;
 pub use canceller::Canceller;
-pub use driver::{Advance, EventStream, ExecuteError, Operation};
+pub use driver::Advance;
 pub use event::{
     Begun, EVENT_SCHEMA, Effect, Event, Look, Looked, Nudge, Nudged, Order, Progress, Statuses, WaitReason,
 };
@@ -44,6 +44,7 @@ pub use inputs::{Caller, check_for_plan};
 pub use leftovers::{Remains, clean_certificates};
 pub use machine::step;
 pub use observe::{ObserveError, ObserveOptions, observe, observe_details};
+pub use operation::{EventStream, ExecuteError, Operation};
 pub use overlap::Changed;
 pub use owed::{Owed, hook_node};
 pub use state::State;

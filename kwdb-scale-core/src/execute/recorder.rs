@@ -1,15 +1,18 @@
 //! Appends records to the journal while the driver does other work.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, poll_fn};
-use jiff::Timestamp;
+use futures_util::future::{BoxFuture, poll_fn, select};
+use jiff::{SignedDuration, Timestamp};
 
+use super::machine::JournalState;
 use crate::journal::{JournalRecord, Record};
-use crate::ports::{Journal, PortError};
+use crate::ports::{Clock, Journal, PortError};
+use crate::time::later;
 
 /// The queue of records that are not durable yet. Clones share it.
 #[derive(Clone)]
@@ -42,34 +45,51 @@ impl Recorder {
         queue.records.push_back(JournalRecord { seq, at, record });
     }
 
-    /// Returns the time of the oldest record that is not durable.
-    pub(super) fn behind_since(&self) -> Option<Timestamp> {
-        self.queue().records.front().map(|record| record.at)
+    pub(super) fn state(&self) -> JournalState {
+        let queue = self.queue();
+        match &queue.failure {
+            _ if queue.records.is_empty() => JournalState::Durable,
+            Some(error) => JournalState::Failed(error.clone()),
+            None => JournalState::Behind,
+        }
     }
 
     /// Drives the appends. Ready when all records are durable, or when an append has failed.
-    pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<Result<(), PortError>> {
+    pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         let queue = &mut *self.queue();
-        while let Some(record) = queue.records.front() {
-            if let Some(failure) = &queue.failure {
-                return Poll::Ready(Err(failure.clone()));
-            }
-            let appending = queue.appending.get_or_insert_with(|| {
-                let (journal, record) = (queue.journal.clone(), record.clone());
-                async move { journal.append(&record).await }.boxed()
-            });
+        while let Some(record) = queue.records.front()
+            && queue.failure.is_none()
+        {
+            let appending =
+                queue.appending.get_or_insert_with(|| append(queue.journal.clone(), record.clone()).boxed());
             let result = std::task::ready!(appending.poll_unpin(cx));
+
             queue.appending = None;
             match result {
                 Ok(()) => drop(queue.records.pop_front()),
                 Err(error) => queue.failure = Some(error),
             }
         }
-        Poll::Ready(Ok(()))
+        Poll::Ready(())
     }
 
-    pub(super) async fn flush(&self) -> Result<(), PortError> {
-        poll_fn(|cx| self.poll(cx)).await
+    pub(super) async fn flush(&self) {
+        poll_fn(|cx| self.poll(cx)).await;
+    }
+
+    /// Like [`flush`](Self::flush), but gives up when the oldest record has waited for `patience`.
+    pub(super) async fn flush_within(&self, clock: &dyn Clock, patience: Option<SignedDuration>) {
+        let oldest = self.queue().records.front().map(|record| record.at);
+        let Some((oldest, patience)) = oldest.zip(patience) else {
+            return self.flush().await;
+        };
+
+        let deadline = later(oldest, patience);
+        if clock.now() < deadline {
+            select(pin!(self.flush()), clock.await_deadline(deadline)).await;
+        } else {
+            let _ = poll_fn(|cx| Poll::Ready(self.poll(cx))).await;
+        }
     }
 
     /// Discards the records that are not durable. No record may be pushed afterwards.
@@ -78,4 +98,8 @@ impl Recorder {
         queue.records.clear();
         queue.appending = None;
     }
+}
+
+async fn append(journal: Arc<dyn Journal>, record: JournalRecord) -> Result<(), PortError> {
+    journal.append(&record).await
 }

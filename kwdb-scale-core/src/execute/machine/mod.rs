@@ -1,5 +1,14 @@
-//! The state machine, which turns events into effects. It uses no async code, no clock and no I/O.
+//! The state machine, which makes every decision of an operation. It uses no async code, no clock and no I/O.
+//!
+//! A driver calls [`Machine::next_output`], performs the output, and passes what it has learned to
+//! [`Machine::handle`]. Inside, a [`Transition`] changes the state and queues effects, and the machine releases
+//! them one by one, as far as the [`Fence`] allows.
 
+mod adapter;
+mod fence;
+mod inputs;
+mod io;
+mod outputs;
 mod sight;
 mod transition;
 mod waits;
@@ -8,19 +17,155 @@ use std::collections::VecDeque;
 
 use jiff::Timestamp;
 
-use super::event::{Effect, Event};
-use super::state::State;
-pub(super) use sight::observation;
-pub(super) use transition::Transition;
+use super::ending::Course;
+use super::event::{Effect, Event, Looked, Nudged, Order};
+use super::state::{Stage, State};
+use super::steps::guard;
+use crate::journal::{Ledger, Record};
+use crate::observation::Observation;
+use crate::plan::{Plan, Step};
+use crate::topology::RangeId;
+pub use adapter::step;
+use fence::{Fence, Urgency};
+pub(super) use io::{Extension, Input, JournalState, Output};
+use transition::Transition;
 
-/// Handles one event, and returns the new state and the effects.
+/// The state of a run. Its fields are private, so that the driver cannot change it.
+#[derive(Debug)]
+pub(super) struct Machine {
+    state: State,
+    turn: Turn,
+    fence: Fence,
+    /// The effects that are decided, and not released yet.
+    effects: VecDeque<Effect>,
+    /// The answer to the last effect. The journal, the lock and the caller are heard before it.
+    answer: Option<Event>,
+    /// The [`Effect::Sleep`] that is under way. It is output again until it is answered.
+    sleep: Option<Effect>,
+    /// The answers to requests for moves, which must survive a poll that is discarded.
+    nudged: Vec<(RangeId, Nudged)>,
+    /// The state of the first hook in the queue of the run.
+    hook: HookState,
+    is_lease_extended: bool,
+    /// The operations that block this repair have yet to be undone.
+    must_make_way: bool,
+}
+
+/// The position in the cycle that precedes each effect.
 ///
-/// `at` is the current time on the caller's clock. Perform the effects in order. If the last one is a poll,
-/// an action or a sleep, pass its result as the next event. The operation has ended when
-/// [`Ledger::ended`](crate::journal::Ledger::ended) is set.
-pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) {
-    let mut next = state.clone();
-    let mut effects = VecDeque::new();
-    Transition { state: &mut next, at, effects: &mut effects }.handle(event);
-    (next, effects.into())
+/// If an output is not answered, because the driver's future was dropped, the cycle starts again.
+#[derive(Debug, Default)]
+enum Turn {
+    /// The journal and the lease must be read.
+    #[default]
+    Sync,
+    /// They allow the next effect.
+    Release,
+    /// No effect was left, and the caller has been heard.
+    Decide,
+    /// The lease is being extended for an action.
+    Extend(Box<Order>),
+    /// The lease outlasts the action.
+    Act(Box<Order>),
+    /// The run has ended, and no longer depends on the journal or the lock.
+    Close,
+}
+
+#[derive(Debug, Default, PartialEq)]
+enum HookState {
+    #[default]
+    NotStarted,
+    Running,
+    Ended(Result<(), String>),
+}
+
+impl Machine {
+    pub(super) fn begin(plan: Plan) -> Self {
+        let record = Record::Begun { plan: Box::new(plan.clone()) };
+        Self { effects: [Effect::Record(record)].into(), ..Self::resume(Ledger::new(plan)) }
+    }
+
+    pub(super) fn resume(ledger: Ledger) -> Self {
+        Self { answer: Some(Event::Start), ..Self::with_state(State::resume(ledger)) }
+    }
+
+    fn with_state(state: State) -> Self {
+        Self {
+            state,
+            turn: Turn::Sync,
+            fence: Fence::default(),
+            effects: VecDeque::new(),
+            answer: None,
+            sleep: None,
+            nudged: Vec::new(),
+            hook: HookState::NotStarted,
+            is_lease_extended: false,
+            must_make_way: false,
+        }
+    }
+
+    pub(super) fn see_members(&mut self, observation: &Observation) {
+        self.state.roster.update(&self.state.ledger, observation);
+    }
+
+    pub(super) fn cede_settings(&mut self, names: Vec<String>) {
+        self.state.run.ceded_settings.extend(names);
+    }
+
+    pub(super) fn ignore_streams(&mut self) {
+        self.state.record(Record::StreamsIgnored, &mut self.effects);
+    }
+
+    pub(super) fn give_way(&mut self) {
+        self.state.record(Record::GaveWay, &mut self.effects);
+        self.state.stage = Stage::Undo;
+        self.state.ending.course = Course::GiveWay;
+    }
+
+    pub(super) fn displace(&mut self, others: Vec<Ledger>) {
+        self.state.run.displaced = others;
+        self.must_make_way = true;
+    }
+
+    pub(super) fn ledger(&self) -> &Ledger {
+        &self.state.ledger
+    }
+
+    pub(super) fn is_guarding(&self) -> bool {
+        !self.state.has_ended() && guard::is_needed(&self.state)
+    }
+
+    /// Returns the observation on which the checks of a poll must run.
+    pub(super) fn observation(&self, looked: &Looked) -> Observation {
+        sight::observation(&self.state, looked)
+    }
+
+    /// Returns the number and the name of the current step, for tracing.
+    pub(super) fn position(&self) -> (usize, &'static str) {
+        let name = match self.state.stage {
+            Stage::Step => self.state.step_at_hand().map_or("end", Step::name),
+            Stage::Preflight => "preflight",
+            Stage::Undo => "undo",
+            Stage::Suspend => "pause",
+            Stage::Continue => "continue",
+            Stage::Recheck => "recheck",
+        };
+        (self.state.ledger.cursor + 1, name)
+    }
+
+    fn transition(&mut self, at: Timestamp) -> Transition<'_> {
+        Transition { state: &mut self.state, at, effects: &mut self.effects }
+    }
+
+    fn is_hook_due(&self) -> bool {
+        !self.state.run.hooks.is_empty() && self.hook == HookState::NotStarted
+    }
+
+    fn urgency(&self) -> Urgency {
+        match self.effects.iter().find(|effect| matches!(effect, Effect::Act(_))) {
+            Some(Effect::Act(order)) => Urgency::of_action(&self.state, &order.act),
+            _ if self.is_guarding() && !self.is_hook_due() => Urgency::GuardPolls,
+            _ => Urgency::Normal,
+        }
+    }
 }

@@ -85,7 +85,7 @@ pub(super) fn describe_silence(state: &State, looked: &Looked) -> Option<String>
 }
 
 /// Builds the observation of a poll, through the first gateway that answered.
-pub(in crate::execute) fn observation(state: &State, looked: &Looked) -> Observation {
+pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
     let first_answer = looked.replies.iter().find(|reply| reply.result.is_ok());
     let primary = match first_answer.or(looked.replies.first()) {
         Some(reply) => reply.gateway.clone(),

@@ -27,14 +27,14 @@ use crate::time::later;
 use crate::topology::NodeId;
 
 /// One change of the state, at one time, with the queue for its effects.
-pub(in crate::execute) struct Transition<'a> {
+pub(super) struct Transition<'a> {
     pub state: &'a mut State,
     pub at: Timestamp,
     pub effects: &'a mut VecDeque<Effect>,
 }
 
 impl Transition<'_> {
-    pub(in crate::execute) fn handle(&mut self, event: Event) {
+    pub(super) fn handle(&mut self, event: Event) {
         if self.state.has_ended() {
             return;
         }
@@ -50,7 +50,7 @@ impl Transition<'_> {
         }
     }
 
-    pub(in crate::execute) fn shut_down(&mut self) {
+    pub(super) fn shut_down(&mut self) {
         if !self.state.has_ended() {
             self.accept_due_pause();
             self.halt(Halt::Shutdown);
@@ -404,7 +404,7 @@ impl Transition<'_> {
         self.sleep(later(self.at, self.state.policy().poll), waiting_for);
     }
 
-    pub(in crate::execute) fn finish_hook(&mut self, result: Result<(), String>) {
+    pub(super) fn finish_hook(&mut self, result: Result<(), String>) {
         if self.state.has_ended() || self.state.run.hooks.is_empty() {
             return;
         }
@@ -481,7 +481,7 @@ impl Transition<'_> {
         self.end(End::Done(notes));
     }
 
-    pub(in crate::execute) fn stop(&mut self, mut stopped: Stopped) {
+    pub(super) fn stop(&mut self, mut stopped: Stopped) {
         if !stopped.reason.is_final() {
             stopped.evidence.extend(self.state.ledger.standing(stopped.reason));
             stopped.evidence.extend(summary::certificates(self.state));

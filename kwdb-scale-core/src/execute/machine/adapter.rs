@@ -1,0 +1,47 @@
+//! The machine for callers who perform its effects themselves.
+
+use jiff::Timestamp;
+
+use super::Machine;
+use super::io::{Extension, Input, JournalState, Output};
+use crate::execute::event::{Effect, Event};
+use crate::execute::state::State;
+
+/// Handles one event, and returns the new state and the effects.
+///
+/// `at` is the current time on the caller's clock. Perform the effects in order. If the last one is a poll,
+/// an action or a sleep, pass its result as the next event. The operation has ended when
+/// [`Ledger::ended`](crate::journal::Ledger::ended) is set.
+pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) {
+    let mut machine = Machine::with_state(state.clone());
+    machine.handle(at, Input::Event(event));
+
+    let mut effects = Vec::new();
+    loop {
+        match machine.next_output(at) {
+            Output::Effect(effect @ (Effect::Record(_) | Effect::Notify(_))) => effects.push(effect),
+            Output::Effect(last) => {
+                effects.push(last);
+                break;
+            }
+            Output::AwaitHook => {
+                effects.extend(machine.sleep.take());
+                break;
+            }
+            Output::End(_) => break,
+
+            // The caller holds the lock, and stops if a record fails.
+            Output::Sync { .. } => {
+                machine.handle(at, Input::Journal(JournalState::Durable));
+                machine.handle(at, Input::Lease(Ok(0)));
+            }
+            Output::ExtendLease(_) => {
+                machine.handle(at, Input::Extended(Extension::Granted));
+                machine.handle(at, Input::Lease(Ok(0)));
+            }
+            Output::Yield => machine.handle(at, Input::Event(Event::Woke)),
+            Output::StartHook(..) | Output::Listen | Output::ShortenLease | Output::MakeWay => {}
+        }
+    }
+    (machine.state, effects)
+}

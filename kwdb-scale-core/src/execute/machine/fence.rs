@@ -1,0 +1,133 @@
+//! Decides what the journal and the lock allow.
+//!
+//! An action needs a durable record, and a lease that has lasted since the poll on which the action is based.
+//! The one exception is the [guard](crate::execute::steps::guard): a range that loses its quorum is worse
+//! than a gap in the journal.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::io::JournalState;
+use crate::execute::state::{Stage, State};
+use crate::journal::{Act, StopReason, Stopped};
+use crate::ports::{PortError, PortErrorKind};
+use crate::time::later;
+
+/// Time for which an operation waits for an expired lease to be renewed.
+const GRACE: SignedDuration = SignedDuration::from_secs(15);
+
+/// Longest time that a slow journal delays the guard.
+const GUARD_DELAY: SignedDuration = SignedDuration::from_secs(5);
+
+/// The kind of work that is next, which decides how much it needs from the journal and the lock.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Urgency {
+    Normal,
+    /// The guard polls while ranges drop replicas.
+    GuardPolls,
+    /// The guard recommissions the leaving nodes, because a member is down.
+    GuardActs,
+}
+
+impl Urgency {
+    /// This is the rule for acting without a record.
+    pub(super) fn of_action(state: &State, act: &Act) -> Self {
+        match act {
+            Act::Recommission { .. } if state.stage == Stage::Step => Self::GuardActs,
+            _ => Self::Normal,
+        }
+    }
+
+    /// Returns how long the work waits for a record, or `None` if it waits until the append has returned.
+    pub(super) fn patience(self) -> Option<SignedDuration> {
+        (self != Self::Normal).then_some(GUARD_DELAY)
+    }
+
+    fn outlasts_journal_error(self, kind: PortErrorKind) -> bool {
+        // Someone else has taken the lock, or has changed the journal.
+        let is_conflict =
+            matches!(kind, PortErrorKind::Denied | PortErrorKind::Config | PortErrorKind::Malformed);
+        match self {
+            Self::Normal => false,
+            Self::GuardPolls => kind.is_transient(),
+            Self::GuardActs => !is_conflict,
+        }
+    }
+}
+
+/// An error of the journal or the lock that prevents further work.
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    subject: &'static str,
+    error: PortError,
+}
+
+impl Failure {
+    pub(super) fn of_lock(error: PortError) -> Self {
+        Self { subject: "the operation lock", error }
+    }
+
+    pub(super) fn to_stop(&self) -> Stopped {
+        let message = format!("{} failed, so nothing more is done: {}", self.subject, self.error.chain());
+        let next = match self.error.kind() {
+            PortErrorKind::Denied => "check whether the operation continues elsewhere before you resume it",
+            _ => "resume the operation when the journal can be written again",
+        };
+        Stopped { next: vec![next.to_owned()], ..Stopped::new(StopReason::Journal, message) }
+    }
+}
+
+/// The state of the journal and of the lease, as the driver last reported them.
+#[derive(Debug, Default)]
+pub(super) struct Fence {
+    pub journal: JournalState,
+    lapses: u32,
+    expired_since: Option<Timestamp>,
+    /// The lease was expired at some time since the last poll began.
+    is_stale: bool,
+}
+
+impl Fence {
+    pub(super) fn is_durable(&self) -> bool {
+        matches!(self.journal, JournalState::Durable)
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
+    pub(super) fn begin_poll(&mut self) {
+        self.is_stale = self.expired_since.is_some();
+    }
+
+    pub(super) fn check_journal(&self, urgency: Urgency) -> Result<(), Failure> {
+        match &self.journal {
+            JournalState::Failed(error) if !urgency.outlasts_journal_error(error.kind()) => {
+                Err(Failure { subject: "the journal", error: error.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Notes the state of the lease. Fails if the lock is lost, or if normal work has waited too long for it.
+    pub(super) fn check_lease(
+        &mut self,
+        at: Timestamp,
+        lapses: Result<u32, PortError>,
+        urgency: Urgency,
+    ) -> Result<(), Failure> {
+        let error = match lapses {
+            Ok(lapses) => {
+                self.is_stale |= lapses != self.lapses;
+                self.lapses = lapses;
+                self.expired_since = None;
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+
+        self.is_stale = true;
+        let since = *self.expired_since.get_or_insert(at);
+        let may_wait = urgency != Urgency::Normal || at < later(since, GRACE);
+        if error.kind().is_transient() && may_wait { Ok(()) } else { Err(Failure::of_lock(error)) }
+    }
+}

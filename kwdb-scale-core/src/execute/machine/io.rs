@@ -1,0 +1,76 @@
+//! The inputs and outputs of the machine. They wrap [`Event`] and [`Effect`], which cannot gain variants.
+
+use jiff::{SignedDuration, Timestamp};
+
+use crate::assess::Assessment;
+use crate::execute::event::{Effect, Event, Looked};
+use crate::hook::Hook;
+use crate::journal::End;
+use crate::observation::Observation;
+use crate::ports::PortError;
+use crate::topology::NodeId;
+
+/// Something that the driver reports.
+#[derive(Debug)]
+pub(in crate::execute) enum Input {
+    Event(Event),
+    /// The results of a poll, with the inputs and the findings of its checks.
+    Checked(Looked, Box<(Observation, Assessment)>),
+    /// The caller asks for a pause at this time.
+    Pause(Timestamp),
+    Shutdown,
+    HookEnded(Result<(), String>),
+    /// The operations that blocked a repair are undone. Contains a note about each.
+    MadeWay(Vec<String>),
+    Journal(JournalState),
+    /// The result of [`LockGuard::lapses`](crate::ports::LockGuard::lapses).
+    Lease(Result<u32, PortError>),
+    Extended(Extension),
+    /// A port has panicked with this message.
+    Panicked(String),
+}
+
+/// The next thing for the driver to do.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "there is one at a time")]
+pub(in crate::execute) enum Output {
+    Effect(Effect),
+    /// Wait until all records are durable, or until one is older than `patience`. Then report
+    /// [`Input::Journal`] and [`Input::Lease`].
+    Sync {
+        patience: Option<SignedDuration>,
+    },
+    /// Report the caller's requests and the end of a hook, if there are any.
+    Listen,
+    /// Make the lease last this long. Then report [`Input::Extended`] and [`Input::Lease`].
+    ExtendLease(SignedDuration),
+    ShortenLease,
+    StartHook(Hook, NodeId),
+    /// Wait until there is something to report to [`Output::Listen`].
+    AwaitHook,
+    /// Undo the operations that block a repair. Then report [`Input::MadeWay`].
+    MakeWay,
+    /// Let other work run if the budget is used up. Then report [`Event::Woke`].
+    Yield,
+    End(End),
+}
+
+/// The state of the records that the driver has been given.
+#[derive(Clone, Debug, Default)]
+pub(in crate::execute) enum JournalState {
+    #[default]
+    Durable,
+    Behind,
+    Failed(PortError),
+}
+
+/// The result of [`Output::ExtendLease`].
+#[derive(Debug)]
+pub(in crate::execute) enum Extension {
+    Granted,
+    /// The lock cannot be extended. Its lease, if it has one, ends at this time.
+    Unsupported {
+        held_until: Option<Timestamp>,
+    },
+    Failed(PortError),
+}

@@ -1,0 +1,114 @@
+//! Chooses the next output of the machine.
+
+use std::mem;
+
+use jiff::Timestamp;
+
+use super::io::{JournalState, Output};
+use super::{HookState, Machine, Turn};
+use crate::execute::event::{Effect, Event, Look, Order};
+use crate::execute::state::Stage;
+use crate::journal::Act;
+
+impl Machine {
+    pub(in crate::execute) fn next_output(&mut self, at: Timestamp) -> Output {
+        if !matches!(self.turn, Turn::Act(_)) && mem::take(&mut self.is_lease_extended) {
+            return Output::ShortenLease;
+        }
+
+        let output = match mem::take(&mut self.turn) {
+            Turn::Sync | Turn::Extend(_) => None,
+            Turn::Release => self.release(),
+            Turn::Decide => self.decide(at),
+            Turn::Act(order) => Some(Output::Effect(Effect::Act(order))),
+            Turn::Close => self.close(),
+        };
+        output.unwrap_or_else(|| Output::Sync { patience: self.urgency().patience() })
+    }
+
+    /// Releases the next effect.
+    fn release(&mut self) -> Option<Output> {
+        match self.effects.pop_front() {
+            Some(Effect::Look(look)) => Some(self.release_poll(look)),
+            Some(Effect::Act(order)) => self.release_action(order),
+            Some(record @ Effect::Record(_)) => {
+                self.fence.journal = JournalState::Behind;
+                Some(Output::Effect(record))
+            }
+            Some(event @ Effect::Notify(_)) => Some(Output::Effect(event)),
+            Some(sleep @ Effect::Sleep { .. }) => {
+                self.sleep = Some(sleep);
+                None
+            }
+            None if self.state.has_ended() => self.close(),
+            None => {
+                self.turn = Turn::Decide;
+                Some(Output::Listen)
+            }
+        }
+    }
+
+    fn release_poll(&mut self, mut look: Look) -> Output {
+        // Only a repair that has passed its preflight may disturb other operations.
+        if self.state.stage == Stage::Step && mem::take(&mut self.must_make_way) {
+            self.effects.push_front(Effect::Look(look));
+            return Output::MakeWay;
+        }
+
+        self.fence.begin_poll();
+        if self.fence.is_stale() {
+            look.nudges.clear();
+        }
+        Output::Effect(Effect::Look(look))
+    }
+
+    fn release_action(&mut self, order: Box<Order>) -> Option<Output> {
+        // A recommission may outlast the lease: it protects quorums, and cannot harm another operation.
+        if matches!(order.act, Act::Recommission { .. }) {
+            return Some(Output::Effect(Effect::Act(order)));
+        }
+
+        let length = order.time_limit();
+        self.turn = Turn::Extend(order);
+        Some(Output::ExtendLease(length))
+    }
+
+    /// Tends the hooks, or else evaluates the last answer, or else waits.
+    fn decide(&mut self, at: Timestamp) -> Option<Output> {
+        if self.is_hook_due() {
+            let &(hook, node) = self.state.run.hooks.first()?;
+            self.hook = HookState::Running;
+            return Some(Output::StartHook(hook, node));
+        }
+        if let HookState::Ended(result) = &self.hook {
+            let result = result.clone();
+            self.hook = HookState::NotStarted;
+            self.sleep = None;
+            self.transition(at).finish_hook(result);
+            return None;
+        }
+
+        if let Some(mut answer) = self.answer.take() {
+            if let Event::Looked(looked) = &mut answer {
+                looked.nudged = mem::take(&mut self.nudged);
+            }
+            self.transition(at).handle(answer);
+            return None;
+        }
+
+        Some(match &self.sleep {
+            // Do not sleep on the clock: a virtual one would race ahead of a hook that takes real time.
+            Some(_) if self.state.run.awaits_hook => Output::AwaitHook,
+            Some(sleep) => Output::Effect(sleep.clone()),
+            None => Output::Yield,
+        })
+    }
+
+    fn close(&mut self) -> Option<Output> {
+        self.turn = Turn::Close;
+        match self.effects.pop_front() {
+            Some(effect) => Some(Output::Effect(effect)),
+            None => self.state.ledger.ended.clone().map(Output::End),
+        }
+    }
+}

@@ -1,0 +1,321 @@
+//! Begins, resumes and runs an operation.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_channel::mpsc;
+use futures_util::Stream;
+use futures_util::future::BoxFuture;
+use jiff::Timestamp;
+
+use super::canceller::Canceller;
+use super::driver::{Advance, Driver};
+use super::event::Progress;
+use super::inputs::Caller;
+use super::machine::Machine;
+use crate::journal::{End, JournalRecord, Ledger, OutOfOrder, Purpose, Record};
+use crate::observation::Observation;
+use crate::plan::{Plan, Step, Violation, check};
+use crate::ports::{HookRunner, LockGuard, PortError, Ports};
+use crate::topology::HostName;
+
+/// Plan rules that [`Operation::begin`] does not enforce, because programs may adjust a plan's policy, which
+/// invalidates its id.
+const LEFT_TO_THE_CALLER: [&str; 2] = ["content-id", "policy-sane"];
+
+/// The reason why an operation could not begin or resume.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExecuteError {
+    /// Another operation holds the lock, or the lock itself fails.
+    #[error("cannot take the operation lock: {}", .0.chain())]
+    Lock(#[source] PortError),
+    /// The journal cannot be written or read.
+    #[error("the journal failed")]
+    Journal(#[source] PortError),
+    /// The journal's records are inconsistent.
+    #[error(transparent)]
+    OutOfOrder(#[from] OutOfOrder),
+    /// The operation has already ended, successfully or not, and cannot be resumed.
+    #[error("the operation of this journal has ended: {}", describe_final_end(.0))]
+    Ended(End),
+    /// The plan says that there is nothing to do.
+    #[error("the plan is empty: there is nothing to do")]
+    EmptyPlan,
+    /// The plan creates certificates, but [`Ports::certificates`] is `None`.
+    #[error(
+        "the plan makes certificates for host {host}, and Ports::certificates is None: give the port with which it was planned"
+    )]
+    NoCertificates {
+        /// The first host that needs certificates.
+        host: HostName,
+    },
+    /// The plan breaks the rules for plans. For example, it would stop a node before the node is empty.
+    #[error("plan {plan} breaks rules; make the plan again: {}", list(.violations))]
+    Unsound {
+        /// The plan's id.
+        plan: String,
+        /// The broken rules.
+        violations: Vec<Violation>,
+    },
+    /// The plan clears data, and the consent given is not [the plan's](Plan::consent).
+    #[error("the plan clears old data and begins only with the consent {token} of this plan")]
+    Consent {
+        /// The required consent token.
+        token: String,
+    },
+}
+
+/// A typed stream of [`Progress`]; ends with the operation.
+#[derive(Debug)]
+pub struct EventStream(mpsc::UnboundedReceiver<Progress>);
+
+impl Stream for EventStream {
+    type Item = Progress;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Progress>> {
+        Pin::new(&mut self.0).poll_next(cx)
+    }
+}
+
+/// A running operation.
+///
+/// Dropping it, or the future of one of its methods, leaves a journal from which it can be resumed. Do not
+/// drop it while [`must_not_be_left`](Self::must_not_be_left) returns `true`.
+pub struct Operation {
+    driver: Driver,
+}
+
+impl fmt::Debug for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Operation")
+            .field("plan", &self.ledger().plan.id)
+            .field("cursor", &self.ledger().cursor)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Operation {
+    /// Validates the plan with [`check`] and takes the lock. Nothing is recorded or changed before the first
+    /// [`advance`](Self::advance), so dropping the operation before then leaves nothing to resume.
+    ///
+    /// # Errors
+    /// [`ExecuteError::EmptyPlan`], [`ExecuteError::Unsound`], [`ExecuteError::Consent`], [`ExecuteError::Lock`].
+    pub async fn begin(plan: Plan, ports: Ports) -> Result<Self, ExecuteError> {
+        Self::begin_with_consent(plan, ports, None).await
+    }
+
+    /// Like [`begin`](Self::begin), for a plan that clears old data. `consent` must be the token from
+    /// [`Plan::consent`], confirmed by an authorized user.
+    ///
+    /// # Errors
+    /// As [`begin`](Self::begin).
+    pub async fn begin_with_consent(
+        plan: Plan,
+        ports: Ports,
+        consent: Option<&str>,
+    ) -> Result<Self, ExecuteError> {
+        if plan.is_empty() {
+            return Err(ExecuteError::EmptyPlan);
+        }
+        validate(&plan)?;
+
+        if let Some(token) = plan.consent()
+            && consent != Some(&token)
+        {
+            return Err(ExecuteError::Consent { token });
+        }
+        for step in &plan.steps {
+            if let Step::Certify { host, .. } = step
+                && ports.certificates.is_none()
+            {
+                return Err(ExecuteError::NoCertificates { host: host.clone() });
+            }
+        }
+
+        let lock = take_lock(&ports, &plan).await?;
+        Ok(Self { driver: Driver::new(Machine::begin(plan), ports, lock, 1) })
+    }
+
+    /// Resumes the operation that the journal records.
+    ///
+    /// # Errors
+    /// [`ExecuteError::Ended`] when it is done, undone or refused, [`ExecuteError::OutOfOrder`], [`ExecuteError::Journal`],
+    /// [`ExecuteError::Lock`], and [`ExecuteError::Unsound`] if the journal's plan does not pass [`check`].
+    pub async fn resume(ports: Ports) -> Result<Self, ExecuteError> {
+        Self::resume_with(ports, Record::Resumed).await
+    }
+
+    /// Like [`resume`](Self::resume), but records the caller's name `by`. `seen` is the last time that the
+    /// previous run was seen alive, if that was after its last record.
+    ///
+    /// # Errors
+    /// As [`resume`](Self::resume).
+    pub async fn resume_by(
+        ports: Ports,
+        by: impl Into<String>,
+        seen: Option<Timestamp>,
+    ) -> Result<Self, ExecuteError> {
+        Self::resume_with(ports, Record::ResumedBy { by: by.into(), seen }).await
+    }
+
+    /// Like [`resume_by`](Self::resume_by), but only to undo or suspend the operation. The journal records that before this returns.
+    ///
+    /// # Errors
+    /// As [`resume`](Self::resume).
+    pub async fn resume_to(
+        purpose: Purpose,
+        ports: Ports,
+        by: impl Into<String>,
+        seen: Option<Timestamp>,
+    ) -> Result<Self, ExecuteError> {
+        Self::resume_with(ports, Record::ResumedTo { purpose, by: by.into(), seen }).await
+    }
+
+    async fn resume_with(ports: Ports, record: Record) -> Result<Self, ExecuteError> {
+        let records = ports.journal.records().await.map_err(ExecuteError::Journal)?;
+        let plan = Ledger::replay(records.iter().map(|r| &r.record))?.plan;
+        let lock = take_lock(&ports, &plan).await?;
+
+        // Read again under the lock, because another process may have appended records.
+        let records = ports.journal.records().await.map_err(ExecuteError::Journal)?;
+        let mut ledger = Ledger::replay(records.iter().map(|r| &r.record))?;
+        if let Some(end) = ledger.ended.take_if(|end| !end.is_resumable()) {
+            return Err(ExecuteError::Ended(end));
+        }
+
+        // The journal may come from a store that others can write to.
+        validate(&ledger.plan)?;
+        ledger.apply(&record)?;
+
+        let seq = records.len() as u64 + 1;
+        let record = JournalRecord { seq, at: ports.clock.now(), record };
+        ports.journal.append(&record).await.map_err(ExecuteError::Journal)?;
+        Ok(Self { driver: Driver::new(Machine::resume(ledger), ports, lock, seq + 1) })
+    }
+
+    /// Returns the label with which the operation of a plan takes the lock. It contains the id of the plan.
+    #[doc(hidden)]
+    pub fn lock_label(plan: &Plan) -> String {
+        format!("{} plan {} cluster {}", plan.kind(), plan.id, plan.cluster_id)
+    }
+
+    /// Updates a resumed operation with the current members. It needs them if the plan's gateways have all
+    /// left the cluster.
+    #[doc(hidden)]
+    pub fn see_members(&mut self, observation: &Observation) {
+        self.driver.machine.see_members(observation);
+    }
+
+    /// Makes an undo leave settings alone that newer operations have changed for good.
+    #[doc(hidden)]
+    pub fn cede_settings(&mut self, names: Vec<String>) {
+        self.driver.machine.cede_settings(names);
+    }
+
+    /// Sets the source of the inputs of checks that only the caller has.
+    #[doc(hidden)]
+    pub fn set_caller(&mut self, caller: Arc<dyn Caller>) {
+        self.driver.caller = Some(caller);
+    }
+
+    /// Sets the runner for the plan's hooks. Without one, every hook fails.
+    pub fn set_hooks(&mut self, runner: Arc<dyn HookRunner>) {
+        self.driver.hook_runner = Some(runner);
+    }
+
+    /// Lets the operation continue while streams are enabled, like [`Streams::Ignore`](crate::request::Streams::Ignore) in its request.
+    ///
+    /// The journal records this, so it also holds after later interruptions.
+    pub fn ignore_streams(&mut self) {
+        self.driver.machine.ignore_streams();
+    }
+
+    /// Undoes the operation so that dead nodes can be removed. Unlike [`Cancel::Undo`](super::Cancel::Undo), this leaves nodes marked that are down.
+    pub fn give_way(&mut self) {
+        self.driver.machine.give_way();
+    }
+
+    /// Makes a repair await `undo` after its preflight has passed, and before its first step. `undo` must make `others`
+    /// [give way](Purpose::GiveWay). A repair that is refused leaves them alone.
+    #[doc(hidden)]
+    pub fn displace(&mut self, others: Vec<Ledger>, undo: BoxFuture<'static, Vec<String>>) {
+        self.driver.machine.displace(others);
+        self.driver.make_way = Mutex::new(Some(undo));
+    }
+
+    /// Returns the durable state.
+    pub fn ledger(&self) -> &Ledger {
+        self.driver.machine.ledger()
+    }
+
+    /// Subscribes to the progress events from now on.
+    pub fn events(&mut self) -> EventStream {
+        let (sender, receiver) = mpsc::unbounded();
+        self.driver.listeners.push(sender);
+        EventStream(receiver)
+    }
+
+    /// Returns a handle that stops, undoes or suspends the operation.
+    pub fn canceller(&self) -> Canceller {
+        self.driver.canceller.clone()
+    }
+
+    /// Returns `true` while a node is marked and ranges may still drop replicas. The operation protects their
+    /// quorum during that time.
+    ///
+    /// Keep running it instead of dropping it. To stop, [cancel](Canceller::cancel) it and await its end.
+    pub fn must_not_be_left(&self) -> bool {
+        self.driver.machine.is_guarding()
+    }
+
+    /// Runs the operation until it ends or stops.
+    pub async fn run(&mut self) -> End {
+        loop {
+            if let Advance::Ended(end) = self.advance(Duration::MAX).await {
+                return end;
+            }
+        }
+    }
+
+    /// Does work for about `budget`, so that one loop can hold many operations. An action or a hook that the
+    /// operation waits for is finished even if that takes longer; each has its own deadline.
+    ///
+    /// If a port panics, the operation stops with [`StopReason::Panicked`](super::StopReason::Panicked).
+    pub async fn advance(&mut self, budget: Duration) -> Advance {
+        self.driver.advance(budget).await
+    }
+}
+
+fn list(violations: &[Violation]) -> String {
+    violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}
+
+/// Describes the end of an operation that cannot be resumed.
+fn describe_final_end(end: &End) -> String {
+    match end {
+        End::Done(_) => "it is done".to_owned(),
+        End::Undone(_) => "it was undone".to_owned(),
+        End::Stopped(stopped) => format!("{}; make a new plan", stopped.message),
+    }
+}
+
+fn validate(plan: &Plan) -> Result<(), ExecuteError> {
+    let mut violations = check(plan, None);
+    violations.retain(|violation| !LEFT_TO_THE_CALLER.contains(&violation.rule));
+    if violations.is_empty() {
+        Ok(())
+    } else {
+        Err(ExecuteError::Unsound { plan: plan.id.clone(), violations })
+    }
+}
+
+async fn take_lock(ports: &Ports, plan: &Plan) -> Result<Box<dyn LockGuard>, ExecuteError> {
+    let label = Operation::lock_label(plan);
+    let is_repair = plan.request.operation.is_gone();
+    let lock = if is_repair { ports.lock.acquire_for_repair(&label) } else { ports.lock.acquire(&label) };
+    lock.await.map_err(ExecuteError::Lock)
+}
