@@ -11,7 +11,7 @@ use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::World;
 
 use crate::action::{Feature, Flag, Setup};
-use crate::nodes::Node;
+use crate::nodes::{Node, is_marked};
 use crate::probe::Tracked;
 
 /// Balancing counts as switched off above this value of [`REBALANCE_THRESHOLD`].
@@ -25,7 +25,14 @@ pub(crate) fn why_forbidden(
     operation: &Tracked,
     range: &RangeRow,
 ) -> Option<&'static str> {
-    let step = operation.step();
+    // The guard runs ahead of a journal that fails.
+    let mut step = operation.step();
+    if let Some(Step::Mark { nodes: leaving }) = step
+        && leaving.iter().all(|node| is_marked(world, *node))
+    {
+        step = operation.ledger.plan.steps.get(operation.ledger.cursor + 1);
+    }
+
     if range.kind == RangeKind::TimeSeries {
         if setup.has(Feature::OldRelease) {
             return Some("this release may keep the rows of an interrupted copy");
