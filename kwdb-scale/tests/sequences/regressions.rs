@@ -34,6 +34,7 @@ pub(crate) fn all() -> Vec<Case> {
         setting_of_a_crashed_resume_is_switched_off_for_good,
         host_to_be_cleared_has_a_newer_node_that_is_down,
         other_operator_removes_our_node_and_leaves_another_drained,
+        member_is_down_when_nothing_can_be_recommissioned,
     ]
 }
 
@@ -960,6 +961,44 @@ fn other_operator_removes_our_node_and_leaves_another_drained() -> Sequence {
             Turn(Alice),
             Tell(1, Resume, Interrupted(AfterActs(4), Shutdown)),
             Wait(20),
+        ],
+    }
+}
+
+fn member_is_down_when_nothing_can_be_recommissioned() -> Sequence {
+    Sequence {
+        setup: Setup { seed: 290, members: 6, features: vec![OddRate, BalancingOff, RepairKeepsAddress] },
+        actions: vec![
+            Turn(Bob),
+            Inject(DecommissionByHand(NodeId(1))),
+            Wait(900),
+            Turn(Bob),
+            RestartInTurn(vec![NodeId(2), NodeId(3), NodeId(4), NodeId(5), NodeId(6)]),
+            Wait(120),
+            Turn(Alice),
+            Plan(
+                Remove(vec![NodeId(1)]),
+                vec![AwaitBalance, BatchOfOne, Delete, ServerPace, RedistributionOff, RateMiB(64)],
+            ),
+            Wait(5),
+            Start(Interrupted(AfterActs(2), LockIsLost)),
+            Wait(900),
+            Turn(Alice),
+            Tell(0, Pause, Interrupted(InRecord { after: 0, is_stored: false }, Crash)),
+            Wait(900),
+            Turn(Alice),
+            Inject(Dies(NodeId(2))),
+            Wait(20),
+            Turn(Bob),
+            Plan(Remove(vec![NodeId(2)]), vec![BatchOfOne, IgnoreStreams, Delete, ServerPace, Gone]),
+            Wait(5),
+            Start(Undisturbed),
+            Wait(40),
+            Turn(Alice),
+            Inject(Dies(NodeId(6))),
+            Wait(40),
+            Turn(Alice),
+            Tell(0, Resume, Undisturbed),
         ],
     }
 }

@@ -198,14 +198,15 @@ fn watch(ctx: &mut Ctx<'_>, guard: &mut Guard, nodes: &[NodeId]) -> Option<Verdi
     let lost = troubles.iter().find(|(node, _)| unproven.contains_key(node) && !is_up(ctx, *node));
     let is_proven = unproven.is_empty();
     guard.unproven = Some(unproven);
-    match (lost, is_proven) {
-        (Some((_, why)), _) => take_back(ctx, guard, nodes, why),
-        (None, true) => {
-            guard.is_over = true;
-            None
-        }
-        (None, false) => None,
-    }
+    let Some((_, why)) = lost else {
+        guard.is_over = is_proven;
+        return None;
+    };
+
+    // If no leaving node can return either, waiting for the lost member's heartbeat protects nothing.
+    let verdict = take_back(ctx, guard, nodes, why);
+    guard.is_over = verdict.is_none();
+    verdict
 }
 
 fn trouble(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
