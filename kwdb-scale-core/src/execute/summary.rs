@@ -4,13 +4,13 @@ use super::state::State;
 use super::steps::names::name;
 use super::work::Work;
 use crate::hook::Hook;
-use crate::journal::{Ledger, StopReason};
+use crate::journal::{Certification, End, Ledger, StopReason, Stopped};
 use crate::plan::Step;
 
 impl Ledger {
     /// Describes the progress and the changes of an operation that stopped for `reason`, one fact a line.
     ///
-    /// The [evidence](super::Stopped::evidence) of a stop includes these lines.
+    /// The [evidence](Stopped::evidence) of a stop includes these lines.
     pub fn standing(&self, reason: StopReason) -> Vec<String> {
         let steps = self.plan.steps.len();
         let mut lines = vec![format!("{} of {steps} steps done", self.cursor.min(steps))];
@@ -72,17 +72,32 @@ impl Ledger {
     }
 }
 
+/// Adds the changes of an operation to the evidence of its stop, unless it leaves none behind.
+pub(super) fn with_evidence(state: &State, mut stopped: Stopped) -> End {
+    if !stopped.reason.is_final() {
+        stopped.evidence.extend(state.ledger.standing(stopped.reason));
+        stopped.evidence.extend(describe_certificates(state));
+    }
+    End::Stopped(stopped)
+}
+
 /// Describes the certificates that an undo would restore.
-pub(super) fn certificates(state: &State) -> impl Iterator<Item = String> {
+fn describe_certificates(state: &State) -> Vec<String> {
     let unchanged = match (state.step_at_hand(), &state.work) {
         (Some(Step::Certify { host, .. }), Work::Certify(work)) if work.is_unchanged => Some(host),
         _ => None,
     };
-    let hosts = state.ledger.restorable_certificates().map(|certification| &certification.host);
-    hosts.filter(|host| state.ledger.left_archives().all(|left| left.host != **host)).map(move |host| {
-        match unchanged == Some(host) {
-            true => format!("the certificates of host {host} are unchanged"),
-            false => format!("the certificates of host {host} may have been replaced; an undo restores them"),
+
+    let mut lines = Vec::new();
+    for Certification { host, .. } in state.ledger.restorable_certificates() {
+        if state.ledger.left_archives().any(|left| left.host == *host) {
+            continue;
         }
-    })
+        lines.push(if unchanged == Some(host) {
+            format!("the certificates of host {host} are unchanged")
+        } else {
+            format!("the certificates of host {host} may have been replaced; an undo restores them")
+        });
+    }
+    lines
 }

@@ -10,7 +10,8 @@ use super::transition::Transition;
 use super::{HookState, Machine, Turn};
 use crate::execute::event::{Effect, Event, Looked, Order, Progress};
 use crate::execute::state::Stage;
-use crate::journal::{ActResult, End, StopReason, Stopped};
+use crate::execute::summary;
+use crate::journal::{ActResult, StopReason, Stopped};
 use crate::ports::{PortError, PortErrorKind};
 use crate::time::later;
 
@@ -172,9 +173,11 @@ impl Machine {
     }
 
     /// Ends the run without a record.
-    fn abort(&mut self, mut stopped: Stopped) {
-        stopped.evidence = self.state.ledger.standing(stopped.reason);
-        let end = End::Stopped(stopped);
+    fn abort(&mut self, stopped: Stopped) {
+        if let Some(ledger) = self.ledger_before_action.take() {
+            self.state.ledger = ledger;
+        }
+        let end = summary::with_evidence(&self.state, stopped);
 
         self.effects = [Effect::Notify(Progress::Ended { end: end.clone() })].into();
         self.state.ledger.ended = Some(end);

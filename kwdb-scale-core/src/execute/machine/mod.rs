@@ -21,7 +21,7 @@ use super::ending::Course;
 use super::event::{Effect, Event, Looked, Nudged, Order};
 use super::state::{Stage, State};
 use super::steps::guard;
-use crate::journal::{Ledger, Record};
+use crate::journal::{Act, Ledger, Record};
 use crate::observation::Observation;
 use crate::plan::{Plan, Step};
 use crate::topology::RangeId;
@@ -46,6 +46,8 @@ pub(super) struct Machine {
     nudged: Vec<(RangeId, Nudged)>,
     /// The state of the first hook in the queue of the run.
     hook: HookState,
+    /// The ledger without the action that is queued. A run that ends before the action must not report it.
+    ledger_before_action: Option<Ledger>,
     is_lease_extended: bool,
     /// The operations that block this repair have yet to be undone.
     must_make_way: bool,
@@ -99,6 +101,7 @@ impl Machine {
             sleep: None,
             nudged: Vec::new(),
             hook: HookState::NotStarted,
+            ledger_before_action: None,
             is_lease_extended: false,
             must_make_way: false,
         }
@@ -161,9 +164,16 @@ impl Machine {
         !self.state.run.hooks.is_empty() && self.hook == HookState::NotStarted
     }
 
+    fn queued_action(&self) -> Option<&Act> {
+        self.effects.iter().find_map(|effect| match effect {
+            Effect::Act(order) => Some(&order.act),
+            _ => None,
+        })
+    }
+
     fn urgency(&self) -> Urgency {
-        match self.effects.iter().find(|effect| matches!(effect, Effect::Act(_))) {
-            Some(Effect::Act(order)) => Urgency::of_action(&self.state, &order.act),
+        match self.queued_action() {
+            Some(act) => Urgency::of_action(&self.state, act),
             _ if self.is_guarding() && !self.is_hook_due() => Urgency::GuardPolls,
             _ => Urgency::Normal,
         }

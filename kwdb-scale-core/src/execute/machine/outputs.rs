@@ -20,7 +20,7 @@ impl Machine {
             Turn::Sync | Turn::Extend(_) => None,
             Turn::Release => self.release(),
             Turn::Decide => self.decide(at),
-            Turn::Act(order) => Some(Output::Effect(Effect::Act(order))),
+            Turn::Act(order) => Some(self.begin_action(order)),
             Turn::Close => self.close(),
         };
         output.unwrap_or_else(|| Output::Sync { patience: self.urgency().patience() })
@@ -65,12 +65,17 @@ impl Machine {
     fn release_action(&mut self, order: Box<Order>) -> Option<Output> {
         // A recommission may outlast the lease: it protects quorums, and cannot harm another operation.
         if matches!(order.act, Act::Recommission { .. }) {
-            return Some(Output::Effect(Effect::Act(order)));
+            return Some(self.begin_action(order));
         }
 
         let length = order.time_limit();
         self.turn = Turn::Extend(order);
         Some(Output::ExtendLease(length))
+    }
+
+    fn begin_action(&mut self, order: Box<Order>) -> Output {
+        self.ledger_before_action = None;
+        Output::Effect(Effect::Act(order))
     }
 
     /// Tends the hooks, or else evaluates the last answer, or else waits.
@@ -88,11 +93,8 @@ impl Machine {
             return None;
         }
 
-        if let Some(mut answer) = self.answer.take() {
-            if let Event::Looked(looked) = &mut answer {
-                looked.nudged = mem::take(&mut self.nudged);
-            }
-            self.transition(at).handle(answer);
+        if let Some(answer) = self.answer.take() {
+            self.evaluate(at, answer);
             return None;
         }
 
@@ -102,6 +104,16 @@ impl Machine {
             Some(sleep) => Output::Effect(sleep.clone()),
             None => Output::Yield,
         })
+    }
+
+    fn evaluate(&mut self, at: Timestamp, mut answer: Event) {
+        if let Event::Looked(looked) = &mut answer {
+            looked.nudged = mem::take(&mut self.nudged);
+        }
+
+        let before = self.state.ledger.clone();
+        self.transition(at).handle(answer);
+        self.ledger_before_action = self.queued_action().is_some().then_some(before);
     }
 
     fn close(&mut self) -> Option<Output> {

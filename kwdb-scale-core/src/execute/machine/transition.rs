@@ -463,7 +463,7 @@ impl Transition<'_> {
         if self.state.ledger.yielded_to.is_empty() {
             self.end(End::Undone(notes));
         } else {
-            self.end(End::Stopped(verdict::yielded(self.state, notes)));
+            self.stop(verdict::yielded(self.state, notes));
         }
     }
 
@@ -481,12 +481,8 @@ impl Transition<'_> {
         self.end(End::Done(notes));
     }
 
-    pub(super) fn stop(&mut self, mut stopped: Stopped) {
-        if !stopped.reason.is_final() {
-            stopped.evidence.extend(self.state.ledger.standing(stopped.reason));
-            stopped.evidence.extend(summary::certificates(self.state));
-        }
-        self.end(End::Stopped(stopped));
+    pub(super) fn stop(&mut self, stopped: Stopped) {
+        self.end(summary::with_evidence(self.state, stopped));
     }
 
     fn end(&mut self, end: End) {
