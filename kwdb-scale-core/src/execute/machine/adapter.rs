@@ -12,6 +12,8 @@ use crate::execute::state::State;
 /// `at` is the current time on the caller's clock. Perform the effects in order. If the last one is a poll,
 /// an action or a sleep, pass its result as the next event. The operation has ended when
 /// [`Ledger::ended`](crate::journal::Ledger::ended) is set.
+///
+/// No effect can run a hook, so each hook of the plan fails.
 pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) {
     let mut machine = Machine::with_state(state.clone());
     machine.handle(at, Input::Event(event));
@@ -24,11 +26,7 @@ pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) 
                 effects.push(last);
                 break;
             }
-            Output::AwaitHook => {
-                effects.extend(machine.sleep.take());
-                break;
-            }
-            Output::End(_) => break,
+            Output::AwaitHook | Output::End(_) => break,
 
             // The caller holds the lock, and stops if a record fails.
             Output::Sync { .. } => {
@@ -40,7 +38,11 @@ pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) 
                 machine.handle(at, Input::Lease(Ok(0)));
             }
             Output::Yield => machine.handle(at, Input::Event(Event::Woke)),
-            Output::StartHook(..) | Output::Listen | Output::ShortenLease | Output::MakeWay => {}
+            Output::StartHook(..) => {
+                let error = "execute::step cannot run hooks; use execute::Operation, or plan without hooks";
+                machine.handle(at, Input::HookEnded(Err(error.to_owned())));
+            }
+            Output::Listen | Output::ShortenLease | Output::MakeWay => {}
         }
     }
     (machine.state, effects)
