@@ -95,8 +95,12 @@ impl Fence {
         self.is_stale
     }
 
+    pub(super) fn is_expired(&self) -> bool {
+        self.expired_since.is_some()
+    }
+
     pub(super) fn begin_poll(&mut self) {
-        self.is_stale = self.expired_since.is_some();
+        self.is_stale = self.is_expired();
     }
 
     pub(super) fn check_journal(&self, urgency: Urgency) -> Result<(), Failure> {

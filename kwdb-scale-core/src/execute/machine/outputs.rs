@@ -4,6 +4,7 @@ use std::mem;
 
 use jiff::Timestamp;
 
+use super::fence::Urgency;
 use super::io::{JournalState, Output};
 use super::{HookState, Machine, Turn};
 use crate::execute::event::{Effect, Event, Look, Order};
@@ -30,7 +31,7 @@ impl Machine {
     fn release(&mut self) -> Option<Output> {
         match self.effects.pop_front() {
             Some(Effect::Look(look)) => Some(self.release_poll(look)),
-            Some(Effect::Act(order)) => self.release_action(order),
+            Some(Effect::Act(order)) => Some(self.release_action(order)),
             Some(record @ Effect::Record(_)) => {
                 self.fence.journal = JournalState::Behind;
                 Some(Output::Effect(record))
@@ -62,15 +63,16 @@ impl Machine {
         Output::Effect(Effect::Look(look))
     }
 
-    fn release_action(&mut self, order: Box<Order>) -> Option<Output> {
-        // A recommission may outlast the lease: it protects quorums, and cannot harm another operation.
-        if matches!(order.act, Act::Recommission { .. }) {
-            return Some(self.begin_action(order));
+    fn release_action(&mut self, order: Box<Order>) -> Output {
+        // A recommission may outlast the lease, because it cannot harm another operation.
+        let needs_no_extension = matches!(order.act, Act::Recommission { .. }) && !self.fence.is_stale();
+        if needs_no_extension || Urgency::of_action(&self.state, &order.act) == Urgency::GuardActs {
+            return self.begin_action(order);
         }
 
         let length = order.time_limit();
         self.turn = Turn::Extend(order);
-        Some(Output::ExtendLease(length))
+        Output::ExtendLease(length)
     }
 
     fn begin_action(&mut self, order: Box<Order>) -> Output {
@@ -80,7 +82,7 @@ impl Machine {
 
     /// Tends the hooks, or else evaluates the last answer, or else waits.
     fn decide(&mut self, at: Timestamp) -> Option<Output> {
-        if self.is_hook_due() {
+        if self.is_hook_due() && !self.fence.is_expired() {
             let &(hook, node) = self.state.run.hooks.first()?;
             self.hook = HookState::Running;
             return Some(Output::StartHook(hook, node));
@@ -100,7 +102,7 @@ impl Machine {
 
         Some(match &self.sleep {
             // Do not sleep on the clock: a virtual one would race ahead of a hook that takes real time.
-            Some(_) if self.state.run.awaits_hook => Output::AwaitHook,
+            Some(_) if self.state.run.awaits_hook && self.hook == HookState::Running => Output::AwaitHook,
             Some(sleep) => Output::Effect(sleep.clone()),
             None => Output::Yield,
         })
