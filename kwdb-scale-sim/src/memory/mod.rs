@@ -29,6 +29,7 @@ mod certificates;
 mod fault;
 mod ports;
 mod record;
+mod store;
 mod transport;
 mod world;
 
@@ -36,5 +37,6 @@ pub use certificates::SimCertificates;
 pub use fault::{Call, Edit, Fault, Faulty, Which};
 pub use ports::{SimClock, SimControl, SimFacts, SimLifecycle, SimSettings};
 pub use record::{MemJournal, MemJournals, MemLock};
+pub use store::MemStore;
 pub use transport::SimTransport;
 pub use world::{SimHost, World};

@@ -7,7 +7,7 @@ use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost, Security, StoreSpec};
 use kwdb_scale_core::ports::{DecommissionControl, Gateway, NodeLifecycle};
 use kwdb_scale_core::topology::{Address, NodeId, StartMode};
 use kwdb_scale_sim::contract::{self, ControlFixture, FactsFixture, LifecycleFixture, TransportFixture};
-use kwdb_scale_sim::memory::{MemJournal, MemLock, SimHost, SimTransport, World};
+use kwdb_scale_sim::memory::{MemJournal, MemLock, MemStore, SimHost, SimTransport, World};
 use kwdb_scale_sim::model::Config;
 use kwdb_scale_sim::transport_contract;
 
@@ -160,6 +160,8 @@ async fn journal_lock_and_clocks_meet_their_contracts() {
     contract::journal_reopened(&journal.clone()).await;
     let lock = MemLock::default();
     contract::operation_lock(&lock, &lock.clone()).await;
+    let store = MemStore::new(&World::started(1));
+    contract::shared_store(&store, &store.connect()).await;
     contract::clock(&World::started(1).clock()).await;
     contract::clock(&contract::WallClock::default()).await;
 }

@@ -12,8 +12,9 @@ use futures_util::future::join;
 use jiff::Timestamp;
 use kwdb_scale_core::execute::{Cancel, Canceller, Ledger};
 use kwdb_scale_core::ports::{PortError, PortErrorKind, SharedStore};
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::error::{Error, ErrorReason};
 
@@ -46,6 +47,7 @@ pub(super) fn forget(directory: &Path) -> bool {
 pub(super) async fn listen(
     directory: Option<&Path>,
     store: Option<&dyn SharedStore>,
+    ask_store_now: &Notify,
     canceller: &Canceller,
 ) -> Infallible {
     let local = async {
@@ -59,7 +61,7 @@ pub(super) async fn listen(
     let remote = async {
         let Some(store) = store else { return };
         while !matches!(store.is_pause_requested().await, Ok(true)) {
-            sleep(STORE_POLL).await;
+            let _ = timeout(STORE_POLL, ask_store_now.notified()).await;
         }
         canceller.suspend_at(Timestamp::MIN);
     };

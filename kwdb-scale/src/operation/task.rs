@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use jiff::SignedDuration;
-use kwdb_scale_core::execute::{Advance, End, Operation, Progress};
+use kwdb_scale_core::execute::{Advance, End, EventStream, Operation, Progress};
 use kwdb_scale_core::ports::{Clock, SharedStore};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use super::lock::HeldLock;
@@ -20,6 +20,8 @@ use crate::progress::Shared;
 const SLICE: Duration = Duration::from_millis(200);
 /// The longest wait for the last write to the event log, in case the disk hangs.
 const LAST_WRITE: Duration = Duration::from_secs(1);
+/// The longest time on the operation's clock between two polls of the store for a request to pause.
+const LATEST_STORE_POLL: SignedDuration = SignedDuration::from_secs(2);
 
 pub(super) struct Task {
     pub(super) operation: Operation,
@@ -36,61 +38,97 @@ pub(super) struct Task {
 
 impl Task {
     /// Publishes `notes`, runs the operation, and sends its end to `ended`.
-    pub(super) async fn drive(self, notes: Vec<String>, ended: watch::Sender<Option<End>>) {
-        let Self { mut operation, lock, clock, shared, directory, store, local_log, shared_log } = self;
+    pub(super) async fn drive(mut self, notes: Vec<String>, ended: watch::Sender<Option<End>>) {
         for text in notes {
-            shared.publish(clock.now(), Progress::Note { text });
+            self.publish(Progress::Note { text });
         }
-        let mut events = operation.events();
+
+        let shared = self.shared.clone();
+        let directory = self.directory.take();
+        let store = self.store.take();
+        let ask_store_now = Notify::new();
+        let listening =
+            pause_request::listen(directory.as_deref(), store.as_deref(), &ask_store_now, &shared.canceller);
+
+        let end = tokio::select! {
+            biased;
+            never = listening => match never {},
+            end = self.run(&ask_store_now) => end,
+        };
+        self.close(&end).await;
+        let _ = ended.send(Some(end));
+    }
+
+    async fn run(&mut self, ask_store_now: &Notify) -> End {
+        let mut events = self.operation.events();
         let mut budget = SLICE;
-        let mut listening =
-            pin!(pause_request::listen(directory.as_deref(), store.as_deref(), &shared.canceller));
-        let end = loop {
-            let advance = {
-                let mut advancing = pin!(operation.advance(budget));
-                loop {
-                    tokio::select! {
-                        biased;
-                        Some(progress) = events.next() => shared.publish(clock.now(), progress),
-                        never = &mut listening => match never {},
-                        advance = &mut advancing => break advance,
-                    }
-                }
-            };
-            while let Some(Some(progress)) = events.next().now_or_never() {
-                shared.publish(clock.now(), progress);
-            }
-            shared.live().ledger = Arc::new(operation.ledger().clone());
-            budget = match advance {
-                Advance::Ended(end) => break end,
+        let mut store_asked_at = self.clock.now();
+
+        loop {
+            budget = match self.advance(budget, &mut events).await {
+                Advance::Ended(end) => return end,
                 Advance::Progress => SLICE,
                 // The executor sleeps within `advance`, and wakes early if it is asked to stop.
                 Advance::Waiting { until, .. } => {
-                    let wait = until.duration_since(clock.now()).max(SignedDuration::ZERO);
+                    let wait = until.duration_since(self.clock.now()).max(SignedDuration::ZERO);
                     wait.unsigned_abs().saturating_add(SLICE)
                 }
             };
-            // Sleeping on a simulated clock never yields, so yield here.
+
+            // A simulated clock outruns tokio's timers, and sleeping on it never yields.
+            if self.clock.now().duration_since(store_asked_at) >= LATEST_STORE_POLL {
+                store_asked_at = self.clock.now();
+                ask_store_now.notify_one();
+            }
             tokio::task::yield_now().await;
+        }
+    }
+
+    /// Advances the operation, and publishes its events and its ledger.
+    async fn advance(&mut self, budget: Duration, events: &mut EventStream) -> Advance {
+        let advance = {
+            let mut advancing = pin!(self.operation.advance(budget));
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(progress) = events.next() => self.shared.publish(self.clock.now(), progress),
+                    advance = &mut advancing => break advance,
+                }
+            }
         };
-        if shared.live().snapshot.end.is_none() {
-            shared.publish(clock.now(), Progress::Ended { end: end.clone() });
+
+        while let Some(Some(progress)) = events.next().now_or_never() {
+            self.publish(progress);
+        }
+        self.shared.live().ledger = Arc::new(self.operation.ledger().clone());
+        advance
+    }
+
+    /// Completes the event logs and releases the lock, so that the caller may start another operation at once.
+    async fn close(self, end: &End) {
+        if self.shared.live().snapshot.end.is_none() {
+            self.publish(Progress::Ended { end: end.clone() });
         }
         let snapshot = {
-            let mut live = shared.live();
+            let mut live = self.shared.live();
             live.listeners.clear();
             live.recorders.clear();
             live.snapshot.clone()
         };
+
         // The store accepts events only from the holder of the lock.
-        finish(shared_log).await;
-        // Release the lock before reporting the end, because the caller may start another operation at once.
-        lock.unlock().await;
-        drop((operation, lock));
+        finish(self.shared_log).await;
+        self.lock.unlock().await;
+        drop(self.operation);
+        drop(self.lock);
+
         let took = snapshot.duration().map(|took| took.as_secs());
         tracing::info!(operation = %snapshot.id, ended = ?snapshot.ended, seconds = took, "{snapshot}");
-        finish(local_log).await;
-        let _ = ended.send(Some(end));
+        finish(self.local_log).await;
+    }
+
+    fn publish(&self, progress: Progress) {
+        self.shared.publish(self.clock.now(), progress);
     }
 }
 

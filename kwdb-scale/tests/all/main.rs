@@ -16,6 +16,7 @@ mod lock;
 mod ok_to_stop;
 mod outage;
 mod preflight;
+mod replicas;
 mod review;
 mod series;
 mod series_bytes;

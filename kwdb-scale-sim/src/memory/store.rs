@@ -1,0 +1,359 @@
+//! A shared store in memory.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use jiff::Timestamp;
+use kwdb_scale_core::execute::JournalRecord;
+use kwdb_scale_core::ports::{
+    Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind, SharedStore,
+};
+
+use super::world::World;
+
+const LEASE: Duration = Duration::from_secs(20);
+const EVENTS_KEPT: usize = 1000;
+
+/// A [`SharedStore`] in memory, for testing the replicas of a service. It can be made to fail.
+///
+/// Give each replica a handle from [`connect`](Self::connect). Clones stand for the same machine.
+///
+/// The lock is a lease of 20 s in the world's time. It counts as renewed whenever its holder can reach the
+/// store. Calls to a store that cannot be reached fail at once.
+///
+/// ```
+/// use kwdb_scale_sim::memory::{MemStore, World};
+/// use std::time::Duration;
+///
+/// let world = World::started(4);
+/// let store = MemStore::new(&world);
+/// let replica = store.connect();
+///
+/// let soon = world.now() + Duration::from_secs(30);
+/// store.fail_during(soon..soon + Duration::from_secs(60));
+/// ```
+#[derive(Clone, Debug)]
+pub struct MemStore {
+    world: World,
+    data: Arc<Mutex<Data>>,
+    machine: Machine,
+}
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Machine(u32);
+
+#[derive(Debug, Default)]
+struct Data {
+    machines: u32,
+    /// The times at which one machine, or all, cannot reach the store. Sorted by their start.
+    outages: Vec<(Option<Machine>, Range<Timestamp>)>,
+    holder: Option<Holder>,
+    tokens: u64,
+    /// The token and the label of each machine that has a guard, even if that has lost the lock.
+    claims: BTreeMap<Machine, (u64, String)>,
+    journals: BTreeMap<String, Vec<JournalRecord>>,
+    events: VecDeque<(u64, String)>,
+}
+
+#[derive(Debug)]
+struct Holder {
+    machine: Machine,
+    token: u64,
+    label: String,
+    extended_until: Timestamp,
+    /// The time of the last renewal, if the guard is gone and could not release the lock.
+    abandoned_at: Option<Timestamp>,
+    has_events: bool,
+    is_asked_to_pause: bool,
+}
+
+impl MemStore {
+    /// Creates an empty store that follows the clock of `world`.
+    pub fn new(world: &World) -> Self {
+        Self { world: world.clone(), data: Arc::default(), machine: Machine(0) }
+    }
+
+    /// Returns the handle of another machine on the same store.
+    #[must_use]
+    pub fn connect(&self) -> Self {
+        let mut data = self.data();
+        data.machines += 1;
+        Self { machine: Machine(data.machines), ..self.clone() }
+    }
+
+    /// Makes the store fail for all machines during `time`, as in a failover.
+    pub fn fail_during(&self, time: Range<Timestamp>) {
+        self.data().add_outage(None, time);
+    }
+
+    /// Cuts this machine off from the store during `time`. After 20 s another one can take its lock.
+    pub fn cut_off_during(&self, time: Range<Timestamp>) {
+        self.data().add_outage(Some(self.machine), time);
+    }
+
+    fn data(&self) -> MutexGuard<'_, Data> {
+        self.data.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn reach(&self) -> Result<MutexGuard<'_, Data>, PortError> {
+        let now = self.world.now();
+        let data = self.data();
+        match data.cut_off_since(self.machine, now) {
+            Some(_) => Err(PortError::new(PortErrorKind::Unreachable, "the simulated store does not answer")),
+            None => Ok(data),
+        }
+    }
+
+    fn take_lock(&self, label: &str, is_repair: bool) -> Result<Box<dyn LockGuard>, PortError> {
+        let now = self.world.now();
+        let mut data = self.reach()?;
+
+        if let Some((_, label)) = data.claims.get(&self.machine) {
+            return Err(busy(label));
+        }
+        if let Some(holder) = &data.holder
+            && holder.machine != self.machine
+            && (data.is_renewed(holder, now) || !is_repair && now < holder.extended_until)
+        {
+            return Err(busy(&holder.label));
+        }
+
+        data.tokens += 1;
+        let token = data.tokens;
+        let label = label.replace(char::is_control, " ");
+        data.claims.insert(self.machine, (token, label.clone()));
+        data.holder = Some(Holder {
+            machine: self.machine,
+            token,
+            label,
+            extended_until: now,
+            abandoned_at: None,
+            has_events: false,
+            is_asked_to_pause: false,
+        });
+        Ok(Box::new(Guard { store: self.clone(), token, since: now }))
+    }
+}
+
+impl Data {
+    fn add_outage(&mut self, machine: Option<Machine>, time: Range<Timestamp>) {
+        self.outages.push((machine, time));
+        self.outages.sort_by_key(|(_, time)| time.start);
+    }
+
+    /// Returns the times at which a machine cannot reach the store. Those that overlap are merged.
+    fn outages_of(&self, machine: Machine) -> Vec<Range<Timestamp>> {
+        let mut merged: Vec<Range<Timestamp>> = Vec::new();
+        for (_, time) in self.outages.iter().filter(|(only, _)| only.is_none_or(|only| only == machine)) {
+            match merged.last_mut() {
+                Some(last) if time.start <= last.end => last.end = last.end.max(time.end),
+                _ => merged.push(time.clone()),
+            }
+        }
+        merged
+    }
+
+    fn cut_off_since(&self, machine: Machine, now: Timestamp) -> Option<Timestamp> {
+        self.outages_of(machine).iter().find(|time| time.contains(&now)).map(|time| time.start)
+    }
+
+    fn renewed_until(&self, holder: &Holder, now: Timestamp) -> Timestamp {
+        holder.abandoned_at.or(self.cut_off_since(holder.machine, now)).unwrap_or(now) + LEASE
+    }
+
+    fn is_renewed(&self, holder: &Holder, now: Timestamp) -> bool {
+        now < self.renewed_until(holder, now)
+    }
+
+    fn live_holder(&self, now: Timestamp) -> Option<&Holder> {
+        self.holder.as_ref().filter(|holder| self.is_renewed(holder, now))
+    }
+
+    fn held_with(&mut self, token: u64) -> Result<&mut Holder, PortError> {
+        let holder = self.holder.as_mut().filter(|holder| holder.token == token);
+        holder.ok_or_else(|| PortError::new(PortErrorKind::Denied, "another process has taken over the lock"))
+    }
+
+    fn held_by(&mut self, machine: Machine) -> Result<&mut Holder, PortError> {
+        match self.claims.get(&machine) {
+            Some(&(token, _)) => self.held_with(token),
+            None => {
+                Err(PortError::new(PortErrorKind::Denied, "only the holder of the store's lock may write"))
+            }
+        }
+    }
+}
+
+fn busy(label: &str) -> PortError {
+    PortError::new(
+        PortErrorKind::Denied,
+        format!("another operation runs: the store's lock is held by {label}"),
+    )
+}
+
+#[async_trait]
+impl OperationLock for MemStore {
+    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        self.take_lock(label, false)
+    }
+
+    async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        self.take_lock(label, true)
+    }
+
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        let now = self.world.now();
+        Ok(self.reach()?.live_holder(now).map(|holder| busy(&holder.label).to_string()))
+    }
+}
+
+#[derive(Debug)]
+struct Guard {
+    store: MemStore,
+    token: u64,
+    since: Timestamp,
+}
+
+impl Guard {
+    fn give_up(&self) {
+        let now = self.store.world.now();
+        let mut data = self.store.data();
+        data.claims.retain(|_, (token, _)| *token != self.token);
+
+        let cut_off_since = data.cut_off_since(self.store.machine, now);
+        match data.held_with(self.token) {
+            Ok(holder) if cut_off_since.is_some() => holder.abandoned_at = cut_off_since,
+            Ok(_) => data.holder = None,
+            Err(_) => {}
+        }
+    }
+}
+
+#[async_trait]
+impl LockGuard for Guard {
+    fn held_until(&self) -> Option<Timestamp> {
+        let now = self.store.world.now();
+        let data = self.store.data();
+        Some(match &data.holder {
+            Some(holder) if holder.token == self.token => {
+                data.renewed_until(holder, now).max(holder.extended_until)
+            }
+            _ => Timestamp::MIN,
+        })
+    }
+
+    async fn extend(&self, length: Duration) -> Result<(), PortError> {
+        let until = self.store.world.now().checked_add(length).unwrap_or(Timestamp::MAX);
+        self.store.reach()?.held_with(self.token)?.extended_until = until;
+        Ok(())
+    }
+
+    fn shorten(&self) {
+        if let Ok(holder) = self.store.data().held_with(self.token) {
+            holder.extended_until = Timestamp::MIN;
+        }
+    }
+
+    fn lapses(&self) -> Result<u32, PortError> {
+        let now = self.store.world.now();
+        let mut data = self.store.data();
+
+        // A machine that is cut off cannot learn that it was replaced.
+        if data.cut_off_since(self.store.machine, now).is_some_and(|since| since + LEASE <= now) {
+            let message = "the lease of the simulated store has expired, and cannot be renewed";
+            return Err(PortError::new(PortErrorKind::Unreachable, message));
+        }
+        data.held_with(self.token)?;
+
+        let mut lapses = data.outages_of(self.store.machine);
+        lapses.retain(|time| self.since < time.end && time.end <= now && time.start + LEASE <= time.end);
+        Ok(lapses.len() as u32)
+    }
+
+    async fn release(&self) -> Result<(), PortError> {
+        self.give_up();
+        self.store.reach().map(drop)
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        self.give_up();
+    }
+}
+
+#[async_trait]
+impl Journals for MemStore {
+    async fn list(&self) -> Result<Vec<String>, PortError> {
+        Ok(self.reach()?.journals.keys().cloned().collect())
+    }
+
+    async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
+        Ok(Arc::new(StoredJournal { store: self.clone(), id: id.to_owned() }))
+    }
+}
+
+#[derive(Debug)]
+struct StoredJournal {
+    store: MemStore,
+    id: String,
+}
+
+#[async_trait]
+impl Journal for StoredJournal {
+    async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
+        let mut data = self.store.reach()?;
+        data.held_by(self.store.machine)?;
+
+        let records = data.journals.entry(self.id.clone()).or_default();
+        if record.seq == records.len() as u64 + 1 {
+            records.push(record.clone());
+        } else if !records.contains(record) {
+            let message =
+                format!("record {} does not follow the last one of journal {}", record.seq, self.id);
+            return Err(PortError::new(PortErrorKind::Config, message));
+        }
+        Ok(())
+    }
+
+    async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
+        Ok(self.store.reach()?.journals.get(&self.id).cloned().unwrap_or_default())
+    }
+}
+
+#[async_trait]
+impl SharedStore for MemStore {
+    async fn append_events(&self, lines: &[String]) -> Result<(), PortError> {
+        let mut data = self.reach()?;
+        data.held_by(self.machine)?.has_events = true;
+
+        let next = data.events.back().map_or(1, |(last, _)| last + 1);
+        data.events.extend((next..).zip(lines.iter().cloned()));
+        let surplus = data.events.len().saturating_sub(EVENTS_KEPT);
+        data.events.drain(..surplus);
+        Ok(())
+    }
+
+    async fn events(&self, after: u64) -> Result<Vec<(u64, String)>, PortError> {
+        Ok(self.reach()?.events.iter().filter(|(number, _)| *number > after).cloned().collect())
+    }
+
+    async fn is_running(&self) -> Result<bool, PortError> {
+        let now = self.world.now();
+        Ok(self.reach()?.live_holder(now).is_some_and(|holder| holder.has_events))
+    }
+
+    async fn request_pause(&self) -> Result<(), PortError> {
+        if let Some(holder) = &mut self.reach()?.holder {
+            holder.is_asked_to_pause = true;
+        }
+        Ok(())
+    }
+
+    async fn is_pause_requested(&self) -> Result<bool, PortError> {
+        Ok(self.reach()?.holder.as_ref().is_some_and(|holder| holder.is_asked_to_pause))
+    }
+}

@@ -1,0 +1,65 @@
+//! Two replicas of a service that share a store.
+
+use std::time::Duration;
+
+use kwdb_scale::sim::{MemStore, TableSpec, World};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, NodeId, Operation, Pace, StopReason};
+use kwdb_scale_sim::model::MembershipStatus;
+
+use crate::large::PATIENCE;
+
+struct Site {
+    world: World,
+    /// The handle of the first replica.
+    store: MemStore,
+    first: Cluster,
+    second: Cluster,
+}
+
+impl Site {
+    /// Starts six nodes, of which KWDB needs minutes to empty one. No range drops replicas meanwhile.
+    async fn new() -> Self {
+        let world = World::started(6);
+        world.cluster().create_table(TableSpec::new("app", "rows", 200)).unwrap();
+        world.advance(Duration::from_secs(900));
+
+        let store = MemStore::new(&world);
+        let first = ClusterBuilder::simulated(&world).store(store.clone()).build().await.unwrap();
+        let second = ClusterBuilder::simulated(&world).store(store.connect()).build().await.unwrap();
+        Self { world, store, first, second }
+    }
+
+    /// Starts a scale-in on the first replica, and returns when it only waits.
+    async fn waiting_scale_in(&self) -> Operation {
+        let plan = self.first.plan_within(Change::remove(["n6"]).pace(Pace::Server), PATIENCE).await.unwrap();
+        let operation = self.first.start(plan).await.unwrap();
+        self.let_run(&operation, 10).await;
+        operation
+    }
+
+    async fn let_run(&self, operation: &Operation, seconds: u64) {
+        let until = self.world.now() + Duration::from_secs(seconds);
+        while self.world.now() < until {
+            assert_eq!(operation.snapshot().end, None);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn is_marked(&self) -> bool {
+        self.world.cluster().membership_status(NodeId(6)) == Some(MembershipStatus::Decommissioning)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_sees_and_pauses_the_operation_of_the_other() {
+    let site = Site::new().await;
+    let operation = site.waiting_scale_in().await;
+    assert_eq!(site.second.progress().await.unwrap().unwrap().id, operation.id());
+    assert!(site.is_marked());
+
+    let history = site.second.history().await.unwrap();
+    site.second.suspend_running(history.get(&operation.id()).unwrap()).await.unwrap();
+    assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+    assert!(!site.is_marked());
+    assert_eq!(kwdb_scale::core::ports::OperationLock::holder(&site.store).await.unwrap(), None);
+}
