@@ -12,6 +12,10 @@ impl Ledger {
     ///
     /// The [evidence](Stopped::evidence) of a stop includes these lines.
     pub fn standing(&self, reason: StopReason) -> Vec<String> {
+        if self.is_outdated {
+            return Vec::new();
+        }
+
         let steps = self.plan.steps.len();
         let mut lines = vec![format!("{} of {steps} steps done", self.cursor.min(steps))];
         if self.cursor < steps {
@@ -72,9 +76,10 @@ impl Ledger {
     }
 }
 
-/// Adds the changes of an operation to the evidence of its stop, unless it leaves none behind.
+/// Adds the changes of an operation to the evidence of its stop, unless it leaves none behind, or
+/// someone else may have changed them.
 pub(super) fn with_evidence(state: &State, mut stopped: Stopped) -> End {
-    if !stopped.reason.is_final() {
+    if !stopped.reason.is_final() && !state.ledger.is_outdated {
         stopped.evidence.extend(state.ledger.standing(stopped.reason));
         stopped.evidence.extend(describe_certificates(state));
     }

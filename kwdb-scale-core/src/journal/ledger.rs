@@ -106,6 +106,9 @@ pub struct Ledger {
     pub(crate) hooks: Vec<HookRun>,
     /// Nodes that were marked before the operation took them over, and still have that mark.
     pub(crate) adopted: BTreeSet<NodeId>,
+    /// Another process has taken the lock, so this ledger may be out of date. No record sets this.
+    #[doc(hidden)]
+    pub is_outdated: bool,
 }
 
 /// A record that cannot follow the ones before it.
@@ -150,6 +153,7 @@ impl Ledger {
             gives_way: false,
             hooks: Vec::new(),
             adopted: BTreeSet::new(),
+            is_outdated: false,
         }
     }
 

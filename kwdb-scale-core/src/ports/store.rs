@@ -33,3 +33,12 @@ pub trait SharedStore: Journals + OperationLock {
     /// Returns `true` if the holder of the lock has been asked to pause.
     async fn is_pause_requested(&self) -> Result<bool, PortError>;
 }
+
+/// The [tag](PortError::with_tag) on the errors of a shared store's journals and lock. The executor relies on
+/// the contract of [`SharedStore`] for these errors.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct FromStore {
+    /// Advice on how to repair the cluster while the store is down.
+    pub way_out: &'static str,
+}

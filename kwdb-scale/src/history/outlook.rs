@@ -58,6 +58,7 @@ impl History {
     ) -> Outlook {
         let mut outlook = Outlook { why, ..Outlook::default() };
         match (why, &ledger.ended) {
+            _ if ledger.is_outdated => outlook.cures.extend(advice(ledger)),
             (Some(Why::Running), _) => outlook.cures.push(Cure::WHILE_ONE_RUNS),
             (Some(why), _) => self.fill(&mut outlook, id, ledger, why, observation),
             // It cannot be resumed, and a new plan would be refused while another operation is unfinished.

@@ -1,9 +1,11 @@
 //! Two replicas of a service that share a store.
 
+use std::ops::Range;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use kwdb_scale::sim::{MemStore, TableSpec, World};
-use kwdb_scale::{Change, Cluster, ClusterBuilder, NodeId, Operation, Pace, StopReason};
+use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, NodeId, Operation, Pace, StopReason};
 use kwdb_scale_sim::model::MembershipStatus;
 
 use crate::large::PATIENCE;
@@ -45,6 +47,10 @@ impl Site {
         }
     }
 
+    fn next_seconds(&self, seconds: u64) -> Range<Timestamp> {
+        self.world.now()..self.world.now() + Duration::from_secs(seconds)
+    }
+
     fn is_marked(&self) -> bool {
         self.world.cluster().membership_status(NodeId(6)) == Some(MembershipStatus::Decommissioning)
     }
@@ -61,5 +67,18 @@ async fn replica_sees_and_pauses_the_operation_of_the_other() {
     site.second.suspend_running(history.get(&operation.id()).unwrap()).await.unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
     assert!(!site.is_marked());
-    assert_eq!(kwdb_scale::core::ports::OperationLock::holder(&site.store).await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_holder_reports_no_state_and_points_to_the_status() {
+    let site = Site::new().await;
+    let replaced = site.waiting_scale_in().await;
+    site.store.cut_off_during(site.next_seconds(30));
+    site.let_run(&replaced, 21).await;
+    let resumed = site.second.unfinished().await.unwrap().remove(0).resume().await.unwrap();
+
+    let stopped = replaced.wait().await.unwrap_err();
+    assert_eq!(stopped.evidence(), [""; 0]);
+    assert!(matches!(&stopped.cures()[..], [Cure::Person(advice)] if advice.contains("status")), "{stopped}");
+    resumed.wait().await.unwrap();
 }

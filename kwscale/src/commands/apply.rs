@@ -437,6 +437,7 @@ async fn drive(
     if let (Some(until), End::Stopped(stopped)) = (args.until, &end)
         && stopped.reason != StopReason::Suspended
         && !stopped.reason.is_final()
+        && !operation.ledger().is_outdated
     {
         ui.say(format_args!(
             "warning: the pause at {} will not happen, so data can keep moving after that time\n  pause now with {}",

@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::io::JournalState;
 use crate::execute::state::{Stage, State};
 use crate::journal::{Act, StopReason, Stopped};
-use crate::ports::{PortError, PortErrorKind};
+use crate::ports::{FromStore, PortError, PortErrorKind};
 use crate::time::later;
 
 /// Time for which an operation waits for an expired lease to be renewed.
@@ -66,9 +66,17 @@ impl Failure {
         Self { subject: "the operation lock", error }
     }
 
+    /// Returns `true` if a shared store says that another process has taken the lock.
+    pub(super) fn is_takeover(&self) -> bool {
+        self.error.tag::<FromStore>().is_some() && self.error.kind() == PortErrorKind::Denied
+    }
+
     pub(super) fn to_stop(&self) -> Stopped {
         let message = format!("{} failed, so nothing more is done: {}", self.subject, self.error.chain());
         let next = match self.error.kind() {
+            _ if self.is_takeover() => {
+                "read the status (kwscale status, or Cluster::status) to see what has happened since"
+            }
             PortErrorKind::Denied => "check whether the operation continues elsewhere before you resume it",
             _ => "resume the operation when the journal can be written again",
         };

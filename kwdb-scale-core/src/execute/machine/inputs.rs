@@ -105,7 +105,7 @@ impl Machine {
         };
 
         if let Err(failure) = result {
-            self.abort(failure.to_stop());
+            self.fail(&failure);
         }
     }
 
@@ -141,7 +141,7 @@ impl Machine {
                 self.refuse_action(PortErrorKind::Denied, message);
             }
             Extension::Granted | Extension::Unsupported { .. } => self.is_lease_extended = true,
-            Extension::Failed(error) => self.abort(Failure::of_lock(error).to_stop()),
+            Extension::Failed(error) => self.fail(&Failure::of_lock(error)),
         }
     }
 
@@ -172,11 +172,16 @@ impl Machine {
         self.answer = Some(Event::Acted(ActResult::Failed { kind, message }));
     }
 
-    /// Ends the run without a record.
-    fn abort(&mut self, stopped: Stopped) {
+    fn fail(&mut self, failure: &Failure) {
         if let Some(ledger) = self.ledger_before_action.take() {
             self.state.ledger = ledger;
         }
+        self.state.ledger.is_outdated = failure.is_takeover();
+        self.abort(failure.to_stop());
+    }
+
+    /// Ends the run without a record.
+    fn abort(&mut self, stopped: Stopped) {
         let end = summary::with_evidence(&self.state, stopped);
 
         self.effects = [Effect::Notify(Progress::Ended { end: end.clone() })].into();

@@ -2,6 +2,8 @@
 //!
 //! Local journals stay visible: they may be older than the store, or come from a repair during its outage.
 
+mod tagged;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
@@ -11,6 +13,8 @@ use kwdb_scale_core::ports::{
     Journal, Journals, LockGuard, OperationLock, PortError, PortErrorKind, SharedStore,
 };
 use kwdb_scale_core::topology::ClusterId;
+
+use tagged::{Tagged, with_way_out};
 
 /// The journals of a shared store and of this machine, as one list.
 #[derive(Clone, Debug)]
@@ -93,7 +97,7 @@ impl Journals for Store {
         let Some(shared) = self.shared() else { return self.local.open(id).await };
         let is_local =
             self.is_local(id).await || self.is_bypassed && !matches!(shared.first(id).await, Ok(Some(_)));
-        if is_local { self.local.open(id).await } else { shared.open(id).await }
+        if is_local { self.local.open(id).await } else { Ok(Arc::new(Tagged(shared.open(id).await?))) }
     }
 
     async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError> {
@@ -114,7 +118,7 @@ struct Lock {
 #[deny(clippy::missing_trait_methods)]
 impl OperationLock for Lock {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        self.shared.acquire(label).await.map_err(with_way_out)
+        Ok(Box::new(Tagged(self.shared.acquire(label).await.map_err(with_way_out)?)))
     }
 
     async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
@@ -123,7 +127,7 @@ impl OperationLock for Lock {
                 tracing::warn!(error = %error.chain(), "only this machine is locked");
                 local.acquire_for_repair(label).await
             }
-            (result, _) => result.map_err(with_way_out),
+            (result, _) => Ok(Box::new(Tagged(result.map_err(with_way_out)?))),
         }
     }
 
@@ -133,14 +137,4 @@ impl OperationLock for Lock {
             (result, _) => result,
         }
     }
-}
-
-/// Adds to an outage what can still be done.
-fn with_way_out(error: PortError) -> PortError {
-    if !error.kind().is_transient() {
-        return error;
-    }
-    let way_out = "until the store is back, you can only remove dead nodes and recommission, with a local journal \
-                   directory (--journal DIR, or ClusterBuilder::journals_in)";
-    PortError::new(error.kind(), format!("{}; {way_out}", error.chain()))
 }
