@@ -143,6 +143,7 @@ impl Driver {
             Output::Sync { patience } => self.sync(patience).await,
             Output::ExtendLease(length) => self.extend_lease(length).await,
             Output::ShortenLease => self.lock.shorten(),
+            Output::RepeatAppend => self.recorder.repeat(),
 
             Output::StartHook(hook, node) => {
                 self.hook.start(self.hook_runner.clone(), self.machine.ledger(), hook, node);

@@ -24,7 +24,8 @@ struct Queue {
     /// A record stays here until its append has succeeded.
     records: VecDeque<JournalRecord>,
     appending: Option<BoxFuture<'static, Result<(), PortError>>>,
-    /// Nothing is appended after a failure, because the end of the journal is then unknown.
+    /// Nothing is appended after a failure until it is [repeated](Recorder::repeat), because
+    /// the end of the journal is then unknown.
     failure: Option<PortError>,
 }
 
@@ -58,19 +59,27 @@ impl Recorder {
     pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         let queue = &mut *self.queue();
         while let Some(record) = queue.records.front()
-            && queue.failure.is_none()
+            && (queue.failure.is_none() || queue.appending.is_some())
         {
             let appending =
                 queue.appending.get_or_insert_with(|| append(queue.journal.clone(), record.clone()).boxed());
             let result = std::task::ready!(appending.poll_unpin(cx));
 
             queue.appending = None;
-            match result {
-                Ok(()) => drop(queue.records.pop_front()),
-                Err(error) => queue.failure = Some(error),
+            queue.failure = result.err();
+            if queue.failure.is_none() {
+                queue.records.pop_front();
             }
         }
         Poll::Ready(())
+    }
+
+    /// Starts the append that has failed again, unless that is under way.
+    pub(super) fn repeat(&self) {
+        let queue = &mut *self.queue();
+        if let Some(record) = queue.records.front() {
+            queue.appending.get_or_insert_with(|| append(queue.journal.clone(), record.clone()).boxed());
+        }
     }
 
     pub(super) async fn flush(&self) {

@@ -18,7 +18,8 @@ pub trait Journal: Debug + Send + Sync {
     /// Records are appended one at a time, with [`seq`](JournalRecord::seq) counting from 1. Store the line
     /// from [`encode`](crate::journal::encode), which later releases can read.
     ///
-    /// The executor never repeats an append, so retry short outages here. An error stops the operation. If it
+    /// The executor repeats an append only in a [shared store](super::SharedStore), so retry short outages here.
+    /// An error stops the operation. If it
     /// is [transient](super::PortErrorKind::is_transient), the operation first keeps guarding ranges that are dropping
     /// replicas. Fail with `Denied` if someone else has taken the lock, and with `Config` if the previous
     /// record is missing.

@@ -11,7 +11,8 @@ use super::{Journals, OperationLock, PortError};
 /// also fail with `Config` unless the previous record exists. Repeating an identical append must succeed.
 ///
 /// Errors that an outage causes must be [transient](super::PortErrorKind::is_transient). The methods of this
-/// trait should fail quickly, because their callers repeat them.
+/// trait should fail quickly, because their callers repeat them. An operation waits out such an error of its
+/// journal or lock for up to `stall_after`, and repeats the append.
 #[async_trait]
 pub trait SharedStore: Journals + OperationLock {
     /// Appends lines of the running operation's event log, all or none. They need not be durable.

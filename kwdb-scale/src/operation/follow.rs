@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
@@ -9,6 +10,9 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::history::{History, Why};
 use crate::progress::{Events, NOT_SHARED, Reader, Snapshot, remote};
+
+/// Time within which an operation notices that its store is down.
+const OUTAGE_NOTICED: Duration = Duration::from_secs(60);
 
 impl Cluster {
     /// Returns the progress of the running operation, or `None` if there is none. The operation may run in any process on this machine.
@@ -43,7 +47,9 @@ impl Cluster {
     pub async fn follow(&self) -> Result<Option<Events>, Error> {
         let local = || self.reader()?.map_or(Ok(None), Reader::follow).map_err(|e| self.unreadable(&e));
         if let Some(store) = self.store() {
-            return self.or_local(remote::Reader::new(store).follow().await, local);
+            // Wait for a store that is down as long as the operation does.
+            let patience = self.policy().stall_after.unsigned_abs().saturating_add(OUTAGE_NOTICED);
+            return self.or_local(remote::Reader::new(store).follow(patience).await, local);
         }
         let events = local()?;
         if events.is_none() && self.runs_out_of_sight().await {

@@ -15,8 +15,6 @@ use super::replay::{self, Source};
 const BETWEEN_SNAPSHOTS: usize = 250;
 /// Pause after a failed call.
 const RETRY: Duration = Duration::from_secs(1);
-/// Time for which a follower waits for a store that is down. The operation has stopped by then.
-const OUTAGE: Duration = Duration::from_secs(60);
 
 /// Writes an operation's events to the store until the channel closes. Events that the store does not take
 /// are written later, except for the oldest.
@@ -64,11 +62,13 @@ pub(crate) struct Reader {
     /// The number of the last line that was read.
     after: u64,
     failing_since: Option<Instant>,
+    /// Time for which a follower waits for a store that is down.
+    patience: Duration,
 }
 
 impl Reader {
     pub(crate) fn new(store: &Arc<dyn SharedStore>) -> Self {
-        Self { store: store.clone(), after: 0, failing_since: None }
+        Self { store: store.clone(), after: 0, failing_since: None, patience: Duration::ZERO }
     }
 
     async fn read(&mut self) -> Result<Vec<Event>, PortError> {
@@ -92,7 +92,8 @@ impl Reader {
         Ok(replay::running(self.read_if_running().await?))
     }
 
-    pub(crate) async fn follow(mut self) -> Result<Option<Events>, PortError> {
+    pub(crate) async fn follow(mut self, patience: Duration) -> Result<Option<Events>, PortError> {
+        self.patience = patience;
         Ok(replay::follow(self.read_if_running().await?, self))
     }
 }
@@ -109,7 +110,7 @@ impl Source for Reader {
             }
             Err(_) => {
                 sleep(RETRY).await;
-                (Vec::new(), self.failing_since.get_or_insert_with(Instant::now).elapsed() < OUTAGE)
+                (Vec::new(), self.failing_since.get_or_insert_with(Instant::now).elapsed() < self.patience)
             }
         }
     }

@@ -82,3 +82,80 @@ async fn replaced_holder_reports_no_state_and_points_to_the_status() {
     assert!(matches!(&stopped.cures()[..], [Cure::Person(advice)] if advice.contains("status")), "{stopped}");
     resumed.wait().await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
+    let site = Site::new().await;
+    let operation = site.waiting_scale_in().await;
+    site.store.fail_during(site.next_seconds(1200));
+
+    site.let_run(&operation, 1190).await;
+    let node = site.first.observe().await.unwrap().nodes.remove(&NodeId(6)).unwrap();
+    assert_eq!((node.replicas.known(), node.is_live.known()), (Some(&0), Some(&true)));
+
+    operation.wait().await.unwrap();
+    assert!(site.second.unfinished().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_that_falls_due_in_an_outage_happens_after_it() {
+    let site = Site::new().await;
+    let operation = site.waiting_scale_in().await;
+    site.store.fail_during(site.next_seconds(60));
+    operation.suspend_at(site.next_seconds(45).end).unwrap();
+
+    site.let_run(&operation, 55).await;
+    assert!(site.is_marked());
+    assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+    assert!(!site.is_marked());
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
+    type Disturb = fn(&World);
+    const N1: &str = "127.0.0.1:26257";
+    let cases: [(Disturb, &str); 4] = [
+        (|world| assert!(world.kill("n2")), "n2 (node 2) is down"),
+        (|world| drop(world.cluster().recommission(&N1.into(), &[NodeId(6)])), "was recommissioned by"),
+        (|world| drop(world.cluster().decommission(&N1.into(), &[NodeId(5)])), "was marked by"),
+        (|world| world.advance(Duration::from_secs(1500)), "has not returned within 25m"),
+    ];
+
+    for (disturb, why) in cases {
+        let site = Site::new().await;
+        let operation = site.waiting_scale_in().await;
+        site.store.fail_during(site.next_seconds(3600));
+        site.let_run(&operation, 50).await;
+        disturb(&site.world);
+
+        let stopped = operation.wait().await.unwrap_err();
+        assert_eq!(stopped.reason(), Some(StopReason::Journal));
+        assert!(stopped.evidence().join("\n").contains(why), "{why}: {:?}", stopped.evidence());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_does_not_wait_for_the_store() {
+    for seconds in [1, 25, 50] {
+        let site = Site::new().await;
+        let operation = site.waiting_scale_in().await;
+        site.store.fail_during(site.next_seconds(300));
+        site.let_run(&operation, seconds).await;
+
+        assert_eq!(operation.shutdown().await.unwrap_err().reason(), Some(StopReason::Journal));
+        assert!(site.second.history().await.is_err(), "the store is still down");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_does_not_wait_for_the_store_and_names_the_way_out() {
+    let site = Site::new().await;
+    site.world.kill("n6");
+    let plan = site.first.plan_within(Change::remove(["n6"]).gone(), PATIENCE).await.unwrap();
+    let repair = site.first.start(plan).await.unwrap();
+    site.let_run(&repair, 3).await;
+    site.store.fail_during(site.next_seconds(300));
+
+    let stopped = repair.wait().await.unwrap_err();
+    assert!(stopped.to_string().contains("--journal DIR"), "{stopped}");
+}

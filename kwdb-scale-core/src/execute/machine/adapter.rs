@@ -42,7 +42,7 @@ pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) 
                 let error = "execute::step cannot run hooks; use execute::Operation, or plan without hooks";
                 machine.handle(at, Input::HookEnded(Err(error.to_owned())));
             }
-            Output::Listen | Output::ShortenLease | Output::MakeWay => {}
+            Output::Listen | Output::ShortenLease | Output::RepeatAppend | Output::MakeWay => {}
         }
     }
     (machine.state, effects)

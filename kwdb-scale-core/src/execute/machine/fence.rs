@@ -71,6 +71,14 @@ impl Failure {
         self.error.tag::<FromStore>().is_some() && self.error.kind() == PortErrorKind::Denied
     }
 
+    pub(super) fn is_outage(&self) -> bool {
+        is_outage(&self.error)
+    }
+
+    pub(super) fn describe(&self) -> String {
+        self.error.chain()
+    }
+
     pub(super) fn to_stop(&self) -> Stopped {
         let message = format!("{} failed, so nothing more is done: {}", self.subject, self.error.chain());
         let next = match self.error.kind() {
@@ -80,8 +88,17 @@ impl Failure {
             PortErrorKind::Denied => "check whether the operation continues elsewhere before you resume it",
             _ => "resume the operation when the journal can be written again",
         };
-        Stopped { next: vec![next.to_owned()], ..Stopped::new(StopReason::Journal, message) }
+
+        let mut next = vec![next.to_owned()];
+        if self.is_outage() {
+            next.extend(self.error.tag::<FromStore>().map(|store| store.way_out.to_owned()));
+        }
+        Stopped { next, ..Stopped::new(StopReason::Journal, message) }
     }
+}
+
+fn is_outage(error: &PortError) -> bool {
+    error.tag::<FromStore>().is_some() && error.kind().is_transient()
 }
 
 /// The state of the journal and of the lease, as the driver last reported them.
@@ -109,6 +126,21 @@ impl Fence {
 
     pub(super) fn begin_poll(&mut self) {
         self.is_stale = self.is_expired();
+    }
+
+    /// Keeps the facts that were read so far from leading to an action or a request.
+    pub(super) fn distrust_poll(&mut self) {
+        self.is_stale = true;
+    }
+
+    /// Denies an expired lease its time of grace, because the port has retried for long enough.
+    pub(super) fn end_grace(&mut self) {
+        self.expired_since = Some(Timestamp::MIN);
+    }
+
+    /// Returns `true` if an append has failed, and the journal is one that allows repeating it.
+    pub(super) fn may_repeat_append(&self) -> bool {
+        matches!(&self.journal, JournalState::Failed(error) if is_outage(error))
     }
 
     pub(super) fn check_journal(&self, urgency: Urgency) -> Result<(), Failure> {

@@ -4,33 +4,39 @@ use std::mem;
 
 use jiff::Timestamp;
 
-use super::fence::{Failure, Urgency};
-use super::io::{Extension, Input};
+use super::io::{Input, Output};
 use super::transition::Transition;
-use super::{HookState, Machine, Turn};
-use crate::execute::event::{Effect, Event, Looked, Order, Progress};
+use super::{HookState, Machine, Turn, outage, sight};
+use crate::execute::event::{Effect, Event, Looked, Progress};
 use crate::execute::state::Stage;
-use crate::execute::summary;
-use crate::journal::{ActResult, StopReason, Stopped};
-use crate::ports::{PortError, PortErrorKind};
-use crate::time::later;
+use crate::journal::{ActResult, Cancel, StopReason, Stopped};
 
 impl Machine {
     pub(in crate::execute) fn handle(&mut self, at: Timestamp, input: Input) {
+        // Repeat a failed append as often as the cluster is polled.
+        let is_poll = matches!(input, Input::Event(Event::Looked(_)) | Input::Checked(..));
+        if is_poll && self.fence.may_repeat_append() {
+            self.unfenced.push_back(Output::RepeatAppend);
+        }
+
         match input {
+            Input::Event(Event::Woke) if self.is_held() => self.poll_members_now(at),
             Input::Event(event @ (Event::Start | Event::Woke)) => {
                 self.sleep = None;
                 self.answer = Some(event);
             }
-            Input::Event(Event::Looked(looked)) => self.accept_poll(looked),
+            Input::Event(Event::Looked(looked)) => self.accept_poll(at, looked),
             Input::Checked(looked, checked) => {
-                self.accept_poll(looked);
+                self.accept_poll(at, looked);
                 self.state.run.checked = Some(checked);
             }
             Input::Event(Event::Acted(result)) => self.accept_outcome(result),
             Input::HookEnded(result) => self.hook = HookState::Ended(result),
             Input::MadeWay(notes) => self.begin_repair(at, notes),
 
+            Input::Event(Event::Cancel(Cancel::Leave)) | Input::Shutdown if self.outage.is_some() => {
+                self.stop_waiting("it was asked to stop while the store was down".to_owned());
+            }
             Input::Event(request @ Event::Cancel(_)) => self.interrupt(at).handle(request),
             Input::Shutdown if self.state.ending.halt.is_some() => {}
             Input::Shutdown => self.interrupt(at).shut_down(),
@@ -43,11 +49,27 @@ impl Machine {
         }
     }
 
-    fn accept_poll(&mut self, mut looked: Looked) {
+    /// A sleep also ends for the answer to a request, and does not begin again until a poll has taken that.
+    fn poll_members_now(&mut self, at: Timestamp) {
+        if let Some(outage) = &mut self.outage {
+            outage.next_poll = at;
+        }
+    }
+
+    fn accept_poll(&mut self, at: Timestamp, mut looked: Looked) {
         looked.can_nudge &= !self.fence.is_stale();
         self.nudged.append(&mut looked.nudged);
         self.state.run.checked = None;
-        self.answer = Some(Event::Looked(looked));
+
+        if self.outage.is_some()
+            && let Some(change) = outage::find_change(&self.state, &self.observation(&looked))
+        {
+            self.stop_waiting(format!("{change}, so the operation no longer waits for the store"));
+        } else if self.is_held() {
+            sight::update_backoffs(&mut self.state, at, &looked);
+        } else {
+            self.answer = Some(Event::Looked(looked));
+        }
     }
 
     fn accept_outcome(&mut self, result: ActResult) {
@@ -68,8 +90,8 @@ impl Machine {
     }
 
     fn begin_repair(&mut self, at: Timestamp, notes: Vec<String>) {
-        for text in notes.into_iter().rev() {
-            self.effects.push_front(Effect::Notify(Progress::Note { text }));
+        for text in notes {
+            self.notify_now(Progress::Note { text });
         }
         self.state.enter(Stage::Step, at);
     }
@@ -79,10 +101,15 @@ impl Machine {
         self.turn = Turn::Sync;
         self.sleep = None;
 
+        // An action is still queued only if an outage holds it.
+        if self.queued_action().is_some() {
+            self.refuse_stale_action();
+        }
         if let Some(outcome @ Event::Acted(_)) = self.answer.take() {
             self.transition(at).handle(outcome);
-            self.effects.retain(|effect| matches!(effect, Effect::Record(_) | Effect::Notify(_)));
         }
+
+        self.effects.retain(|effect| matches!(effect, Effect::Record(_) | Effect::Notify(_)));
         self.transition(at)
     }
 
@@ -92,101 +119,6 @@ impl Machine {
             self.state.ending.pause_no_later_than(when);
             self.sleep = None;
         }
-    }
-
-    fn accept_lease(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
-        let result = match mem::take(&mut self.turn) {
-            Turn::Sync => self.finish_sync(at, lapses),
-            Turn::Extend(order) => self.finish_extension(at, lapses, order),
-            other => {
-                self.turn = other;
-                Ok(())
-            }
-        };
-
-        if let Err(failure) = result {
-            self.fail(&failure);
-        }
-    }
-
-    fn finish_sync(&mut self, at: Timestamp, lapses: Result<u32, PortError>) -> Result<(), Failure> {
-        let urgency = self.urgency();
-        self.fence.check_journal(urgency)?;
-        if !self.state.has_ended() {
-            self.fence.check_lease(at, lapses, urgency)?;
-        }
-
-        // Members may have changed while the lease was expired. Check them again, as after a resume.
-        if self.fence.is_stale() {
-            self.state.run.is_resumed = true;
-            self.state.run.is_rechecked = false;
-        }
-
-        if self.fence.is_durable() || urgency != Urgency::Normal {
-            self.turn = Turn::Release;
-        }
-        Ok(())
-    }
-
-    fn accept_extension(&mut self, at: Timestamp, extension: Extension) {
-        let Turn::Extend(order) = &self.turn else { return };
-        let length = order.time_limit();
-
-        match extension {
-            Extension::Unsupported { held_until: Some(until) } if until < later(at, length) => {
-                let message = format!(
-                    "the lease of the operation lock does not outlast the action's deadline; make it last \
-                     {length:#}, or implement LockGuard::extend"
-                );
-                self.refuse_action(PortErrorKind::Denied, message);
-            }
-            Extension::Granted | Extension::Unsupported { .. } => self.is_lease_extended = true,
-            Extension::Failed(error) => self.fail(&Failure::of_lock(error)),
-        }
-    }
-
-    fn finish_extension(
-        &mut self,
-        at: Timestamp,
-        lapses: Result<u32, PortError>,
-        order: Box<Order>,
-    ) -> Result<(), Failure> {
-        self.fence.check_lease(at, lapses, Urgency::Normal)?;
-
-        if self.fence.is_stale() {
-            self.refuse_stale_action();
-        } else {
-            self.turn = Turn::Act(order);
-        }
-        Ok(())
-    }
-
-    /// Fails an action with a transient error, so that its step decides again after the next poll.
-    fn refuse_stale_action(&mut self) {
-        let message = "it was not begun, because the lease of the operation lock had expired";
-        self.refuse_action(PortErrorKind::Unreachable, message.to_owned());
-    }
-
-    fn refuse_action(&mut self, kind: PortErrorKind, message: String) {
-        self.turn = Turn::Sync;
-        self.answer = Some(Event::Acted(ActResult::Failed { kind, message }));
-    }
-
-    fn fail(&mut self, failure: &Failure) {
-        if let Some(ledger) = self.ledger_before_action.take() {
-            self.state.ledger = ledger;
-        }
-        self.state.ledger.is_outdated = failure.is_takeover();
-        self.abort(failure.to_stop());
-    }
-
-    /// Ends the run without a record.
-    fn abort(&mut self, stopped: Stopped) {
-        let end = summary::with_evidence(&self.state, stopped);
-
-        self.effects = [Effect::Notify(Progress::Ended { end: end.clone() })].into();
-        self.state.ledger.ended = Some(end);
-        self.turn = Turn::Close;
     }
 
     /// Ends the run, and records that unless the journal lacks an earlier record.

@@ -45,6 +45,8 @@ pub(in crate::execute) enum Output {
     /// Make the lease last this long. Then report [`Input::Extended`] and [`Input::Lease`].
     ExtendLease(SignedDuration),
     ShortenLease,
+    /// Try the append that has failed again, in the background.
+    RepeatAppend,
     StartHook(Hook, NodeId),
     /// Wait until there is something to report to [`Output::Listen`].
     AwaitHook,
@@ -61,6 +63,7 @@ pub(in crate::execute) enum JournalState {
     #[default]
     Durable,
     Behind,
+    /// An append has failed, and no repetition has succeeded.
     Failed(PortError),
 }
 

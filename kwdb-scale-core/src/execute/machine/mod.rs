@@ -8,8 +8,10 @@ mod adapter;
 mod fence;
 mod inputs;
 mod io;
+mod outage;
 mod outputs;
 mod sight;
+mod sync;
 mod transition;
 mod waits;
 
@@ -18,7 +20,7 @@ use std::collections::VecDeque;
 use jiff::Timestamp;
 
 use super::ending::Course;
-use super::event::{Effect, Event, Looked, Nudged, Order};
+use super::event::{Effect, Event, Looked, Nudged, Order, Progress};
 use super::state::{Stage, State};
 use super::steps::guard;
 use crate::journal::{Act, Ledger, Record};
@@ -28,6 +30,7 @@ use crate::topology::RangeId;
 pub use adapter::step;
 use fence::{Fence, Urgency};
 pub(super) use io::{Extension, Input, JournalState, Output};
+use outage::Outage;
 use transition::Transition;
 
 /// The state of a run. Its fields are private, so that the driver cannot change it.
@@ -36,6 +39,9 @@ pub(super) struct Machine {
     state: State,
     turn: Turn,
     fence: Fence,
+    outage: Option<Outage>,
+    /// Outputs that need neither the journal nor the lock. They come before all others.
+    unfenced: VecDeque<Output>,
     /// The effects that are decided, and not released yet.
     effects: VecDeque<Effect>,
     /// The answer to the last effect. The journal, the lock and the caller are heard before it.
@@ -96,6 +102,8 @@ impl Machine {
             state,
             turn: Turn::Sync,
             fence: Fence::default(),
+            outage: None,
+            unfenced: VecDeque::new(),
             effects: VecDeque::new(),
             answer: None,
             sleep: None,
@@ -158,6 +166,17 @@ impl Machine {
 
     fn transition(&mut self, at: Timestamp) -> Transition<'_> {
         Transition { state: &mut self.state, at, effects: &mut self.effects }
+    }
+
+    fn notify_now(&mut self, progress: Progress) {
+        self.unfenced.push_back(Output::Effect(Effect::Notify(progress)));
+    }
+
+    /// Returns `true` if the queued effects must wait for the end of an outage.
+    fn is_held(&self) -> bool {
+        let needs_store =
+            self.effects.iter().any(|effect| matches!(effect, Effect::Record(_) | Effect::Act(_)));
+        self.outage.is_some() && (needs_store || self.state.has_ended())
     }
 
     fn is_hook_due(&self) -> bool {

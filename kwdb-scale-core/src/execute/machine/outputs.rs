@@ -2,38 +2,72 @@
 
 use std::mem;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use super::fence::Urgency;
 use super::io::{JournalState, Output};
-use super::{HookState, Machine, Turn};
-use crate::execute::event::{Effect, Event, Look, Order};
+use super::{HookState, Machine, Turn, outage};
+use crate::execute::event::{Effect, Event, Look, Order, Progress};
 use crate::execute::state::Stage;
 use crate::journal::Act;
+use crate::time::later;
 
 impl Machine {
     pub(in crate::execute) fn next_output(&mut self, at: Timestamp) -> Output {
+        if let Some(output) = self.unfenced.pop_front() {
+            return output;
+        }
         if !matches!(self.turn, Turn::Act(_)) && mem::take(&mut self.is_lease_extended) {
             return Output::ShortenLease;
         }
 
         let output = match mem::take(&mut self.turn) {
             Turn::Sync | Turn::Extend(_) => None,
-            Turn::Release => self.release(),
+            Turn::Release if self.is_held() => Some(self.listen()),
+            Turn::Release => self.release(at),
+            Turn::Decide if self.is_held() => self.stand_by(at),
             Turn::Decide => self.decide(at),
             Turn::Act(order) => Some(self.begin_action(order)),
             Turn::Close => self.close(),
         };
-        output.unwrap_or_else(|| Output::Sync { patience: self.urgency().patience() })
+        output.unwrap_or_else(|| Output::Sync { patience: self.patience() })
+    }
+
+    fn patience(&self) -> Option<SignedDuration> {
+        if self.fence.may_repeat_append() { Some(SignedDuration::ZERO) } else { self.urgency().patience() }
+    }
+
+    fn listen(&mut self) -> Output {
+        self.turn = Turn::Decide;
+        Output::Listen
+    }
+
+    /// Watches the members while effects are held.
+    fn stand_by(&mut self, at: Timestamp) -> Option<Output> {
+        let outage = self.outage.as_mut()?;
+        let waiting_for = "the store to return".to_owned();
+        if at < outage.next_poll {
+            return Some(Output::Effect(Effect::Sleep { until: outage.next_poll, waiting_for }));
+        }
+
+        let until = later(at, self.state.policy().poll);
+        outage.next_poll = until;
+        self.notify_now(Progress::Waiting { waiting_for, until });
+
+        let mut look = Look::default();
+        outage::watch_members(&self.state, at, &mut look);
+        Some(Output::Effect(Effect::Look(look)))
     }
 
     /// Releases the next effect.
-    fn release(&mut self) -> Option<Output> {
+    fn release(&mut self, at: Timestamp) -> Option<Output> {
         match self.effects.pop_front() {
-            Some(Effect::Look(look)) => Some(self.release_poll(look)),
+            Some(Effect::Look(look)) => Some(self.release_poll(at, look)),
             Some(Effect::Act(order)) => Some(self.release_action(order)),
             Some(record @ Effect::Record(_)) => {
-                self.fence.journal = JournalState::Behind;
+                if self.fence.is_durable() {
+                    self.fence.journal = JournalState::Behind;
+                }
                 Some(Output::Effect(record))
             }
             Some(event @ Effect::Notify(_)) => Some(Output::Effect(event)),
@@ -42,14 +76,11 @@ impl Machine {
                 None
             }
             None if self.state.has_ended() => self.close(),
-            None => {
-                self.turn = Turn::Decide;
-                Some(Output::Listen)
-            }
+            None => Some(self.listen()),
         }
     }
 
-    fn release_poll(&mut self, mut look: Look) -> Output {
+    fn release_poll(&mut self, at: Timestamp, mut look: Look) -> Output {
         // Only a repair that has passed its preflight may disturb other operations.
         if self.state.stage == Stage::Step && mem::take(&mut self.must_make_way) {
             self.effects.push_front(Effect::Look(look));
@@ -57,6 +88,10 @@ impl Machine {
         }
 
         self.fence.begin_poll();
+        if self.outage.is_some() {
+            self.fence.distrust_poll();
+            outage::watch_members(&self.state, at, &mut look);
+        }
         if self.fence.is_stale() {
             look.nudges.clear();
         }
@@ -82,7 +117,7 @@ impl Machine {
 
     /// Tends the hooks, or else evaluates the last answer, or else waits.
     fn decide(&mut self, at: Timestamp) -> Option<Output> {
-        if self.is_hook_due() && !self.fence.is_expired() {
+        if self.is_hook_due() && !self.fence.is_expired() && self.outage.is_none() {
             let &(hook, node) = self.state.run.hooks.first()?;
             self.hook = HookState::Running;
             return Some(Output::StartHook(hook, node));

@@ -1,0 +1,86 @@
+//! Decides whether an operation may wait for a shared store that is down.
+//!
+//! An outage begins where a failure of any other journal or lock would stop the run. The steps keep polling until
+//! one has something to record. Its effects are then held, and only the members are watched. The run stops as
+//! soon as the cluster needs attention, so that a person or a repair can take over.
+
+use jiff::Timestamp;
+
+use super::fence::Failure;
+use crate::execute::event::Look;
+use crate::execute::state::State;
+use crate::execute::steps::names::name;
+use crate::fact::Fact;
+use crate::gone::is_down;
+use crate::journal::{End, StopReason};
+use crate::observation::{Node, Observation};
+use crate::plan::Step;
+use crate::rows::Query;
+use crate::time::later;
+use crate::topology::{NodeClass, NodeId};
+
+/// An outage of the shared store that the run is waiting out.
+#[derive(Debug)]
+pub(super) struct Outage {
+    pub since: Timestamp,
+    /// The failure with which the run stops if it cannot wait any longer.
+    pub failure: Failure,
+    /// The time of the next poll while effects are held.
+    pub next_poll: Timestamp,
+}
+
+pub(super) fn may_wait(state: &State, failure: &Failure) -> bool {
+    let delays_repair = state.is_repair() || state.ending.gives_way();
+    let is_stopping = match &state.ledger.ended {
+        Some(End::Stopped(stopped)) if stopped.reason != StopReason::Suspended => true,
+        _ => state.ending.halt.is_some(),
+    };
+    failure.is_outage() && state.ledger.admitted && !delays_repair && !is_stopping
+}
+
+/// Adds the queries that [`find_change`] needs to a poll.
+pub(super) fn watch_members(state: &State, at: Timestamp, look: &mut Look) {
+    for gateway in state.gateways(at) {
+        look.add(&gateway.sql_address, Query::Liveness);
+    }
+}
+
+/// Describes a member that has died, or a mark that someone else has changed.
+///
+/// This compares with the ledger and not with an earlier poll, because an outage is noticed late.
+pub(super) fn find_change(state: &State, obs: &Observation) -> Option<String> {
+    obs.nodes.values().find_map(|node| {
+        let is_ours = state.ledger.marked.contains(&node.id);
+        let change = match node.decommissioning {
+            Fact::Known(true) if !is_ours && state.roster.is_emptied(node.id) => return None,
+            Fact::Known(true) if !is_ours => "was marked by someone else",
+            Fact::Known(false) if must_be_marked(state, node.id) => "was recommissioned by someone else",
+            _ if has_died(state, obs, node) => "is down",
+            _ => return None,
+        };
+        Some(format!("{} {change}", name(&state.ledger, node.id)))
+    })
+}
+
+fn must_be_marked(state: &State, node: NodeId) -> bool {
+    let ledger = &state.ledger;
+    let mut finished = ledger.plan.steps.iter().take(ledger.cursor);
+    let was_marked = finished.any(|step| matches!(step, Step::Mark { nodes } if nodes.contains(&node)));
+    was_marked && !ledger.withdrawn.contains(&node) && !state.ending.is_undoing()
+}
+
+fn has_died(state: &State, obs: &Observation, node: &Node) -> bool {
+    let planned = state.ledger.plan.fingerprint.nodes.get(&node.id);
+    let was_dead = planned.is_some_and(|planned| planned.class == NodeClass::Dead);
+    is_down(obs, node) && !was_dead && !state.ledger.stopped.contains(&node.id)
+}
+
+/// Keeps an outage from counting against the deadlines of the current step.
+pub(super) fn excuse_delay(state: &mut State, outage: &Outage, at: Timestamp) {
+    let pacing = &mut state.pacing;
+    if let Some(entered) = &mut pacing.entered {
+        *entered = later(*entered, at.duration_since(outage.since)).min(at);
+    }
+    pacing.gate_since = None;
+    pacing.failing_since = None;
+}

@@ -1,0 +1,160 @@
+//! Handles the reports on the journal and the lock: the run continues, waits out an outage, or ends.
+
+use std::mem;
+
+use jiff::Timestamp;
+
+use super::fence::{Failure, Urgency};
+use super::io::Extension;
+use super::outage::{self, Outage};
+use super::{Machine, Turn};
+use crate::execute::event::{Effect, Event, Order, Progress};
+use crate::execute::summary;
+use crate::journal::{ActResult, Stopped};
+use crate::ports::{PortError, PortErrorKind};
+use crate::time::later;
+
+impl Machine {
+    pub(super) fn accept_lease(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
+        match mem::take(&mut self.turn) {
+            Turn::Sync => self.finish_sync(at, lapses),
+            Turn::Extend(order) => self.finish_extension(at, lapses, order),
+            other => self.turn = other,
+        }
+    }
+
+    fn finish_sync(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
+        let urgency = self.urgency();
+        match self.find_failure(at, lapses, urgency) {
+            Some(failure) if outage::may_wait(&self.state, &failure) => self.wait_out(at, failure),
+            Some(failure) => self.fail(&failure, Vec::new()),
+            None => {
+                self.end_outage(at);
+                if self.fence.is_durable() || urgency != Urgency::Normal {
+                    self.turn = Turn::Release;
+                }
+            }
+        }
+
+        // Members may have changed while the lease was expired. Check them again, as after a resume. Doing
+        // that before the lease is back would repeat the checks without a pause.
+        if self.fence.is_stale() && !self.fence.is_expired() && self.outage.is_none() {
+            self.state.run.is_resumed = true;
+            self.state.run.is_rechecked = false;
+        }
+    }
+
+    /// Returns the failure of the journal or of the lock. An outage counts only if nothing worse has happened.
+    fn find_failure(
+        &mut self,
+        at: Timestamp,
+        lapses: Result<u32, PortError>,
+        urgency: Urgency,
+    ) -> Option<Failure> {
+        let mut failures = Vec::from_iter(self.fence.check_journal(urgency).err());
+        if !self.state.has_ended() || self.outage.is_some() {
+            failures.extend(self.fence.check_lease(at, lapses, urgency).err());
+        }
+        failures.into_iter().min_by_key(Failure::is_outage)
+    }
+
+    fn wait_out(&mut self, at: Timestamp, failure: Failure) {
+        let limit = self.state.policy().stall_after;
+        self.fence.distrust_poll();
+        self.turn = Turn::Release;
+
+        match &self.outage {
+            Some(outage) if at >= later(outage.since, limit) => {
+                self.stop_waiting(format!("the store has not returned within {limit:#}"));
+            }
+            Some(_) => {}
+            None => {
+                let text = format!(
+                    "warning: the store is down; nothing is begun until it returns, for up to {limit:#} ({})",
+                    failure.describe()
+                );
+                self.notify_now(Progress::Note { text });
+                self.outage = Some(Outage { since: at, failure, next_poll: at });
+            }
+        }
+    }
+
+    /// Ends the wait because the store is back, or because the guard has work that cannot wait.
+    fn end_outage(&mut self, at: Timestamp) {
+        let Some(outage) = self.outage.take() else { return };
+        outage::excuse_delay(&mut self.state, &outage, at);
+        self.answer.take_if(|answer| matches!(answer, Event::Looked(_)));
+
+        if !self.fence.is_expired() && !self.fence.may_repeat_append() {
+            self.notify_now(Progress::Note { text: "the store is back".to_owned() });
+        }
+    }
+
+    pub(super) fn stop_waiting(&mut self, why: String) {
+        if let Some(outage) = self.outage.take() {
+            self.fail(&outage.failure, vec![why]);
+        }
+    }
+
+    pub(super) fn accept_extension(&mut self, at: Timestamp, extension: Extension) {
+        let Turn::Extend(order) = &self.turn else { return };
+        let length = order.time_limit();
+
+        match extension {
+            Extension::Unsupported { held_until: Some(until) } if until < later(at, length) => {
+                let message = format!(
+                    "the lease of the operation lock does not outlast the action's deadline; make it last \
+                     {length:#}, or implement LockGuard::extend"
+                );
+                self.refuse_action(PortErrorKind::Denied, message);
+            }
+            Extension::Granted | Extension::Unsupported { .. } => self.is_lease_extended = true,
+            Extension::Failed(error) => {
+                let failure = Failure::of_lock(error);
+                if outage::may_wait(&self.state, &failure) {
+                    self.fence.end_grace();
+                    self.refuse_stale_action();
+                } else {
+                    self.fail(&failure, Vec::new());
+                }
+            }
+        }
+    }
+
+    /// Lets an action begin if the lease has lasted since its poll. The next cycle deals with a failure.
+    fn finish_extension(&mut self, at: Timestamp, lapses: Result<u32, PortError>, order: Box<Order>) {
+        if self.fence.check_lease(at, lapses, Urgency::Normal).is_ok() && !self.fence.is_stale() {
+            self.turn = Turn::Act(order);
+        } else {
+            self.refuse_stale_action();
+        }
+    }
+
+    /// Fails an action with a transient error, so that its step decides again after the next poll.
+    pub(super) fn refuse_stale_action(&mut self) {
+        let message = "it was not begun, because the lease of the operation lock had expired";
+        self.refuse_action(PortErrorKind::Unreachable, message.to_owned());
+    }
+
+    fn refuse_action(&mut self, kind: PortErrorKind, message: String) {
+        self.turn = Turn::Sync;
+        self.answer = Some(Event::Acted(ActResult::Failed { kind, message }));
+    }
+
+    fn fail(&mut self, failure: &Failure, evidence: Vec<String>) {
+        if let Some(ledger) = self.ledger_before_action.take() {
+            self.state.ledger = ledger;
+        }
+        self.state.ledger.is_outdated = failure.is_takeover();
+        self.abort(Stopped { evidence, ..failure.to_stop() });
+    }
+
+    /// Ends the run without a record.
+    pub(super) fn abort(&mut self, stopped: Stopped) {
+        let end = summary::with_evidence(&self.state, stopped);
+
+        self.effects = [Effect::Notify(Progress::Ended { end: end.clone() })].into();
+        self.state.ledger.ended = Some(end);
+        self.turn = Turn::Close;
+    }
+}
