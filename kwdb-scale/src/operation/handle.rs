@@ -206,13 +206,13 @@ impl Operation {
             recorders.push(sender);
             events
         };
-        let (directory, store) = (cluster.journal_directory().map(Path::to_owned), cluster.store().cloned());
-        let local_log = directory.clone().map(|directory| {
+        let local_log = cluster.journal_directory().map(Path::to_owned).map(|directory| {
             pause_request::forget(&directory);
             tokio::spawn(progress::record(directory, snapshot.clone(), channel()))
         });
-        let shared_log = store
-            .clone()
+        let shared_log = cluster
+            .store()
+            .cloned()
             .map(|store| tokio::spawn(progress::remote::record(store, snapshot.clone(), channel())));
         let (end, ended) = watch::channel(None);
         let shared = Arc::new(Shared {
@@ -229,8 +229,15 @@ impl Operation {
             task: Mutex::default(),
             is_undo,
         });
-        let task =
-            Task { operation, lock, clock, shared: shared.clone(), directory, store, local_log, shared_log };
+        let task = Task {
+            operation,
+            lock,
+            clock,
+            shared: shared.clone(),
+            cluster: cluster.clone(),
+            local_log,
+            shared_log,
+        };
         let task = tokio::spawn(task.drive(notes, end).instrument(span));
         *shared.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
         cluster.0.last.set(&shared);

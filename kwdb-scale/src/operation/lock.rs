@@ -1,5 +1,7 @@
 //! Takes the operation lock and shares it with the executor.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +12,10 @@ use kwdb_scale_core::ports::{LockGuard, OperationLock, PortError, PortErrorKind}
 
 use crate::cluster::Cluster;
 use crate::error::Error;
+use crate::store::Store;
+
+const CLAIM_RETRY: Duration = Duration::from_millis(500);
+const OTHERS_ARE_OUT: &str = "the store's lock keeps other machines out now";
 
 /// A lock that this process holds. Acquiring it shares the guard, so that a call takes the lock only once.
 #[derive(Clone, Debug)]
@@ -81,6 +87,35 @@ impl Cluster {
         let lock = self.ports().lock;
         let guard = if is_repair { lock.acquire_for_repair(label) } else { lock.acquire(label) };
         guard.await.map(|guard| Arc::new(HeldLock(guard.into()))).map_err(|e| self.lock_error(e))
+    }
+
+    /// Keeps trying to hold the store's lock for a repair that bypasses the store, and reports each change.
+    pub(super) async fn keep_others_out(&self, note: impl Fn(String)) -> Infallible {
+        let Some(claim) = self.0.extras.store.as_ref().and_then(Store::claim) else {
+            return pending().await;
+        };
+
+        let mut reported = OTHERS_ARE_OUT;
+        loop {
+            // The store could not be identified while it was down.
+            self.identify_store().await;
+            let Some(store) = self.store() else {
+                return pending().await;
+            };
+
+            let state = match claim.keep(&**store).await {
+                Ok(()) => OTHERS_ARE_OUT,
+                Err(error) if error.kind() == PortErrorKind::Denied => {
+                    "warning: another process has the store's lock, and may change the cluster; this repair continues"
+                }
+                Err(_) => "warning: the store cannot be used, so only this machine is locked",
+            };
+            if state != reported {
+                note(state.to_owned());
+                reported = state;
+            }
+            tokio::time::sleep(CLAIM_RETRY).await;
+        }
     }
 
     /// Converts an error from taking the lock. Returns [`Error::Busy`] only if another operation holds it.

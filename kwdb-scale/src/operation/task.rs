@@ -1,6 +1,5 @@
 //! The task that drives an operation and publishes its progress.
 
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +7,13 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, StreamExt as _};
 use jiff::SignedDuration;
 use kwdb_scale_core::execute::{Advance, End, EventStream, Operation, Progress};
-use kwdb_scale_core::ports::{Clock, SharedStore};
+use kwdb_scale_core::ports::Clock;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use super::lock::HeldLock;
 use super::pause_request;
+use crate::cluster::Cluster;
 use crate::progress::Shared;
 
 /// The time for which the executor runs before it yields to other tasks.
@@ -28,10 +28,8 @@ pub(super) struct Task {
     pub(super) lock: Arc<HeldLock>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) shared: Arc<Shared>,
-    /// The places where other processes leave requests to pause.
-    pub(super) directory: Option<PathBuf>,
-    pub(super) store: Option<Arc<dyn SharedStore>>,
-    /// The tasks that write the event logs in those places.
+    pub(super) cluster: Cluster,
+    /// The tasks that write the event logs, on this machine and in the shared store.
     pub(super) local_log: Option<JoinHandle<()>>,
     pub(super) shared_log: Option<JoinHandle<()>>,
 }
@@ -44,15 +42,19 @@ impl Task {
         }
 
         let shared = self.shared.clone();
-        let directory = self.directory.take();
-        let store = self.store.take();
+        let clock = self.clock.clone();
+        let cluster = self.cluster.clone();
+        let locking = cluster.keep_others_out(|text| shared.publish(clock.now(), Progress::Note { text }));
+
+        let store = cluster.store().map(Arc::as_ref);
         let ask_store_now = Notify::new();
         let listening =
-            pause_request::listen(directory.as_deref(), store.as_deref(), &ask_store_now, &shared.canceller);
+            pause_request::listen(cluster.journal_directory(), store, &ask_store_now, &shared.canceller);
 
         let end = tokio::select! {
             biased;
             never = listening => match never {},
+            never = locking => match never {},
             end = self.run(&ask_store_now) => end,
         };
         self.close(&end).await;
@@ -79,6 +81,11 @@ impl Task {
             if self.clock.now().duration_since(store_asked_at) >= LATEST_STORE_POLL {
                 store_asked_at = self.clock.now();
                 ask_store_now.notify_one();
+
+                // Our own events have woken this task, so one yield does not let the other replicas run.
+                if self.cluster.store().is_some() {
+                    tokio::task::yield_now().await;
+                }
             }
             tokio::task::yield_now().await;
         }

@@ -23,37 +23,48 @@ pub(crate) async fn record(
     mut snapshot: Snapshot,
     mut events: mpsc::UnboundedReceiver<Event>,
 ) {
-    let line = |event: &Event| event.to_json().to_string();
-    let (mut lines, mut count) = (vec![line(&Event::Snapshot(snapshot.clone()))], 0);
+    let mut lines = vec![to_line(&Event::Snapshot(snapshot.clone()))];
+    let mut count = 0;
     loop {
-        if !lines.is_empty() {
-            match store.append_events(&lines).await {
-                Ok(()) => lines.clear(),
-                Err(error) if error.kind().is_transient() && !events.is_closed() => sleep(RETRY).await,
-                Err(error) => {
-                    return tracing::debug!(error = %error.chain(), "other machines cannot follow this operation");
+        match store.append_events(&lines).await {
+            Ok(()) => lines.clear(),
+            Err(error) => {
+                // A repair may get the lock later. After the run, a lock would be that of the next operation.
+                tracing::debug!(error = %error.chain(), "other machines cannot follow this operation now");
+                if events.is_closed() {
+                    return;
+                }
+                sleep(RETRY).await;
+                if events.is_closed() && !error.kind().is_transient() {
+                    return;
                 }
             }
         }
+
+        // Lines that were not taken do not wait for new ones.
         let mut new = Vec::new();
-        if (lines.is_empty() || !events.is_empty())
-            && events.recv_many(&mut new, 2 * BETWEEN_SNAPSHOTS).await == 0
-        {
+        let may_wait = lines.is_empty() || !events.is_empty();
+        if may_wait && events.recv_many(&mut new, 2 * BETWEEN_SNAPSHOTS).await == 0 {
             return;
         }
+
         for event in new {
             count += 1;
             if count % BETWEEN_SNAPSHOTS == 0 {
-                lines.push(line(&Event::Snapshot(snapshot.clone())));
+                lines.push(to_line(&Event::Snapshot(snapshot.clone())));
             }
             match &event {
                 Event::Snapshot(new) => snapshot = new.clone(),
                 Event::Progress { at, progress } => snapshot.apply(*at, progress),
             }
-            lines.push(line(&event));
+            lines.push(to_line(&event));
         }
         lines.drain(..lines.len().saturating_sub(4 * BETWEEN_SNAPSHOTS));
     }
+}
+
+fn to_line(event: &Event) -> String {
+    event.to_json().to_string()
 }
 
 /// Reads the event log of a store.

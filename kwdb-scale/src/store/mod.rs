@@ -2,10 +2,11 @@
 //!
 //! Local journals stay visible: they may be older than the store, or come from a repair during its outage.
 
+mod claim;
 mod tagged;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use async_trait::async_trait;
 use kwdb_scale_core::execute::JournalRecord;
@@ -14,6 +15,7 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::topology::ClusterId;
 
+use claim::{Claim, RepairGuard};
 use tagged::{Tagged, with_way_out};
 
 /// The journals of a shared store and of this machine, as one list.
@@ -25,6 +27,7 @@ pub(crate) struct Store {
     /// repairs may start.
     pub(crate) is_bypassed: bool,
     owner: Arc<OnceLock<Owner>>,
+    claim: Arc<Mutex<Weak<Claim>>>,
 }
 
 /// The cluster whose journals a shared store holds.
@@ -36,7 +39,7 @@ pub(crate) enum Owner {
 
 impl Store {
     pub(crate) fn new(shared: Arc<dyn SharedStore>, local: Arc<dyn Journals>, is_bypassed: bool) -> Self {
-        Self { shared, local, is_bypassed, owner: Arc::default() }
+        Self { shared, local, is_bypassed, owner: Arc::default(), claim: Arc::default() }
     }
 
     pub(crate) fn owner(&self) -> Option<&Owner> {
@@ -64,7 +67,12 @@ impl Store {
     /// Returns the lock of the store. `local` stands in for it in a repair that bypasses the store.
     pub(crate) fn lock(&self, local: Arc<dyn OperationLock>) -> Arc<dyn OperationLock> {
         let Some(shared) = self.shared().cloned() else { return local };
-        Arc::new(Lock { shared, fallback: self.is_bypassed.then_some(local) })
+        Arc::new(Lock { shared, fallback: self.is_bypassed.then_some(local), claim: self.claim.clone() })
+    }
+
+    /// Returns the claim of the repair that bypasses the store now, if there is one.
+    pub(crate) fn claim(&self) -> Option<Arc<Claim>> {
+        self.claim.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
     }
 
     fn merge(
@@ -112,6 +120,7 @@ impl Journals for Store {
 struct Lock {
     shared: Arc<dyn SharedStore>,
     fallback: Option<Arc<dyn OperationLock>>,
+    claim: Arc<Mutex<Weak<Claim>>>,
 }
 
 #[async_trait]
@@ -122,13 +131,23 @@ impl OperationLock for Lock {
     }
 
     async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        match (self.shared.acquire_for_repair(label).await, &self.fallback) {
-            (Err(error), Some(local)) if error.kind() != PortErrorKind::Denied => {
+        let Some(local) = &self.fallback else {
+            return Ok(Box::new(Tagged(self.shared.acquire_for_repair(label).await.map_err(with_way_out)?)));
+        };
+
+        let local = local.acquire_for_repair(label).await?;
+        let shared = match self.shared.acquire_for_repair(label).await {
+            Ok(guard) => Some(guard),
+            Err(busy) if busy.kind() == PortErrorKind::Denied => return Err(busy),
+            Err(error) => {
                 tracing::warn!(error = %error.chain(), "only this machine is locked");
-                local.acquire_for_repair(label).await
+                None
             }
-            (result, _) => Ok(Box::new(Tagged(result.map_err(with_way_out)?))),
-        }
+        };
+
+        let claim = Arc::new(Claim::new(label, shared));
+        *self.claim.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&claim);
+        Ok(Box::new(RepairGuard { local, claim }))
     }
 
     async fn holder(&self) -> Result<Option<String>, PortError> {

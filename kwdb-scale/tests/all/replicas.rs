@@ -1,10 +1,12 @@
 //! Two replicas of a service that share a store.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale::sim::{MemStore, TableSpec, World};
+use kwdb_scale::core::ports::OperationLock as _;
+use kwdb_scale::sim::{MemJournals, MemStore, TableSpec, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, NodeId, Operation, Pace, StopReason};
 use kwdb_scale_sim::model::MembershipStatus;
 
@@ -158,4 +160,36 @@ async fn repair_does_not_wait_for_the_store_and_names_the_way_out() {
 
     let stopped = repair.wait().await.unwrap_err();
     assert!(stopped.to_string().contains("--journal DIR"), "{stopped}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_repair_takes_the_lock_when_the_store_returns_and_outlives_its_loss() {
+    let site = Site::new().await;
+    let builder = ClusterBuilder::simulated(&site.world).store(site.store.clone());
+    let local = builder.journals(Arc::new(MemJournals::default())).build().await.unwrap();
+    let other = site.store.connect();
+
+    site.world.kill("n6");
+    let plan = local.plan_within(Change::remove(["n6"]).gone().pace(Pace::Server), PATIENCE).await.unwrap();
+    site.store.fail_during(site.next_seconds(10));
+    let repair = local.start(plan).await.unwrap();
+    let mut events = repair.events();
+
+    site.let_run(&repair, 11).await;
+    tokio::time::advance(Duration::from_secs(1)).await;
+    site.let_run(&repair, 5).await;
+    assert!(other.acquire("a scale-out").await.is_err());
+
+    site.store.cut_off_during(site.next_seconds(30));
+    site.let_run(&repair, 21).await;
+    let _taken = other.acquire("a scale-out").await.unwrap();
+    site.let_run(&repair, 10).await;
+    tokio::time::advance(Duration::from_secs(1)).await;
+    repair.wait().await.unwrap();
+
+    let mut log = String::new();
+    while let Some(event) = events.next().await {
+        log += &event.to_json().to_string();
+    }
+    assert!(log.contains("another process has the store's lock"));
 }
