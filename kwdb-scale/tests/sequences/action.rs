@@ -49,6 +49,8 @@ pub(crate) enum Feature {
     Zones,
     /// The lease of the lock expires before every third action.
     LapsingLock,
+    /// Both operators use one store.
+    SharedStore,
     TimeSeries,
     /// There are so many ranges that KWDB's scanner takes minutes to empty a node.
     ManyRanges,
@@ -64,7 +66,7 @@ pub(crate) enum Feature {
     RepairKeepsAddress,
 }
 
-/// The users of the library. Each has separate journals.
+/// The users of the library. Each has separate journals, unless they share a store.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Operator {
     Alice,
@@ -168,6 +170,13 @@ pub(crate) enum Interruption {
     JournalFails,
     /// The lock reports that someone else has taken it, until the run has ended.
     LockIsLost,
+    /// The shared store fails for this many seconds.
+    StoreFails(u64),
+    /// Like `StoreFails`, and a pause falls due halfway.
+    StoreFailsOverPause(u64),
+    /// The operators are cut off from the shared store for this many seconds. Someone takes the lock as soon as the
+    /// lease has expired.
+    LockIsTakenOver(u64),
     /// A fault, which is skipped if it is not possible at that moment.
     By(Fault),
 }

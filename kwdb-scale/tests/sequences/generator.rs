@@ -37,6 +37,7 @@ impl Generator {
             (Feature::BalancingOff, 10),
             (Feature::BobRepairs, 25),
             (Feature::RepairKeepsAddress, 50),
+            (Feature::SharedStore, 30),
         ]);
         Setup { seed: self.seed, members, features }
     }
@@ -208,6 +209,7 @@ impl Generator {
 
     fn choose_course(&mut self, scene: &Scene, plan: &Plan) -> Course {
         let interruption = match self.random.below(16) {
+            0 | 3 | 7 | 13 | 14 if scene.setup.has(Feature::SharedStore) => self.choose_store_fault(),
             0..3 => return Course::Undisturbed,
             3..6 => return Course::Interrupted(self.choose_record(), Interruption::Crash),
             6 => return Course::Interrupted(Moment::AtOnce, Interruption::Crash),
@@ -229,6 +231,15 @@ impl Generator {
             _ => Moment::AfterActs(self.random.below(6) as u32),
         };
         Course::Interrupted(moment, interruption)
+    }
+
+    fn choose_store_fault(&mut self) -> Interruption {
+        let seconds = self.random.one_of([5, 30, 60, 300, 2000]);
+        self.random.one_of([
+            Interruption::StoreFails(seconds),
+            Interruption::StoreFailsOverPause(seconds),
+            Interruption::LockIsTakenOver(seconds + 20),
+        ])
     }
 
     fn choose_record(&mut self) -> Moment {

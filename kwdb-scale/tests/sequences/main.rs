@@ -16,6 +16,7 @@
 //! 9. No range loses its quorum, except at the moment when the test kills a node.
 //! 10. We request no move when we must not (`moves.rs`).
 //! 11. A stop that `ok_to_stop` has allowed halts no writes (`restarts.rs`).
+//! 12. A holder of the lock that was replaced begins nothing but the guard's recommission (`store.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
@@ -50,6 +51,7 @@ mod restarts;
 mod runner;
 mod scene;
 mod settings;
+mod store;
 
 use std::ops::Range;
 

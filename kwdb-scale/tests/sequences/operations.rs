@@ -248,6 +248,12 @@ impl Scene {
             }
             Interruption::JournalFails => self.probe.record().journal_fails = true,
             Interruption::LockIsLost => self.probe.record().is_lock_lost = true,
+            Interruption::StoreFails(seconds) => return self.fail_store(operation, seconds).await,
+            Interruption::StoreFailsOverPause(seconds) => {
+                let _ = operation.suspend_at(self.world.now() + Duration::from_secs(seconds / 2));
+                return self.fail_store(operation, seconds).await;
+            }
+            Interruption::LockIsTakenOver(seconds) => return self.take_over_lock(operation, seconds).await,
             Interruption::By(fault) if self.is_possible(fault) => self.inject(fault),
             Interruption::By(_) => self.probe.note("  that fault is not possible now"),
         }

@@ -37,6 +37,8 @@ outcomes![
     Paused,
     StoppedWithoutJournal,
     StoppedWithoutLock,
+    OutageOutlasted,
+    HolderReplaced,
     PlanRefused,
     MoveRequested,
     RestartedInTurn,

@@ -124,6 +124,11 @@ impl OperationLock for Watched {
         Ok(Box::new(WatchedGuard { probe: self.probe.clone(), inner: self.inner.lock.acquire(label).await? }))
     }
 
+    async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        let inner = self.inner.lock.acquire_for_repair(label).await?;
+        Ok(Box::new(WatchedGuard { probe: self.probe.clone(), inner }))
+    }
+
     async fn holder(&self) -> Result<Option<String>, PortError> {
         self.inner.lock.holder().await
     }
@@ -144,6 +149,10 @@ impl LockGuard for WatchedGuard {
     async fn extend(&self, length: Duration) -> Result<(), PortError> {
         self.lapses()?;
         self.inner.extend(length).await
+    }
+
+    fn shorten(&self) {
+        self.inner.shorten();
     }
 
     fn lapses(&self) -> Result<u32, PortError> {
@@ -250,10 +259,10 @@ impl Journals for WatchedJournals {
 }
 
 #[derive(Debug)]
-struct WatchedJournal {
-    probe: Arc<Probe>,
-    id: OperationId,
-    inner: Arc<dyn Journal>,
+pub(crate) struct WatchedJournal {
+    pub(crate) probe: Arc<Probe>,
+    pub(crate) id: OperationId,
+    pub(crate) inner: Arc<dyn Journal>,
 }
 
 impl WatchedJournal {

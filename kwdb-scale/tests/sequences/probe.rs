@@ -61,6 +61,8 @@ pub(crate) struct Record {
     pub(crate) failing_hook: Option<Hook>,
     pub(crate) journal_fails: bool,
     pub(crate) is_lock_lost: bool,
+    /// Someone else has the lock of the shared store.
+    pub(crate) is_replaced: bool,
     /// The nodes whose `leaving`, drain or stop has begun.
     pub(crate) being_stopped: BTreeSet<NodeId>,
     /// The undo or pause that restricts the running operation.
@@ -179,7 +181,18 @@ impl Probe {
         }
     }
 
+    fn must_hold_lock(&self, what: &str) {
+        if self.record().is_replaced {
+            self.fail(format!("12: {what} after the lock was taken over"));
+        }
+    }
+
     pub(crate) fn before_act(&self, what: String) {
+        self.must_hold_lock(&what);
+        self.count_act(what);
+    }
+
+    fn count_act(&self, what: String) {
         self.check_quorum();
         self.note(format_args!("    {what}"));
 
@@ -229,7 +242,12 @@ impl Probe {
     }
 
     pub(crate) fn before_recommission(&self, ids: &[NodeId]) {
-        self.before_act(format!("recommission {ids:?}"));
+        let is_guard_needed =
+            self.nodes().iter().any(|node| !node.is_marked && (!node.is_up || node.is_drained));
+        if !is_guard_needed {
+            self.must_hold_lock("a recommission");
+        }
+        self.count_act(format!("recommission {ids:?}"));
 
         let mut record = self.record();
         record.being_stopped.retain(|node| !ids.contains(node));
@@ -255,6 +273,7 @@ impl Probe {
     }
 
     pub(crate) fn before_request(&self, range: RangeId) {
+        self.must_hold_lock("a request for a move");
         self.check_quorum();
         self.record().changes += 1;
         self.record().outcomes.push(Outcome::MoveRequested);

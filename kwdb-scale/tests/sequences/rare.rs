@@ -13,7 +13,9 @@ pub(crate) fn all() -> Vec<Case> {
         node_joins_while_balancing_is_off,
         member_is_down_during_the_wait_for_balance,
         member_is_down_while_a_node_is_emptied,
-        journal_fails_while_a_mark_is_taken_over
+        journal_fails_while_a_mark_is_taken_over,
+        store_fails_in_each_run,
+        own_journal_and_lock_fail_in_each_run,
     ]
 }
 
@@ -69,4 +71,29 @@ fn journal_fails_while_a_mark_is_taken_over() -> Sequence {
             Start(Interrupted(AfterSeconds(5), JournalFails)),
         ],
     }
+}
+
+fn store_fails_in_each_run() -> Sequence {
+    let mut actions = vec![
+        Turn(Alice),
+        Plan(Remove(vec![NodeId(6)]), vec![FullPace]),
+        Start(Interrupted(AfterSeconds(1), LockIsTakenOver(60))),
+    ];
+    for fault in [LockIsTakenOver(25), LockIsTakenOver(90), StoreFailsOverPause(60)] {
+        actions.extend([Turn(Bob), Tell(0, Resume, Interrupted(AtOnce, fault))]);
+    }
+    actions.extend([Turn(Alice), Tell(0, Resume, Interrupted(AtOnce, StoreFails(60)))]);
+    actions.extend([Plan(Add(vec![Host(7)]), vec![]), Start(Interrupted(AfterActs(0), StoreFails(300)))]);
+
+    Sequence { setup: Setup { seed: 0, members: 6, features: vec![SharedStore, ManyRanges, Hooks] }, actions }
+}
+
+fn own_journal_and_lock_fail_in_each_run() -> Sequence {
+    let mut actions =
+        vec![Turn(Alice), Plan(Remove(vec![NodeId(4)]), vec![]), Start(Interrupted(AfterActs(0), Crash))];
+    for fault in [LockIsLost, JournalFails, LockIsLost, JournalFails] {
+        actions.extend([Turn(Alice), Tell(0, Resume, Interrupted(AtOnce, fault))]);
+    }
+
+    Sequence { setup: Setup { seed: 0, members: 4, features: vec![] }, actions }
 }

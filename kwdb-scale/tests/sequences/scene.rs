@@ -8,7 +8,7 @@ use kwdb_scale::core::policy::{REBALANCE_THRESHOLD, RECOVERY_RATE};
 use kwdb_scale::core::ports::Ports;
 use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::core::topology::StartMode;
-use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
+use kwdb_scale::sim::{Config, MemStore, SimHost, TableSpec, World};
 use kwdb_scale::{Cluster, ClusterBuilder, NodeId, Unfinished};
 
 use crate::Checked;
@@ -17,6 +17,7 @@ use crate::nodes::Node;
 use crate::operations::Planned;
 use crate::ports::{Lapsing, watch_ports, watched_journals};
 use crate::probe::{Hold, Probe};
+use crate::store::WatchedStore;
 
 pub(crate) struct Scene {
     pub(crate) setup: Setup,
@@ -25,6 +26,8 @@ pub(crate) struct Scene {
     pub(crate) world: World,
     pub(crate) probe: Arc<Probe>,
     handles: [Cluster; 2],
+    /// The operators' handles on the store, if they share one.
+    pub(crate) stores: [MemStore; 2],
     /// The operator whose turn it is.
     operator: Operator,
     /// The unfinished operations of that operator when the turn began.
@@ -41,11 +44,14 @@ impl Scene {
     pub(crate) async fn new(setup: Setup) -> Self {
         let world = start_cluster(&setup);
         let probe = Probe::new(&world, &setup);
-        let alice = connect(&setup, &world, &probe, Operator::Alice).await;
-        let bob = connect(&setup, &world, &probe, Operator::Bob).await;
+        let store = MemStore::new(&world);
+        let stores = [store.connect(), store];
+        let alice = connect(&setup, &world, &probe, &stores[0], Operator::Alice).await;
+        let bob = connect(&setup, &world, &probe, &stores[1], Operator::Bob).await;
 
         Self {
             handles: [alice, bob],
+            stores,
             setup,
             actions: Vec::new(),
             world,
@@ -160,13 +166,22 @@ fn start_cluster(setup: &Setup) -> World {
     world
 }
 
-/// Returns a handle with journals of its own, which the probe watches.
-async fn connect(setup: &Setup, world: &World, probe: &Arc<Probe>, operator: Operator) -> Cluster {
-    let journals = watched_journals(probe, operator);
+/// Returns a handle whose ports and journals the probe watches.
+async fn connect(
+    setup: &Setup,
+    world: &World,
+    probe: &Arc<Probe>,
+    store: &MemStore,
+    operator: Operator,
+) -> Cluster {
     let watcher = probe.clone();
-    let mut builder =
-        ClusterBuilder::simulated(world).journals(journals).ports(move |ports| watch_ports(&watcher, ports));
+    let mut builder = ClusterBuilder::simulated(world).ports(move |ports| watch_ports(&watcher, ports));
 
+    if setup.has(Feature::SharedStore) {
+        builder = builder.store(WatchedStore { probe: probe.clone(), inner: store.clone() });
+    } else {
+        builder = builder.journals(watched_journals(probe, operator));
+    }
     if setup.has(Feature::LapsingLock) {
         builder = builder.ports(|ports| Ports { lock: Arc::new(Lapsing(ports.lock, 0.into())), ..ports });
     }

@@ -1,0 +1,119 @@
+//! The store that both operators may share, and its faults.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kwdb_scale::core::ports::{Journal, Journals, LockGuard, OperationLock, PortError, SharedStore};
+use kwdb_scale::sim::MemStore;
+use kwdb_scale::{End, Operation, StopReason, async_trait};
+
+use crate::action::Operator;
+use crate::outcomes::Outcome;
+use crate::ports::WatchedJournal;
+use crate::probe::Probe;
+use crate::scene::Scene;
+
+const LEASE: Duration = Duration::from_secs(20);
+
+impl Scene {
+    /// Lets the store fail, and waits until the run has ended and the store is back.
+    pub(crate) async fn fail_store(&self, operation: &Operation, seconds: u64) -> Option<End> {
+        let outage = self.world.now()..self.world.now() + Duration::from_secs(seconds);
+        self.stores[0].fail_during(outage.clone());
+
+        let has_failed =
+            operation.wait().await.is_err_and(|stopped| stopped.reason() == Some(StopReason::Journal));
+        if !has_failed && seconds >= 60 && self.world.now() >= outage.end {
+            self.probe.record().outcomes.push(Outcome::OutageOutlasted);
+        }
+
+        self.world.advance_to(outage.end + LEASE);
+        operation.snapshot().end
+    }
+
+    /// Cuts the operators off, takes the lock as soon as possible, and keeps it until the run has ended.
+    pub(crate) async fn take_over_lock(&self, operation: &Operation, seconds: u64) -> Option<End> {
+        let outage = self.world.now()..self.world.now() + Duration::from_secs(seconds);
+        for store in &self.stores {
+            store.cut_off_during(outage.clone());
+        }
+
+        let rival = self.stores[0].connect();
+        while operation.snapshot().end.is_none() {
+            if let Ok(_lock) = rival.acquire_for_repair("a rival").await {
+                self.probe.note("  the lock is taken over");
+                self.probe.record().outcomes.push(Outcome::HolderReplaced);
+                self.probe.record().is_replaced = true;
+                let _ = operation.wait().await;
+            }
+            tokio::task::yield_now().await;
+        }
+
+        let _ = operation.wait().await;
+        self.probe.record().is_replaced = false;
+        self.world.advance_to(outage.end + LEASE);
+        operation.snapshot().end
+    }
+}
+
+/// A store whose journals report to the probe.
+#[derive(Debug)]
+pub(crate) struct WatchedStore {
+    pub(crate) probe: Arc<Probe>,
+    pub(crate) inner: MemStore,
+}
+
+#[async_trait]
+impl Journals for WatchedStore {
+    async fn list(&self) -> Result<Vec<String>, PortError> {
+        self.inner.list().await
+    }
+
+    async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
+        // An operation keeps its identity when the other operator resumes it.
+        let inner = self.inner.open(id).await?;
+        Ok(Arc::new(WatchedJournal {
+            probe: self.probe.clone(),
+            id: (Operator::Alice, id.to_owned()),
+            inner,
+        }))
+    }
+}
+
+#[async_trait]
+impl OperationLock for WatchedStore {
+    async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        self.inner.acquire(label).await
+    }
+
+    async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
+        self.inner.acquire_for_repair(label).await
+    }
+
+    async fn holder(&self) -> Result<Option<String>, PortError> {
+        self.inner.holder().await
+    }
+}
+
+#[async_trait]
+impl SharedStore for WatchedStore {
+    async fn append_events(&self, lines: &[String]) -> Result<(), PortError> {
+        self.inner.append_events(lines).await
+    }
+
+    async fn events(&self, after: u64) -> Result<Vec<(u64, String)>, PortError> {
+        self.inner.events(after).await
+    }
+
+    async fn is_running(&self) -> Result<bool, PortError> {
+        self.inner.is_running().await
+    }
+
+    async fn request_pause(&self) -> Result<(), PortError> {
+        self.inner.request_pause().await
+    }
+
+    async fn is_pause_requested(&self) -> Result<bool, PortError> {
+        self.inner.is_pause_requested().await
+    }
+}
