@@ -22,7 +22,6 @@ mod kwbase_adapter;
 mod kwbase_commands;
 mod kwbase_observed;
 mod kwbase_properties;
-mod machine;
 mod plan;
 mod plan_check;
 #[path = "support/random.rs"]

@@ -12,6 +12,8 @@ mod outage;
 mod outputs;
 mod sight;
 mod sync;
+#[cfg(test)]
+mod tests;
 mod transition;
 mod waits;
 

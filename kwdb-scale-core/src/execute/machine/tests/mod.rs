@@ -12,13 +12,13 @@ mod world;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
-use kwdb_scale_core::execute::{
+use crate::execute::{
     Act, ActResult, Cancel, Effect, End, Event, Ledger, Order, Progress, Record, State, StopReason, step,
 };
-use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::ports::{Enqueued, PortErrorKind};
-use kwdb_scale_core::request::{Goal, NodeRef, Options, Pace};
-use kwdb_scale_core::topology::NodeId;
+use crate::plan::Plan;
+use crate::ports::{Enqueued, PortErrorKind};
+use crate::request::{Goal, NodeRef, Options, Pace};
+use crate::topology::NodeId;
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 use world::{Queue, World, address, host, make_plan, make_plan_at, make_plan_with};
@@ -682,7 +682,7 @@ fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 150,
-        failure_persistence: Some(Box::new(FileFailurePersistence::Direct("tests/all/machine/regressions.txt"))),
+        failure_persistence: Some(Box::new(FileFailurePersistence::Direct("src/execute/machine/tests/regressions.txt"))),
         ..ProptestConfig::default()
     })]
 

@@ -1,11 +1,11 @@
 //! Tests of joins, mostly of an undo after the executor was killed during `deploy.sh join`: the node has
 //! joined, but the script still runs.
 
-use kwdb_scale_core::execute::Certification;
-use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::plan::Step;
-use kwdb_scale_core::ports::{CertificateFacts, CertificateState, PortErrorKind};
-use kwdb_scale_core::request::Certificates;
+use crate::execute::Certification;
+use crate::fact::Fact;
+use crate::plan::Step;
+use crate::ports::{CertificateFacts, CertificateState, PortErrorKind};
+use crate::request::Certificates;
 
 use super::*;
 

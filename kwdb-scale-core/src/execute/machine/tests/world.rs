@@ -2,25 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::{SignedDuration, Timestamp};
-use kwdb_scale_core::execute::{Act, ActResult, Look, Looked, Nudge, Nudged, Order};
-use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::health::needed;
-use kwdb_scale_core::observation::{Observation, Reply, full_survey, view_survey};
-use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::policy::Policy;
-use kwdb_scale_core::ports::{
+use crate::details::Details;
+use crate::execute::{Act, ActResult, Look, Looked, Nudge, Nudged, Order};
+use crate::fact::Fact;
+use crate::health::needed;
+use crate::observation::{Observation, Reply, full_survey, view_survey};
+use crate::plan::{Plan, plan_with};
+use crate::policy::Policy;
+use crate::ports::{
     CertificateFacts, CertificateState, DecommissionStatus, Enqueued, Gateway, HostFacts, PortErrorKind,
     ProcessState, Readiness, StoreContent, StoreFacts,
 };
-use kwdb_scale_core::request::{Goal, Inventory, InventoryHost, Options, Pace, Request};
-use kwdb_scale_core::rows::{
+use crate::request::{Goal, Inventory, InventoryHost, Options, Pace, Request};
+use crate::rows::StartFlagsRow;
+use crate::rows::{
     Answer, ClusterRow, LeaseRow, LivenessRow, MoveRow, NodeRow, Query, RangeKind, RangeRow, ReplicaCountRow,
     Rows, SettingRow, StoreRow, ZoneRow,
 };
-use kwdb_scale_core::topology::{Address, ClusterId, HostName, NodeId, RangeId, StartMode, StoreId};
-
-use crate::support::plan;
+use crate::start_command::SharedFlags;
+use crate::topology::{Address, ClusterId, HostName, NodeId, RangeId, StartMode, StoreId};
+use jiff::{SignedDuration, Timestamp};
 
 fn zone(factor: u32) -> String {
     format!(
@@ -133,7 +134,7 @@ impl World {
             status_through: BTreeSet::new(),
             certificates: Vec::new(),
             last_certificates: None,
-            settings: kwdb_scale_core::policy::SETTINGS
+            settings: crate::policy::SETTINGS
                 .iter()
                 .map(|s| ((*s).to_owned(), if s.ends_with("enabled") { "true" } else { "30m" }.to_owned()))
                 .collect(),
@@ -549,7 +550,15 @@ pub(crate) fn make_plan_with(options: Options, world: &World, operation: Goal) -
     let observation = Observation::build(&gateway, &replies, hosts);
     let mut request = request(operation);
     request.options = options;
-    plan(&observation, &request, &policy).unwrap_or_else(|refusal| {
+
+    let flags =
+        observation.nodes.keys().map(|node| StartFlagsRow::new(*node, Fact::Known(SharedFlags::default())));
+    let details = Details {
+        start_flags: Some(Fact::Known(flags.collect())),
+        streams: Some(Fact::Known(Vec::new())),
+        ..Details::default()
+    };
+    plan_with(&observation, &details, &request, &policy).unwrap_or_else(|refusal| {
         panic!("{}", refusal.reasons().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
     })
 }

@@ -40,7 +40,7 @@ fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
         Record::Intent { step: 0, act: Act::SetSetting { name, value, old } }
     };
     let mut older = begun(leaving(&[4]));
-    let back = kwdb_scale_core::plan::Step::RestoreSetting { name: RATE.to_owned() };
+    let back = crate::plan::Step::RestoreSetting { name: RATE.to_owned() };
     std::sync::Arc::make_mut(&mut older.plan).steps.push(back);
     older.apply(&set("32 MiB")).unwrap();
     let mut newer = begun(leaving(&[5]));

@@ -1,6 +1,6 @@
 //! Tests with nodes that a service manager would restart, and of the evidence that a process has stopped.
 
-use kwdb_scale_core::ports::ProcessState;
+use crate::ports::ProcessState;
 
 use super::*;
 
