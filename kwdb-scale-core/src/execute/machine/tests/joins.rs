@@ -28,9 +28,9 @@ fn begun(world: &World, method: Certificates) -> Run {
     let start = Act::Start { host: there.clone(), address, mode, join: members };
     let job = Certification { host: there, method, authority, tag: "t".into(), fresh: true, made: None };
     let mut run = Run::new(world.clone(), plan);
-    run.records.push(Record::Admitted);
-    run.records.extend((0..join).map(|step| Record::StepDone { step, note: String::new() }));
-    run.records.extend([
+    run.store.records.push(Record::Admitted);
+    run.store.records.extend((0..join).map(|step| Record::StepDone { step, note: String::new() }));
+    run.store.records.extend([
         Record::Intent { step: join, act: Act::Certify { job } },
         Record::Outcome { step: join, result: ActResult::Done(String::new()) },
         Record::StepDone { step: join, note: String::new() },
@@ -92,10 +92,12 @@ fn undo_restores_certificates_after_a_failed_start() {
     for blind in [false, true] {
         let mut world = World::new(4);
         let mut run = begun(&world, Certificates::Issue);
-        let step = run.records.len();
+        let step = run.store.records.len();
         let failed = ActResult::Failed { kind: PortErrorKind::CommandFailed, message: "KeyMismatch".into() };
-        let Record::Intent { step, .. } = run.records[step - 1] else { panic!("{:?}", run.records) };
-        run.records.push(Record::Outcome { step, result: failed });
+        let Record::Intent { step, .. } = run.store.records[step - 1] else {
+            panic!("{:?}", run.store.records)
+        };
+        run.store.records.push(Record::Outcome { step, result: failed });
         run.resume();
         world.blind = blind;
         let installed =

@@ -6,342 +6,69 @@ mod cut;
 mod joins;
 mod overlap;
 mod owner;
+mod properties;
+mod run;
 mod status;
+mod store;
 mod world;
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
-use crate::execute::{
-    Act, ActResult, Cancel, Effect, End, Event, Ledger, Order, Progress, Record, State, StopReason, step,
-};
+use crate::execute::{Act, ActResult, Cancel, Effect, End, Event, Ledger, Record, State, StopReason, step};
+use crate::hook::Hook;
 use crate::plan::Plan;
 use crate::ports::{Enqueued, PortErrorKind};
 use crate::request::{Goal, NodeRef, Options, Pace};
 use crate::topology::NodeId;
-use proptest::prelude::*;
-use proptest::test_runner::FileFailurePersistence;
+use run::{Mishap, Of, Run};
 use world::{Queue, World, address, host, make_plan, make_plan_at, make_plan_with};
 
-/// An event that may be injected before a poll is answered.
-#[derive(Clone, Debug)]
-enum Mishap {
-    Nothing,
-    Move(u8),
-    KillStaying,
-    ReviveStaying,
-    KillLeaving,
-    CutLeaving,
-    HealLeaving,
-    Recommission,
-    Freeze,
-    Thaw,
-    Silence(u32),
-    Speak,
-    LoseNextAct,
-    FailNextAct,
-    CrashAndResume,
-    CancelLeave,
-    CancelUndo,
-    Queue(Queue),
-    /// The executor is killed during the next action, and an undo follows. An interrupted mark takes effect
-    /// this many seconds later.
-    OrphanNextAct(u8),
+fn with_hooks(goal: Goal) -> Goal {
+    let mut options = goal.extra_options();
+    options.hooks = [Hook::Joined, Hook::Leaving, Hook::Removed].into();
+    goal.with(options)
 }
 
-fn mishap() -> impl Strategy<Value = Mishap> {
-    prop_oneof![
-        30 => Just(Mishap::Nothing),
-        30 => (1..6_u8).prop_map(Mishap::Move),
-        2 => Just(Mishap::KillStaying),
-        4 => Just(Mishap::ReviveStaying),
-        1 => Just(Mishap::KillLeaving),
-        2 => Just(Mishap::CutLeaving),
-        2 => Just(Mishap::HealLeaving),
-        1 => Just(Mishap::Recommission),
-        2 => Just(Mishap::Freeze),
-        4 => Just(Mishap::Thaw),
-        3 => (1..4_u32).prop_map(Mishap::Silence),
-        6 => Just(Mishap::Speak),
-        3 => Just(Mishap::LoseNextAct),
-        2 => Just(Mishap::FailNextAct),
-        3 => Just(Mishap::CrashAndResume),
-        1 => Just(Mishap::CancelLeave),
-        1 => Just(Mishap::CancelUndo),
-        1 => (1..30_u8).prop_map(Mishap::OrphanNextAct),
-        6 => queue().prop_map(Mishap::Queue),
-    ]
-}
-
-fn queue() -> impl Strategy<Value = Queue> {
-    prop_oneof![
-        4 => Just(Queue::Works),
-        1 => Just(Queue::Absent),
-        1 => Just(Queue::Silent),
-        1 => Just(Queue::Denies),
-        1 => Just(Queue::Says(Enqueued::Processed)),
-        1 => Just(Queue::Says(Enqueued::Stale("n1 has no replica for r1".into()))),
-        1 => Just(Queue::Says(Enqueued::Failed("0 of 2 live stores are able to take a new replica".into()))),
-    ]
-}
-
-/// A predicate that selects actions.
-type Of = fn(&Act) -> bool;
-
-struct Run {
-    world: World,
-    state: State,
-    records: Vec<Record>,
-    leaving: Vec<u32>,
-    lose: bool,
-    fail: bool,
-    orphan: Option<u8>,
-    /// Matching actions fail with an unreachable host for this many seconds, starting with the first one.
-    away: Option<(Of, i64)>,
-    away_until: Option<jiff::Timestamp>,
-    /// If set, the first leaving node is cut off once it is empty. The inner value is the number of polls
-    /// until it is reachable again.
-    cut_when_empty: Option<Option<usize>>,
-    /// If set, the executor is killed in the first stop, after the process has ended but before its owner is
-    /// disabled. It resumes with this event.
-    killed_in_stop: Option<Event>,
-    /// The state of the world at the last poll.
-    seen: Option<World>,
-    confirmed: BTreeMap<NodeId, u64>,
-    waiting_for: String,
-    replayed: usize,
-}
-
-impl Run {
-    fn new(world: World, plan: Plan) -> Self {
-        let leaving = plan.leaving.iter().map(|l| l.node.0).collect();
-        let records = vec![Record::Begun { plan: Box::new(plan.clone()) }];
-        Self {
-            world,
-            state: State::new(plan),
-            records,
-            leaving,
-            lose: false,
-            fail: false,
-            orphan: None,
-            away: None,
-            away_until: None,
-            cut_when_empty: None,
-            killed_in_stop: None,
-            seen: None,
-            confirmed: BTreeMap::new(),
-            waiting_for: String::new(),
-            replayed: 0,
-        }
+fn stop_reason(end: &End) -> Option<StopReason> {
+    match end {
+        End::Stopped(stopped) => Some(stopped.reason),
+        End::Done(_) | End::Undone(_) => None,
     }
+}
 
-    fn check_act(&self, order: &Order) {
-        let plan = &self.state.ledger.plan;
-        assert!(self.state.ledger.admitted, "an action before the preflight");
-        assert!(!self.leaving.contains(&order.via.node.0), "a leaving node is the gateway");
-        match &order.act {
-            Act::Mark { nodes } => {
-                let leaving: Vec<NodeId> = plan.leaving.iter().map(|l| l.node).collect();
-                let mut batches = leaving.chunks(plan.request.options.at_a_time(leaving.len()));
-                assert!(batches.any(|batch| batch == nodes), "{nodes:?} are no batch of {leaving:?}");
-                let before = self.state.ledger.marked.iter().filter(|n| !nodes.contains(n));
-                for node in before {
-                    assert_eq!(self.world.replicas(node.0), 0, "marked before node {} was empty", node.0);
-                }
-            }
-            Act::Stop { node } => {
-                let seen = self.seen.as_ref().unwrap();
-                assert!(seen.nodes[&node.0].bit, "stopped without the bit");
-                assert_eq!(seen.replicas(node.0), 0, "stopped with replicas");
-                // An undo may repeat the stop of a node that is already down, without a confirmation.
-                let sure = self.state.ledger.cancel == Some(Cancel::Undo) && !seen.nodes[&node.0].up;
-                assert!(sure || self.confirmed.get(node) == Some(&0), "stopped without confirmation");
-                for (id, n) in &seen.nodes {
-                    let may = sure || n.up || self.leaving.contains(id);
-                    assert!(may, "stopped while member {id} was down");
-                }
-            }
-            Act::Confirm { .. } => {
-                let other = order.also.as_ref().map(|also| also.node);
-                assert!(other.is_some_and(|other| other != order.via.node), "confirmed by one member alone");
-                assert!(!self.leaving.contains(&other.unwrap().0), "a leaving node confirms");
-            }
-            Act::Start { host, join, .. } => {
-                let there = self.world.nodes.values().filter(|n| n.host == *host).count();
-                assert_eq!(there, 0, "started twice");
-                assert!(!join.is_empty() && !join.contains(&address(host)));
-                assert!(self.leaving.iter().all(|l| !join.contains(&address(&self.world.nodes[l].host))));
-            }
-            Act::Recommission { nodes } => {
-                assert!(nodes.iter().all(|n| self.state.ledger.marked.contains(n)));
-                // A node whose stop was begun may be recommissioned only while it is still up.
-                let up = |n: &NodeId| self.world.nodes[&n.0].up;
-                assert!(nodes.iter().all(|n| !self.state.ledger.stopped.contains(n) || up(n)));
-            }
-            _ => {}
-        }
-    }
+/// Runs a plan through the public [`step`]. Returns its records, and what it waited for after its last action.
+fn run_with_step(mut world: World, plan: Plan, before_action: fn(&mut World)) -> (Vec<Record>, Vec<String>) {
+    let mut state = State::new(plan);
+    let mut next = Some(Event::Start);
+    let mut records = Vec::new();
+    let mut waits = Vec::new();
 
-    fn feed(&mut self, event: Event) -> Option<Effect> {
-        let (state, effects) = step(&self.state, self.world.now, event);
-        let mut blocking = None;
+    while let Some(event) = next.take() {
+        assert!(waits.len() < 1000, "the run does not end");
+        let effects;
+        (state, effects) = step(&state, world.now, event);
+
         for effect in effects {
-            assert!(blocking.is_none(), "an effect follows one that waits for an event");
+            assert!(next.is_none(), "an effect follows one that waits for an event");
             match effect {
-                Effect::Record(record) => self.records.push(record),
-                Effect::Notify(Progress::Detail { text }) => self.world.details.push(text),
+                Effect::Record(record) => records.push(record),
                 Effect::Notify(_) => {}
-                other => blocking = Some(other),
-            }
-        }
-        self.state = state;
-        if self.records.len() > self.replayed {
-            self.replayed = self.records.len();
-            let replayed = Ledger::replay(&self.records).unwrap();
-            assert_eq!(replayed, self.state.ledger, "a replay gives another state");
-        }
-        blocking
-    }
-
-    fn resume(&mut self) {
-        let mut ledger = Ledger::replay(&self.records).unwrap();
-        ledger.apply(&Record::Resumed).unwrap();
-        self.records.push(Record::Resumed);
-        self.state = State::resume(ledger);
-        self.confirmed.clear();
-    }
-
-    fn cut_or_heal(&mut self) {
-        let Some((heals_after, leaving)) = self.cut_when_empty.as_mut().zip(self.leaving.first()) else {
-            return;
-        };
-        if self.world.replicas(*leaving) > 0 {
-            return;
-        }
-        match heals_after {
-            Some(0) => self.world.cut.clear(),
-            Some(left) => {
-                *left -= 1;
-                self.world.cut.insert(*leaving);
-            }
-            None => drop(self.world.cut.insert(*leaving)),
-        }
-    }
-
-    fn suffer(&mut self, mishap: &Mishap) -> Option<Event> {
-        let staying = self.world.nodes.keys().find(|id| !self.leaving.contains(id)).copied().unwrap();
-        match mishap {
-            Mishap::Nothing => {}
-            Mishap::Move(n) => (0..*n).for_each(|_| self.world.allocate()),
-            Mishap::KillStaying => self.world.nodes.get_mut(&staying).unwrap().up = false,
-            Mishap::ReviveStaying => self.world.nodes.get_mut(&staying).unwrap().up = true,
-            Mishap::KillLeaving => {
-                if let Some(l) = self.leaving.first() {
-                    self.world.nodes.get_mut(l).unwrap().up = false;
-                }
-            }
-            Mishap::CutLeaving => self.world.cut.extend(self.leaving.first()),
-            Mishap::HealLeaving => self.world.cut.clear(),
-            Mishap::Recommission => {
-                if let Some(l) = self.leaving.first() {
-                    self.world.nodes.get_mut(l).unwrap().bit = false;
-                }
-            }
-            Mishap::Freeze => self.world.moving = false,
-            Mishap::Thaw => self.world.moving = true,
-            Mishap::Silence(n) => {
-                self.world.silent.insert(*n);
-            }
-            Mishap::Speak => self.world.silent.clear(),
-            Mishap::LoseNextAct => self.lose = true,
-            Mishap::FailNextAct => self.fail = true,
-            Mishap::CrashAndResume => {
-                self.resume();
-                return Some(Event::Start);
-            }
-            Mishap::OrphanNextAct(seconds) => self.orphan = Some(*seconds),
-            Mishap::CancelLeave => return Some(Event::Cancel(Cancel::Leave)),
-            Mishap::Queue(queue) => self.world.queue = queue.clone(),
-            Mishap::CancelUndo => return Some(Event::Cancel(Cancel::Undo)),
-        }
-        None
-    }
-
-    fn run(mut self, mishaps: &[Mishap]) -> (World, End, Vec<Record>) {
-        let mut script = mishaps.iter();
-        let mut event = Event::Start;
-        for _ in 0..3000 {
-            let blocking = self.feed(event.clone());
-            if let Some(end) = self.state.ledger.ended.clone() {
-                return (self.world, end, self.records);
-            }
-            event = match blocking.expect("neither waiting nor ended") {
-                Effect::Look(look) => {
-                    for (gateway, query) in &look.asks {
-                        let leaving = self.leaving.iter().any(|l| address(&host(*l)) == *gateway);
-                        assert!(!leaving, "{query:?} was put to a leaving node");
-                    }
-                    self.cut_or_heal();
-                    match script.next().and_then(|m| self.suffer(m)) {
-                        Some(event) => event,
-                        None => {
-                            self.seen = Some(self.world.clone());
-                            Event::Looked(self.world.answer(&look))
-                        }
-                    }
-                }
+                Effect::Look(look) => next = Some(Event::Looked(world.answer(&look))),
                 Effect::Act(order) => {
-                    self.check_act(&order);
-                    if let Some(seconds) = self.orphan.take() {
-                        if matches!(order.act, Act::Mark { .. } | Act::Confirm { .. }) {
-                            self.world.later(seconds, *order);
-                        } else {
-                            self.world.act(&order);
-                        }
-                        self.resume();
-                        event = Event::Cancel(Cancel::Undo);
-                        continue;
-                    }
-                    if let (Act::Stop { node }, Some(next)) = (&order.act, self.killed_in_stop.clone()) {
-                        self.killed_in_stop = None;
-                        self.world.nodes.get_mut(&node.0).unwrap().up = false;
-                        self.resume();
-                        event = next;
-                        continue;
-                    }
-                    let now = self.world.now;
-                    let away = self.away.filter(|(of, _)| of(&order.act)).is_some_and(|(_, seconds)| {
-                        let until = now + jiff::SignedDuration::from_secs(seconds);
-                        now < *self.away_until.get_or_insert(until)
-                    });
-                    if away || std::mem::take(&mut self.fail) {
-                        let kind = PortErrorKind::Unreachable;
-                        Event::Acted(ActResult::Failed { kind, message: "refused".into() })
-                    } else {
-                        let result = self.world.act(&order);
-                        if let ActResult::Counted(counts) = &result {
-                            self.confirmed.extend(counts.clone());
-                        }
-                        if std::mem::take(&mut self.lose) {
-                            let kind = PortErrorKind::ConnectionLost;
-                            Event::Acted(ActResult::Failed { kind, message: "lost".into() })
-                        } else {
-                            Event::Acted(result)
-                        }
-                    }
+                    waits.clear();
+                    before_action(&mut world);
+                    next = Some(Event::Acted(world.act(&order)));
                 }
                 Effect::Sleep { until, waiting_for } => {
-                    self.waiting_for = waiting_for;
-                    self.world.now = until;
-                    self.world.catch_up();
-                    self.world.allocate();
-                    Event::Woke
+                    waits.push(waiting_for);
+                    world.now = until;
+                    world.allocate();
+                    next = Some(Event::Woke);
                 }
-                Effect::Record(_) | Effect::Notify(_) => unreachable!(),
-            };
+            }
         }
-        panic!("no end after 3000 events; waiting for {}", self.waiting_for);
     }
+    (records, waits)
 }
 
 fn prove_end(world: &World, leaving: &[u32], joined: &[u32], end: &End) {
@@ -509,22 +236,7 @@ fn an_outage_is_reported_at_once_with_each_error() {
     let mut world = World::new(3);
     let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
     world.moving = false;
-    let (mut run, mut event) = (Run::new(world, plan), Event::Start);
-    let waiting_for = loop {
-        event = match run.feed(event).unwrap() {
-            Effect::Look(look) => Event::Looked(run.world.answer(&look)),
-            Effect::Act(order) => {
-                run.world.silent.extend(1..=4);
-                Event::Acted(run.world.act(&order))
-            }
-            Effect::Sleep { waiting_for, .. } if !run.world.silent.is_empty() => break waiting_for,
-            Effect::Sleep { until, .. } => {
-                run.world.now = until;
-                Event::Woke
-            }
-            other => panic!("{other:?}"),
-        };
-    };
+    let waiting_for = run_with_step(world, plan, |world| world.silent.extend(1..=4)).1.remove(0);
     for words in [
         "none has since",
         "clients are probably affected",
@@ -679,37 +391,17 @@ fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
     assert!(!world.nodes[&4].bit && world.nodes[&4].up, "the mark is left");
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 150,
-        failure_persistence: Some(Box::new(FileFailurePersistence::Direct("src/execute/machine/tests/regressions.txt"))),
-        ..ProptestConfig::default()
-    })]
+#[test]
+fn public_step_writes_the_same_records_and_fails_a_hook() {
+    let world = World::new(4);
+    let goal = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] };
 
-    #[test]
-    fn scale_in_breaks_no_safety_rule_under_random_faults(
-        mishaps in prop::collection::vec(mishap(), 0..60),
-        leave in 1..4_u32,
-        batch in prop::option::of((1..3_u32).prop_map(|n| NonZeroU32::new(n).unwrap())),
-    ) {
-        let mut world = World::new(6);
-        world.owned = mishaps.len() % 2 == 1;
-        let nodes = (0..leave).map(|n| NodeRef::Id(NodeId(6 - n))).collect();
-        let options = Options { batch, ..Options::default() };
-        let plan = make_plan_with(options, &world, Goal::ScaleIn { nodes });
-        let leaving: Vec<u32> = plan.leaving.iter().map(|l| l.node.0).collect();
-        let (world, end, _) = Run::new(world, plan).run(&mishaps);
-        prove_end(&world, &leaving, &[], &end);
-    }
+    let plan = make_plan(&world, goal.clone());
+    let (_, _, records) = Run::new(world.clone(), plan.clone()).run(&[]);
+    assert_eq!(run_with_step(world.clone(), plan, |_| {}).0, records[1..]);
 
-    #[test]
-    #[ignore = "slow"]
-    fn replacement_breaks_no_safety_rule_under_random_faults(mishaps in prop::collection::vec(mishap(), 0..60)) {
-        let mut world = World::new(4);
-        world.owned = mishaps.len() % 2 == 1;
-        let nodes = vec![NodeRef::Id(NodeId(4))];
-        let plan = make_plan(&world, Goal::Replace { nodes, hosts: vec![host(8)] });
-        let (world, end, _) = Run::new(world, plan).run(&mishaps);
-        prove_end(&world, &[4], &[8], &end);
-    }
+    let plan = make_plan(&world, with_hooks(goal));
+    let (records, _) = run_with_step(world, plan, |_| {});
+    let Some(Record::Ended { end }) = records.last() else { panic!("{records:?}") };
+    assert_eq!(stop_reason(end), Some(StopReason::Hook));
 }

@@ -61,6 +61,7 @@ pub(crate) struct World {
     pub(crate) factor: u32,
     /// Actions that continue after the executor was killed, each with the time at which it takes effect.
     pub(crate) orphans: Vec<(Timestamp, Order)>,
+    drained: BTreeSet<u32>,
     pub(crate) silent: BTreeSet<u32>,
     /// Nodes that are running but unreachable, so that the others see their liveness as expired.
     pub(crate) cut: BTreeSet<u32>,
@@ -117,6 +118,7 @@ impl World {
             copying: None,
             factor: 3,
             orphans: Vec::new(),
+            drained: BTreeSet::new(),
             silent: BTreeSet::new(),
             cut: BTreeSet::new(),
             owned: false,
@@ -139,6 +141,11 @@ impl World {
                 .map(|s| ((*s).to_owned(), if s.ends_with("enabled") { "true" } else { "30m" }.to_owned()))
                 .collect(),
         }
+    }
+
+    /// Returns five nodes that each have every range. Without one of them, the ranges need only three replicas.
+    pub(crate) fn with_factor_of_five() -> Self {
+        Self { factor: 5, ranges: vec![vec![1, 2, 3, 4, 5]; 6], ..Self::new(5) }
     }
 
     /// Returns `true` if the other nodes receive this node's heartbeats.
@@ -165,6 +172,10 @@ impl World {
         let members = self.nodes.values().filter(|n| !n.bit).count();
         let replicas = &mut self.ranges[range];
         let from = replicas.iter().position(|n| self.nodes[n].bit);
+        if replicas.len() > needed(self.factor, members) as usize {
+            replicas.remove(from.unwrap_or(replicas.len() - 1));
+            return true;
+        }
         let Some(to) = targets.find(|t| !replicas.contains(t)) else { return false };
         match from {
             Some(from) => replicas[from] = to,
@@ -226,7 +237,7 @@ impl World {
                         node_id,
                         epoch: Some(1),
                         expiration: Some(if self.heard(node_id.0) { soon } else { past }),
-                        draining: Some(false),
+                        draining: Some(self.drained.contains(&node_id.0)),
                         decommissioning: Some(n.bit),
                         upgrading: Some(false),
                         updated_at: Some(self.now),
@@ -501,6 +512,10 @@ impl World {
                 {
                     self.certificates = vec![CertificateFacts::default()];
                 }
+                ActResult::Done(String::new())
+            }
+            Act::Drain { node } => {
+                self.drained.insert(node.0);
                 ActResult::Done(String::new())
             }
             Act::Stop { node } if self.away || self.cut.contains(&node.0) => {

@@ -1,0 +1,174 @@
+//! No fault makes the machine break a safety rule. [`Run`] asserts the rules.
+
+use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence;
+
+use super::store::{TROUBLES, Trouble};
+use super::*;
+
+fn mishap() -> impl Strategy<Value = Mishap> {
+    prop_oneof![
+        30 => Just(Mishap::Nothing),
+        30 => (1..6_u8).prop_map(Mishap::Move),
+        2 => Just(Mishap::KillStaying),
+        4 => Just(Mishap::ReviveStaying),
+        1 => Just(Mishap::KillLeaving),
+        2 => Just(Mishap::CutLeaving),
+        2 => Just(Mishap::HealLeaving),
+        1 => Just(Mishap::Recommission),
+        2 => Just(Mishap::Freeze),
+        4 => Just(Mishap::Thaw),
+        3 => (1..4_u32).prop_map(Mishap::Silence),
+        6 => Just(Mishap::Speak),
+        3 => Just(Mishap::LoseNextAct),
+        2 => Just(Mishap::FailNextAct),
+        3 => Just(Mishap::CrashAndResume),
+        1 => Just(Mishap::CancelLeave),
+        1 => Just(Mishap::CancelUndo),
+        1 => (1..30_u8).prop_map(Mishap::OrphanNextAct),
+        1 => Just(Mishap::Shutdown),
+        1 => (0..30_u8).prop_map(Mishap::Pause),
+        1 => Just(Mishap::FailNextHook),
+        3 => trouble().prop_map(Mishap::Store),
+        6 => queue().prop_map(Mishap::Queue),
+    ]
+}
+
+fn queue() -> impl Strategy<Value = Queue> {
+    prop_oneof![
+        4 => Just(Queue::Works),
+        1 => Just(Queue::Absent),
+        1 => Just(Queue::Silent),
+        1 => Just(Queue::Denies),
+        1 => Just(Queue::Says(Enqueued::Processed)),
+        1 => Just(Queue::Says(Enqueued::Stale("n1 has no replica for r1".into()))),
+        1 => Just(Queue::Says(Enqueued::Failed("0 of 2 live stores are able to take a new replica".into()))),
+    ]
+}
+
+fn trouble() -> impl Strategy<Value = Trouble> {
+    prop::sample::select(&TROUBLES[..])
+}
+
+/// Returns a scale-in during which the guard is needed.
+fn shrinking_run() -> Run {
+    let world = World::with_factor_of_five();
+    let plan = make_plan(&world, with_hooks(Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] }));
+    Run::new(world, plan)
+}
+
+/// Returns a replacement with most kinds of actions.
+fn replacement_run() -> Run {
+    let world = World::new(4);
+    let goal = with_hooks(Goal::Replace { nodes: vec![NodeRef::Id(NodeId(4))], hosts: vec![host(8)] });
+    let options = Options {
+        drain: true,
+        redistribution: crate::request::Redistribution::OffDuring,
+        ..Options::default()
+    };
+    let plan = make_plan_with(options, &world, goal);
+    Run::new(world, plan)
+}
+
+fn after_the_mark(mishap: Mishap) -> Vec<Mishap> {
+    [vec![Mishap::Nothing; 5], vec![mishap]].concat()
+}
+
+#[test]
+fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
+    let undo = after_the_mark(Mishap::CancelUndo);
+    let pause = after_the_mark(Mishap::Pause(0));
+
+    for (start, mishaps) in
+        [(replacement_run as fn() -> Run, vec![]), (shrinking_run, undo), (shrinking_run, pause)]
+    {
+        let (_, undisturbed, records) = start().run(&mishaps);
+        assert_ne!(stop_reason(&undisturbed), Some(StopReason::Refused));
+
+        for (index, trouble) in (1..records.len()).flat_map(|index| TROUBLES.map(|trouble| (index, trouble)))
+        {
+            let mut run = start();
+            run.store.is_shared = true;
+            run.store.trouble_at_record = Some((index, trouble));
+            let (_, end, _) = run.run(&mishaps);
+
+            if !matches!(trouble, Trouble::LockIsTaken | Trouble::JournalFails(PortErrorKind::Other)) {
+                assert_eq!(
+                    stop_reason(&end),
+                    stop_reason(&undisturbed),
+                    "{trouble:?} at {:?}: {end}",
+                    records[index]
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn guard_recommissions_without_a_record_and_a_lease() {
+    let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
+    mishaps.push(Mishap::KillStaying);
+
+    let (world, end, _) = shrinking_run().run(&mishaps);
+    assert!(end.to_string().contains("were recommissioned") && !world.nodes[&5].bit, "{end}");
+}
+
+#[test]
+fn action_whose_record_has_failed_is_not_reported() {
+    let (_, _, records) = replacement_run().run(&[]);
+    let stop =
+        records.iter().position(|record| matches!(record, Record::Intent { act: Act::Stop { .. }, .. }));
+
+    let mut run = replacement_run();
+    run.store.trouble_at_record = Some((stop.unwrap(), Trouble::Outage));
+    let end = run.run(&[]).1.to_string();
+    assert!(end.contains("stays marked") && !end.contains("told to stop"), "{end}");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 150,
+        failure_persistence: Some(Box::new(FileFailurePersistence::Direct("src/execute/machine/tests/regressions.txt"))),
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn scale_in_breaks_no_safety_rule_under_random_faults(
+        mishaps in prop::collection::vec(mishap(), 0..60),
+        leave in 1..4_u32,
+        batch in prop::option::of((1..3_u32).prop_map(|n| NonZeroU32::new(n).unwrap())),
+    ) {
+        let mut world = World::new(6);
+        world.owned = mishaps.len() % 2 == 1;
+        let nodes = (0..leave).map(|n| NodeRef::Id(NodeId(6 - n))).collect();
+        let options = Options { batch, ..Options::default() };
+        let plan = make_plan_with(options, &world, Goal::ScaleIn { nodes });
+        let leaving: Vec<u32> = plan.leaving.iter().map(|l| l.node.0).collect();
+        let (world, end, _) = Run::new(world, plan).run(&mishaps);
+        prove_end(&world, &leaving, &[], &end);
+    }
+
+    #[test]
+    fn only_the_guard_acts_without_a_durable_record_and_the_lock(
+        mishaps in prop::collection::vec(mishap(), 0..20),
+        trouble_at_record in (0..24_usize, trouble()),
+        is_shared: bool,
+    ) {
+        let mut run = shrinking_run();
+        run.store.is_shared = is_shared;
+        run.store.trouble_at_record = Some(trouble_at_record);
+        let (world, end, _) = run.run(&mishaps);
+        prove_end(&world, &[5], &[], &end);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn replacement_breaks_no_safety_rule_under_random_faults(mishaps in prop::collection::vec(mishap(), 0..60)) {
+        let mut world = World::new(4);
+        world.owned = mishaps.len() % 2 == 1;
+        let nodes = vec![NodeRef::Id(NodeId(4))];
+        let plan = make_plan(&world, Goal::Replace { nodes, hosts: vec![host(8)] });
+        let (world, end, _) = Run::new(world, plan).run(&mishaps);
+        prove_end(&world, &[4], &[8], &end);
+    }
+}
