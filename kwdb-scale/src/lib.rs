@@ -56,14 +56,17 @@
 //! [`ClusterBuilder::store`] or a `[store]` table in `cluster.toml`:
 //!
 //! ```no_run
-//! use kwdb_scale::{ClusterBuilder, PostgresStore, Why};
+//! use kwdb_scale::{ClusterBuilder, Error, PostgresStore, Why};
 //!
 //! # async fn example(password: kwdb_scale::core::secret::Secret) -> Result<(), Box<dyn std::error::Error>> {
 //! let store = PostgresStore::builder("north", "db.example.com:5432").password(password).build()?;
 //! let cluster = ClusterBuilder::read("cluster.toml")?.store(store).build().await?;
 //! // In each round of your loop, take over from a replica that has died:
 //! if let Some(left) = cluster.unfinished().await?.into_iter().find(|left| left.why() == Why::Interrupted) {
-//!     left.resume().await?;
+//!     match left.resume().await {
+//!         Ok(_) | Err(Error::Busy(_)) => {}
+//!         Err(error) => eprintln!("{error}"),
+//!     }
 //! }
 //! # Ok(()) }
 //! ```
@@ -98,6 +101,9 @@
 //! With the `sim` feature, `Cluster::simulated` creates an in-memory cluster on a virtual clock. A whole scale-in takes milliseconds and
 //! needs no server. `World::kill` and `World::restart` act on nodes, and `Cluster::simulate_crash` on your service. The
 //! clock waits for your hooks, and for up to 10 s for each call to a port of your own.
+//!
+//! To test several replicas, give each `ClusterBuilder::simulated` a handle of one `sim::MemStore`, which can be made to fail. Use a
+//! single-threaded runtime, so that an operation runs only while your test awaits.
 //!
 //! ```toml
 //! [dev-dependencies]
