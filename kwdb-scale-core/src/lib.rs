@@ -2,8 +2,22 @@
 //!
 //! KWDB is a distributed multi-model database. Its manual describes adding and removing nodes as a series of shell steps, which can hang
 //! indefinitely, report success after a failure, and destroy data if misread. This crate models the cluster, checks and plans a change, and
-//! executes the plan through [`ports`] that other crates implement (see `kwdb-scale-local`, `kwdb-scale-sql`, `kwdb-scale-rpc`, and
-//! `kwdb-scale-sim` for tests). It performs no I/O itself and does not depend on an async runtime.
+//! executes the plan through [`ports`]. It performs no I/O itself and does not depend on an async runtime.
+//!
+//! **A service should use the crate `kwdb-scale`**, which adds configuration, history and tasks, and accepts ports of your own. To wire the
+//! [`Ports`] yourself, follow the example `from_parts` in the repository:
+//!
+//! | crate | type | use in [`Ports`] |
+//! |---|---|---|
+//! | `kwdb-scale-sql` | `SqlSource` | `facts`, `settings` |
+//! | `kwdb-scale-ssh` | `SshTransport` | the transport of a [`Kwbase`](kwbase::Kwbase), which is `control`, `lifecycle` and `certificates` |
+//! | `kwdb-scale-local` | `LocalTransport` | the same, for nodes on this machine |
+//! | `kwdb-scale-local` | `FileJournal`, `FileLock`, `SystemClock` | `journal`, `lock`, `clock` |
+//! | `kwdb-scale-rpc` | `AdminRpc` | `queue`, and a `control` that needs no shell |
+//! | `kwdb-scale-tls` | `Secure` | the credentials for SQL and the RPC |
+//! | `kwdb-scale-sim` | `World` | all of them, in tests. Its module `contract` tests a port of your own |
+//!
+//! [`Ports`]: ports::Ports
 //!
 //! # Overview
 //!
