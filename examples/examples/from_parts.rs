@@ -72,7 +72,7 @@ async fn remove_n4(hosts: &[KwbaseHost], journals: &Path) -> Result<()> {
 
     let observation = ports.observe(&request).await?;
     let members = Vec::from_iter(observation.of_class(NodeClass::Member).map(|node| node.id.to_string()));
-    println!("members: {}", members.join(" "));
+    println!("members: {}", members.join(", "));
     Ok(())
 }
 

@@ -22,6 +22,11 @@
 //! tokio = { version = "1", features = ["full"] }
 //! ```
 //!
+//! It runs on Linux with a tokio runtime, and manages hosts that run Linux. Other Unix systems are untested, and Windows is not supported.
+//!
+//! Import [`Plan`] and [`Operation`] from this crate. They wrap the types of the same names in [`core`]. This crate's [`StoreSpec`] is the
+//! shared store in PostgreSQL; a node's data directory in a [`HostSpec`] is a [`core::kwbase::StoreSpec`].
+//!
 //! # Overview
 //!
 //! 1. [`Cluster::open`] reads a `cluster.toml`, and [`Cluster::builder`] takes the same [`ClusterSpec`] from code. Neither connects.
@@ -83,7 +88,7 @@
 //! |---|---|
 //! | credentials in memory | [`ClusterBuilder::credentials`] |
 //! | another way than SSH to run shell scripts on hosts | [`ClusterBuilder::transport`] |
-//! | an agent or Kubernetes that starts and stops nodes | a [`NodeLifecycle`](core::ports::NodeLifecycle) in [`ClusterBuilder::ports`] |
+//! | an agent or Kubernetes that starts and stops nodes | a [`NodeLifecycle`](core::ports::NodeLifecycle) in [`ClusterBuilder::ports`], as in the example `agent` |
 //! | a database for journals | [`ClusterBuilder::journals`] |
 //! | another lock, or an audit log around any port | [`ClusterBuilder::ports`] |
 //! | a custom rule | [`ClusterBuilder::check`], [`ClusterBuilder::check_async`], [`ClusterBuilder::refuse`] |

@@ -127,6 +127,16 @@ impl fmt::Display for Readiness {
 }
 
 /// Manages the process of a node. A Kubernetes operator could implement this trait without a shell.
+///
+/// The example `agent` in the repository is a complete implementation, and `kwdb_scale_sim::contract::node_lifecycle`
+/// tests one. That suite and the checks expect the following:
+///
+/// * [`inspect`](Self::inspect) starts from [`HostFacts::new`], and sets `build`, `stores`, `listening` and
+///   `can_authenticate`. Without `start_flags` or [`reach`](Self::reach), a plan warns of what it could not test.
+/// * A store in use lists its real files. A node that has joined without `kwbase.start_mode` among them needs
+///   [`write_start_mode`](Self::write_start_mode).
+/// * An unknown host and an empty join list fail with [`Config`](PortErrorKind::Config). The former error names the host.
+/// * A process that fails to start is [`StartOutcome::Failed`], and not an error.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait NodeLifecycle: Debug + Send + Sync {
