@@ -1,13 +1,19 @@
 //! The `docker-compose.yml` that KWDB's installer writes, and the unit commands that run it.
 //!
-//! Only the block style of YAML is read. [`Compose::validate`] refuses everything that the installer does not write.
-//!
 //! Source: `create_compose` and `create_service` of `kaiwudb_install.sh`, V2.0.4 to V3.2.1.
 
+mod allowed;
+mod doubts;
+mod items;
+mod yaml;
+
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::arguments::file_name;
 use super::{Environment, Mapping, split};
+use items::{Mount, Port};
+use yaml::{Fault, Field, Node};
 
 /// The working directory of the installer's unit.
 pub(crate) const DIRECTORY: &str = "/etc/kaiwudb/script";
@@ -19,102 +25,91 @@ pub(crate) const PROGRAM: &str = "/kaiwudb/bin/kwbase";
 pub(crate) const STORE: &str = "/kaiwudb/deploy/kaiwudb-container";
 pub(crate) const CERTS: &str = "/kaiwudb/certs";
 
+pub(crate) const TIME_ZONE_MOUNT: &str = "/etc/localtime:/etc/localtime:ro";
+
+pub(crate) const CPUS: &str = "deploy.resources.limits.cpus";
 /// The keys that limit the container's resources.
-pub(crate) const LIMITS: [&str; 3] = ["ulimits.memlock", "ulimits.nofile", "deploy.resources.limits.cpus"];
+pub(crate) const LIMITS: [&str; 5] =
+    ["ulimits.memlock", "ulimits.nofile", CPUS, "deploy.resources.limits.memory", "mem_limit"];
 
-/// A value in the file.
-pub(crate) struct Entry {
-    /// The number of its line, from 1.
-    pub(crate) line: usize,
-    /// The keys that lead to it.
-    path: Vec<String>,
-    /// The text without quotes. Empty for a key that has only children.
-    pub(crate) value: String,
-}
+/// Number of lines that one refusal names.
+const LINES_NAMED: usize = 12;
 
-impl Entry {
-    /// Returns the keys below the service, joined by dots.
-    fn key(&self) -> Option<String> {
-        match self.path.as_slice() {
-            [services, _, keys @ ..] if services == "services" && !keys.is_empty() => Some(keys.join(".")),
-            _ => None,
-        }
-    }
-
-    /// Returns `true` if this is a key or an item below `other`. An item has the path of its key.
-    fn is_child_of(&self, other: &Self) -> bool {
-        self.path.starts_with(&other.path) && (other.value.is_empty() || self.path.len() > other.path.len())
-    }
-
-    /// Returns the two sides of a mount or a published port.
-    pub(crate) fn pair(&self) -> Option<(&str, &str)> {
-        self.value.split_once(':')
-    }
-
-    fn ports(&self) -> Option<(u16, u16)> {
-        self.pair().and_then(|(outside, inside)| outside.parse().ok().zip(inside.parse().ok()))
-    }
-}
-
-/// A parsed compose file.
+/// A parsed compose file. One that cannot be parsed has no values, and its checks say why.
 ///
 /// Does not implement `Debug`, because the values of `environment` may be secrets.
-pub(crate) struct Compose(Vec<Entry>);
-
-fn scalar(text: &str) -> String {
-    let text = text.split_once(" #").map_or(text, |(value, _)| value).trim();
-    let unquoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
-    unquoted.unwrap_or(text).to_owned()
+pub(crate) struct Compose {
+    source: String,
+    root: Result<Node, Fault>,
 }
 
 impl Compose {
-    pub(crate) fn parse(text: &str) -> Self {
-        let (mut entries, mut keys, mut block) = (Vec::new(), Vec::<(usize, String)>::new(), None);
-        for (index, line) in text.lines().enumerate() {
-            let (content, indent) = (line.trim(), line.len() - line.trim_start().len());
-            if content.is_empty() || content.starts_with('#') {
-                continue;
-            }
-            block = block.filter(|start| indent > *start);
-            let value = if block.is_some() {
-                content.to_owned()
-            } else if let Some(item) = content.strip_prefix("- ") {
-                // An item may have the indentation of its key.
-                keys.retain(|(at, _)| *at <= indent);
-                if item.trim() == "|" {
-                    block = Some(indent);
-                    continue;
-                }
-                scalar(item)
-            } else {
-                let (key, value) = content.split_once(':').unwrap_or_default();
-                keys.retain(|(at, _)| *at < indent);
-                // Text that is not a key may be a part of a secret.
-                let is_key = key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-                keys.push((indent, if is_key { key.to_owned() } else { String::new() }));
-                scalar(value)
-            };
-            entries.push(Entry {
-                line: index + 1,
-                path: keys.iter().map(|(_, key)| key.clone()).collect(),
-                value,
-            });
+    pub(crate) fn parse(source: &str) -> Self {
+        Self { source: source.to_owned(), root: yaml::parse(source) }
+    }
+
+    /// Fails if the file may start the node otherwise than [`command`](Self::command) and
+    /// [`mapping`](Self::mapping) say. No error quotes a command or a variable.
+    pub(crate) fn check_start_is_known(&self) -> Result<(), String> {
+        refuse(
+            doubts::find(self),
+            "which may change how the node starts; write that as KWDB's installer does",
+        )
+    }
+
+    /// Fails unless the file may be copied to another host, where root runs it.
+    pub(crate) fn check_may_be_copied(&self) -> Result<(), String> {
+        let faults = [doubts::find(self), allowed::find_others(self)].concat();
+        refuse(
+            faults,
+            "which is not copied as root; remove or rewrite each such line until the installation is done",
+        )
+    }
+
+    /// Returns the node's service. The scripts on hosts also take the first one.
+    fn service(&self) -> Option<&Field> {
+        self.root.as_ref().ok()?.get("services")?.fields().first()
+    }
+
+    fn node(&self, path: &str) -> Option<&Node> {
+        self.service()?.node.get(path)
+    }
+
+    fn items(&self, path: &str) -> &[Node] {
+        self.node(path).map(Node::items).unwrap_or_default()
+    }
+
+    /// Returns a value of the service. `path` has its keys, joined by dots.
+    pub(crate) fn get(&self, path: &str) -> Option<&str> {
+        self.node(path)?.text()
+    }
+
+    pub(crate) fn mounts(&self) -> impl Iterator<Item = Mount<'_>> {
+        self.items("volumes").iter().filter_map(Mount::parse)
+    }
+
+    pub(crate) fn ports(&self) -> impl Iterator<Item = Port<'_>> {
+        self.items("ports").iter().filter_map(Port::parse)
+    }
+
+    pub(crate) fn mapping(&self) -> Mapping {
+        // A mount hides those above it, so the deepest must be found first.
+        let mut mounts = Vec::from_iter(self.mounts().filter(Mount::has_known_source));
+        mounts.sort_by_key(|mount| Reverse(mount.inside.len()));
+
+        Mapping {
+            mounts: mounts.iter().map(|mount| (mount.outside.to_owned(), mount.inside.to_owned())).collect(),
+            ports: self.ports().map(|port| (port.outside, port.inside)).collect(),
         }
-        Self(entries)
     }
 
-    /// Returns the value of a key of the service, or its items.
-    pub(crate) fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a Entry> {
-        self.0.iter().filter(move |entry| !entry.value.is_empty() && entry.key().as_deref() == Some(key))
+    fn command_line(&self) -> String {
+        self.node("command").and_then(items::command_line).unwrap_or_default()
     }
 
-    pub(crate) fn get<'a>(&'a self, key: &'a str) -> Option<&'a str> {
-        self.all(key).last().map(|entry| entry.value.as_str())
-    }
-
-    /// Returns the line that starts kwbase.
-    pub(crate) fn start(&self) -> Option<&Entry> {
-        self.all("command").last()
+    /// Returns the words of the start command, without the values of its variables.
+    pub(crate) fn written_command(&self) -> Vec<String> {
+        split(&self.command_line())
     }
 
     /// Returns the words of the start command.
@@ -122,114 +117,114 @@ impl Compose {
     /// docker-compose replaces `$NAME` from `unit`, its own environment. Only `$$NAME` reaches the container's shell, which has the
     /// variables of `file`, the environment file. Without that text they stay unexpanded.
     pub(crate) fn command(&self, unit: &Environment, file: Option<&str>) -> Vec<String> {
-        let line = self.start().map_or("", |start| &start.value);
-        let words =
-            split(&Vec::from_iter(line.split("$$").map(|part| unit.substitute(part, true))).join("$"));
-        let Some(file) = self.get("env_file").map_or(Some(""), |_| file) else { return words };
-        let mut environment = Environment::of_file(file);
-        environment.assign(self.all("environment").map(|entry| entry.value.clone()));
+        let line = self.command_line();
+        if unit.grows_too_much(&line) {
+            return split(&line);
+        }
+        let parts = Vec::from_iter(line.split("$$").map(|part| unit.substitute(part, true)));
+        let words = split(&parts.join("$"));
+
+        let mut environment = match file {
+            _ if self.items("env_file").is_empty() => Environment::default(),
+            Some(file) => Environment::of_file(file),
+            None => return words,
+        };
+        environment.assign(self.assignments());
+
         let in_shell = ["sh".to_owned()].into_iter().chain(words).collect();
         environment.expand(in_shell).into_iter().skip(1).collect()
     }
 
-    pub(crate) fn mapping(&self) -> Mapping {
-        let mounts = self.all("volumes").filter_map(Entry::pair);
-        Mapping {
-            mounts: mounts.map(|(outside, inside)| (outside.to_owned(), inside.to_owned())).collect(),
-            ports: self.all("ports").filter_map(Entry::ports).collect(),
+    /// Returns the variables of `environment` as `NAME=VALUE`. One without a value stays unexpanded.
+    fn assignments(&self) -> Vec<String> {
+        let mut assignments = Vec::new();
+        for item in self.items("environment") {
+            for Field { key, node, .. } in item.fields() {
+                assignments.push(match node.text() {
+                    Some(value) if !node.is_null() => format!("{key}={value}"),
+                    _ => format!("{key}=${key}"),
+                });
+            }
+            if let Some(text) = item.text() {
+                assignments.push(if text.contains('=') {
+                    text.to_owned()
+                } else {
+                    format!("{text}=${text}")
+                });
+            }
         }
+        assignments
     }
 
     /// Returns the values that a copy would inherit, by key. The command, the ports and the machine's side of a mount are left out.
     pub(crate) fn settings(&self) -> BTreeMap<String, String> {
-        let mut all = BTreeMap::<String, String>::new();
-        for entry in self.0.iter().filter(|entry| !entry.value.is_empty()) {
-            let Some(key) = entry.key() else { continue };
-            let first = key.split('.').next().unwrap_or_default();
-            let (name, value) = match first {
-                "" | "command" | "ports" | "networks" | "hostname" => continue,
-                "volumes" => (first, entry.pair().map_or(entry.value.as_str(), |(_, inside)| inside)),
-                _ if LIMITS.contains(&key.as_str()) => (key.as_str(), entry.value.as_str()),
-                _ => (first, entry.value.as_str()),
-            };
-            all.entry(name.to_owned()).or_default().extend([value, "\n"]);
-        }
-        all
-    }
-
-    /// Fails with all lines that the installer would not write. The error never quotes a command or a variable.
-    pub(crate) fn validate(&self) -> Result<(), String> {
-        let service = self.0.iter().find(|entry| entry.path.len() == 2).map(|entry| entry.line);
-        let (mut faults, mut refused) = (Vec::new(), None);
-        for entry in &self.0 {
-            if refused.is_some_and(|refused| entry.is_child_of(refused)) {
-                continue;
-            }
-            let fault = match (entry.path.as_slice(), entry.key()) {
-                (_, Some(key)) => self.fault(&key, entry),
-                ([key], _) if key == "version" || key == "services" && entry.value.is_empty() => None,
-                ([_, _], _) if Some(entry.line) == service && entry.value.is_empty() => None,
-                ([_, name], _) => Some(format!("a second service, {name}")),
-                (path, _) => Some(format!("the key '{}'", path.join("."))),
-            };
-            if let Some(fault) = fault {
-                faults.push(format!("{} has {fault}", entry.line));
-                refused = Some(entry);
-            }
-        }
-        if !faults.is_empty() {
-            return Err(format!(
-                "{FILE}:{}, which KWDB's installer does not write",
-                faults.join(", and line ")
-            ));
-        }
-        let lacks = |key: &&str| self.get(key).is_none() || *key == "command" && self.all(key).count() != 3;
-        match ["image", "container_name", "volumes", "command"].into_iter().find(lacks) {
-            Some(key) => Err(format!("{FILE} lacks the installer's {key}")),
-            None => Ok(()),
-        }
-    }
-
-    fn fault(&self, key: &str, entry: &Entry) -> Option<String> {
-        let value = entry.value.as_str();
-        let is_word = value.chars().all(|c| c.is_ascii_alphanumeric() || "._-:/".contains(c));
-        let is_valid = match key {
-            "ulimits" | "deploy" | "deploy.resources" | "deploy.resources.limits" => value.is_empty(),
-            "ports" | "volumes" | "networks" | "environment" | "env_file" | "command" if value.is_empty() => {
-                true
-            }
-            "image" => is_word && !value.starts_with('-'),
-            "hostname" | "restart" | "tty" | "working_dir" => is_word,
-            _ if LIMITS.contains(&key) => is_word,
-            "container_name" => value == CONTAINER,
-            "privileged" => ["true", "false"].contains(&value),
-            "ipc" => value == "shareable",
-            "networks" => value == "default",
-            "network_mode" => value == "host",
-            "env_file" => value == ENVIRONMENT_FILE,
-            "environment" => value.contains('=') && !value.starts_with(['[', '{', '&', '*']),
-            "ports" => entry.ports().is_some(),
-            "volumes" => {
-                let is_own = |(outside, inside): (&str, &str)| {
-                    outside.starts_with('/') && [STORE, CERTS].contains(&inside)
-                };
-                let is_valid =
-                    value == "/dev:/dev" || !value.contains('$') && entry.pair().is_some_and(is_own);
-                return (!is_valid).then(|| format!("the mount '{}'", value.escape_debug()));
-            }
-            "command" => match self.all(key).position(|other| other.line == entry.line) {
-                Some(0) => ["/bin/bash", "/bin/sh"].contains(&value),
-                Some(1) => value == "-c",
-                Some(2) => {
-                    value.split(' ').next() == Some(PROGRAM)
-                        && !value.contains([';', '&', '|', '<', '>', '`', '(', '\\', '#'])
+        let mut settings = BTreeMap::new();
+        for field in self.service().iter().flat_map(|service| service.node.fields()) {
+            let value = match field.key.as_str() {
+                "command" | "ports" | "networks" | "hostname" => continue,
+                key if !field.has_plain_key() || settings.contains_key(key) => continue,
+                "volumes" => Vec::from_iter(self.mounts().map(|mount| mount.inside)).join("\n"),
+                "environment" => self.assignments().join("\n"),
+                _ => {
+                    Vec::from_iter(field.node.leaves().iter().filter_map(|(_, leaf)| leaf.text())).join("\n")
                 }
-                _ => false,
-            },
-            _ => return Some(format!("the key '{key}'")),
-        };
-        (!is_valid).then(|| format!("a value of {key}"))
+            };
+            settings.insert(field.key.clone(), value);
+        }
+        settings
     }
+
+    /// Returns the file with its start command edited.
+    pub(crate) fn edit_command(&self, edit: impl Fn(&str) -> String) -> Result<String, String> {
+        let script = self.items("command").last().ok_or_else(|| format!("{FILE} has no command"))?;
+        self.edit(script, edit)
+    }
+
+    /// Returns the file with one of its scalars edited in place, so that comments and layout stay.
+    ///
+    /// Fails unless the result reads as intended, and may still be copied.
+    pub(crate) fn edit(&self, scalar: &Node, edit: impl Fn(&str) -> String) -> Result<String, String> {
+        self.try_edit(scalar, &edit).ok_or_else(|| {
+            format!(
+                "{FILE}:{} is spelled in a way that cannot be edited safely; write it as KWDB's installer does, on \
+                 one line and without escapes",
+                scalar.line()
+            )
+        })
+    }
+
+    fn try_edit(&self, scalar: &Node, edit: &dyn Fn(&str) -> String) -> Option<String> {
+        let place = scalar.place_in(&self.source)?;
+        let mut source = self.source.clone();
+        source.replace_range(place.clone(), &edit(self.source.get(place)?));
+
+        let edited = Self::parse(&source);
+        edited.check_may_be_copied().ok()?;
+        let before = self.root.as_ref().ok()?.leaves();
+        let after = edited.root.as_ref().ok()?.leaves();
+
+        let intended = split(&edit(scalar.text()?.trim()));
+        let reads_as_intended = before.iter().zip(&after).all(|((_, old), (_, new))| {
+            if std::ptr::eq(*old, scalar) {
+                new.text().is_some_and(|text| split(text) == intended)
+            } else {
+                old.text() == new.text()
+            }
+        });
+        (before.len() == after.len() && reads_as_intended).then_some(source)
+    }
+}
+
+/// Fails with one message that names the faulty lines in order.
+fn refuse(mut faults: Vec<Fault>, consequence: &str) -> Result<(), String> {
+    if faults.is_empty() {
+        return Ok(());
+    }
+
+    faults.sort_by_key(|fault| fault.line);
+    faults.dedup_by_key(|fault| fault.line);
+    let lines = faults.iter().take(LINES_NAMED).map(|Fault { line, what }| format!("{line} has {what}"));
+    Err(format!("{FILE}:{}, {consequence}", Vec::from_iter(lines).join(", and line ")))
 }
 
 /// A command of a unit that runs docker-compose on [`FILE`].

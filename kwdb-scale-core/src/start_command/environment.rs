@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::arguments::{file_name, is_kwbase};
 
+const LARGEST_EXPANSION: usize = 2 << 20;
 const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
 
 /// Splits a command into words, and removes quotes, comments and the operators of a shell.
@@ -108,6 +109,9 @@ impl Environment {
         if in_shell && !words.iter().take_while(|word| !is_kwbase(word)).all(is_plain) {
             return words;
         }
+        if self.grows_too_much(&words.concat()) {
+            return words;
+        }
         let expand = |word: String| match word.strip_prefix('$').filter(|name| is_name(name)) {
             _ if !word.contains('$') => vec![word],
             _ if in_shell => self.substitute(&word, true).split_whitespace().map(str::to_owned).collect(),
@@ -115,6 +119,12 @@ impl Environment {
             None => vec![self.substitute(&word, false)],
         };
         words.into_iter().flat_map(expand).collect()
+    }
+
+    /// Returns `true` if the variables in `text` could expand to far more than any command line.
+    pub(super) fn grows_too_much(&self, text: &str) -> bool {
+        let longest = self.0.values().map(String::len).max().unwrap_or(0);
+        text.matches('$').count().saturating_mul(longest) > LARGEST_EXPANSION
     }
 
     /// Returns the value of a variable, which is empty if it is not set.

@@ -1,7 +1,7 @@
 # Runs kwbase on a host that has it only in the image of the installer's compose file.
 compose_file=/etc/kaiwudb/script/docker-compose.yml time_limit=
 in_image() { [ "$1" = /kaiwudb/bin/kwbase ] && [ ! -e "$1" ] && [ -e "$compose_file" ]; }
-image_tag() { sed -n "s/^ *image: *[\"']\{0,1\}\([^\"' ]*\).*/\1/p" "$compose_file" | head -n 1; }
+image_tag() { tr -d "\"'" <"$compose_file" | sed 's/#.*//' | tr '{' , | tr , '\n' | sed -n 's/^ *image *: *\([^[:space:]}]*\).*/\1/p' | head -n 1; }
 image_id() { $time_limit docker image inspect -f '{{.Id}}' "$1" </dev/null; }
 
 # Arguments: the program and its arguments. In an image it gets a temporary container with the machine's network, in which the

@@ -33,7 +33,7 @@ pub(super) fn container(service: &Service) -> Option<NewContainer> {
         image,
         bytes: Some(bytes),
         privileged: file.get("privileged") == Some("true"),
-        mounts: file.all("volumes").map(|mount| mount.value.clone()).collect(),
+        mounts: file.mounts().filter_map(|mount| mount.node.text()).map(str::to_owned).collect(),
     })
 }
 

@@ -73,7 +73,7 @@ impl Service {
     /// Returns the words of the start command without the values of its variables.
     pub(super) fn written_command(&self) -> Vec<String> {
         match self.compose() {
-            Some(file) => split(file.start().map_or("", |start| &start.value)),
+            Some(file) => file.written_command(),
             None => split(&self.values("ExecStart").pop().unwrap_or_default().0.replace("%%", "%")),
         }
     }
@@ -141,7 +141,7 @@ impl Service {
             .compose()
             .filter(|_| ComposeCommand::starts_node(&start, self.working_directory().as_deref()))
         {
-            return file.validate().map(|()| compose::PROGRAM.to_owned());
+            return file.check_may_be_copied().map(|()| compose::PROGRAM.to_owned());
         }
         let words = split(&start);
         let program = words.first().map(|word| word.trim_start_matches('-')).unwrap_or_default();

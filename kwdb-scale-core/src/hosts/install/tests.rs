@@ -310,6 +310,27 @@ fn a_container_gets_the_hosts_directories_and_ports() {
     assert_eq!(recipe.service.limits()[0], "deploy.resources.limits.cpus=1.500");
 }
 
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(48))]
+
+    #[test]
+    fn every_spelling_of_a_compose_file_is_copied_with_its_layout(model in compose::tests::spellings()) {
+        let [recipe, plain] = [&*model, compose::tests::INSTALLERS].map(|text| copy_container(text, |_| {}).unwrap());
+        assert_eq!(recipe.service.arguments_on_machine().flags, plain.service.arguments_on_machine().flags);
+
+        let copy = file(&recipe, compose::FILE);
+        for kept in ["\n", "\r", "# 注释", "'", "\"", "\u{feff}"] {
+            assert_eq!(copy.matches(kept).count(), model.matches(kept).count(), "{copy}");
+        }
+
+        let saved = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&saved, copy).unwrap();
+        let [shell, words @ ..] = sh(&[crate::hosts::command::IMAGE, "compose_file=$1; image_tag"]);
+        let output = std::process::Command::new(shell).args(words).arg(saved.path()).output().unwrap();
+        assert_eq!(output.stdout, b"kwdb/kwdb:3.2.1\n");
+    }
+}
+
 #[test]
 fn a_container_on_the_hosts_network_listens_at_the_hosts_port() {
     let ports = "ports:\n      - 8081:8080\n      - 26258:26257\n      - 27257:27257";

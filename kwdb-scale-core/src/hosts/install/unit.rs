@@ -11,7 +11,7 @@ use super::model::Service;
 use super::own_flags::{is_local, options, own_flags, refused_flag};
 use super::service::Line;
 use crate::hosts::command::{KwbaseHost, quote};
-use crate::start_command::compose::ComposeCommand;
+use crate::start_command::compose::{Compose, ComposeCommand};
 use crate::start_command::{Arguments, SharedFlags, file_name};
 use crate::topology::Address;
 
@@ -67,7 +67,7 @@ pub(super) fn adapt(
         (Some(old), Some(new)) if !is_local(&old) => flags::replace_host(text, old.host(), new.host()),
         _ => text.to_owned(),
     };
-    set_flags(&mut service, &own, &rename);
+    set_flags(&mut service, &own, &rename)?;
     verify(model, &service, &own, &rename)?;
     if let (Ok(ours), Ok(theirs)) = (SharedFlags::of(&service.arguments()), SharedFlags::of(&arguments))
         && (ours.max_offset != theirs.max_offset || ours.has_other_name(&theirs))
@@ -84,7 +84,7 @@ pub(super) fn adapt(
 }
 
 /// Replaces each of the flags where it is written, and appends the others to the start command.
-fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String) {
+fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String) -> Result<(), String> {
     const SHORT: &[(&str, &str)] = &[("-s", "store"), ("-j", "join")];
     // A unit takes `%` for the start of a specifier.
     let escaped: Flags = own
@@ -102,16 +102,17 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
         };
         unit.text = Line::all(&rename(&unit.text)).into_iter().map(edit).collect();
     }
-    edit_compose(service, |start| flags::replace(&rename(start), own, SHORT));
+    edit_compose(service, |start| flags::replace(&rename(start), own, SHORT))?;
     let present = service.arguments();
     let missing = |all: &Flags| -> String {
         let missing = all.iter().filter(|(name, values)| !values.is_empty() && present.get(name).is_none());
         missing.map(|(name, values)| format!(" {}", flags::words(name, values))).collect()
     };
     match service.compose_file {
-        Some(_) => edit_compose(service, |start| format!("{start}{}", missing(own))),
+        Some(_) => edit_compose(service, |start| format!("{start}{}", missing(own)))?,
         None => edit_start(service, |start| start.insert_str(start.trim_end().len(), &missing(&escaped))),
     }
+    Ok(())
 }
 
 /// Fails unless the command of `copy` is the model's, with the flags of `own`.
@@ -231,12 +232,11 @@ fn edit_start(service: &mut Service, edit: impl FnOnce(&mut String)) {
 }
 
 /// Replaces the start command in the compose file, if there is one.
-fn edit_compose(service: &mut Service, edit: impl FnOnce(&str) -> String) {
-    if let (Some(compose), Some(file)) = (service.compose(), &mut service.compose_file)
-        && let Some(start) = compose.start()
-    {
-        file.text = container::with_value(&file.text, start, &edit(&start.value));
+fn edit_compose(service: &mut Service, edit: impl Fn(&str) -> String) -> Result<(), String> {
+    if let Some(file) = &mut service.compose_file {
+        file.text = Compose::parse(&file.text).edit_command(edit)?;
     }
+    Ok(())
 }
 
 /// Returns the program's file name and the arguments of a command.

@@ -80,7 +80,7 @@ impl Launch {
         let unit = environment(facts);
         let other =
             facts.one("compose-other").map(|path| format!("docker-compose also reads {}", text(path)));
-        let doubt = file.validate().err().or(other).or_else(|| unit.as_ref().err().cloned());
+        let doubt = file.check_start_is_known().err().or(other).or_else(|| unit.as_ref().err().cloned());
         let words = file.command(&unit.unwrap_or_default(), facts.one("compose-environment"));
         Self { words: if is_inside { words } else { file.mapping().command(&words) }, doubt }
     }
@@ -132,8 +132,8 @@ fn settings(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) -> BTre
     }
     if let Some(file) = file {
         file.settings().iter().for_each(|(key, value)| add(key, value));
-        if file.validate().is_err() || facts.one("compose-other").is_some() {
-            add("compose settings that KWDB's installer does not write", "");
+        if file.check_may_be_copied().is_err() || facts.one("compose-other").is_some() {
+            add("compose settings that are not copied", "");
         }
     }
     all

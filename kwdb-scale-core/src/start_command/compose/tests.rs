@@ -1,3 +1,5 @@
+use proptest::prelude::*;
+
 use super::*;
 
 /// A file with every key that V3.2.1 writes.
@@ -46,7 +48,7 @@ services:
 #[test]
 fn paths_and_ports_are_those_of_the_machine() {
     let compose = Compose::parse(INSTALLERS);
-    assert_eq!(compose.validate(), Ok(()));
+    assert_eq!(compose.check_may_be_copied(), Ok(()));
     assert_eq!(
         compose.mapping().command(&compose.command(&Environment::default(), Some(""))).join(" "),
         "/kaiwudb/bin/kwbase start --certs-dir=/etc/kaiwudb/certs --listen-addr=0.0.0.0:26258 --advertise-addr=10.0.0.1:26258 \
@@ -66,25 +68,189 @@ fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() 
     assert_eq!(third(&escaped, "", None), "$KAIWUDB_START_ARG");
 }
 
+fn on_machine(text: &str) -> Vec<String> {
+    let compose = Compose::parse(text);
+    assert_eq!(compose.check_start_is_known(), Ok(()), "{text}");
+    compose.mapping().command(&compose.command(&Environment::default(), Some("")))
+}
+
+fn edited(old: &str, new: &str) -> String {
+    assert!(INSTALLERS.contains(old), "{old}");
+    INSTALLERS.replace(old, new)
+}
+
 #[test]
-fn what_the_installer_does_not_write_is_refused_with_its_line() {
-    for (old, new, named) in [
-        ("    tty: true", "    pid: host", ":31 has the key 'pid'"),
-        ("    tty: true", "    secret text", ":31 has the key ''"),
-        ("    tty: true", "    <<: *secret", ":31 has the key ''"),
-        ("/dev:/dev", "/:/host", ":21 has the mount '/:/host'"),
-        ("/data/kw:", "data:", ":20 has the mount"),
-        ("    tty: true", "  proxy:\n    image: x", ":31 has a second service, proxy"),
-        ("version: '3.3'", "volumes:", ":1 has the key 'volumes'"),
-        ("- 8081:8080", "- 127.0.0.1:8081:8080", ":8 has a value of ports"),
-        ("- LD_LIBRARY_PATH=/kaiwudb/lib", "  TOKEN: secret", ":28 has the key 'environment.TOKEN'"),
-        ("  --join", "; secret --join", ":37 has a value of command"),
-        ("  --join", "\n        secret", ":38 has a value of command"),
-        ("privileged: true", "privileged: yes", ":26 has a value of privileged"),
-        ("    image: kwdb/kwdb:3.2.1\n", "", "lacks the installer's image"),
+fn ordinary_additions_are_understood_and_copied() {
+    for (old, new) in [
+        (
+            "tty: true",
+            "logging: {driver: json-file, options: {max-size: 10m, max-file: '3', compress: 'true'}}",
+        ),
+        ("tty: true", "stop_grace_period: 1m30s\n    mem_limit: 4g"),
+        ("cpus: '1.500'", "memory: 4G"),
+        ("memlock: -1", "memlock: {soft: -1, hard: -1}"),
+        ("/dev:/dev", TIME_ZONE_MOUNT),
+        ("- LD_LIBRARY_PATH=/kaiwudb/lib", "TOKEN: secret"),
     ] {
-        let why = Compose::parse(&INSTALLERS.replace(old, new)).validate().unwrap_err();
+        assert_eq!(on_machine(&edited(old, new)), on_machine(INSTALLERS));
+        assert_eq!(Compose::parse(&edited(old, new)).check_may_be_copied(), Ok(()));
+    }
+}
+
+#[test]
+fn further_mounts_and_rights_are_understood_but_not_copied() {
+    for (old, new, named) in [
+        ("tty: true", "pid: host", ":31 has the key 'pid'"),
+        ("tty: true", "devices: [/dev/sda]", ":31 has the key 'devices'"),
+        ("tty: true", "logging: {driver: syslog}", ":31 has an unusual value of logging"),
+        ("tty: true", "logging: {options: {env: secret}}", ":31 has an unusual value of logging"),
+        ("tty: true", "tty: &a true\n    mem_limit: *a", ":32 has an alias"),
+        ("tty: true", "tty: !!bool true", ":31 has a tag"),
+        ("tty: true", "privileged: false", ":31 has a key for the second time"),
+        ("privileged: true", "privileged: yes", ":26 has an unusual value of privileged"),
+        ("/dev:/dev", "/:/host", ":21 has the mount '/:/host'"),
+        ("/dev:/dev", "/etc/localtime:/etc/localtime", ":21 has the mount"),
+        ("/dev:/dev", "./logs:/kaiwudb/deploy/kaiwudb-container/logs", ":21 has the mount"),
+        (
+            ":/kaiwudb/certs",
+            ":/kaiwudb/certs:ro",
+            ":19 has a mount that must read /etc/kaiwudb/certs:/kaiwudb/certs,",
+        ),
+        ("8081:8080", "127.0.0.1:8081:8080", ":8 has a port that must read 8081:8080"),
+        ("8081:8080", "{target: 8080, published: 8081}", ":8 has a port that must read 8081:8080"),
+        ("version: '3.3'", "volumes:", ":1 has the key 'volumes'"),
+        ("join 10.0.0.1:26258\n", "join 10.0.0.1:26258\n  proxy: {image: x}", ":38 has a second service"),
+    ] {
+        assert_eq!(on_machine(&edited(old, new)), on_machine(INSTALLERS));
+        let why = Compose::parse(&edited(old, new)).check_may_be_copied().unwrap_err();
         assert!(why.contains(named) && !why.contains("secret"), "{new}: {why}");
+    }
+}
+
+#[test]
+fn what_can_change_the_start_is_doubted_with_its_line() {
+    let deep = format!("tty: {}{}", "[".repeat(100), "]".repeat(100));
+    let long = format!("# {}", "x".repeat(1 << 20));
+    for (old, new, named) in [
+        ("tty: true", "entrypoint: secret", ":31 has the key 'entrypoint'"),
+        ("tty: true", "secret text: x", ":31 has the key ''"),
+        ("tty: true", "tty: 'secret", "not valid YAML"),
+        ("tty: true", "<<: {entrypoint: secret}", ":31 has a merge"),
+        ("tty: true", "ports: []", ":31 has a key for the second time"),
+        ("tty: true", "# \u{2028}    pid: host", ":31 has an unusual line break"),
+        ("tty: true", &deep, ":31 has too many levels"),
+        ("tty: true", &long, "more than 1 MiB"),
+        ("version: '3.3'", "a: b\n---", ":3 has a second document"),
+        ("version: '3.3'", "include: [other.yml]", ":1 has the key 'include'"),
+        ("/data/kw:", "data:", ":20 has the mount"),
+        ("/dev:/dev", "/opt:/kaiwudb/bin", ":21 has the mount"),
+        ("/dev:/dev", "/old:/kaiwudb/deploy/kaiwudb-container/tsdb", ":21 has the mount"),
+        ("26258:26257", "127.0.0.1:26258:26257", ":9 has a loopback address"),
+        ("26258:26257", "26257", ":9 has a port"),
+        ("  --join", "; secret --join", ":33 has an unusual value of command"),
+        ("  --join", "\n        secret", ":33 has an unusual value of command"),
+        ("    image: kwdb/kwdb:3.2.1\n", "", "without the installer's image"),
+    ] {
+        let compose = Compose::parse(&edited(old, new));
+        for why in [compose.check_start_is_known().unwrap_err(), compose.check_may_be_copied().unwrap_err()] {
+            assert!(why.contains(named) && !why.contains("secret"), "{named}: {why}");
+        }
+    }
+}
+
+#[test]
+fn a_command_that_would_expand_without_reason_keeps_its_variables() {
+    let text = edited("$KAIWUDB_START_ARG", &"$$A ".repeat(1000));
+    let file = format!("A={}", "x".repeat(10_000));
+    assert_eq!(Compose::parse(&text).command(&Environment::default(), Some(&file))[2], "$A");
+}
+
+#[test]
+fn an_edit_that_would_read_otherwise_is_refused_with_its_line() {
+    for mount in ["[/data:/kaiwudb/certs]", r#"["/d\x61ta:/kaiwudb/certs"]"#] {
+        let (before, rest) = INSTALLERS.split_once("volumes:").unwrap();
+        let compose =
+            Compose::parse(&format!("{before}volumes: {mount}{}", rest.split_once(":/dev").unwrap().1));
+        let node = compose.mounts().next().unwrap().node;
+
+        let why = compose.edit(node, |_| "/dev:/dev,/a:/kaiwudb/certs".to_owned()).unwrap_err();
+        assert!(why.contains(":18 is spelled"), "{why}");
+    }
+}
+
+/// A way to write the same YAML.
+#[derive(Clone, Debug)]
+struct Spelling {
+    indent: usize,
+    /// The depth from which flow style is used.
+    flow_from: usize,
+    quote: &'static str,
+    /// The header of the command's block, and the end of each of its lines but the last.
+    block: (&'static str, &'static str),
+}
+
+impl Spelling {
+    fn write(&self, node: &Node, depth: usize) -> String {
+        let new_line = format!("\n{}", " ".repeat(depth * self.indent));
+        let quote = self.quote;
+
+        let (children, brackets): (Vec<_>, _) = match node.text() {
+            Some(script) if script.contains(' ') && depth > self.flow_from => {
+                return format!("'{}'", script.trim());
+            }
+            Some(script) if script.contains(' ') => {
+                let (header, end) = self.block;
+                return format!(
+                    "{header}{new_line}{}",
+                    script.trim().replace(" --", &format!("{end}{new_line}--"))
+                );
+            }
+            Some(text) => return format!("{quote}{text}{quote}"),
+            None if node.fields().is_empty() => {
+                let dash = if depth < self.flow_from { "- " } else { "" };
+                (node.items().iter().map(|item| (dash.to_owned(), item)).collect(), ["[", "]"])
+            }
+            None => (
+                node.fields()
+                    .iter()
+                    .map(|field| (format!("{quote}{}{quote}: ", field.key), &field.node))
+                    .collect(),
+                ["{", "}"],
+            ),
+        };
+
+        let children =
+            Vec::from_iter(children.into_iter().map(|(head, child)| head + &self.write(child, depth + 1)));
+        if depth < self.flow_from {
+            format!("# 注释{new_line}{}", children.join(&new_line))
+        } else {
+            brackets.join(&children.join(", "))
+        }
+    }
+}
+
+/// Draws the installer's file in other spellings.
+pub(crate) fn spellings() -> impl Strategy<Value = String> {
+    use prop::sample::select;
+
+    let layout =
+        (1..5_usize, 0..8_usize, select(&["", "'", "\""][..]), select(&[("|", " \\"), (">-", "")][..]));
+    let start = select(&["", "---\n", "\u{feff}", "\u{feff}---\n"][..]);
+    (layout, start, select(&["\n", "\r\n"][..])).prop_map(
+        |((indent, flow_from, quote, block), start, line_end)| {
+            let root = yaml::parse(INSTALLERS).ok().unwrap();
+            let body = Spelling { indent, flow_from, quote, block }.write(&root, 0);
+            format!("{start}{body}\n").replace('\n', line_end)
+        },
+    )
+}
+
+proptest! {
+    #[test]
+    fn every_spelling_gives_the_same_start_command(text in spellings()) {
+        // A script on the host drops the last line feed.
+        prop_assert_eq!(on_machine(text.trim_end_matches('\n')), on_machine(INSTALLERS));
+        prop_assert_eq!(Compose::parse(&text).settings(), Compose::parse(INSTALLERS).settings());
     }
 }
 
@@ -98,10 +264,10 @@ fn extended() -> String {
 #[test]
 fn one_refusal_names_every_unsupported_line_without_its_children() {
     assert_eq!(
-        Compose::parse(&extended()).validate().unwrap_err(),
+        Compose::parse(&extended()).check_may_be_copied().unwrap_err(),
         format!(
-            "{FILE}:22 has the mount '/a:/a', and line 23 has the mount '/b:/b', and line 33 has the key 'mem_limit', and line 34 has \
-             the key 'logging', which KWDB's installer does not write"
+            "{FILE}:22 has the mount '/a:/a', and line 23 has the mount '/b:/b', and line 34 has an unusual value of logging, \
+             which is not copied as root; remove or rewrite each such line until the installation is done"
         )
     );
 }
@@ -118,5 +284,5 @@ fn settings_differ_in_everything_but_the_hosts_own_values() {
     assert_eq!(differing(&extended()), "logging mem_limit volumes");
     let other =
         INSTALLERS.replace("on-failure", "always").replace("/kaiwudb/lib", "/lib").replace("1.500", "2");
-    assert_eq!(differing(&other), "deploy.resources.limits.cpus environment restart");
+    assert_eq!(differing(&other), "deploy environment restart");
 }

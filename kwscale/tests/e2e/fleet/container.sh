@@ -52,6 +52,9 @@ services:
       - $certs:/kaiwudb/certs
       - /var/lib/kaiwudb:/kaiwudb/deploy/kaiwudb-container
       - /dev:/dev
+      - /etc/localtime:/etc/localtime:ro
+    stop_grace_period: 45s
+    logging: {driver: json-file, options: {max-size: 10m}} # keeps the disk free
     restart: on-failure
     ipc: shareable
     environment:

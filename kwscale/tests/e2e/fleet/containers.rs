@@ -40,7 +40,7 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
         "install docker)",
         "install docker-compose)",
     ]);
-    check("db4 --install=db2").says(&["docker-compose.yml:19 has the key 'pid'"]);
+    check("db4 --install=db2").says(&["docker-compose.yml:22 has the key 'pid'"]);
     fleet.root("db4", "docker rmi kwdb/kwdb:other kwdb/kwdb:3.2.1");
     assert_eq!(fleet.root("db4", &format!("{IMAGES}; {STATE}")), before);
 
@@ -55,6 +55,13 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
         "db4",
         &format!("[ ! -e /etc/kaiwudb/certs/ca.key ]; grep -q {SECRET} /etc/kaiwudb/script/kaiwudb_env"),
     );
+    fleet.root(
+        "db4",
+        &format!("grep -q 'keeps the disk free' {COMPOSE}; grep -q 'stop_grace_period: 45s' {COMPOSE}"),
+    );
+    let running = fleet
+        .root("db4", "docker inspect -f '{{.HostConfig.LogConfig}} {{.HostConfig.Binds}}' kaiwudb-container");
+    assert!(running.contains("max-size:10m") && running.contains("/etc/localtime:ro"), "{running}");
     fleet.reboot("db4");
     case.until("kw-status works", 60, || fleet.start(&["run", "db4", "kw-status"]).end(case).code == Some(0));
     fleet.has_members(&[1, 2, 3, 4]);

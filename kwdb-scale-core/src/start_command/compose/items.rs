@@ -1,0 +1,83 @@
+//! The mounts, the published ports and the command of a service, in each form that Compose accepts.
+
+use std::net::IpAddr;
+
+use super::yaml::Node;
+use crate::start_command::{file_name, split};
+
+pub(crate) struct Mount<'a> {
+    pub node: &'a Node,
+    /// A path of the machine, or the name of a volume.
+    pub outside: &'a str,
+    pub inside: &'a str,
+    pub is_read_only: bool,
+}
+
+impl<'a> Mount<'a> {
+    pub(super) fn parse(node: &'a Node) -> Option<Self> {
+        let Some(short) = node.text() else {
+            return Some(Self {
+                node,
+                outside: field(node, "source").unwrap_or_default(),
+                inside: field(node, "target")?.trim_end_matches('/'),
+                is_read_only: field(node, "read_only").is_some_and(|value| value != "false"),
+            });
+        };
+
+        let (outside, rest) = short.split_once(':').unwrap_or(("", short));
+        let (inside, options) = rest.split_once(':').unwrap_or((rest, ""));
+        let is_read_only = options.split(',').any(|option| option == "ro");
+        Some(Self { node, outside, inside: inside.trim_end_matches('/'), is_read_only })
+    }
+
+    pub(super) fn has_known_source(&self) -> bool {
+        self.outside.starts_with('/') && !self.outside.contains('$')
+    }
+}
+
+pub(crate) struct Port<'a> {
+    pub node: &'a Node,
+    /// The address of the machine at which it is published. `None` stands for all.
+    pub address: Option<IpAddr>,
+    pub outside: u16,
+    pub inside: u16,
+}
+
+impl<'a> Port<'a> {
+    /// Returns `None` unless this publishes one TCP port under a fixed number.
+    pub(super) fn parse(node: &'a Node) -> Option<Self> {
+        let (inside, outside, address) = match node.text() {
+            Some(short) => {
+                let mut parts = short.trim_end_matches("/tcp").rsplitn(3, ':');
+                (parts.next()?, parts.next()?, parts.next())
+            }
+            None if field(node, "protocol").is_some_and(|protocol| protocol != "tcp") => return None,
+            None => (field(node, "target")?, field(node, "published")?, field(node, "host_ip")),
+        };
+
+        let address = address.map(|address| address.trim_matches(['[', ']']).parse()).transpose().ok()?;
+        Some(Self { node, address, outside: outside.parse().ok()?, inside: inside.parse().ok()? })
+    }
+}
+
+/// Returns a service's `command` as one line for a shell.
+pub(super) fn command_line(command: &Node) -> Option<String> {
+    let words = match command.text() {
+        Some(line) => split(line),
+        None => command.items().iter().map(|item| item.text().map(str::to_owned)).collect::<Option<_>>()?,
+    };
+
+    match words.as_slice() {
+        [shell, option, script] if ["bash", "sh"].contains(&file_name(shell)) && option == "-c" => {
+            let line = script.replace("\\\n", "");
+            Some(line.trim().trim_start_matches("exec ").to_owned())
+        }
+        // Without a shell, nothing splits a word or expands `$$NAME`.
+        _ if words.iter().any(|word| word.contains([' ', '"', '\'']) || word.contains("$$")) => None,
+        _ => Some(words.join(" ")),
+    }
+}
+
+fn field<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
+    node.get(key)?.text()
+}
