@@ -63,7 +63,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         let existing = self.equal_files(&recipe, &found).await?;
         let mut container = container(service);
 
-        let mut all = Vec::from_iter(missing.iter().copied().map(obstacles::missing));
+        let mut all = obstacles::missing_programs(&recipe);
         all.extend(obstacles::conflicts(paths, &found, &existing));
         let program = service.program().ok().filter(|_| container.is_none());
         let needs =
@@ -137,6 +137,9 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             .await?;
         let reply = Reply::read(&reply);
         let mut all = obstacles::reported(&reply, account);
+        if let Some(file) = service.compose() {
+            all.extend(obstacles::unmet_settings(&file, &reply));
+        }
         container.bytes = container.bytes.filter(|_| !reply.has("I"));
         let free = reply.items().iter().filter_map(|item| keyed(item)).find(|(key, _)| *key == "free");
         if let Some((bytes, (_, free))) = container.bytes.zip(free) {
@@ -247,7 +250,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         {
             return Err(self.model.changed("the image, the privilege or a mount of the container"));
         }
-        match recipe.missing.first().copied().map(obstacles::missing) {
+        match obstacles::missing_programs(&recipe).first() {
             Some(Obstacle { what, cure }) => Err(PortError::new(
                 PortErrorKind::NotFound,
                 format!("host {}: {what}; {cure}", self.host.host.name),

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::recipe::data_directories;
+use super::recipe::{Recipe, data_directories};
 use super::remote::{Account, Remote, lines};
 use crate::hosts::command::quote;
 use crate::hosts::reply::{Reply, keyed};
 use crate::installation::{Obstacle, PathKind, give_to};
 use crate::ports::{HostTransport, PortError};
 use crate::start_command::Arguments;
+use crate::start_command::compose::{CPUS, Compose, FILE, TIME_ZONE_MOUNT};
 use crate::words::size;
 
 fn obstacle(what: impl Into<String>, cure: impl Into<String>) -> Obstacle {
@@ -102,8 +103,44 @@ pub(super) fn reported(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<Obs
     found.collect()
 }
 
-pub(super) fn missing(program: &str) -> Obstacle {
-    obstacle(format!("it has no {program} that only root can change"), format!("install {program}"))
+pub(super) fn missing_programs(recipe: &Recipe) -> Vec<Obstacle> {
+    let mut obstacles = Vec::new();
+    for &program in &recipe.missing {
+        let cure = match &recipe.compose_plugin {
+            Some(plugin) if program == "docker-compose" => {
+                format!("link the plugin: ln -s {} /usr/bin/docker-compose", quote::quote(plugin))
+            }
+            _ => format!("install {program}"),
+        };
+        obstacles.push(obstacle(format!("it has no {program} that only root can change"), cure));
+    }
+    obstacles
+}
+
+/// Returns the settings of a compose file that the new host cannot meet. Docker would report them only at the
+/// first start, after which an undo removes nothing.
+pub(super) fn unmet_settings(file: &Compose, engine: &Reply<'_>) -> Vec<Obstacle> {
+    let mut obstacles = Vec::new();
+
+    let cpus = file.get(CPUS).and_then(|cpus| cpus.parse::<f64>().ok());
+    let cores =
+        engine.items().iter().find_map(|item| item.strip_prefix("Kcores ")?.trim().parse::<f64>().ok());
+    if let Some((cpus, cores)) = cpus.zip(cores)
+        && cpus > cores
+    {
+        obstacles.push(obstacle(
+            format!("it has {cores} cores, and Docker would refuse the model's limit of {cpus}"),
+            format!("set cpus to at most {cores} in the model's {FILE} until the installation is done"),
+        ));
+    }
+
+    if engine.has("Kno-localtime") && file.mounts().any(|mount| mount.node.text() == Some(TIME_ZONE_MOUNT)) {
+        obstacles.push(obstacle(
+            "it has no file /etc/localtime, which the container mounts",
+            "link your time zone there, such as: ln -sfT /usr/share/zoneinfo/UTC /etc/localtime",
+        ));
+    }
+    obstacles
 }
 
 /// Returns an obstacle unless `free` bytes on `host` hold an image twice, as Docker needs it, and leave 1 GiB.

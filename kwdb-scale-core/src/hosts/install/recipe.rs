@@ -24,6 +24,8 @@ pub(super) struct Recipe {
     pub(super) service: Service,
     /// The programs that the unit needs, and that the host lacks.
     pub(super) missing: BTreeSet<&'static str>,
+    /// The path of the `docker compose` plugin, if the host has one.
+    pub(super) compose_plugin: Option<String>,
     /// The start command for display.
     pub(super) command: String,
 }
@@ -121,7 +123,15 @@ pub(super) fn recipe(
     };
     match paths.keys().find(|path| !is_plain(path)) {
         Some(path) => Err(format!("'{}' is not a plain absolute path", path.escape_debug())),
-        None => Ok(Recipe { paths, texts, max_map_count, service, missing, command }),
+        None => Ok(Recipe {
+            paths,
+            texts,
+            max_map_count,
+            service,
+            missing,
+            compose_plugin: tools.get("compose plugin").cloned(),
+            command,
+        }),
     }
 }
 

@@ -57,6 +57,9 @@ tools)
       break
     done
   done
+  for path in /usr/lib*/docker/cli-plugins/docker-compose /usr/local/lib*/docker/cli-plugins/docker-compose; do
+    [ ! -x "$path" ] || is_open "$path" || emit "Tcompose plugin=$path"
+  done
   ;;
 look)
   ! getent passwd "$user" >/dev/null || ours "user $user" || emit U
@@ -100,6 +103,8 @@ engine)
   ! tagged=$(image_id "$2" 2>/dev/null) || [ "$tagged" = "$1" ] || emit "Kother-image $2"
   ! docker inspect --type container kaiwudb-container >/dev/null 2>&1 || emit 'Kcontainer'
   case $(systemctl is-enabled docker.service docker.socket 2>/dev/null) in *enabled*) ;; *disabled*) emit 'Kengine-disabled' ;; esac
+  emit "Kcores $(timeout 20 docker info -f '{{.NCPU}}' 2>/dev/null || nproc)"
+  [ -f /etc/localtime ] || emit 'Kno-localtime'
   room
   ;;
 account)

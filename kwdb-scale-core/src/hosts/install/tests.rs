@@ -351,6 +351,29 @@ fn a_host_that_does_not_fit_the_container_is_refused() {
 }
 
 #[test]
+fn a_host_with_too_few_cores_or_without_a_time_zone_is_refused() {
+    let file =
+        compose::Compose::parse(&compose::tests::INSTALLERS.replace("/dev:/dev", compose::TIME_ZONE_MOUNT));
+    let unmet = |reply| super::obstacles::unmet_settings(&file, &Reply::read(reply));
+
+    assert_eq!(unmet("Kcores 2\0"), []);
+    assert!(unmet("Kcores 1\0")[0].cure.contains("cpus to at most 1"));
+    assert!(unmet("Kcores 2\0Kno-localtime\0")[0].what.contains("/etc/localtime"));
+}
+
+#[test]
+fn a_host_with_only_the_compose_plugin_is_told_to_link_it() {
+    let mut recipe = copy_container(compose::tests::INSTALLERS, |_| {}).unwrap();
+    recipe.missing = ["docker-compose"].into();
+    recipe.compose_plugin = Some("/plugin".to_owned());
+    assert!(
+        super::obstacles::missing_programs(&recipe)[0]
+            .cure
+            .ends_with("ln -s /plugin /usr/bin/docker-compose")
+    );
+}
+
+#[test]
 fn progress_counts_the_bytes_before_each_part() {
     let installation: Installation = serde_json::from_value(serde_json::json!({
         "model": "db1", "user": "root", "group": "root", "home": null,
