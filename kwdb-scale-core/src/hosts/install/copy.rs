@@ -93,7 +93,8 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         let archive = self.archive(container);
         if !self.has_image(container).await? {
             let bytes = self.size(&archive).await?.to_string();
-            self.on_host(&["load", &container.image, &archive, &bytes], String::new()).await?;
+            let fingerprint = self.model.fingerprint(&container.image).await?;
+            self.on_host(&["load", &fingerprint, &archive, &bytes], String::new()).await?;
         }
         self.on_host(&["discard", &archive], String::new()).await?;
         self.discard_archive(container).await
@@ -111,7 +112,8 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     }
 
     async fn has_image(&self, container: &NewContainer) -> Result<bool, PortError> {
-        Ok(Reply::read(&self.on_host(&["has-image", &container.image], String::new()).await?).has("I"))
+        let fingerprint = self.model.fingerprint(&container.image).await?;
+        Ok(Reply::read(&self.on_host(&["has-image", &fingerprint], String::new()).await?).has("I"))
     }
 
     async fn size(&self, path: &str) -> Result<u64, PortError> {

@@ -131,10 +131,9 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         container: &mut NewContainer,
     ) -> Result<Vec<Obstacle>, PortError> {
         let account = [service.user.as_str(), &service.group];
-        let reply = self
-            .host
-            .as_target(account, &["engine", &container.image, &container.tag], String::new())
-            .await?;
+        let fingerprint = self.model.fingerprint(&container.image).await?;
+        let reply =
+            self.host.as_target(account, &["engine", &fingerprint, &container.tag], String::new()).await?;
         let reply = Reply::read(&reply);
         let mut all = obstacles::reported(&reply, account);
         if let Some(file) = service.compose() {
@@ -299,7 +298,8 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         });
         self.on_host(installation, &["link"], lines(links)).await?;
         if let Some(container) = &installation.container {
-            self.on_host(installation, &["tag", &container.image, &container.tag], String::new()).await?;
+            let fingerprint = self.model.fingerprint(&container.image).await?;
+            self.on_host(installation, &["tag", &fingerprint, &container.tag], String::new()).await?;
         }
         let write = async |file: Text| {
             let (mode, bytes) = (format!("{:o}", file.mode), file.text.len().to_string());

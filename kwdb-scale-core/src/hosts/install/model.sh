@@ -80,6 +80,10 @@ files)
 sum)
   for path; do sum=$(sum "$path") || exit 1; emit "H$sum"; done
   ;;
+fingerprint)
+  found=$(fingerprint "$1") || fail "image $1 cannot be inspected"
+  emit "I$found"
+  ;;
 save)
   # An archive of an id has no tags, so loading it moves none.
   if [ ! -e "$1" ]; then

@@ -42,6 +42,14 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
             .await
     }
 
+    /// Returns what identifies an image of the model in any engine, which its id does not.
+    pub(super) async fn fingerprint(&self, image: &str) -> Result<String, PortError> {
+        let reply = self.as_model(&["fingerprint", image]).await?;
+        let fingerprint =
+            Reply::read(&reply).one('I').filter(|text| text.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        fingerprint.map(str::to_owned).ok_or_else(|| self.changed("the image"))
+    }
+
     /// Runs `target.sh`, and returns its reply.
     pub(super) async fn as_target(
         &self,

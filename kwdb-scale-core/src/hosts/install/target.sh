@@ -46,6 +46,9 @@ usable() {
   fi 2>/dev/null
 }
 has_image() { image_id "$1" >/dev/null 2>&1; }
+image_ids() { docker images -aq --no-trunc </dev/null | sort -u; }
+# Prints the id of an image that has this fingerprint, and fails if there is none.
+find_image() { fingerprints $(image_ids) | sed -n "s/^$1 //p" | head -n 1 | grep .; }
 
 case $verb in
 tools)
@@ -97,10 +100,10 @@ access)
   done
   ;;
 engine)
-  # Arguments: the id and the tag of the image.
+  # Arguments: the fingerprint and the tag of the image.
   said=$(timeout 20 docker version 2>&1 >/dev/null) || { emit "Kengine-down $(printf '%s' "$said" | line)"; emit E; exit 0; }
-  ! has_image "$1" || emit I
-  ! tagged=$(image_id "$2" 2>/dev/null) || [ "$tagged" = "$1" ] || emit "Kother-image $2"
+  ! find_image "$1" >/dev/null || emit I
+  ! tagged=$(fingerprint "$2") || [ "$tagged" = "$1" ] || emit "Kother-image $2"
   ! docker inspect --type container kaiwudb-container >/dev/null 2>&1 || emit 'Kcontainer'
   case $(systemctl is-enabled docker.service docker.socket 2>/dev/null) in *enabled*) ;; *disabled*) emit 'Kengine-disabled' ;; esac
   emit "Kcores $(timeout 20 docker info -f '{{.NCPU}}' 2>/dev/null || nproc)"
@@ -147,27 +150,31 @@ finish)
   while read -r mode path; do place "$path" "$mode"; done
   ;;
 has-image)
-  ! has_image "$1" || emit I
+  ! find_image "$1" >/dev/null || emit I
   ;;
 load)
-  # Arguments: the id of the image, and the path and the size of its archive. Docker verifies the checksum of each layer.
+  # Arguments: the fingerprint of the image, and the path and the size of its archive. Docker verifies the checksum of each layer.
   lock
-  note "image $1"
-  truncate -c -s "$3" -- "$2$part" && docker load -q -i "$2$part" >/dev/null || exit 1
-  has_image "$1" || fail "Docker has loaded image $1 with another id; use the same image store as on the model"
+  before=$(image_ids)
+  ! find_image "$1" >/dev/null || { emit E; exit 0; }
+  note "loading $1"
+  truncate -c -s "$3" -- "$2$part" && said=$(docker load -q -i "$2$part") || exit 1
+  loaded=$(image_id "${said##* }") || exit 1
+  case $before in *"$loaded"*) ;; *) note "image $loaded" ;; esac
+  [ "$(fingerprint "$loaded")" = "$1" ] || fail "the image that Docker has loaded, $loaded, differs from the model's"
   ;;
 discard)
   ! ours "path $1" || rm -f -- "$1$part" || exit 1
   ;;
 tag)
   lock
-  note "runs $1"
-  has_image "$1" || fail "image $1 was removed since the plan was made; undo the operation, and plan again"
-  if ! tagged=$(image_id "$2" 2>/dev/null); then
-    note "tag $1 $2" && docker tag "$1" "$2" || exit 1
+  image=$(find_image "$1") || fail "the model's image was removed since the plan was made; undo the operation, and plan again"
+  if ! tagged=$(fingerprint "$2"); then
+    note "tag $image $2" && docker tag "$image" "$2" || exit 1
   elif [ "$tagged" != "$1" ]; then
     fail "$2 names another image than the model runs, and is not moved; remove that tag"
   fi
+  note "runs $(image_id "$2")"
   ;;
 link)
   lock
@@ -198,7 +205,11 @@ remove)
   [ -e "$record" ] || { emit E; exit 0; }
   lock
   ! systemctl is-active --quiet -- "$unit" || fail "$unit was started by someone else, so nothing is removed"
-  ! grep -q -e '^image ' -e '^tag ' "$record" || docker version >/dev/null || fail "start Docker, so that its image can be removed"
+  ! grep -q -e '^loading ' -e '^image ' -e '^tag ' "$record" || docker version >/dev/null || fail "start Docker, so that its image can be removed"
+  # A load that was interrupted has not recorded the id.
+  if loading=$(sed -n 's/^loading //p' "$record" | grep .) && ! grep -q '^image ' "$record" && loaded=$(find_image "$loading"); then
+    sed -i "s/^loading .*/image $loaded/" "$record" || exit 1
+  fi
   # Installed certificates and the files of a store are not in the record. The directories that hold them stay.
   tac "$record" | while read -r kind path; do
     case $kind in
