@@ -326,6 +326,17 @@ impl HostFacts {
         machine.inside || matches!(machine.owner, Owner::Container { .. }) || self.setup.mapping.is_some()
     }
 
+    /// Returns the cure if the installer's container runs while its unit is down, as after a power cut.
+    pub(crate) fn cure_for_container_without_unit(&self) -> Option<String> {
+        let machine = self.machine.as_deref()?;
+        let unit = machine.unit.known()?.as_ref()?;
+        let container = machine.container.known()?.as_ref()?;
+        let Owner::Systemd { unit: name } = &machine.owner else { return None };
+
+        let is_restarted_by_docker = self.setup.mapping.is_some() && container.is_up() && !unit.is_up();
+        is_restarted_by_docker.then(|| format!("run systemctl enable --now {name} on host {}", self.host))
+    }
+
     /// Returns the certificate directory, if it is there and could be read.
     pub(crate) fn certificates(&self) -> Option<&CertificateDirectory> {
         self.machine.as_deref()?.certificates.known()?.as_ref()
@@ -353,7 +364,8 @@ impl HostFacts {
 
     /// Returns `true` if a process is this host's node: it holds the lock of a store, or was started with the
     /// path of one. Lock holders are ignored behind a prefix, because process ids differ inside a container.
-    pub(crate) fn runs_as(&self, process: &NodeProcess) -> bool {
+    #[doc(hidden)]
+    pub fn runs_as(&self, process: &NodeProcess) -> bool {
         let inside = self.machine.as_deref().is_some_and(|machine| machine.inside);
         let mut users = self.users.known().into_iter().flatten().filter(|_| !inside);
         users.any(|user| user.is_node() && user.pid == process.pid)

@@ -6,6 +6,7 @@ use std::path::Path;
 use jiff::Timestamp;
 use kwdb_scale::{Cluster, Error, History, Operation, Outlook, Past, Plan, ResumeOptions};
 use kwdb_scale_core::execute::{Cancel, End, Ledger, StopReason};
+use kwdb_scale_core::host_facts::CONTAINER;
 use kwdb_scale_core::plan::Plan as CorePlan;
 use kwdb_scale_core::ports::{Journal as _, Means};
 use kwdb_scale_local::{FileJournal, FileLock};
@@ -159,6 +160,10 @@ fn gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
                 owner if owner.is_service() => vec![owner.to_string()],
                 _ => Vec::new(),
             };
+            // Docker restarts the installer's container without its unit.
+            if host.has_program_in_image() {
+                what.push(format!("container {CONTAINER}"));
+            }
             what.extend(host.stores.iter().map(|store| format!("store {}", store.path)));
             Some(format!("host {name}: {}", what.join(", ")))
         })

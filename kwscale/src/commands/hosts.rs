@@ -112,9 +112,7 @@ fn of_machine(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     });
     shown(out, "nodes", &machine.processes, |list| {
         // Several hosts may share a machine. The nodes of the other hosts are only counted.
-        let is_own =
-            |p: &&NodeProcess| p.stores.iter().any(|s| facts.stores.iter().any(|own| own.path == *s));
-        let own: Vec<String> = list.iter().filter(is_own).map(process).collect();
+        let own: Vec<String> = list.iter().filter(|node| facts.runs_as(node)).map(process).collect();
         match (own.is_empty(), list.len().saturating_sub(own.len())) {
             (true, 0) => "none is running".to_owned(),
             (true, others) => format!("none for this host is running, {others} with other stores"),

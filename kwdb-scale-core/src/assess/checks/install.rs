@@ -96,6 +96,8 @@ pub(crate) fn models<'a>(
         .filter_map(|member| Some(format!("host {member} {}", objection(member)?)))
         .take(3)
         .collect();
+    let start_unit =
+        members.iter().find_map(|member| obs.hosts.get(*member)?.known()?.cure_for_container_without_unit());
     members.retain(|member| objection(member).is_none());
     if members.is_empty() {
         let why = if objections.is_empty() {
@@ -105,7 +107,7 @@ pub(crate) fn models<'a>(
         };
         return Err((
             format!("no member can be copied: {why}"),
-            format!("install KWDB on host {host} with its installer"),
+            start_unit.unwrap_or_else(|| format!("install KWDB on host {host} with its installer")),
         ));
     }
     members

@@ -236,7 +236,11 @@ pub(super) fn owners(cx: &Context<'_>) -> Vec<Problem> {
         let cure = format!("correct the owner of host {host} in the configuration");
         found.extend(absent(host, &owned, &cure).map(|p| p.retry(retry(host, owner))));
         let Fact::Known(Some(there)) = &owned.there else { continue };
-        if !there.is_up {
+        if let Some(cure) = facts.cure_for_container_without_unit() {
+            let message =
+                format!("{owner} of host {host} is {}, but Docker has started its container", there.state);
+            found.push(problem(message).cure(cure));
+        } else if !there.is_up {
             let message = format!(
                 "{owner} of host {host} is {}, but {} is alive, so it does not run there",
                 there.state, node.id

@@ -70,6 +70,15 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
     let leaving = fleet.ops("kwscale check scale-in db3 --wait-healthy 5m").exit(0);
     fleet.ops("kwscale check scale-in db1").says(&[&format!("in {COMPOSE} on host db2")]);
     assert!(!leaving.stdout.contains("ts-store-undescribed"), "{}", leaving.stdout);
+    assert!(!fleet.ops("kwscale hosts db4").exit(0).stdout.contains("none for this host"));
+
+    // After a power cut, Docker may restart the container without the unit.
+    fleet.root("db4", "systemctl disable --now kaiwudb; docker start kaiwudb-container");
+    let cure = "systemctl enable --now kaiwudb";
+    case.until("the cure is named", 90, || fleet.ops("kwscale check scale-in db4").stdout.contains(cure));
+    check("db5 --install=db4").says(&[cure]);
+    fleet.root("db4", cure);
+
     fleet.root("db4", "docker update --restart=always kaiwudb-container");
     fleet.plan("scale-in db4");
     fleet.ops("kwscale apply plan.json --yes").exit(0);
