@@ -317,7 +317,7 @@ impl ClusterBuilder {
             return Err(Error::Spec(SpecError::of(file, what)));
         }
         let directory = self.directory.as_deref().unwrap_or(Path::new("."));
-        let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
+        let directory = spec::local_directory(directory);
         Resolved::with_credentials(&self.spec, &directory, file, self.credentials.is_some()).map_err(
             |wrong| {
                 Error::Spec(match &self.source {

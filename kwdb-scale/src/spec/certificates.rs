@@ -10,6 +10,8 @@ use kwdb_scale_core::topology::HostName;
 use kwdb_scale_local::LocalTransport;
 use serde::{Deserialize, Serialize};
 
+use super::paths::local_directory;
+
 /// The certificate authority (CA) that issues certificates for joining hosts: `[certificates]` in `cluster.toml`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -76,7 +78,8 @@ impl CertificatesSpec {
         }
         let ca_crt = spec.ca_crt.unwrap_or_else(|| spec.ca_key.with_file_name("ca.crt"));
         // With `ca_host`, the paths are on that host, so `base` does not apply.
-        let place = |path: PathBuf| if spec.ca_host.is_none() { base.join(path) } else { path };
+        let place =
+            |path: PathBuf| if spec.ca_host.is_none() { local_directory(&base.join(path)) } else { path };
         let (ca_key, ca_crt) = (place(spec.ca_key), place(ca_crt));
         if let Some(path) = [&ca_key, &ca_crt].into_iter().find(|p| !p.is_absolute()) {
             return Err(format!(

@@ -10,6 +10,7 @@ use kwdb_scale_core::topology::{Address, HostName, Locality};
 use serde::{Deserialize, Serialize};
 
 use super::Reach;
+use super::paths::local_directory;
 
 /// The transport that runs commands on a host.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -410,7 +411,13 @@ impl HostSpec {
             (None, Some(_)) if self.is_scripted() => Security::Certs {
                 certs_dir: format!("{}{}", self.root.as_deref().unwrap_or_default(), deploy::CERTS_DIR),
             },
-            (Some(dir), _) => Security::Certs { certs_dir: base.join(dir).display().to_string() },
+            // An absolute path may be one of another machine.
+            (Some(dir), _) if Path::new(dir).is_absolute() => {
+                Security::Certs { certs_dir: Path::new(dir).display().to_string() }
+            }
+            (Some(dir), _) => {
+                Security::Certs { certs_dir: local_directory(&base.join(dir)).display().to_string() }
+            }
             (None, Some(dir)) => Security::Certs { certs_dir: dir.display().to_string() },
             (None, None) => Security::Insecure,
         };

@@ -5,6 +5,7 @@ mod error;
 mod hooks;
 mod host;
 mod password;
+mod paths;
 mod plain;
 mod policy;
 mod resolved;
@@ -27,6 +28,7 @@ pub use error::SpecError;
 pub(crate) use error::{Place, Wrong};
 pub use hooks::HooksSpec;
 pub use host::{HostSpec, Method, OwnerKind, Sudo, Transport};
+pub(crate) use paths::local_directory;
 pub(crate) use plain::closest_name;
 pub(crate) use resolved::{Reach, Resolved};
 pub(crate) use sql::Sql;
@@ -251,7 +253,7 @@ fn parse(file: &Path, text: String) -> Result<(ClusterSpec, Source), SpecError> 
 /// Returns the directory of the file, as an absolute path if possible.
 pub(crate) fn directory_of(file: &Path) -> PathBuf {
     let dir = file.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned())
+    local_directory(dir)
 }
 
 #[cfg(test)]

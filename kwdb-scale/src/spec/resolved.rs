@@ -14,6 +14,7 @@ use kwdb_scale_sql::PostgresStore;
 use super::certificates::Certificates;
 use super::hooks::Commands;
 use super::password::password;
+use super::paths::local_directory;
 use super::sql::Sql;
 use super::{AccessSpec, ClusterSpec, Control, HostSpec, Place, SpecError, Wrong, policy};
 
@@ -200,7 +201,7 @@ impl Resolved {
 
 fn certs(access: &AccessSpec, base: &Path, has_credentials: bool) -> Result<Option<PathBuf>, String> {
     match (access.secure, &access.certs) {
-        (true, Some(dir)) => Ok(Some(base.join(dir))),
+        (true, Some(dir)) => Ok(Some(local_directory(&base.join(dir)))),
         (true, None) if has_credentials => Ok(None),
         (true, None) => {
             Err("[cluster]: secure = true without certs; name the directory that holds ca.crt and \
