@@ -109,6 +109,10 @@ pub mod installation;
 pub mod journal;
 #[doc(hidden)]
 pub mod logout;
+#[cfg(test)]
+mod mutation;
+#[cfg(test)]
+mod mutation_tests;
 pub mod observation;
 pub mod plan;
 pub mod policy;

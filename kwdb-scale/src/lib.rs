@@ -140,6 +140,8 @@ mod history;
 mod hooks;
 mod identity;
 mod journals;
+#[cfg(test)]
+mod mutation;
 mod operation;
 mod plan;
 mod progress;

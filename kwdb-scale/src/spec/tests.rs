@@ -322,3 +322,13 @@ fn common_typos_get_a_suggested_correction() {
         assert!(error.contains(words), "{wrong}: {words}: {error}");
     }
 }
+
+#[test]
+fn mutated_files_cause_no_panic() {
+    let by_hand = include_str!("../../tests/data/c5fa08c/by-hand/cluster.toml");
+    let lab = include_str!("../../tests/data/c5fa08c/lab/cluster.toml");
+    let newer = format!(
+        "{SECURE}[hooks]\njoined = [\"a\"]\ndeadline = \"1m\"\n[store]\nname = \"n\"\naddress = \"db:1\"\ntls = false\n"
+    );
+    crate::mutation::survives(&[by_hand, lab, &newer], |text| drop(parse(text)));
+}

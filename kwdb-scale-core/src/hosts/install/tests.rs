@@ -506,3 +506,26 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
     }
     (result, changes.lock().unwrap().join(", "))
 }
+
+#[test]
+fn mutated_units_and_environment_files_cause_no_panic() {
+    let reply = format!(
+        "U644 {UNIT}\0{INSTALLERS}Environment=\"A=1 2\" \\\n B=%%\n\0V600 {ENVIRONMENT}\0KAIWUDB_START_ARG=\"--cache=1GiB\"\n#A='b'\0\
+         Kuser kaiwudb\0Kgroup kaiwudb\0Khome /home/kaiwudb\0Kmaps 70000\0F755 9 {PROGRAM}\0T644 /etc/kaiwudb/info/MODE\0bare\n1\n\0E\0"
+    );
+    let copy_reply = |text: &str| {
+        let reply = Reply::read(text);
+        copy_of(&Service::parse(&reply)?, &Files::parse(&reply)?, &host()).map(drop)
+    };
+
+    assert_eq!(copy_reply(&reply), Ok(()));
+    crate::mutation::survives(&[&reply], |text| drop(copy_reply(text)));
+}
+
+#[test]
+fn mutated_compose_files_cause_no_panic() {
+    crate::mutation::survives(&[compose::tests::INSTALLERS], |text| {
+        compose::Compose::parse(text).settings();
+        let _ = copy_container(text, |_| {});
+    });
+}

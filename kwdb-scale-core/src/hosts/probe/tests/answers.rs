@@ -164,3 +164,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn mutated_replies_cause_no_panic() {
+    let running = INSTALLED
+        .replace("Kunit-state denied", "Kunit-state there|Kunit LoadState=loaded|Kunit ActiveState=active|Kunit MainPID=7|\
+            Kunit ExecStart={ argv[]=/k/kwbase start $A ; pid=7 }|Kunit LimitNOFILE=1024|Kenvironment-file A=-s d")
+        .replace("Kcontainer-absent none", r#"Kcontainer docker running kwdb "sh" ["-c","kwbase start $A"] ["A=-s d"]"#)
+        .replace("Kproc-looked", "Knodes ==> /proc/7/cmdline <==\nkwbase\nstart\n--store=d\n|Kdirectory 7 /a|Kproc-looked");
+    let trip = RoundTrip { sent: jiff::Timestamp::UNIX_EPOCH, answered: jiff::Timestamp::UNIX_EPOCH };
+    let question = Question { certs_dir: Some("/certs".into()), ..question() };
+
+    crate::mutation::survives(&[INSTALLED, &running], |text| {
+        read(&question, &text.replace('|', "\0"), text, Some(trip));
+    });
+}
