@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
-use rustls::client::ResolvesClientCert;
+use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, SignatureScheme};
@@ -11,6 +11,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::credentials::{Pem, Secure};
+use crate::store::StoreVerifier;
 
 /// Returns the *ring* provider of rustls, which all TLS connections of these crates use.
 ///
@@ -45,6 +46,21 @@ impl Secure {
             key: key.clone(),
             last,
         })))
+    }
+
+    /// Like [`client_config`](Self::client_config), for the shared store of `kwdb-scale-sql`. It also accepts a
+    /// server's certificate that is identical to one of the CA certificates. A handshake that fails with
+    /// [`rustls::Error::General`] has the cause and the cure as its text.
+    #[doc(hidden)]
+    pub fn store_client_config(&self) -> Result<ClientConfig, PortError> {
+        let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(&self.ca)?), provider())
+            .build()
+            .map_err(|e| config_error(format!("TLS cannot be set up: {e}")))?;
+        let trusted = certificates(&self.ca, "CA certificate")?;
+
+        let mut config = self.client_config()?;
+        config.dangerous().set_certificate_verifier(Arc::new(StoreVerifier { standard, trusted }));
+        Ok(config)
     }
 }
 

@@ -14,6 +14,7 @@
 mod config;
 mod credentials;
 mod error;
+mod store;
 
 pub use config::provider;
 pub use credentials::{Secure, Security};

@@ -65,6 +65,8 @@ impl PostgresStoreBuilder {
 
     /// Sets the CA, and optionally a client certificate and the server's name. By default the server is
     /// verified against the CAs of the system.
+    ///
+    /// The CA may be the server's own certificate. Its dates and its name are still verified.
     pub fn tls(self, secure: Secure) -> Self {
         Self { tls: Tls::Given(Box::new(secure)), ..self }
     }
@@ -116,7 +118,7 @@ impl PostgresStoreBuilder {
         }
         let tls = match secure {
             Some(secure) => Some((
-                MakeRustlsConnect::new(secure.client_config()?),
+                MakeRustlsConnect::new(secure.store_client_config()?),
                 secure.name_of(&self.address).to_owned(),
             )),
             None => None,

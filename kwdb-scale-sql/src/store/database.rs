@@ -187,6 +187,7 @@ impl Database {
             let text = causes(error);
             let is_lost = error.is_closed() || cause::<io::Error>(error).is_some();
             return match cause::<rustls::Error>(error) {
+                Some(rustls::Error::General(advice)) => self.error(PortErrorKind::Tls, advice),
                 None if is_lost => self.error(PortErrorKind::ConnectionLost, text),
                 None if text.contains("password missing") => self
                     .error(PortErrorKind::Authentication, "it asks for a password, and none is configured"),

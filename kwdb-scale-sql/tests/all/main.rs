@@ -15,3 +15,4 @@ mod plain;
 mod postgres;
 mod secure;
 mod store;
+mod store_tls;

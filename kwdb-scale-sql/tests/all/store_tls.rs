@@ -1,0 +1,116 @@
+//! The certificates that the shared store accepts from its server.
+
+use std::sync::Arc;
+
+use kwdb_scale_core::ports::{Journals, PortErrorKind};
+use kwdb_scale_sql::{PostgresStore, Secure};
+use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ServerConfig, SupportedProtocolVersion};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+
+const VERSION_1: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBJTCBywIUJL5XzC1dVMqfGMaZUIbHOR8jfT8wCgYIKoZIzj0EAwIwFDESMBAG
+A1UEAwwJMTI3LjAuMC4xMCAXDTI2MTIyODEyMTUyN1oYDzIxMjYxMjA0MTIxNTI3
+WjAUMRIwEAYDVQQDDAkxMjcuMC4wLjEwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNC
+AATEjslj7VpONbCDdcy8pAmJe+SL7rp96rdwryjVEORv5GAf8L79qZNJ/sxNqN2q
+bK1VzPAWB/LRSOod0uiIqZtjMAoGCCqGSM49BAMCA0kAMEYCIQCHGgDIoS2iNldb
+X0GyJkKdwQaGQopcIBlo50VHfWtqlQIhAIT7XJ77llzipg7pgBCosCA98ARWQcNT
+N3FQDwRFIRML
+-----END CERTIFICATE-----
+";
+
+/// Returns a certificate as `openssl req -x509` makes it, after `change`.
+fn self_signed(key: &KeyPair, change: fn(&mut CertificateParams)) -> String {
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    change(&mut params);
+    params.self_signed(key).unwrap().pem()
+}
+
+/// Connects a store to a server that only shakes hands. Returns the store's error if the handshake fails.
+async fn handshake(
+    certificate: &str,
+    key: &KeyPair,
+    version: &'static SupportedProtocolVersion,
+    secure: Secure,
+) -> Result<(), String> {
+    let provider = kwdb_scale_tls::provider();
+    let key = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()));
+    let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()];
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key.unwrap()))));
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let serve = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let _ssl_request = stream.read_u64().await.unwrap();
+        stream.write_u8(b'S').await.unwrap();
+        TlsAcceptor::from(Arc::new(config)).accept(stream).await.is_ok()
+    };
+
+    let store = PostgresStore::builder("north", address).tls(secure).build().unwrap();
+    let (is_accepted, listed) = tokio::join!(serve, store.list());
+    if is_accepted {
+        return Ok(());
+    }
+    let error = listed.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Tls, "{error}");
+    Err(error.to_string())
+}
+
+#[tokio::test]
+async fn trusted_certificate_is_accepted_only_with_its_own_key() {
+    let key = KeyPair::generate().unwrap();
+    let wrong_key = KeyPair::generate().unwrap();
+    let own = self_signed(&key, |_| {});
+
+    for version in [&TLS12, &TLS13] {
+        handshake(&own, &key, version, Secure::ca_pem(&own)).await.unwrap();
+        let error = handshake(&own, &wrong_key, version, Secure::ca_pem(&own)).await.unwrap_err();
+        assert!(error.contains("BadSignature"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn other_certificate_or_other_name_is_refused() {
+    let key = KeyPair::generate().unwrap();
+    let own = self_signed(&key, |_| {});
+    let other = self_signed(&KeyPair::generate().unwrap(), |_| {});
+
+    for (secure, words) in [
+        (Secure::ca_pem(other), "not among the trusted"),
+        (Secure::ca_pem(&own).server_name("other"), "not valid for name"),
+    ] {
+        let error = handshake(&own, &key, &TLS13, secure).await.expect_err(words);
+        assert!(error.contains(words), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn trusted_certificate_with_a_fault_is_refused() {
+    let key = KeyPair::generate().unwrap();
+    let for_clients =
+        self_signed(&key, |it| it.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth));
+
+    for (own, words) in [
+        (self_signed(&key, |it| it.not_after = date_time_ymd(2001, 1, 1)), "expired"),
+        (self_signed(&key, |it| it.not_before = date_time_ymd(3001, 1, 1)), "not valid yet"),
+        (for_clients, "InvalidPurpose"),
+        (self_signed(&key, |it| it.subject_alt_names.clear()), "only in its CN; reissue"),
+        (VERSION_1.to_owned(), "version 1; reissue it with the extension subjectAltName=IP:127.0.0.1"),
+    ] {
+        let error = handshake(&own, &key, &TLS13, Secure::ca_pem(&own)).await.expect_err(words);
+        assert!(error.contains(words), "{error}");
+    }
+}
