@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use kwdb_scale_core::ports::{Journals, PortErrorKind};
+use kwdb_scale_core::secret::Secret;
 use kwdb_scale_sql::{PostgresStore, Secure};
-use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
+};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ServerConfig, SupportedProtocolVersion};
@@ -13,6 +16,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+
+use crate::postgres::Postgres;
 
 const VERSION_1: &str = "\
 -----BEGIN CERTIFICATE-----
@@ -113,4 +118,28 @@ async fn trusted_certificate_with_a_fault_is_refused() {
         let error = handshake(&own, &key, &TLS13, Secure::ca_pem(&own)).await.expect_err(words);
         assert!(error.contains(words), "{error}");
     }
+}
+
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn client_certificate_logs_in_to_a_self_signed_server() {
+    let Some(server) = Postgres::start() else { return };
+    let server_key = KeyPair::generate().unwrap();
+    let server_cert = self_signed(&server_key, |_| {});
+    let client_key = KeyPair::generate().unwrap();
+    let client_cert =
+        self_signed(&client_key, |it| it.distinguished_name.push(DnType::CommonName, "kwscale"));
+
+    server.put("server.crt", &server_cert);
+    server.put("server.key", &server_key.serialize_pem());
+    server.put("clients.crt", &client_cert);
+    server.put("pg_hba.conf", "hostssl all all 127.0.0.1/32 cert\n");
+    server.configure("ssl = on\nssl_ca_file = 'clients.crt'");
+    server.down();
+    server.up();
+
+    let list = async |secure| server.builder("north").tls(secure).build().unwrap().list().await;
+    let secure = Secure::ca_pem(server_cert);
+    assert_eq!(list(secure.clone()).await.unwrap_err().kind(), PortErrorKind::Authentication);
+    list(secure.client_cert_pem(client_cert, Secret::new(client_key.serialize_pem()))).await.unwrap();
 }

@@ -32,6 +32,15 @@ pub struct StoreSpec {
     /// File with the CA certificates that the server is verified against. Defaults to those of the system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
+    /// File with the role's client certificate. Needs `ca`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_cert: Option<PathBuf>,
+    /// File with the unencrypted key of `client_cert`. Needs `ca`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_key: Option<PathBuf>,
+    /// Name in the server's certificate. Defaults to the host of `address`. Needs `ca`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server_name: Option<String>,
     /// `false` switches TLS off. Defaults to `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<bool>,
@@ -49,6 +58,9 @@ impl StoreSpec {
             password_file: None,
             password_env: None,
             ca: None,
+            client_cert: None,
+            client_key: None,
+            server_name: None,
             tls: None,
         }
     }
@@ -78,14 +90,58 @@ impl StoreSpec {
         {
             builder = builder.password(password);
         }
-        builder = match (self.tls, &self.ca) {
+        builder = match (self.tls, self.tls_credentials(base)?) {
             (Some(false), Some(_)) => {
                 return Err("[store]: ca with tls = false; leave one of them out".to_owned());
             }
             (Some(false), None) => builder.without_tls(),
-            (_, Some(ca)) => builder.tls(Secure::ca_file(base.join(ca))),
+            (_, Some(secure)) => builder.tls(secure),
             (_, None) => builder,
         };
         builder.build().map_err(|error| format!("[store]: {}", error.chain()))
+    }
+
+    fn tls_credentials(&self, base: &Path) -> Result<Option<Secure>, &'static str> {
+        let Some(ca) = &self.ca else {
+            if self.client_cert.is_some() || self.client_key.is_some() || self.server_name.is_some() {
+                return Err(
+                    "[store]: client_cert, client_key and server_name need ca; name the server's CA, or \
+                            the system's, such as /etc/ssl/certs/ca-certificates.crt",
+                );
+            }
+            return Ok(None);
+        };
+
+        let mut secure = Secure::ca_file(base.join(ca));
+        if let Some(name) = &self.server_name {
+            secure = secure.server_name(name);
+        }
+        match (&self.client_cert, &self.client_key) {
+            (Some(cert), Some(key)) => Ok(Some(secure.client_cert_files(base.join(cert), base.join(key)))),
+            (None, None) => Ok(Some(secure)),
+            _ => Err("[store]: only one of client_cert and client_key is set; set both"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn credentials(lines: &str) -> Result<Option<Secure>, &'static str> {
+        let spec: StoreSpec =
+            toml::from_str(&format!("name = 'north'\naddress = 'db:5432'\n{lines}")).unwrap();
+        spec.tls_credentials(Path::new("/site"))
+    }
+
+    #[test]
+    fn client_certificate_and_server_name_are_used_or_refused() {
+        let all = "ca = 'ca'\nclient_cert = 'cert'\nclient_key = 'key'\nserver_name = 'primary'";
+        let expected =
+            Secure::ca_file("/site/ca").client_cert_files("/site/cert", "/site/key").server_name("primary");
+        assert_eq!(format!("{:?}", credentials(all).unwrap().unwrap()), format!("{expected:?}"));
+
+        assert!(credentials("server_name = 'primary'").unwrap_err().contains("need ca"));
+        assert!(credentials("ca = 'ca'\nclient_cert = 'cert'").unwrap_err().contains("set both"));
     }
 }
