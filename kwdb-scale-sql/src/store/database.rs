@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use kwdb_scale_core::topology::Address;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::error::SqlState;
@@ -27,6 +28,11 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const OUTAGE: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
+/// Keeps a proxy from dropping an idle connection, and closes one whose server has vanished.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(15))
+    .with_interval(Duration::from_secs(5))
+    .with_retries(3);
 
 /// The parameters of a statement.
 pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
@@ -61,6 +67,13 @@ where
     }
 }
 
+async fn open_socket(host: &str, port: u16) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect((host, port)).await?;
+    stream.set_nodelay(true)?;
+    SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+    Ok(stream)
+}
+
 impl Database {
     pub(super) fn new(address: Address, config: Config, tls: Option<(MakeRustlsConnect, String)>) -> Self {
         Self { address, config, tls, idle: Mutex::default(), silent_at: Mutex::default() }
@@ -91,24 +104,30 @@ impl Database {
 
     /// Runs a statement, which must be safe to repeat.
     pub(super) async fn query(&self, sql: &str, parameters: &Parameters<'_>) -> Result<Vec<Row>, PortError> {
-        loop {
-            let idle = locked(&self.idle).pop();
-            let is_reused = idle.is_some();
-            let mut connection = match idle {
-                Some(connection) => connection,
-                None => self.in_time(self.connect()).await??,
-            };
-            match self.in_time(connection.query(sql, parameters)).await?.map_err(|error| self.explain(&error))
-            {
-                Ok(rows) => {
-                    locked(&self.idle).push(connection);
-                    return Ok(rows);
-                }
-                // The server may have been restarted since the connection was last used.
-                Err(error) if is_reused && error.kind().is_transient() => locked(&self.idle).clear(),
-                Err(error) => return Err(error),
+        let idle = locked(&self.idle).pop();
+        if let Some(connection) = idle {
+            match self.query_on(connection, sql, parameters).await {
+                Ok(rows) => return Ok(rows),
+                // After a restart or a failover, old connections are closed, hang, or lead to a read-only server.
+                Err(_) => locked(&self.idle).clear(),
             }
         }
+
+        let connection = self.in_time(self.connect()).await??;
+        self.query_on(connection, sql, parameters).await
+    }
+
+    /// Runs a statement, and keeps the connection if it succeeds.
+    async fn query_on(
+        &self,
+        mut connection: Connection,
+        sql: &str,
+        parameters: &Parameters<'_>,
+    ) -> Result<Vec<Row>, PortError> {
+        let answer = self.in_time(connection.query(sql, parameters)).await?;
+        let rows = answer.map_err(|error| self.explain(&error))?;
+        locked(&self.idle).push(connection);
+        Ok(rows)
     }
 
     async fn in_time<T>(&self, call: impl Future<Output = T>) -> Result<T, PortError> {
@@ -126,8 +145,7 @@ impl Database {
 
     async fn connect(&self) -> Result<Connection, PortError> {
         let port = self.config.get_ports().first().copied().unwrap_or_default();
-        let stream = TcpStream::connect((self.address.host(), port)).await;
-        let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+        let stream = open_socket(self.address.host(), port).await;
         let stream =
             stream.map_err(|e| self.error(PortErrorKind::Unreachable, format!("cannot connect: {e}")))?;
         let connection = match self.tls.clone() {
@@ -219,5 +237,17 @@ impl Database {
             _ => (PortErrorKind::Other, ""),
         };
         self.error(kind, format!("{}{cure}", db.message()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn connections_are_kept_alive() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = open_socket("127.0.0.1", listener.local_addr().unwrap().port()).await.unwrap();
+        assert!(SockRef::from(&stream).keepalive().unwrap());
     }
 }

@@ -26,7 +26,8 @@ const NOT_POSTGRESQL: &str = "it is not a PostgreSQL server; a KWDB cluster cann
 /// KWDB server and the tables of a newer release. Clones share the connections and the claim on the lock.
 ///
 /// The lock is a lease of 20 s that a task renews. Appends and extensions of the lease are retried for 30 s.
-/// Other calls are tried once, with 5 s each for connecting and for the statement.
+/// Other calls have 5 s each for connecting and for the statement. If one fails on a connection that was used
+/// before, it is tried once more on a new one.
 ///
 /// ```no_run
 /// use kwdb_scale_core::secret::Secret;

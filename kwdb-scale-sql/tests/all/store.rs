@@ -8,6 +8,8 @@ use kwdb_scale_core::ports::{Journals, LockGuard, OperationLock, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_sim::contract;
 use kwdb_scale_sql::{PostgresStore, PostgresStoreBuilder, Secure};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::postgres::{PASSWORD, Postgres};
 
@@ -120,4 +122,27 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
 fn connection_url_is_refused_without_showing_its_password() {
     let error = PostgresStore::builder("north", "postgres://me:hunter2@db/kwscale").build().unwrap_err();
     assert!(error.to_string().contains("host:port") && !format!("{error:?}").contains("hunter2"), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn call_on_a_connection_that_hangs_is_repeated_on_a_new_one() {
+    let Some(server) = Postgres::start() else { return };
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let builder = PostgresStore::builder("north", proxy.local_addr().unwrap().to_string());
+    let store = builder.password(Secret::new(PASSWORD)).without_tls().build().unwrap();
+
+    // The proxy serves each connection for one call, and then leaves it open.
+    let mut clients = Vec::new();
+    for _ in 0..2 {
+        let forward = async {
+            clients.push(proxy.accept().await.unwrap().0);
+            let mut upstream = TcpStream::connect(server.address()).await.unwrap();
+            copy_bidirectional(clients.last_mut().unwrap(), &mut upstream).await
+        };
+        tokio::select! {
+            listed = store.list() => assert!(listed.unwrap().is_empty()),
+            ended = forward => panic!("the connection ended: {ended:?}"),
+        }
+    }
 }
