@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::plan::{Refusal as CoreRefusal, Violation};
-use kwdb_scale_core::ports::{PortError, PortErrorKind};
+use kwdb_scale_core::ports::{FromStore, PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 use serde_json::{Value, json};
 
@@ -66,7 +66,7 @@ pub enum Error {
     },
 }
 
-/// The reason for an [`Error::Port`] that is not a failure of a port. Returned by [`Error::reason`].
+/// The reason for an [`Error::Port`] that callers handle separately. Returned by [`Error::reason`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum ErrorReason {
@@ -78,6 +78,9 @@ pub enum ErrorReason {
     JournalDamaged,
     /// The operation was paused, stopped or undone after it was listed as [unfinished](crate::Unfinished). List it again.
     Outdated,
+    /// The shared [store](crate::ClusterBuilder::store) is down. Try again later. A wrong configuration never has this reason,
+    /// except for an address at which nothing answers.
+    StoreDown,
 }
 
 /// All findings of the checks, of which at least one is a refusal.
@@ -150,6 +153,9 @@ impl Error {
     /// ```
     pub fn reason(&self) -> Option<ErrorReason> {
         match self {
+            Self::Port { error, .. } if error.tag::<FromStore>().is_some() && error.kind().is_transient() => {
+                Some(ErrorReason::StoreDown)
+            }
             Self::Port { error, .. } => error.tag().copied(),
             _ => None,
         }

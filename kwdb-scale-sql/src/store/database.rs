@@ -3,6 +3,7 @@
 //! Every transaction is a single statement. A client that freezes therefore never holds a row lock.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use kwdb_scale_core::topology::Address;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{Config, NoTls, Row};
@@ -46,6 +47,7 @@ pub(super) struct Database {
     idle: Mutex<Vec<Connection>>,
     /// The time at which the server last failed to answer, unless it has answered since.
     silent_at: Mutex<Option<Instant>>,
+    holds_lock: AtomicBool,
 }
 
 /// Locks a mutex whose value stays valid after a panic.
@@ -76,7 +78,29 @@ async fn open_socket(host: &str, port: u16) -> io::Result<TcpStream> {
 
 impl Database {
     pub(super) fn new(address: Address, config: Config, tls: Option<(MakeRustlsConnect, String)>) -> Self {
-        Self { address, config, tls, idle: Mutex::default(), silent_at: Mutex::default() }
+        Self {
+            address,
+            config,
+            tls,
+            idle: Mutex::default(),
+            silent_at: Mutex::default(),
+            holds_lock: AtomicBool::new(false),
+        }
+    }
+
+    /// Records whether this handle holds the operation lock.
+    pub(super) fn set_holds_lock(&self, holds_lock: bool) {
+        self.holds_lock.store(holds_lock, Ordering::Relaxed);
+    }
+
+    /// Returns the kind of an error that either a wrong setup or a failover causes. The holder of the lock has
+    /// written to the store, so its setup is right.
+    fn failover_or_config(&self) -> PortErrorKind {
+        if self.holds_lock.load(Ordering::Relaxed) {
+            PortErrorKind::Unreachable
+        } else {
+            PortErrorKind::Config
+        }
     }
 
     pub(super) fn error(&self, kind: PortErrorKind, text: impl AsRef<str>) -> PortError {
@@ -177,9 +201,8 @@ impl Database {
             _ => return Err(self.error(PortErrorKind::Config, super::NOT_POSTGRESQL)),
         }
         if ask("SELECT pg_is_in_recovery()").await? != "f" {
-            // This is transient, because the address may lead to the old primary for a moment after a failover.
             return Err(
-                self.error(PortErrorKind::Unreachable, "it is a standby; use the address of the primary")
+                self.error(self.failover_or_config(), "it is a standby; use the address of the primary")
             );
         }
         ask("SET synchronous_commit = on; SET statement_timeout = '5s'; SET client_min_messages = error; \
@@ -223,10 +246,20 @@ impl Database {
             return self.error(PortErrorKind::Config, super::NOT_POSTGRESQL);
         }
         let (kind, cure) = match (db.code(), db.code().code().get(..2).unwrap_or_default()) {
+            (&SqlState::READ_ONLY_SQL_TRANSACTION, _) => (
+                self.failover_or_config(),
+                "; use the primary, and switch default_transaction_read_only off for the role",
+            ),
+            (&SqlState::LOCK_NOT_AVAILABLE, _) => (
+                self.failover_or_config(),
+                "; end the session that locks the kwscale_ tables, or set lock_timeout = 0 for the role",
+            ),
+            _ if is_login_refused_by_pooler(db) => (
+                PortErrorKind::Authentication,
+                "; check the role, its password and the pooler's lists of users and databases",
+            ),
             // The classes are: connection, rollback, resources, and shutdown or timeout.
-            (&SqlState::READ_ONLY_SQL_TRANSACTION, _) | (_, "08" | "40" | "53" | "57") => {
-                (PortErrorKind::ShuttingDown, "")
-            }
+            (_, "08" | "40" | "53" | "57") => (PortErrorKind::ShuttingDown, ""),
             (_, "28") => (PortErrorKind::Authentication, "; check the role, its password and pg_hba.conf"),
             (&SqlState::INSUFFICIENT_PRIVILEGE | &SqlState::INVALID_SCHEMA_NAME, _) => {
                 (PortErrorKind::Authentication, "; make the role the owner of the database")
@@ -238,6 +271,15 @@ impl Database {
         };
         self.error(kind, format!("{}{cure}", db.message()))
     }
+}
+
+/// PgBouncer has one code for all its errors, including outages, so only the text tells them apart.
+fn is_login_refused_by_pooler(error: &DbError) -> bool {
+    const REFUSALS: [&str; 4] =
+        ["authentication failed", "no such user", "no such database", "login rejected"];
+
+    *error.code() == SqlState::PROTOCOL_VIOLATION
+        && REFUSALS.iter().any(|text| error.message().contains(text))
 }
 
 #[cfg(test)]

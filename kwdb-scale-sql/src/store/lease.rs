@@ -127,6 +127,7 @@ impl PostgresStore {
             }));
         }
         locked(&self.0.claim).label = Some(label);
+        self.db().set_holds_lock(true);
         let state =
             State { until: asked + LEASE, extended_until: asked, renewals: 0, lapses: 0, is_lost: false };
         let lease =
@@ -213,7 +214,12 @@ impl Lease {
     /// Ends the handle's claim. Returns `false` if it had ended already.
     fn give_up(&self) -> bool {
         let mut claim = locked(&self.store.0.claim);
-        claim.token == self.token && claim.label.take().is_some()
+        if claim.token != self.token {
+            return false;
+        }
+
+        self.store.db().set_holds_lock(false);
+        claim.label.take().is_some()
     }
 
     async fn release(&self) -> Result<(), PortError> {

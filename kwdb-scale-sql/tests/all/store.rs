@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use kwdb_scale_core::execute::{JournalRecord, Record};
 use kwdb_scale_core::jiff::Timestamp;
-use kwdb_scale_core::ports::{Journals, LockGuard, OperationLock, PortErrorKind};
+use kwdb_scale_core::ports::{Journals, LockGuard, OperationLock, PortErrorKind, SharedStore};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_sim::contract;
 use kwdb_scale_sql::{PostgresStore, PostgresStoreBuilder, Secure};
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::postgres::{PASSWORD, Postgres};
@@ -144,5 +144,59 @@ async fn call_on_a_connection_that_hangs_is_repeated_on_a_new_one() {
             listed = store.list() => assert!(listed.unwrap().is_empty()),
             ended = forward => panic!("the connection ended: {ended:?}"),
         }
+    }
+}
+
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
+    let Some(server) = Postgres::start() else { return };
+    let holder = server.store("north");
+    let held = holder.acquire("scale-in").await.unwrap();
+    let restart_and_expect = async |cure: &str| {
+        server.down();
+        server.up();
+        let error = server.store("north").acquire("another").await.unwrap_err();
+        assert!(error.kind() == PortErrorKind::Config && error.to_string().contains(cure), "{error:?}");
+        let error = holder.append_events(&[]).await.unwrap_err();
+        assert!(error.kind().is_transient() && error.to_string().contains(cure), "{error:?}");
+    };
+
+    server.configure("max_prepared_transactions = 1");
+    server.sql("ALTER ROLE kwscale SET default_transaction_read_only = on");
+    restart_and_expect("default_transaction_read_only off").await;
+
+    server.sql("ALTER ROLE kwscale RESET ALL; ALTER ROLE kwscale SET lock_timeout = 50");
+    server.sql("BEGIN; LOCK kwscale_lock; PREPARE TRANSACTION 'maintenance'");
+    restart_and_expect("lock_timeout = 0").await;
+
+    server.put("standby.signal", "");
+    restart_and_expect("address of the primary").await;
+
+    drop(held);
+    assert_eq!(holder.list().await.unwrap_err().kind(), PortErrorKind::Config);
+}
+
+#[tokio::test]
+async fn login_that_a_pooler_refuses_is_not_an_outage() {
+    for (message, kind) in [
+        ("SASL authentication failed", PortErrorKind::Authentication),
+        ("password authentication failed", PortErrorKind::Authentication),
+        ("pgbouncer cannot connect to server", PortErrorKind::ShuttingDown),
+    ] {
+        let pooler = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let refuse = async {
+            let (mut stream, _) = pooler.accept().await.unwrap();
+            let fields = format!("SFATAL\0C08P01\0M{message}\0\0");
+            stream.write_u8(b'E').await.unwrap();
+            stream.write_u32(u32::try_from(fields.len() + 4).unwrap()).await.unwrap();
+            stream.write_all(fields.as_bytes()).await.unwrap();
+            stream.read_to_end(&mut Vec::new()).await
+        };
+
+        let address = pooler.local_addr().unwrap().to_string();
+        let store = PostgresStore::builder("north", address).without_tls().build().unwrap();
+        let (listed, _) = tokio::join!(store.list(), refuse);
+        assert_eq!(listed.unwrap_err().kind(), kind, "{message}");
     }
 }

@@ -12,7 +12,7 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use kwdb_scale_core::execute::{Cancel, Changed, End, JournalRecord, Ledger, Record, StopReason};
 use kwdb_scale_core::plan::Plan;
-use kwdb_scale_core::ports::{Journals, PortError, PortErrorKind};
+use kwdb_scale_core::ports::{FromStore, Journals, PortError, PortErrorKind};
 use kwdb_scale_core::topology::ClusterId;
 
 use serde::{Serialize, Serializer};
@@ -265,6 +265,14 @@ impl Past {
     }
 }
 
+/// Returns `true` if a read failed because of the journal itself, and not of the place that holds it.
+fn is_damage(error: &PortError) -> bool {
+    if error.tag::<FromStore>().is_some() {
+        return matches!(error.kind(), PortErrorKind::Malformed | PortErrorKind::Unsupported);
+    }
+    !error.kind().is_transient()
+}
+
 /// Returns `true` for a record of a pause, a stop or an undo. A shutdown only interrupts an operation.
 fn halts(record: &Record) -> bool {
     match record {
@@ -380,7 +388,7 @@ impl History {
             };
             match past {
                 Ok(past) => entries.extend(past.map(Entry::Operation)),
-                Err(e) if e.kind().is_transient() => return Err(e),
+                Err(e) if !is_damage(&e) => return Err(e),
                 Err(e) => entries.push(Entry::Damaged(Damaged { id, why: e.chain() })),
             }
         }

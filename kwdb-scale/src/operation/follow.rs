@@ -70,7 +70,7 @@ impl Cluster {
         }
         match (local()?, shared) {
             (None, Err(error)) if !self.bypasses_store() => {
-                Err(Error::port("the progress cannot be read", error))
+                Err(Error::port("the progress cannot be read", crate::store::tag(error)))
             }
             (found, _) => Ok(found),
         }

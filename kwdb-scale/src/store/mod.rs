@@ -16,6 +16,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::ClusterId;
 
 use claim::{Claim, RepairGuard};
+pub(crate) use tagged::tag;
 use tagged::{Tagged, with_way_out};
 
 /// The journals of a shared store and of this machine, as one list.

@@ -16,10 +16,11 @@ pub(super) fn with_way_out(error: PortError) -> PortError {
     if !error.kind().is_transient() {
         return error;
     }
-    PortError::new(error.kind(), format!("{}; {WAY_OUT}", error.chain()))
+    tag(PortError::new(error.kind(), format!("{}; {WAY_OUT}", error.chain())))
 }
 
-fn tag(error: PortError) -> PortError {
+/// Marks an error as that of a shared store.
+pub(crate) fn tag(error: PortError) -> PortError {
     error.with_tag(FromStore { way_out: WAY_OUT })
 }
 
@@ -34,7 +35,7 @@ impl Journal for Tagged<Arc<dyn Journal>> {
     }
 
     async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
-        self.0.records().await
+        self.0.records().await.map_err(tag)
     }
 }
 

@@ -9,6 +9,7 @@ use kwdb_scale::sim::{MemJournals, SimHost, World};
 use kwdb_scale::{
     Change, Cluster, ClusterBuilder, Cure, Error, ErrorReason, ResumeOptions, ReviewRequest, async_trait,
 };
+use kwdb_scale_sim::memory::MemStore;
 
 use crate::interleaving::interrupted;
 use crate::large::PATIENCE;
@@ -82,6 +83,19 @@ impl Journals for Breakable {
             false => self.inner.open(id).await,
         }
     }
+}
+
+#[tokio::test]
+async fn outage_of_the_store_fails_with_store_down() {
+    let world = World::started(4);
+    let store = MemStore::new(&world);
+    let cluster = ClusterBuilder::simulated(&world).store(store.clone()).build().await.unwrap();
+    let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+
+    store.fail_during(world.now()..world.now() + Duration::from_secs(3600));
+    assert_eq!(cluster.unfinished().await.unwrap_err().reason(), Some(ErrorReason::StoreDown));
+    assert_eq!(cluster.progress().await.unwrap_err().reason(), Some(ErrorReason::StoreDown));
+    assert_eq!(cluster.start(plan).await.unwrap_err().reason(), Some(ErrorReason::StoreDown));
 }
 
 #[tokio::test]
