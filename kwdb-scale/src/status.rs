@@ -68,6 +68,10 @@ pub struct Status {
     /// Set if ranges are dropping replicas while no operation guards them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unwatched: Option<Unwatched>,
+    /// The address, database, schema and name of the store in PostgreSQL, as text. Machines share a lock only if they use
+    /// the same ones. `None` without such a store, or if it cannot be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
 }
 
 /// The state of a node.
@@ -167,6 +171,14 @@ impl Cluster {
         };
         status.running = running;
         status.findings = self.check_spec(observation, None).await;
+
+        // An outage was already reported with the journals.
+        if let Some(store) = self.store()
+            && let Ok(description) = store.describe().await
+        {
+            status.store = description.location;
+        }
+
         let ranges = shrinking(observation).known().map_or(0, |found| found.ranges.len());
         // If the lock cannot be read, assume that no operation guards these ranges.
         if ranges > 0 && !matches!(self.ports().lock.holder().await, Ok(Some(_))) {
@@ -212,6 +224,7 @@ impl Status {
             last_progress: None,
             findings: Vec::new(),
             unwatched: None,
+            store: None,
         }
     }
 }

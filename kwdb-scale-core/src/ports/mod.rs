@@ -36,7 +36,7 @@ pub use host::{Command, CommandEnd, CommandOutput, Detached, HostTransport, Spaw
 pub use journal::{Journal, Journals};
 pub use lifecycle::{BegunWork, ClearData, NodeLifecycle, Readiness, StartNode, StartOutcome, StopNode};
 pub use lock::{LockGuard, OperationLock};
-pub use store::{FromStore, SharedStore};
+pub use store::{FromStore, SharedStore, StoreDescription};
 
 #[cfg(feature = "mock")]
 pub use {

@@ -33,6 +33,20 @@ pub trait SharedStore: Journals + OperationLock {
 
     /// Returns `true` if the holder of the lock has been asked to pause.
     async fn is_pause_requested(&self) -> Result<bool, PortError>;
+
+    /// Describes the store for a status. The default returns an empty description.
+    #[doc(hidden)]
+    async fn describe(&self) -> Result<StoreDescription, PortError> {
+        Ok(StoreDescription::default())
+    }
+}
+
+/// What a status shows about a shared store.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct StoreDescription {
+    /// The place of the lock, for people to compare between machines.
+    pub location: Option<String>,
 }
 
 /// The [tag](PortError::with_tag) on the errors of a shared store's journals and lock. The executor relies on

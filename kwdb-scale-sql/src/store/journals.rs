@@ -43,7 +43,12 @@ struct StoredJournal {
 }
 
 impl PostgresStore {
-    async fn texts(&self, sql: &str, parameters: &Parameters<'_>) -> Result<Vec<String>, PortError> {
+    /// Runs a query, and returns the first column of each row.
+    pub(super) async fn texts(
+        &self,
+        sql: &str,
+        parameters: &Parameters<'_>,
+    ) -> Result<Vec<String>, PortError> {
         self.db().query_or_fail_fast(sql, parameters).await?.iter().map(|row| self.db().get(row, 0)).collect()
     }
 

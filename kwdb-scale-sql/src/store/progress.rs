@@ -1,7 +1,7 @@
-//! The event log and pause requests.
+//! The event log, pause requests, and the description for a status.
 
 use async_trait::async_trait;
-use kwdb_scale_core::ports::{PortError, SharedStore};
+use kwdb_scale_core::ports::{PortError, SharedStore, StoreDescription};
 use tokio_postgres::types::Type;
 
 use super::PostgresStore;
@@ -23,6 +23,10 @@ const IS_RUNNING: &str = "
 const REQUEST_PAUSE: &str = "UPDATE kwscale_lock SET pause_requested = true WHERE name = $1";
 const IS_PAUSE_REQUESTED: &str =
     "SELECT FROM kwscale_lock WHERE name = $1 AND token IS NOT NULL AND pause_requested";
+/// The schema of the lock depends on the role's `search_path`.
+const LOCATION: &str = "
+    SELECT format('database %I, schema %s', current_database(), relnamespace::regnamespace)
+    FROM pg_class WHERE oid = 'kwscale_lock'::regclass";
 
 #[async_trait]
 impl SharedStore for PostgresStore {
@@ -48,5 +52,11 @@ impl SharedStore for PostgresStore {
 
     async fn is_pause_requested(&self) -> Result<bool, PortError> {
         Ok(!self.db().query_or_fail_fast(IS_PAUSE_REQUESTED, &[self.key()]).await?.is_empty())
+    }
+
+    async fn describe(&self) -> Result<StoreDescription, PortError> {
+        let place = self.texts(LOCATION, &[]).await?.concat().replace(char::is_control, " ");
+        let location = format!("{}, {place}, name \"{}\"", self.db().address, self.0.name);
+        Ok(StoreDescription { location: Some(location) })
     }
 }

@@ -200,3 +200,19 @@ async fn login_that_a_pooler_refuses_is_not_an_outage() {
         assert_eq!(listed.unwrap_err().kind(), kind, "{message}");
     }
 }
+
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn description_names_the_schema_that_holds_the_lock() {
+    let Some(server) = Postgres::start() else { return };
+    let location = async |name| server.store(name).describe().await.unwrap().location.unwrap();
+    let public = format!("{}, database kwscale, schema public, name \"north\"", server.address());
+    assert_eq!(location("north").await, public);
+
+    // The role's own schema now comes first, but has no tables.
+    server.sql("CREATE SCHEMA AUTHORIZATION kwscale");
+    assert_eq!(location("north").await, public);
+
+    server.sql("DROP SCHEMA public CASCADE");
+    assert!(location("North").await.ends_with("schema kwscale, name \"North\""));
+}

@@ -78,6 +78,9 @@ pub(crate) async fn status(
         (None, Some(holder)) => ui.show(format_args!("{holder}\n\n")),
         (None, None) => print_last(ui, &record),
     }
+    if let Some(store) = &status.store {
+        ui.show(format_args!("shared store: {store}\n"));
+    }
     ui.print(Report(&status).text(global, holder.is_some(), ui.verbose));
     for finding in &status.findings {
         ui.say(finding);

@@ -78,7 +78,7 @@ pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
     site.wait_for(&mut applying, "replicas left");
     let mut watching = site.start(B, &["watch"]);
     site.wait_for(&mut watching, "replicas left");
-    site.on(B, &["status"]).exit(0).says(&["scale-in of n6", "replicas left"]);
+    site.on(B, &["status"]).exit(0).says(&["scale-in of n6", "replicas left", "schema public"]);
     site.on(B, &["apply", &plan, "--yes"]).exit(3).says(&["another operation is running"]);
     site.on(B, &["pause"]).exit(0).says(&["balancing is off since"]);
     applying.end(case).exit(4).says(&["paused"]);
