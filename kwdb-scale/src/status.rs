@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use kwdb_scale_core::assess::Finding;
+use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::health::{PageHealth, RangeHealth, page_health, range_health};
 use kwdb_scale_core::observation::{HostMap, Node, Observation};
@@ -177,6 +177,9 @@ impl Cluster {
             && let Ok(description) = store.describe().await
         {
             status.store = description.location;
+            status
+                .findings
+                .extend(description.warning.map(|text| Finding::new("store", Severity::Warn, text)));
         }
 
         let ranges = shrinking(observation).known().map_or(0, |found| found.ranges.len());

@@ -47,6 +47,8 @@ pub trait SharedStore: Journals + OperationLock {
 pub struct StoreDescription {
     /// The place of the lock, for people to compare between machines.
     pub location: Option<String>,
+    /// A weakness of its setup.
+    pub warning: Option<String>,
 }
 
 /// The [tag](PortError::with_tag) on the errors of a shared store's journals and lock. The executor relies on

@@ -125,6 +125,7 @@ impl Journal for StoredJournal {
         let line = encode(record).map_err(|error| self.error(PortErrorKind::Config, error))?;
         let seq = i64::try_from(record.seq).map_err(|error| self.error(PortErrorKind::Config, error))?;
         let token = self.store.token()?;
+        let line = self.store.storable(&line).await?;
         persistently(|| self.try_append(&token, seq, &line, record.record.is_final())).await
     }
 

@@ -90,7 +90,11 @@ impl PostgresStore {
     }
 
     async fn take(&self, label: &str, is_repair: bool) -> Result<Box<dyn LockGuard>, PortError> {
-        let label = label.replace(char::is_control, " ");
+        if let Some(warning) = self.encoding_warning().await? {
+            tracing::warn!("{warning}");
+        }
+
+        let label = self.storable(&label.replace(char::is_control, " ")).await?;
         let mut random = [0; 16];
         let filled = kwdb_scale_tls::provider().secure_random.fill(&mut random);
         filled.map_err(|_| self.db().error(PortErrorKind::Other, "this system has no random numbers"))?;

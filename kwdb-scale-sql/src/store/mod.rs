@@ -2,6 +2,7 @@
 
 mod config;
 mod database;
+mod encoding;
 mod journals;
 mod lease;
 mod progress;
@@ -10,6 +11,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use kwdb_scale_core::topology::Address;
+use tokio::sync::OnceCell;
 use tokio_postgres::types::{ToSql, Type};
 
 pub use config::PostgresStoreBuilder;
@@ -47,6 +49,8 @@ pub struct PostgresStore(Arc<Inner>);
 struct Inner {
     name: String,
     database: Database,
+    /// The encoding of the database. It is read before the lock is taken.
+    encoding: OnceCell<String>,
     claim: Mutex<Claim>,
     /// Allows one attempt at a time to take the lock.
     taking: tokio::sync::Mutex<()>,
@@ -63,6 +67,7 @@ impl PostgresStore {
         Self(Arc::new(Inner {
             name,
             database,
+            encoding: OnceCell::new(),
             claim: Mutex::default(),
             taking: tokio::sync::Mutex::default(),
         }))

@@ -32,7 +32,12 @@ const LOCATION: &str = "
 impl SharedStore for PostgresStore {
     async fn append_events(&self, lines: &[String]) -> Result<(), PortError> {
         let token = self.token()?;
-        let parameters = [self.key(), (&token, Type::TEXT), (&lines, Type::TEXT_ARRAY)];
+        let mut stored = Vec::new();
+        for line in lines {
+            stored.push(self.storable(line).await?);
+        }
+
+        let parameters = [self.key(), (&token, Type::TEXT), (&stored, Type::TEXT_ARRAY)];
         if self.db().query(APPEND, &parameters).await?.is_empty() { Err(self.lost()) } else { Ok(()) }
     }
 
@@ -57,6 +62,6 @@ impl SharedStore for PostgresStore {
     async fn describe(&self) -> Result<StoreDescription, PortError> {
         let place = self.texts(LOCATION, &[]).await?.concat().replace(char::is_control, " ");
         let location = format!("{}, {place}, name \"{}\"", self.db().address, self.0.name);
-        Ok(StoreDescription { location: Some(location) })
+        Ok(StoreDescription { location: Some(location), warning: self.encoding_warning().await? })
     }
 }

@@ -216,3 +216,29 @@ async fn description_names_the_schema_that_holds_the_lock() {
     server.sql("DROP SCHEMA public CASCADE");
     assert!(location("North").await.ends_with("schema kwscale, name \"North\""));
 }
+
+#[tokio::test]
+#[ignore = "starts PostgreSQL"]
+async fn database_in_another_encoding_holds_every_character() {
+    const TEXT: &str = "é数🦀";
+    let Some(server) = Postgres::start() else { return };
+    assert_eq!(server.store("north").describe().await.unwrap().warning, None);
+
+    for encoding in ["LATIN1", "EUC_CN"] {
+        server
+            .sql(&format!("CREATE DATABASE {encoding} OWNER kwscale ENCODING {encoding} TEMPLATE template0"));
+        let store = server.builder("north").database(encoding.to_lowercase()).without_tls().build().unwrap();
+        assert!(store.describe().await.unwrap().warning.unwrap().contains(encoding));
+        let _held = store.acquire(TEXT).await.unwrap();
+
+        let journal = store.open("1").await.unwrap();
+        let done =
+            JournalRecord { record: Record::StepDone { step: 0, note: format!("\\{TEXT}") }, ..record(1) };
+        journal.append(&done).await.unwrap();
+        journal.append(&done).await.expect("an append may be repeated");
+        assert_eq!(journal.records().await.unwrap(), [done]);
+
+        store.append_events(&[format!("\"{TEXT}\"")]).await.unwrap();
+        assert_eq!(store.events(0).await.unwrap()[0].1, r#""\u00e9\u6570\ud83e\udd80""#);
+    }
+}
