@@ -11,6 +11,7 @@ use tokio::sync::OnceCell;
 
 use crate::error::{blocking, file_error};
 use crate::journal::{EXTENSION, FileJournal, decode_bytes};
+use crate::recent::EndTimes;
 use crate::text::LARGEST_MIB;
 
 /// Stores journals as files named `<id>.jsonl` in a directory. A file is created with its journal's first
@@ -18,12 +19,13 @@ use crate::text::LARGEST_MIB;
 #[derive(Clone, Debug)]
 pub struct FileJournals {
     dir: PathBuf,
+    ends: Arc<EndTimes>,
 }
 
 impl FileJournals {
     /// Uses the journals in `dir`, which is created when the first record is written.
     pub fn in_dir(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into() }
+        Self { dir: dir.into(), ends: Arc::default() }
     }
 
     /// Returns the directory.
@@ -51,6 +53,12 @@ impl Journals for FileJournals {
     async fn list(&self) -> Result<Vec<String>, PortError> {
         let files = FileJournal::list(&self.dir).await?;
         Ok(files.iter().filter_map(|file| Some(file.file_stem()?.to_str()?.to_owned())).collect())
+    }
+
+    async fn recent(&self, count: usize) -> Result<Vec<String>, PortError> {
+        let ids = self.list().await?;
+        let journals = self.clone();
+        blocking(move || Ok(journals.ends.keep_recent(ids, count, |id| journals.path(id)))).await
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
@@ -108,6 +116,18 @@ mod tests {
     use kwdb_scale_core::jiff::Timestamp;
 
     use super::*;
+
+    #[tokio::test]
+    async fn recent_omits_only_old_journals_that_have_ended() {
+        let dir = tempfile::tempdir().unwrap();
+        let journals = FileJournals::in_dir(dir.path());
+        kwdb_scale_sim::contract::journals(&journals).await;
+        assert_eq!(journals.recent(1).await.unwrap(), ["1-a", "12"]);
+
+        let ended = std::fs::read_to_string(journals.path("10")).unwrap();
+        std::fs::write(journals.path("0-torn"), ended.trim_end()).unwrap();
+        assert_eq!(journals.recent(1).await.unwrap(), ["0-torn", "1-a", "12"]);
+    }
 
     #[tokio::test]
     async fn first_returns_the_same_first_record_as_a_full_read() {

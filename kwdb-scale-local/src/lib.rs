@@ -76,6 +76,7 @@ mod launch;
 mod lock;
 mod operator;
 mod probe;
+mod recent;
 mod run;
 mod text;
 mod transport;

@@ -26,12 +26,15 @@ impl Cluster {
     /// Like [`journalled`](Self::journalled), but cheap enough to call often. It may omit finished operations that are
     /// older than the newest 20, and this handle reads the journal of a finished operation only once.
     ///
+    /// The [outlook](History::outlook) of an older unfinished operation lacks the obstacles from omitted ones.
+    ///
     /// # Errors
     /// Returns [`Error::Port`] if the journals cannot be listed.
     pub async fn recent_history(&self) -> Result<History, Error> {
         let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);
         let known = cache().clone();
-        let history = self.read_journals(self.0.journals.recent(RECENT).await, &known).await?;
+        let history = History::read_recent(&*self.0.journals, RECENT, &known).await.map_err(unreadable)?;
+        let history = self.with_last_events(history).await;
         *cache() = history.finished().into();
         Ok(self.with_running(history).await)
     }
@@ -67,25 +70,28 @@ impl Cluster {
     }
 
     async fn read_history(&self) -> Result<History, Error> {
-        self.read_journals(self.0.journals.list().await, &Finished::new()).await
+        let ids = self.0.journals.list().await.map_err(unreadable)?;
+        let history = History::read(&*self.0.journals, ids, &Finished::new()).await.map_err(unreadable)?;
+        Ok(self.with_last_events(history).await)
     }
 
-    async fn read_journals(
-        &self,
-        ids: Result<Vec<String>, PortError>,
-        known: &Finished,
-    ) -> Result<History, Error> {
-        let history = async { History::read(&*self.0.journals, ids?, known).await };
-        let history = history.await.map_err(|e| Error::port("the journals", e))?;
-        // The event log shows more precisely when an operation was interrupted. It is optional, so ignore
-        // errors.
+    /// Adds the event log, which shows more precisely when an operation was interrupted. It is optional, so errors
+    /// are ignored.
+    async fn with_last_events(&self, history: History) -> History {
         let last = self.journal_directory().and_then(|dir| Reader::last_seen(dir).ok().flatten());
         let history = history.seen(last);
-        Ok(match self.store().filter(|_| !history.unfinished().is_empty()) {
-            Some(store) => history.seen(remote::Reader::new(store).last_seen().await),
-            None => history,
-        })
+
+        match self.store() {
+            Some(store) if !history.unfinished().is_empty() => {
+                history.seen(remote::Reader::new(store).last_seen().await)
+            }
+            _ => history,
+        }
     }
+}
+
+fn unreadable(error: PortError) -> Error {
+    Error::port("the journals", error)
 }
 
 pub(crate) fn damaged(journal: &Damaged) -> Error {

@@ -46,8 +46,8 @@ pub trait Journals: Debug + Send + Sync {
 
     /// Like [`list`](Self::list), but may omit old journals, so that a status does not have to read them.
     ///
-    /// The result must be a suffix of the list. It must include the `count` newest journals, the one that was
-    /// appended to last, and every one whose last record is not [final](crate::journal::Record::is_final).
+    /// The result is in the order of the list, and may have gaps. It must include the `count` newest journals, the
+    /// one that was appended to last, and every one whose last record is not [final](crate::journal::Record::is_final).
     /// The default returns the whole list.
     async fn recent(&self, count: usize) -> Result<Vec<String>, PortError> {
         let _ = count;

@@ -58,8 +58,9 @@ pub async fn journals(store: &dyn Journals) {
     let end = JournalRecord { record: Record::Ended { end: End::Done(Vec::new()) }, ..record(9) };
     let recent = async |count| {
         let recent = must("listing the recent journals", store.recent(count).await);
-        assert!(ids.map(str::to_owned).ends_with(&recent), "{recent:?} is a suffix of the list");
-        recent.len()
+        assert!(recent.is_sorted_by(|a, b| a < b), "{recent:?} is in the order of the list");
+        assert!(recent.ends_with(&ids.map(str::to_owned)[ids.len() - count..]), "{recent:?} has the newest");
+        recent
     };
     for id in ids.iter().rev() {
         journal(&*open(id).await).await;
@@ -70,10 +71,11 @@ pub async fn journals(store: &dyn Journals) {
     for id in ids.iter().filter(|id| **id != ids[1]) {
         must("ending a journal", open(id).await.append(&end).await);
     }
-    assert!(recent(1).await >= 5, "an unfinished journal is recent");
-    assert_eq!(recent(6).await, 6, "the newest journals are recent");
-    must("ending a journal", open(ids[1]).await.append(&end).await);
-    assert!(recent(1).await >= 5, "the journal that was appended to last is recent");
+    assert!(recent(1).await.contains(&ids[1].to_owned()), "an unfinished journal is recent");
+    assert_eq!(recent(6).await, ids, "the newest journals are recent");
+    let later_end = JournalRecord { at: end.at + Duration::from_secs(1), ..end };
+    must("ending a journal", open(ids[1]).await.append(&later_end).await);
+    assert!(recent(1).await.contains(&ids[1].to_owned()), "the journal that was appended to last is recent");
 }
 
 /// Checks that the lock has one holder at a time, that another attempt fails immediately and names the

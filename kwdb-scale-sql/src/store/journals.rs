@@ -30,10 +30,9 @@ const LINES: &str =
     "SELECT line FROM kwscale_records WHERE name = $1 AND id = $2 AND seq BETWEEN $3 AND $4 ORDER BY seq";
 const LIST: &str = "SELECT id FROM kwscale_operations WHERE name = $1 ORDER BY id";
 const RECENT: &str = "
-    SELECT id FROM kwscale_operations WHERE name = $1 AND id >= least(
-        (SELECT min(id) FROM (SELECT id FROM kwscale_operations WHERE name = $1 ORDER BY id DESC LIMIT $2) AS newest),
-        (SELECT min(id) FROM kwscale_operations WHERE name = $1 AND NOT is_final),
-        (SELECT id FROM kwscale_operations WHERE name = $1 ORDER BY written DESC LIMIT 1))
+    (SELECT id FROM kwscale_operations WHERE name = $1 ORDER BY id DESC LIMIT $2)
+    UNION (SELECT id FROM kwscale_operations WHERE name = $1 AND NOT is_final)
+    UNION (SELECT id FROM kwscale_operations WHERE name = $1 ORDER BY written DESC LIMIT 1)
     ORDER BY id";
 
 #[derive(Debug)]

@@ -34,6 +34,8 @@ async fn store_passes_the_contract_suites() {
     let suite = async |name| contract::shared_store(&server.store(name), &server.store(name)).await;
     tokio::join!(suite("north"), suite("it's 南"));
     assert_eq!(server.store("north").recent(2).await.unwrap().len(), 2);
+    server.sql("UPDATE kwscale_operations SET is_final = false WHERE id = '1-B'");
+    assert_eq!(server.store("north").recent(2).await.unwrap(), ["1-B", "12", "2"]);
     assert!(server.sql("SELECT count(*) FROM kwscale_events").parse::<u32>().unwrap() <= 2 * 1400);
 }
 

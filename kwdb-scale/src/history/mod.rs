@@ -124,6 +124,15 @@ enum Entry {
     Damaged(Damaged),
 }
 
+impl Entry {
+    fn id(&self) -> &str {
+        match self {
+            Self::Operation(past) => &past.id,
+            Self::Damaged(journal) => &journal.id,
+        }
+    }
+}
+
 /// A newer operation whose changes an undo would revert.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -393,6 +402,52 @@ impl History {
             }
         }
         Ok(Self(entries))
+    }
+
+    /// Returns `true` if this partial history needs the journal `id` to tell whether an older operation counts
+    /// as [unfinished](Self::unfinished). `left` are its operations that have not ended.
+    fn depends_on(&self, id: &str, left: &[&Past]) -> bool {
+        // The id of a journal contains that of its plan.
+        left.iter()
+            .any(|past| past.id() < id && (id.contains(&past.ledger.plan.id) || !self.has_end_after(past)))
+    }
+
+    /// Returns `true` if a newer operation of the same cluster has ended.
+    fn has_end_after(&self, past: &Past) -> bool {
+        self.operations().any(|other| {
+            other.id > past.id
+                && other.ledger.plan.cluster_id == past.ledger.plan.cluster_id
+                && matches!(other.state(), State::Over)
+        })
+    }
+
+    /// Reads the [recent](Journals::recent) journals, and those that may have superseded an unfinished one.
+    pub(crate) async fn read_recent(
+        journals: &dyn Journals,
+        count: usize,
+        known: &Finished,
+    ) -> Result<Self, PortError> {
+        let recent = journals.recent(count).await?;
+        let mut history = Self::read(journals, recent.clone(), known).await?;
+        let left: Vec<&Past> = history.operations().filter(|past| past.why().is_some()).collect();
+        if left.is_empty() {
+            return Ok(history);
+        }
+
+        let mut missing = journals.list().await?;
+        missing.retain(|id| history.depends_on(id, &left) && !recent.contains(id));
+        if !missing.is_empty() {
+            history.0.extend(Self::read(journals, missing, known).await?.0);
+            history.0.sort_by(|a, b| b.id().cmp(a.id()));
+        }
+        Ok(history)
+    }
+
+    /// Returns `true` if an unfinished operation adds nodes, and a newer one has ended.
+    pub(crate) fn has_abandoned_join(&self) -> bool {
+        self.unfinished()
+            .iter()
+            .any(|past| !past.ledger.plan.change.add.is_empty() && self.has_end_after(past))
     }
 
     pub(crate) fn finished(&self) -> Finished {

@@ -23,7 +23,7 @@ impl Cluster {
     /// Returns the unfinished operations that block a repair and are not running, newest first.
     pub(crate) async fn hindering(&self, observation: &Observation) -> Vec<Past> {
         let Some(cluster) = observation.cluster_id.known() else { return Vec::new() };
-        let history = self.with_running(self.history_of(cluster).await.unwrap_or_default()).await;
+        let history = self.recent_history().await.unwrap_or_default().only(cluster);
         let hinders =
             |past: &&Past| past.why() != Some(Why::Running) && past.ledger().hinders_repair(observation);
         history.unfinished().into_iter().filter(hinders).cloned().collect()

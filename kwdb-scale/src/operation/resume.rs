@@ -151,7 +151,11 @@ impl Cluster {
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
         }
-        operation.set_caller(Arc::new(OwnInputs { cluster: self.clone(), runs_checks: !ledger.admitted }));
+        operation.set_caller(Arc::new(OwnInputs {
+            cluster: self.clone(),
+            runs_checks: !ledger.admitted,
+            needs_stopped: true,
+        }));
         if options.ignore_streams {
             operation.ignore_streams();
         }

@@ -70,7 +70,11 @@ impl Cluster {
         if let Some(hooks) = self.0.extras.hooks.clone() {
             operation.set_hooks(Arc::new(hooks));
         }
-        operation.set_caller(Arc::new(OwnInputs { cluster: self.clone(), runs_checks: false }));
+        operation.set_caller(Arc::new(OwnInputs {
+            cluster: self.clone(),
+            runs_checks: false,
+            needs_stopped: true,
+        }));
         if operation.ledger().plan.request.operation.is_gone() {
             self.displace_for(&mut operation, &id, &self.observe().await?, lock.clone()).await;
         }

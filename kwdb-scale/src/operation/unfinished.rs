@@ -30,9 +30,17 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Fails if the cluster cannot be read, and with [`JournalDamaged`](crate::ErrorReason::JournalDamaged) if a journal cannot.
+    /// Fails if the cluster cannot be read, and with [`JournalDamaged`](crate::ErrorReason::JournalDamaged) if a
+    /// [recent](Self::recent_history) or unfinished journal cannot.
     pub async fn unfinished(&self) -> Result<Vec<Unfinished>, Error> {
-        let history = self.history().await?;
+        let cluster = self.id().await?;
+        self.identify_store().await;
+        let mut history = self.recent_history().await?.only(&cluster);
+        if history.has_abandoned_join() {
+            // Any newer operation may have removed its node again. Resuming must not be among the cures then.
+            history = self.journalled().await?.only(&cluster);
+        }
+
         if let Some(journal) = history.damaged().next() {
             return Err(damaged(journal));
         }

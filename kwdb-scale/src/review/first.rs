@@ -47,7 +47,7 @@ impl Cluster {
         if matches!(self.progress().await, Ok(Some(_))) {
             return Some((Cure::WHILE_ONE_RUNS, Vec::new()));
         }
-        let history = self.with_running(self.history_of(observation.cluster_id.known()?).await.ok()?).await;
+        let history = self.recent_history().await.ok()?.only(observation.cluster_id.known()?);
         let past = history.newest_unfinished().ok()??;
         let ledger = past.ledger();
         let is_leaving =

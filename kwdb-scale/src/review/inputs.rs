@@ -6,11 +6,13 @@ use kwdb_scale_core::assess::{Assessment, Finding, Severity};
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::execute::check_for_plan;
 use kwdb_scale_core::execute::{Caller, observe_details};
+use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::observation::Observation;
 use kwdb_scale_core::plan::gateways;
 use kwdb_scale_core::policy::{REBALANCE_THRESHOLD, is_default};
+use kwdb_scale_core::ports::StoreContent;
 use kwdb_scale_core::request::Request;
-use kwdb_scale_core::topology::NodeClass;
+use kwdb_scale_core::topology::{HostName, NodeClass};
 
 use crate::access::no_journal;
 use crate::cluster::Cluster;
@@ -21,12 +23,17 @@ pub(crate) struct OwnInputs {
     pub(crate) cluster: Cluster,
     /// `false` if the caller's checks have just run. They may refuse while an operation is running, so they are not repeated within it.
     pub(crate) runs_checks: bool,
+    /// `false` if no check will read [`Details::stopped`], for which all journals must be read.
+    pub(crate) needs_stopped: bool,
 }
 
 #[async_trait]
 impl Caller for OwnInputs {
     async fn add_details(&self, observation: &Observation, details: &mut Details) {
         self.cluster.add_own_details(observation, details).await;
+        if self.needs_stopped {
+            self.cluster.add_stopped_nodes(observation, details).await;
+        }
     }
 
     async fn check(&self, observation: &Observation, request: &Request) -> Vec<Finding> {
@@ -38,10 +45,19 @@ impl Caller for OwnInputs {
     }
 }
 
+/// Returns `true` if a store of the host has the files of a node.
+fn has_old_data(observation: &Observation, host: &HostName) -> bool {
+    let Some(Fact::Known(facts)) = observation.hosts.get(host) else {
+        return false;
+    };
+    facts.stores.iter().any(|store| matches!(store.content, Fact::Known(StoreContent::InUse(_))))
+}
+
 impl Cluster {
     /// Runs all checks of planning on an observation that was made for the request.
     pub(crate) async fn assess(&self, observation: &Observation, request: &Request) -> Assessment {
-        let leaving = resolve(observation, request).0.remove.into_iter().collect();
+        let (change, _) = resolve(observation, request);
+        let leaving = change.remove.into_iter().collect();
         let gateways = gateways(observation, request, &leaving);
         // The checks test stopping a node with the ports that an operation would use. An error in creating
         // them can be ignored, because observing has already reported it.
@@ -49,7 +65,10 @@ impl Cluster {
             true => self.ports(),
             false => self.acting(&gateways, no_journal()).await.unwrap_or_else(|_| self.ports()),
         };
-        let caller = OwnInputs { cluster: self.clone(), runs_checks: true };
+
+        // Checks ask how a removed node ended only to decide whether its data may be deleted.
+        let needs_stopped = change.add.iter().any(|host| has_old_data(observation, host));
+        let caller = OwnInputs { cluster: self.clone(), runs_checks: true, needs_stopped };
         check_for_plan(&ports, observation, request, self.policy(), &caller).await
     }
 
@@ -57,13 +76,18 @@ impl Cluster {
     pub async fn details(&self, observation: &Observation) -> Details {
         let mut details = observe_details(&*self.ports().facts, observation).await;
         self.add_own_details(observation, &mut details).await;
+        self.add_stopped_nodes(observation, &mut details).await;
         details
     }
 
-    /// Adds the details that come from the configuration and the journals.
-    pub(crate) async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
+    /// Adds the details that come from the configuration and the recent journals.
+    async fn add_own_details(&self, observation: &Observation, details: &mut Details) {
         details.configuration = self.configuration(observation).await;
         details.paused_by = self.paused_by(observation).await;
+    }
+
+    /// Adds the nodes that any operation in the whole history has stopped.
+    async fn add_stopped_nodes(&self, observation: &Observation, details: &mut Details) {
         let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
         // If the journals cannot be read, assume that a removed node died and was not stopped by an
         // operation. That is the safe assumption.

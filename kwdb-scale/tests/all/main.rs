@@ -13,6 +13,7 @@ mod jobs;
 mod joins;
 mod large;
 mod lock;
+mod long_history;
 mod ok_to_stop;
 mod outage;
 mod preflight;
