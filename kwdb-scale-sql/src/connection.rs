@@ -89,16 +89,17 @@ impl Connector {
         let log_in = async {
             let mut connection = match &self.tls {
                 None => {
-                    let (client, io) = config.connect(NoTls).await.map_err(|e| peer.of_connect(e))?;
+                    let (client, io) = config.connect(NoTls).await.map_err(|e| peer.connect_error(e))?;
                     Connection::start(client, io, address)
                 }
                 Some((tls, _)) => {
-                    let (client, io) = config.connect(tls.clone()).await.map_err(|e| peer.of_connect(e))?;
+                    let (client, io) =
+                        config.connect(tls.clone()).await.map_err(|e| peer.connect_error(e))?;
                     Connection::start(client, io, address)
                 }
             };
             let set = format!("SET statement_timeout = {}", self.statement_timeout.as_millis());
-            connection.ask(&set).await.map_err(|e| peer.of_statement(e))?;
+            connection.query_text(&set).await.map_err(|e| peer.statement_error(e))?;
             Ok(connection)
         };
         // The TCP connect has a shorter timeout of its own. If this one expires, the node did accept the
@@ -132,12 +133,12 @@ impl Connector {
 
 /// A query result, with every value as text.
 #[derive(Debug, Default)]
-pub(crate) struct Text {
+pub(crate) struct TextRows {
     pub(crate) columns: Vec<String>,
     pub(crate) rows: Vec<Vec<Option<String>>>,
 }
 
-impl Text {
+impl TextRows {
     /// Returns the total size of the values in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.rows.iter().flatten().flatten().map(String::len).sum()
@@ -171,11 +172,11 @@ impl Connection {
     }
 
     /// Runs a statement with the simple query protocol and collects all rows.
-    pub(crate) async fn ask(&mut self, sql: &str) -> Result<Text, tokio_postgres::Error> {
+    pub(crate) async fn query_text(&mut self, sql: &str) -> Result<TextRows, tokio_postgres::Error> {
         self.asking = true;
         let answer = self.client.simple_query(sql).await;
         self.asking = false;
-        let mut text = Text::default();
+        let mut text = TextRows::default();
         for message in answer? {
             match message {
                 SimpleQueryMessage::RowDescription(columns) => {

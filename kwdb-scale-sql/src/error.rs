@@ -25,7 +25,7 @@ impl Peer<'_> {
     }
 
     /// Converts an error that occurred while connecting or logging in.
-    pub(crate) fn of_connect(&self, error: tokio_postgres::Error) -> PortError {
+    pub(crate) fn connect_error(&self, error: tokio_postgres::Error) -> PortError {
         if let Some(db) = error.as_db_error() {
             let kind_and_text = match db.code().code() {
                 // KWDB has no specific SQLSTATE for a rejected login. It sends XXUUU ("uncategorised").
@@ -46,14 +46,14 @@ impl Peer<'_> {
             };
             return match kind_and_text {
                 Some((kind, text)) => self.error(kind, text).with_source(error),
-                None => self.of_statement(error),
+                None => self.statement_error(error),
             };
         }
         if let Some(tls) = cause::<rustls::Error>(&error) {
             let (kind, text) = kwdb_scale_tls::explain(tls);
             return self.error(kind, text).with_source(error);
         }
-        let causes = causes(&error);
+        let causes = error_chain(&error);
         if causes.contains("password missing") {
             // The server wants a password and we have none. On a plaintext connection, this means that the
             // node runs in secure mode.
@@ -100,10 +100,10 @@ impl Peer<'_> {
     }
 
     /// Converts the error of a statement on an established connection.
-    pub(crate) fn of_statement(&self, error: tokio_postgres::Error) -> PortError {
+    pub(crate) fn statement_error(&self, error: tokio_postgres::Error) -> PortError {
         let Some(db) = error.as_db_error() else {
             let lost = error.is_closed() || cause::<io::Error>(&error).is_some();
-            let causes = causes(&error);
+            let causes = error_chain(&error);
             return if lost {
                 self.error(PortErrorKind::ConnectionLost, format!("connection lost: {causes}"))
             } else {
@@ -174,7 +174,7 @@ fn is_loss(error: &io::Error) -> bool {
 }
 
 /// Returns the first cause of type `T`, including one wrapped in an `io::Error`.
-pub(crate) fn cause<T: Error + 'static>(error: &dyn Error) -> Option<&T> {
+pub(crate) fn find_cause<T: Error + 'static>(error: &dyn Error) -> Option<&T> {
     let mut next = error.source();
     while let Some(e) = next {
         if let Some(found) = e.downcast_ref::<T>() {
@@ -190,7 +190,7 @@ pub(crate) fn cause<T: Error + 'static>(error: &dyn Error) -> Option<&T> {
 }
 
 /// Formats the error and its causes on one line.
-pub(crate) fn causes(error: &dyn Error) -> String {
+pub(crate) fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(e) = next {

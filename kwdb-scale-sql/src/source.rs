@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::config::SqlSourceBuilder;
-use crate::connection::{Connection, Connector, Text};
+use crate::connection::{Connection, Connector, TextRows};
 use crate::error::is_serialization_failure;
 
 /// Reads the state of a KWDB cluster, and reads and changes its settings, over SQL.
@@ -119,7 +119,7 @@ impl SqlSource {
     /// # Errors
     /// As [`fetch`](FactSource::fetch).
     pub async fn start_commands(&self, gateway: &Address) -> Result<Vec<StartCommand>, PortError> {
-        let text = self.ask(gateway, "start commands", start_command::SQL).await?;
+        let text = self.query_text(gateway, "start commands", start_command::SQL).await?;
         start_command::parse(&text.columns, &text.rows)
             .map_err(|error| self.inner.connector.peer(gateway).error(error.kind(), error.to_string()))
     }
@@ -135,15 +135,16 @@ impl SqlSource {
     }
 
     /// Runs a statement within the deadline. `what` names it in logs and errors.
-    async fn ask(&self, gateway: &Address, what: &str, sql: &str) -> Result<Text, PortError> {
+    async fn query_text(&self, gateway: &Address, what: &str, sql: &str) -> Result<TextRows, PortError> {
         let began = Instant::now();
         let deadline = self.inner.deadline;
         let is_first = what == statement::name(&Query::Cluster);
         // On timeout, dropping the future also drops and closes the connection that awaits the response.
-        let answer = timeout(deadline, self.ask_now(gateway, sql, is_first)).await.unwrap_or_else(|_| {
-            let text = format!("no answer within {} s ({what})", deadline.as_secs_f32());
-            Err(self.inner.connector.peer(gateway).error(PortErrorKind::Deadline, text))
-        });
+        let answer =
+            timeout(deadline, self.query_with_retries(gateway, sql, is_first)).await.unwrap_or_else(|_| {
+                let text = format!("no answer within {} s ({what})", deadline.as_secs_f32());
+                Err(self.inner.connector.peer(gateway).error(PortErrorKind::Deadline, text))
+            });
         let ms = began.elapsed().as_millis();
         match &answer {
             Ok(text) => {
@@ -205,7 +206,12 @@ impl SqlSource {
         answers
     }
 
-    async fn ask_now(&self, gateway: &Address, sql: &str, is_first: bool) -> Result<Text, PortError> {
+    async fn query_with_retries(
+        &self,
+        gateway: &Address,
+        sql: &str,
+        is_first: bool,
+    ) -> Result<TextRows, PortError> {
         let connector = &self.inner.connector;
         let slot = self.slot(gateway);
         let mut state = slot.lock().await;
@@ -225,7 +231,7 @@ impl SqlSource {
                 Some(connection) => connection,
                 None => self.connect(gateway, is_first).await?,
             };
-            let answer = connection.ask(sql).await;
+            let answer = connection.query_text(sql).await;
             if connection.is_usable() {
                 state.connection = Some(connection);
             }
@@ -234,7 +240,7 @@ impl SqlSource {
                 Err(error) => error,
             };
             let retry = is_serialization_failure(&error);
-            let error = connector.peer(gateway).of_statement(error);
+            let error = connector.peer(gateway).statement_error(error);
             let gone = matches!(error.kind(), PortErrorKind::ConnectionLost | PortErrorKind::ShuttingDown);
             if gone {
                 state.connection = None;
@@ -265,7 +271,7 @@ impl FactSource for SqlSource {
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
-        let text = self.ask(gateway, statement::name(query), &statement::sql(query)).await?;
+        let text = self.query_text(gateway, statement::name(query), &statement::sql(query)).await?;
         statement::parse(query, gateway, &text.columns, &text.rows).map_err(|error| {
             let source = error.clone();
             let kind = PortError::from(error).kind();
@@ -280,7 +286,7 @@ impl SettingsControl for SqlSource {
         let name = setting_name(name)?;
         if name == "version" {
             // `version` is the only setting that the settings table omits.
-            let text = self.ask(gateway, "version", "SHOW CLUSTER SETTING version").await?;
+            let text = self.query_text(gateway, "version", "SHOW CLUSTER SETTING version").await?;
             return Ok(text.rows.into_iter().next().and_then(|row| row.into_iter().next()).flatten());
         }
         let answer = self.fetch(gateway, &Query::Settings(vec![name.clone()])).await?;
@@ -296,11 +302,13 @@ impl SettingsControl for SqlSource {
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
         let name = setting_name(name)?;
         let sql = format!("SET CLUSTER SETTING {name} = {}", statement::literal(value));
-        self.ask(gateway, "set", &sql).await.map(drop)
+        self.query_text(gateway, "set", &sql).await.map(drop)
     }
 
     async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
-        self.ask(gateway, "reset", &format!("RESET CLUSTER SETTING {}", setting_name(name)?)).await.map(drop)
+        self.query_text(gateway, "reset", &format!("RESET CLUSTER SETTING {}", setting_name(name)?))
+            .await
+            .map(drop)
     }
 }
 

@@ -19,7 +19,7 @@ use tokio_postgres::{Config, NoTls, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::connection::Connection;
-use crate::error::{cause, causes};
+use crate::error::{error_chain, find_cause};
 
 /// The version of the tables in `schema.sql`.
 const SCHEMA: &str = "1";
@@ -56,7 +56,7 @@ pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Repeats `attempt` while the server is down, for up to 30 s.
-pub(super) async fn persistently<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, PortError>
+pub(super) async fn retry_during_outage<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, PortError>
 where
     F: Future<Output = Result<T, PortError>>,
 {
@@ -109,8 +109,8 @@ impl Database {
     }
 
     /// Returns a column of a row.
-    pub(super) fn get<'a, T: FromSql<'a>>(&self, row: &'a Row, column: usize) -> Result<T, PortError> {
-        row.try_get(column).map_err(|error| self.error(PortErrorKind::Malformed, causes(&error)))
+    pub(super) fn column<'a, T: FromSql<'a>>(&self, row: &'a Row, column: usize) -> Result<T, PortError> {
+        row.try_get(column).map_err(|error| self.error(PortErrorKind::Malformed, error_chain(&error)))
     }
 
     /// Like [`query`](Self::query), but fails at once if the server has just timed out. A command that makes
@@ -191,27 +191,29 @@ impl Database {
 
     /// Checks that the server is a PostgreSQL primary, configures the session, and creates the tables.
     async fn prepare(&self, connection: &mut Connection) -> Result<(), PortError> {
-        let mut ask = async |sql: &str| {
-            let text = connection.ask(sql).await.map_err(|error| self.explain(&error))?;
+        let mut query_text = async |sql: &str| {
+            let text = connection.query_text(sql).await.map_err(|error| self.explain(&error))?;
             Ok::<_, PortError>(text.rows.into_iter().flatten().next().flatten().unwrap_or_default())
         };
-        match ask("SELECT version()").await {
+        match query_text("SELECT version()").await {
             Ok(version) if version.starts_with("PostgreSQL ") => {}
             Err(error) if error.kind().is_transient() => return Err(error),
             _ => return Err(self.error(PortErrorKind::Config, super::NOT_POSTGRESQL)),
         }
-        if ask("SELECT pg_is_in_recovery()").await? != "f" {
+        if query_text("SELECT pg_is_in_recovery()").await? != "f" {
             return Err(
                 self.error(self.failover_or_config(), "it is a standby; use the address of the primary")
             );
         }
-        ask("SET synchronous_commit = on; SET statement_timeout = '5s'; SET client_min_messages = error; \
-             SET default_transaction_isolation = 'read committed'")
+        query_text(
+            "SET synchronous_commit = on; SET statement_timeout = '5s'; SET client_min_messages = error; \
+             SET default_transaction_isolation = 'read committed'",
+        )
         .await?;
-        if ask("SELECT to_regclass('kwscale_schema')").await?.is_empty() {
-            ask(include_str!("schema.sql")).await?;
+        if query_text("SELECT to_regclass('kwscale_schema')").await?.is_empty() {
+            query_text(include_str!("schema.sql")).await?;
         }
-        match ask("SELECT max(version) FROM kwscale_schema").await? {
+        match query_text("SELECT max(version) FROM kwscale_schema").await? {
             version if version == SCHEMA => Ok(()),
             version => Err(self.error(
                 PortErrorKind::Config,
@@ -225,7 +227,7 @@ impl Database {
     /// Classifies an error. It is never `Denied`, which would mean that someone else has the lock.
     fn explain(&self, error: &tokio_postgres::Error) -> PortError {
         let Some(db) = error.as_db_error() else {
-            let text = causes(error);
+            let text = error_chain(error);
             let is_lost = error.is_closed() || cause::<io::Error>(error).is_some();
             return match cause::<rustls::Error>(error) {
                 Some(rustls::Error::General(advice)) => self.error(PortErrorKind::Tls, advice),

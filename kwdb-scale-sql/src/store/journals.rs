@@ -8,7 +8,7 @@ use kwdb_scale_core::ports::{Journal, Journals, PortError, PortErrorKind};
 use tokio_postgres::types::Type;
 
 use super::PostgresStore;
-use super::database::{Parameters, persistently};
+use super::database::{Parameters, retry_during_outage};
 
 /// Returns whether `$2` holds the lock, and whether the record was added. `FOR SHARE` makes a takeover wait for
 /// the commit, so that the next holder reads this record.
@@ -43,12 +43,17 @@ struct StoredJournal {
 
 impl PostgresStore {
     /// Runs a query, and returns the first column of each row.
-    pub(super) async fn texts(
+    pub(super) async fn query_strings(
         &self,
         sql: &str,
         parameters: &Parameters<'_>,
     ) -> Result<Vec<String>, PortError> {
-        self.db().query_or_fail_fast(sql, parameters).await?.iter().map(|row| self.db().get(row, 0)).collect()
+        self.db()
+            .query_or_fail_fast(sql, parameters)
+            .await?
+            .iter()
+            .map(|row| self.db().column(row, 0))
+            .collect()
     }
 
     fn journal(&self, id: &str) -> StoredJournal {
@@ -60,11 +65,15 @@ impl PostgresStore {
 #[deny(clippy::missing_trait_methods)]
 impl Journals for PostgresStore {
     async fn list(&self) -> Result<Vec<String>, PortError> {
-        self.texts(LIST, &[self.key()]).await
+        self.query_strings(LIST, &[self.name_parameter()]).await
     }
 
     async fn recent(&self, count: usize) -> Result<Vec<String>, PortError> {
-        self.texts(RECENT, &[self.key(), (&i64::try_from(count).unwrap_or(i64::MAX), Type::INT8)]).await
+        self.query_strings(
+            RECENT,
+            &[self.name_parameter(), (&i64::try_from(count).unwrap_or(i64::MAX), Type::INT8)],
+        )
+        .await
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
@@ -83,8 +92,8 @@ impl StoredJournal {
 
     async fn lines(&self, first: i64, last: i64) -> Result<String, PortError> {
         let parameters =
-            [self.store.key(), (&self.id, Type::TEXT), (&first, Type::INT8), (&last, Type::INT8)];
-        Ok(self.store.texts(LINES, &parameters).await?.concat())
+            [self.store.name_parameter(), (&self.id, Type::TEXT), (&first, Type::INT8), (&last, Type::INT8)];
+        Ok(self.store.query_strings(LINES, &parameters).await?.concat())
     }
 
     async fn up_to(&self, last: i64) -> Result<Vec<JournalRecord>, PortError> {
@@ -96,7 +105,7 @@ impl StoredJournal {
 
     async fn try_append(&self, token: &str, seq: i64, line: &str, is_final: bool) -> Result<(), PortError> {
         let parameters = [
-            self.store.key(),
+            self.store.name_parameter(),
             (&token, Type::TEXT),
             (&self.id, Type::TEXT),
             (&seq, Type::INT8),
@@ -105,11 +114,11 @@ impl StoredJournal {
         ];
         let db = self.store.db();
         for row in db.query(APPEND, &parameters).await? {
-            if !db.get::<bool>(&row, 0)? {
-                return Err(self.store.lost());
+            if !db.column::<bool>(&row, 0)? {
+                return Err(self.store.takeover_error());
             }
             // An earlier attempt may have been committed although its answer was lost.
-            if db.get(&row, 1)? || self.lines(seq, seq).await? == line {
+            if db.column(&row, 1)? || self.lines(seq, seq).await? == line {
                 return Ok(());
             }
         }
@@ -123,9 +132,9 @@ impl Journal for StoredJournal {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
         let line = encode(record).map_err(|error| self.error(PortErrorKind::Config, error))?;
         let seq = i64::try_from(record.seq).map_err(|error| self.error(PortErrorKind::Config, error))?;
-        let token = self.store.token()?;
+        let token = self.store.held_token()?;
         let line = self.store.storable(&line).await?;
-        persistently(|| self.try_append(&token, seq, &line, record.record.is_final())).await
+        retry_during_outage(|| self.try_append(&token, seq, &line, record.record.is_final())).await
     }
 
     async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {

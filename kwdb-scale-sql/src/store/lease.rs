@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use tokio_postgres::types::Type;
 
 use super::PostgresStore;
-use super::database::{RETRY, locked, persistently};
+use super::database::{RETRY, locked, retry_during_outage};
 
 const LEASE: Duration = Duration::from_secs(20);
 const RENEW_EVERY: Duration = Duration::from_secs(4);
@@ -79,13 +79,13 @@ struct Guard {
 
 impl PostgresStore {
     /// Returns the token with which this handle holds the lock.
-    pub(super) fn token(&self) -> Result<String, PortError> {
+    pub(super) fn held_token(&self) -> Result<String, PortError> {
         let claim = locked(&self.0.claim);
         let not_held = || self.db().error(PortErrorKind::Denied, "only the holder of its lock may write");
         claim.label.as_ref().map(|_| claim.token.clone()).ok_or_else(not_held)
     }
 
-    pub(super) fn lost(&self) -> PortError {
+    pub(super) fn takeover_error(&self) -> PortError {
         self.db().error(PortErrorKind::Denied, "another process has taken over the lock")
     }
 
@@ -111,7 +111,7 @@ impl PostgresStore {
         };
         let (asked, seconds) = (Instant::now(), LEASE.as_secs_f64());
         let parameters = [
-            self.key(),
+            self.name_parameter(),
             (&token, Type::TEXT),
             (&earlier, Type::TEXT),
             (&label, Type::TEXT),
@@ -142,11 +142,13 @@ impl PostgresStore {
     /// Returns the holder's label, whether it still renews, and the seconds until the lock is free.
     async fn read_holder(&self) -> Result<Option<(String, bool, i64)>, PortError> {
         let db = self.db();
-        let Some(row) = db.query_or_fail_fast(HOLDER, &[self.key()]).await?.pop() else { return Ok(None) };
+        let Some(row) = db.query_or_fail_fast(HOLDER, &[self.name_parameter()]).await?.pop() else {
+            return Ok(None);
+        };
         Ok(Some((
-            db.get::<&str>(&row, 0)?.replace(char::is_control, " "),
-            db.get(&row, 1)?,
-            db.get(&row, 2)?,
+            db.column::<&str>(&row, 0)?.replace(char::is_control, " "),
+            db.column(&row, 1)?,
+            db.column(&row, 2)?,
         )))
     }
 }
@@ -198,7 +200,7 @@ impl Lease {
             (state.extended_until.saturating_duration_since(asked).as_secs_f64(), state.renewals)
         };
         let parameters = [
-            self.store.key(),
+            self.store.name_parameter(),
             (&self.token, Type::TEXT),
             (&seconds, Type::FLOAT8),
             (&extension, Type::FLOAT8),
@@ -208,7 +210,7 @@ impl Lease {
         let mut state = locked(&self.state);
         if is_lost {
             state.is_lost = true;
-            return Err(self.store.lost());
+            return Err(self.store.takeover_error());
         }
         state.lapses += u32::from(Instant::now() >= state.until);
         state.until = state.until.max(asked + LEASE);
@@ -229,7 +231,7 @@ impl Lease {
     async fn release(&self) -> Result<(), PortError> {
         self.store
             .db()
-            .query_or_fail_fast(RELEASE, &[self.store.key(), (&self.token, Type::TEXT)])
+            .query_or_fail_fast(RELEASE, &[self.store.name_parameter(), (&self.token, Type::TEXT)])
             .await
             .map(drop)
     }
@@ -249,7 +251,7 @@ impl LockGuard for Guard {
     }
 
     async fn extend(&self, length: Duration) -> Result<(), PortError> {
-        persistently(|| {
+        retry_during_outage(|| {
             let now = Instant::now();
             locked(&self.lease.state).extended_until = now.checked_add(length).unwrap_or(now);
             self.lease.renew()
@@ -265,7 +267,7 @@ impl LockGuard for Guard {
     fn lapses(&self) -> Result<u32, PortError> {
         let (state, store) = (locked(&self.lease.state), &self.lease.store);
         if state.is_lost {
-            return Err(store.lost());
+            return Err(store.takeover_error());
         }
         if Instant::now() >= state.until {
             return Err(store

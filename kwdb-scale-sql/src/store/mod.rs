@@ -78,7 +78,7 @@ impl PostgresStore {
     }
 
     /// Returns the first parameter of every statement.
-    fn key(&self) -> (&(dyn ToSql + Sync), Type) {
+    fn name_parameter(&self) -> (&(dyn ToSql + Sync), Type) {
         (&self.0.name, Type::TEXT)
     }
 }

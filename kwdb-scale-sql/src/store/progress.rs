@@ -31,36 +31,40 @@ const LOCATION: &str = "
 #[async_trait]
 impl SharedStore for PostgresStore {
     async fn append_events(&self, lines: &[String]) -> Result<(), PortError> {
-        let token = self.token()?;
+        let token = self.held_token()?;
         let mut stored = Vec::new();
         for line in lines {
             stored.push(self.storable(line).await?);
         }
 
-        let parameters = [self.key(), (&token, Type::TEXT), (&stored, Type::TEXT_ARRAY)];
-        if self.db().query(APPEND, &parameters).await?.is_empty() { Err(self.lost()) } else { Ok(()) }
+        let parameters = [self.name_parameter(), (&token, Type::TEXT), (&stored, Type::TEXT_ARRAY)];
+        if self.db().query(APPEND, &parameters).await?.is_empty() {
+            Err(self.takeover_error())
+        } else {
+            Ok(())
+        }
     }
 
     async fn events(&self, after: u64) -> Result<Vec<(u64, String)>, PortError> {
         let (db, after) = (self.db(), i64::try_from(after).unwrap_or(i64::MAX));
-        let rows = db.query_or_fail_fast(EVENTS, &[self.key(), (&after, Type::INT8)]).await?;
-        rows.iter().map(|row| Ok((db.get::<i64>(row, 0)?.unsigned_abs(), db.get(row, 1)?))).collect()
+        let rows = db.query_or_fail_fast(EVENTS, &[self.name_parameter(), (&after, Type::INT8)]).await?;
+        rows.iter().map(|row| Ok((db.column::<i64>(row, 0)?.unsigned_abs(), db.column(row, 1)?))).collect()
     }
 
     async fn is_running(&self) -> Result<bool, PortError> {
-        Ok(!self.db().query_or_fail_fast(IS_RUNNING, &[self.key()]).await?.is_empty())
+        Ok(!self.db().query_or_fail_fast(IS_RUNNING, &[self.name_parameter()]).await?.is_empty())
     }
 
     async fn request_pause(&self) -> Result<(), PortError> {
-        self.db().query_or_fail_fast(REQUEST_PAUSE, &[self.key()]).await.map(drop)
+        self.db().query_or_fail_fast(REQUEST_PAUSE, &[self.name_parameter()]).await.map(drop)
     }
 
     async fn is_pause_requested(&self) -> Result<bool, PortError> {
-        Ok(!self.db().query_or_fail_fast(IS_PAUSE_REQUESTED, &[self.key()]).await?.is_empty())
+        Ok(!self.db().query_or_fail_fast(IS_PAUSE_REQUESTED, &[self.name_parameter()]).await?.is_empty())
     }
 
     async fn describe(&self) -> Result<StoreDescription, PortError> {
-        let place = self.texts(LOCATION, &[]).await?.concat().replace(char::is_control, " ");
+        let place = self.query_strings(LOCATION, &[]).await?.concat().replace(char::is_control, " ");
         let location = format!("{}, {place}, name \"{}\"", self.db().address, self.0.name);
         Ok(StoreDescription { location: Some(location), warning: self.encoding_warning().await? })
     }
