@@ -38,6 +38,7 @@ impl Connector {
             .keepalives_idle(builder.keepalive)
             .keepalives_interval(Duration::from_secs(5))
             .keepalives_retries(3);
+
         let tls = match &builder.security {
             Security::Insecure => {
                 base.ssl_mode(SslMode::Disable);
@@ -45,9 +46,11 @@ impl Connector {
             }
             Security::Secure(secure) => {
                 if !secure.has_client_certificate() && secure.given_password().is_none() {
-                    let message = "a secure cluster needs a client certificate with its key, or a password; neither is given";
+                    let message = "a secure cluster needs a client certificate with its key, or a password; \
+                                   neither is given";
                     return Err(PortError::new(PortErrorKind::Config, message));
                 }
+
                 let tls = MakeRustlsConnect::new(secure.client_config()?);
                 // Never `Prefer`: it falls back to plaintext, and the server would then ask for the password
                 // unencrypted.
@@ -58,6 +61,7 @@ impl Connector {
                 Some((tls, secure.clone()))
             }
         };
+
         Ok(Self {
             base,
             user: builder.user.clone(),
@@ -76,35 +80,21 @@ impl Connector {
     pub(crate) async fn connect(&self, address: &Address) -> Result<Connection, PortError> {
         let peer = self.peer(address);
         let (host, port) = host_and_port(address)?;
-        let found = self.resolve(&peer, host, port).await?;
+        let ips = self.resolve_host(&peer, host, port).await?;
+
         let name = self.tls.as_ref().map_or(host, |(_, secure)| secure.name_of(address));
         let mut config = self.base.clone();
         config.port(port);
-        for ip in &found {
+        for ip in &ips {
             config.host(name).hostaddr(*ip);
         }
         // The timeout applies to each IP address, so divide it among the addresses of the name.
-        config.connect_timeout(self.connect_timeout / u32::try_from(found.len()).unwrap_or(1).max(1));
+        config.connect_timeout(self.connect_timeout / u32::try_from(ips.len()).unwrap_or(1).max(1));
+
         let limit = self.connect_timeout.saturating_add(self.startup_timeout);
-        let log_in = async {
-            let mut connection = match &self.tls {
-                None => {
-                    let (client, io) = config.connect(NoTls).await.map_err(|e| peer.connect_error(e))?;
-                    Connection::start(client, io, address)
-                }
-                Some((tls, _)) => {
-                    let (client, io) =
-                        config.connect(tls.clone()).await.map_err(|e| peer.connect_error(e))?;
-                    Connection::start(client, io, address)
-                }
-            };
-            let set = format!("SET statement_timeout = {}", self.statement_timeout.as_millis());
-            connection.query_text(&set).await.map_err(|e| peer.statement_error(e))?;
-            Ok(connection)
-        };
         // The TCP connect has a shorter timeout of its own. If this one expires, the node did accept the
         // connection.
-        timeout(limit, log_in).await.unwrap_or_else(|_| {
+        timeout(limit, self.log_in(&config, address)).await.unwrap_or_else(|_| {
             let text = format!(
                 "the node accepted the connection and then sent nothing for {} s (it waits for init, has not \
                  joined yet, hangs, or this is not its SQL address)",
@@ -114,20 +104,39 @@ impl Connector {
         })
     }
 
-    async fn resolve(&self, peer: &Peer<'_>, host: &str, port: u16) -> Result<Vec<IpAddr>, PortError> {
+    async fn log_in(&self, config: &Config, address: &Address) -> Result<Connection, PortError> {
+        let peer = self.peer(address);
+        let mut connection = match &self.tls {
+            None => {
+                let (client, io) = config.connect(NoTls).await.map_err(|e| peer.connect_error(e))?;
+                Connection::start(client, io, address)
+            }
+            Some((tls, _)) => {
+                let (client, io) = config.connect(tls.clone()).await.map_err(|e| peer.connect_error(e))?;
+                Connection::start(client, io, address)
+            }
+        };
+
+        let set = format!("SET statement_timeout = {}", self.statement_timeout.as_millis());
+        connection.query_text(&set).await.map_err(|e| peer.statement_error(e))?;
+        Ok(connection)
+    }
+
+    async fn resolve_host(&self, peer: &Peer<'_>, host: &str, port: u16) -> Result<Vec<IpAddr>, PortError> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![ip]);
         }
+
         let text = format!("the name '{host}' cannot be resolved");
         let unknown = || peer.error(PortErrorKind::Unreachable, &text);
-        let mut found: Vec<IpAddr> = timeout(self.connect_timeout, tokio::net::lookup_host((host, port)))
+        let mut ips: Vec<IpAddr> = timeout(self.connect_timeout, tokio::net::lookup_host((host, port)))
             .await
             .map_err(|_| unknown())?
             .map_err(|e| unknown().with_source(e))?
             .map(|a: SocketAddr| a.ip())
             .collect();
-        found.dedup();
-        if found.is_empty() { Err(unknown()) } else { Ok(found) }
+        ips.dedup();
+        if ips.is_empty() { Err(unknown()) } else { Ok(ips) }
     }
 }
 
@@ -149,7 +158,7 @@ impl TextRows {
 pub(crate) struct Connection {
     client: Client,
     task: JoinHandle<()>,
-    asking: bool,
+    awaits_response: bool,
 }
 
 impl Connection {
@@ -163,19 +172,20 @@ impl Connection {
                 tracing::debug!(%address, error = &error as &dyn std::error::Error, "SQL connection ended");
             }
         });
-        Self { client, task, asking: false }
+        Self { client, task, awaits_response: false }
     }
 
     /// Returns `true` if the connection is open and has no response outstanding.
     pub(crate) fn is_usable(&self) -> bool {
-        !self.asking && !self.client.is_closed() && !self.task.is_finished()
+        !self.awaits_response && !self.client.is_closed() && !self.task.is_finished()
     }
 
     /// Runs a statement with the simple query protocol and collects all rows.
     pub(crate) async fn query_text(&mut self, sql: &str) -> Result<TextRows, tokio_postgres::Error> {
-        self.asking = true;
+        self.awaits_response = true;
         let answer = self.client.simple_query(sql).await;
-        self.asking = false;
+        self.awaits_response = false;
+
         let mut text = TextRows::default();
         for message in answer? {
             match message {
@@ -198,9 +208,9 @@ impl Connection {
         sql: &str,
         parameters: &[(&(dyn ToSql + Sync), Type)],
     ) -> Result<Vec<Row>, tokio_postgres::Error> {
-        self.asking = true;
+        self.awaits_response = true;
         let rows = self.client.query_typed(sql, parameters).await;
-        self.asking = false;
+        self.awaits_response = false;
         rows
     }
 }
@@ -209,7 +219,7 @@ impl Drop for Connection {
     /// An idle connection closes cleanly when its client is dropped. One that awaits a response would wait
     /// forever if the node hangs, so its task is aborted.
     fn drop(&mut self) {
-        if self.asking {
+        if self.awaits_response {
             self.task.abort();
         }
     }

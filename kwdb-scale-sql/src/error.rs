@@ -26,97 +26,86 @@ impl Peer<'_> {
 
     /// Converts an error that occurred while connecting or logging in.
     pub(crate) fn connect_error(&self, error: tokio_postgres::Error) -> PortError {
-        if let Some(db) = error.as_db_error() {
-            let kind_and_text = match db.code().code() {
-                // KWDB has no specific SQLSTATE for a rejected login. It sends XXUUU ("uncategorised").
-                "XXUUU" | "28000" | "28P01" if !db.message().contains("SSL connection required") => Some((
-                    PortErrorKind::Authentication,
-                    format!(
-                        "the log-in as '{}' was refused: {} (check the user, its password or its client certificate)",
-                        self.user,
-                        db.message()
-                    ),
-                )),
-                _ if db.message().contains("SSL connection required") => Some((
-                    PortErrorKind::Tls,
-                    "the node runs in secure mode (give the cluster's CA and a client certificate or password)"
-                        .to_owned(),
-                )),
-                _ => None,
-            };
-            return match kind_and_text {
-                Some((kind, text)) => self.error(kind, text).with_source(error),
-                None => self.statement_error(error),
-            };
+        let (kind, text) = match error.as_db_error() {
+            Some(db) => self.explain_refused_login(db),
+            None => self.explain_security_failure(&error).unwrap_or_else(|| explain_network_failure(&error)),
+        };
+        self.error(kind, text).with_source(error)
+    }
+
+    fn explain_refused_login(&self, db: &DbError) -> (PortErrorKind, String) {
+        if db.message().contains("SSL connection required") {
+            let text =
+                "the node runs in secure mode (give the cluster's CA and a client certificate or password)";
+            return (PortErrorKind::Tls, text.to_owned());
         }
-        if let Some(tls) = cause::<rustls::Error>(&error) {
-            let (kind, text) = kwdb_scale_tls::explain(tls);
-            return self.error(kind, text).with_source(error);
+
+        // KWDB has no specific SQLSTATE for a rejected login. It sends XXUUU ("uncategorised").
+        if matches!(db.code().code(), "XXUUU" | "28000" | "28P01") {
+            let text = format!(
+                "the log-in as '{}' was refused: {} (check the user, its password or its client certificate)",
+                self.user,
+                db.message()
+            );
+            return (PortErrorKind::Authentication, text);
         }
-        let causes = error_chain(&error);
+
+        self.explain_server_error(db)
+    }
+
+    /// Returns `None` unless TLS failed or a password is missing.
+    fn explain_security_failure(&self, error: &tokio_postgres::Error) -> Option<(PortErrorKind, String)> {
+        if let Some(tls) = find_cause::<rustls::Error>(error) {
+            return Some(kwdb_scale_tls::explain(tls));
+        }
+
+        let causes = error_chain(error);
         if causes.contains("password missing") {
-            // The server wants a password and we have none. On a plaintext connection, this means that the
-            // node runs in secure mode.
-            return if self.secure {
-                let text = format!(
-                    "the node asks for the password of '{}' and none is given (it does not accept the client \
-                     certificate)",
-                    self.user
-                );
-                self.error(PortErrorKind::Authentication, text).with_source(error)
-            } else {
-                let text = "the node runs in secure mode: it asks for a password over plaintext, so none is \
-                 sent (give the cluster's CA and a client certificate or password)";
-                self.error(PortErrorKind::Tls, text).with_source(error)
-            };
+            return Some(self.explain_missing_password());
         }
         if causes.contains("server does not support TLS") {
             let text = "the node does not support TLS, which is required (is this an insecure cluster, or \
-             another port?)";
-            return self.error(PortErrorKind::Tls, text).with_source(error);
+                        another port?)";
+            return Some((PortErrorKind::Tls, text.to_owned()));
         }
-        if causes.contains("TLS handshake") && cause::<io::Error>(&error).is_none_or(|e| !is_loss(e)) {
-            return self.error(PortErrorKind::Tls, format!("TLS failed: {causes}")).with_source(error);
+        if causes.contains("TLS handshake") && !find_cause::<io::Error>(error).is_some_and(is_connection_lost)
+        {
+            return Some((PortErrorKind::Tls, format!("TLS failed: {causes}")));
         }
-        match cause::<io::Error>(&error) {
-            Some(io) if is_loss(io) => self.error(PortErrorKind::ConnectionLost, CLOSED),
-            Some(io) if causes.contains("error connecting") => {
-                let why = match io.kind() {
-                    io::ErrorKind::TimedOut => "no answer in time".to_owned(),
-                    _ => io.to_string(),
-                };
-                let text = format!("cannot connect: {why} (is the node up, and is this its SQL address?)");
-                self.error(PortErrorKind::Unreachable, text)
-            }
-            _ if error.is_closed() => self.error(PortErrorKind::ConnectionLost, CLOSED),
-            Some(io) if io.kind() == io::ErrorKind::InvalidInput => {
-                let text = format!("the answer is not that of an SQL port: {io}");
-                self.error(PortErrorKind::Malformed, text)
-            }
-            Some(_) => self.error(PortErrorKind::ConnectionLost, format!("connection lost: {causes}")),
-            None => self.error(PortErrorKind::Malformed, format!("log-in failed: {causes}")),
+        None
+    }
+
+    fn explain_missing_password(&self) -> (PortErrorKind, String) {
+        if !self.secure {
+            let text = "the node runs in secure mode: it asks for a password over plaintext, so none is \
+                        sent (give the cluster's CA and a client certificate or password)";
+            return (PortErrorKind::Tls, text.to_owned());
         }
-        .with_source(error)
+
+        let text = format!(
+            "the node asks for the password of '{}' and none is given (it does not accept the client \
+             certificate)",
+            self.user
+        );
+        (PortErrorKind::Authentication, text)
     }
 
     /// Converts the error of a statement on an established connection.
     pub(crate) fn statement_error(&self, error: tokio_postgres::Error) -> PortError {
-        let Some(db) = error.as_db_error() else {
-            let lost = error.is_closed() || cause::<io::Error>(&error).is_some();
-            let causes = error_chain(&error);
-            return if lost {
-                self.error(PortErrorKind::ConnectionLost, format!("connection lost: {causes}"))
-            } else {
-                self.error(PortErrorKind::Malformed, format!("the answer could not be understood: {causes}"))
-            }
-            .with_source(error);
+        let (kind, text) = if let Some(db) = error.as_db_error() {
+            self.explain_server_error(db)
+        } else if error.is_closed() || find_cause::<io::Error>(&error).is_some() {
+            (PortErrorKind::ConnectionLost, format!("connection lost: {}", error_chain(&error)))
+        } else {
+            (PortErrorKind::Malformed, format!("the answer could not be understood: {}", error_chain(&error)))
         };
-        let (kind, text) = self.db_text(db);
         self.error(kind, text).with_source(error)
     }
 
-    fn db_text(&self, db: &DbError) -> (PortErrorKind, String) {
-        let (code, message) = (db.code().code(), db.message());
+    fn explain_server_error(&self, db: &DbError) -> (PortErrorKind, String) {
+        let code = db.code().code();
+        let message = db.message();
+
         match code {
             "57P01" | "57P02" | "57P03" => {
                 (PortErrorKind::ShuttingDown, format!("the node is draining or shutting down: {message}"))
@@ -125,20 +114,12 @@ impl Peer<'_> {
                 PortErrorKind::Deadline,
                 format!("the node aborted the statement: {message} (are all ranges available?)"),
             ),
-            "42501" => (
+            _ if code == "42501" || message.contains("only users with the admin role") => (
                 PortErrorKind::Denied,
                 format!(
                     "'{}' lacks a privilege: {message} (fix: GRANT admin TO {})",
                     self.user,
-                    ident(self.user)
-                ),
-            ),
-            _ if message.contains("only users with the admin role") => (
-                PortErrorKind::Denied,
-                format!(
-                    "'{}' lacks a privilege: {message} (fix: GRANT admin TO {})",
-                    self.user,
-                    ident(self.user)
+                    quote_identifier(self.user)
                 ),
             ),
             "42P01" | "42703" | "42883" => (
@@ -153,19 +134,41 @@ impl Peer<'_> {
     }
 }
 
+/// Explains why connecting failed, if neither the server nor TLS has refused.
+fn explain_network_failure(error: &tokio_postgres::Error) -> (PortErrorKind, String) {
+    let causes = error_chain(error);
+    match find_cause::<io::Error>(error) {
+        Some(io) if is_connection_lost(io) => (PortErrorKind::ConnectionLost, CLOSED.to_owned()),
+        Some(io) if causes.contains("error connecting") => {
+            let why = match io.kind() {
+                io::ErrorKind::TimedOut => "no answer in time".to_owned(),
+                _ => io.to_string(),
+            };
+            let text = format!("cannot connect: {why} (is the node up, and is this its SQL address?)");
+            (PortErrorKind::Unreachable, text)
+        }
+        _ if error.is_closed() => (PortErrorKind::ConnectionLost, CLOSED.to_owned()),
+        Some(io) if io.kind() == io::ErrorKind::InvalidInput => {
+            (PortErrorKind::Malformed, format!("the answer is not that of an SQL port: {io}"))
+        }
+        Some(_) => (PortErrorKind::ConnectionLost, format!("connection lost: {causes}")),
+        None => (PortErrorKind::Malformed, format!("log-in failed: {causes}")),
+    }
+}
+
 /// Returns `true` for a transaction conflict (SQLSTATE 40001), which can be retried on the same node.
 pub(crate) fn is_serialization_failure(error: &tokio_postgres::Error) -> bool {
     error.code().is_some_and(|c| c.code() == "40001")
 }
 
 /// Quotes a user name as an SQL identifier, if it needs quoting.
-fn ident(name: &str) -> String {
+fn quote_identifier(name: &str) -> String {
     let plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
     if plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-fn is_loss(error: &io::Error) -> bool {
+fn is_connection_lost(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     matches!(
         error.kind(),

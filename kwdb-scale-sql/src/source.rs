@@ -43,7 +43,7 @@ struct Inner {
 }
 
 /// Time without a response from a seed after which the other seeds are connected to in parallel.
-const SILENT: Duration = Duration::from_millis(300);
+const CONNECT_OTHERS_AFTER: Duration = Duration::from_millis(300);
 /// Time that the first query waits for an unresponsive seed if another seed responds.
 const FIRST_QUERY_WAIT: Duration = Duration::from_secs(2);
 /// Time for which the error of a background connection attempt is kept for the next query to that node.
@@ -84,7 +84,7 @@ impl SqlSource {
 
     pub(crate) fn new(builder: SqlSourceBuilder) -> Result<Self, PortError> {
         let connector = Connector::new(&builder)?;
-        let (seeds, deadline) = (builder.seeds, builder.deadline);
+        let SqlSourceBuilder { seeds, deadline, .. } = builder;
         Ok(Self { inner: Arc::new(Inner { seeds, connector, deadline, nodes: Mutex::default() }) })
     }
 
@@ -108,6 +108,7 @@ impl SqlSource {
                 Err(error) => return Err(error),
             }
         }
+
         Err(match failures.len() {
             0 => PortError::new(PortErrorKind::Config, "no gateway is given"),
             n => PortError::new(kind, format!("none of {n} gateways answers: {}", failures.join("; "))),
@@ -124,6 +125,7 @@ impl SqlSource {
             .map_err(|error| self.inner.connector.peer(gateway).error(error.kind(), error.to_string()))
     }
 
+    /// Returns the connection state of a node, which is created on first use.
     fn slot(&self, gateway: &Address) -> Arc<Slot> {
         let mut nodes = self.inner.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = nodes.entry(gateway.clone()).or_insert_with(|| {
@@ -139,12 +141,14 @@ impl SqlSource {
         let began = Instant::now();
         let deadline = self.inner.deadline;
         let is_first = what == statement::name(&Query::Cluster);
+
         // On timeout, dropping the future also drops and closes the connection that awaits the response.
         let answer =
             timeout(deadline, self.query_with_retries(gateway, sql, is_first)).await.unwrap_or_else(|_| {
                 let text = format!("no answer within {} s ({what})", deadline.as_secs_f32());
                 Err(self.inner.connector.peer(gateway).error(PortErrorKind::Deadline, text))
             });
+
         let ms = began.elapsed().as_millis();
         match &answer {
             Ok(text) => {
@@ -159,19 +163,23 @@ impl SqlSource {
     async fn connect(&self, gateway: &Address, is_first: bool) -> Result<Connection, PortError> {
         let connector = &self.inner.connector;
         let mut connecting = std::pin::pin!(connector.connect(gateway));
-        if let Ok(connected) = timeout(SILENT, &mut connecting).await {
+        if let Ok(connected) = timeout(CONNECT_OTHERS_AFTER, &mut connecting).await {
             return connected;
         }
         if !self.inner.seeds.contains(gateway) {
             return connecting.await;
         }
+
         let mut answers = self.connect_to_others(gateway);
+        // Completes only if the first query should move on to another seed.
         let other_answers = async {
-            let (answer, ()) = tokio::join!(answers.recv(), tokio::time::sleep(FIRST_QUERY_WAIT - SILENT));
+            let (answer, ()) =
+                tokio::join!(answers.recv(), tokio::time::sleep(FIRST_QUERY_WAIT - CONNECT_OTHERS_AFTER));
             if answer.is_none() || !is_first {
                 std::future::pending::<()>().await;
             }
         };
+
         tokio::select! {
             connected = &mut connecting => connected,
             () = other_answers => {
@@ -184,20 +192,23 @@ impl SqlSource {
     /// Connects to the other seeds in the background. The channel gets one message for each seed that is or
     /// becomes connected.
     fn connect_to_others(&self, gateway: &Address) -> mpsc::UnboundedReceiver<()> {
-        let (tell, answers) = mpsc::unbounded_channel();
+        let (sender, answers) = mpsc::unbounded_channel();
         for seed in self.inner.seeds.iter().filter(|seed| *seed != gateway) {
             // A locked slot is already running a query.
             let Ok(mut state) = self.slot(seed).try_lock_owned() else { continue };
             if state.connection.as_ref().is_some_and(Connection::is_usable) {
-                let _ = tell.send(());
+                let _ = sender.send(());
                 continue;
             }
-            let (source, seed, tell) = (self.clone(), seed.clone(), tell.clone());
+
+            let source = self.clone();
+            let seed = seed.clone();
+            let sender = sender.clone();
             tokio::spawn(async move {
                 match source.inner.connector.connect(&seed).await {
                     Ok(connection) => {
                         state.connection = Some(connection);
-                        let _ = tell.send(());
+                        let _ = sender.send(());
                     }
                     Err(error) => state.failure = Some((Instant::now(), error)),
                 }
@@ -221,7 +232,8 @@ impl SqlSource {
         {
             return Err(error);
         }
-        let mut again = 2;
+
+        let mut retries_left = 2;
         loop {
             // Take the connection out of the slot, so that a cancelled query cannot leave it there with a
             // response outstanding.
@@ -231,6 +243,7 @@ impl SqlSource {
                 Some(connection) => connection,
                 None => self.connect(gateway, is_first).await?,
             };
+
             let answer = connection.query_text(sql).await;
             if connection.is_usable() {
                 state.connection = Some(connection);
@@ -239,18 +252,21 @@ impl SqlSource {
                 Ok(text) => return Ok(text),
                 Err(error) => error,
             };
-            let retry = is_serialization_failure(&error);
+
+            let is_conflict = is_serialization_failure(&error);
             let error = connector.peer(gateway).statement_error(error);
-            let gone = matches!(error.kind(), PortErrorKind::ConnectionLost | PortErrorKind::ShuttingDown);
-            if gone {
+            let is_lost = matches!(error.kind(), PortErrorKind::ConnectionLost | PortErrorKind::ShuttingDown);
+            if is_lost {
                 state.connection = None;
             }
+
             // A reused connection may have died long ago, so retry on a new one. Every statement sent here is
             // safe to repeat.
-            if again == 0 || !(retry || (gone && was_kept)) {
+            let may_retry = is_conflict || (is_lost && was_kept);
+            if retries_left == 0 || !may_retry {
                 return Err(error);
             }
-            again -= 1;
+            retries_left -= 1;
         }
     }
 }
@@ -289,6 +305,7 @@ impl SettingsControl for SqlSource {
             let text = self.query_text(gateway, "version", "SHOW CLUSTER SETTING version").await?;
             return Ok(text.rows.into_iter().next().and_then(|row| row.into_iter().next()).flatten());
         }
+
         let answer = self.fetch(gateway, &Query::Settings(vec![name.clone()])).await?;
         let Rows::Settings(rows) = answer.rows else { return Ok(None) };
         Ok(rows.into_iter().find(|row| row.name == name).map(|row| row.value))
@@ -320,6 +337,7 @@ fn setting_name(name: &str) -> Result<String, PortError> {
         part.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
             && part.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
     });
+
     if parts_are_words {
         Ok(name)
     } else {
