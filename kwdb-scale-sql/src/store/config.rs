@@ -81,34 +81,18 @@ impl PostgresStoreBuilder {
     /// # Errors
     /// Fails with `Config` if the name or the address is invalid, and with `NotFound` if a file cannot be read.
     pub fn build(self) -> Result<PostgresStore, PortError> {
-        let invalid = |text: String| Err(PortError::new(PortErrorKind::Config, text));
-        if self.name.trim().is_empty() || self.name.contains(char::is_control) {
-            let name = self.name.escape_debug();
-            return invalid(format!("'{name}' is not a valid name; write one such as \"north\""));
-        }
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
-        let (host, port) = (self.address.host(), self.address.port());
-        let has_bad_port = port == Some(0) || port.is_none() && self.address.as_str().contains(':');
-        if host.is_empty() || has_bad_port || !self.address.as_str().chars().all(is_plain) {
-            // The text is not repeated, because a connection URL may contain a password.
-            return invalid(
-                "the address is not host:port; write one such as \"db.example.com:5432\"".to_owned(),
-            );
-        }
+        validate_name(&self.name)?;
+        validate_address(&self.address)?;
         let secure = match self.tls {
             Tls::Off => None,
             Tls::Given(secure) => Some(*secure),
-            Tls::SystemCas => match SYSTEM_CAS.into_iter().find(|file| Path::new(file).is_file()) {
-                Some(file) => Some(Secure::ca_file(file)),
-                None => {
-                    return invalid("this system has no CA certificates; name the server's CA".to_owned());
-                }
-            },
+            Tls::SystemCas => Some(system_cas()?),
         };
+
         let mut config = Config::new();
         config
-            .host(host)
-            .port(port.unwrap_or(5432))
+            .host(self.address.host())
+            .port(self.address.port().unwrap_or(5432))
             .user(&self.user)
             .dbname(self.database.as_ref().unwrap_or(&self.user))
             .application_name("kwdb-scale")
@@ -116,6 +100,7 @@ impl PostgresStoreBuilder {
         if let Some(password) = self.password.as_ref().or(secure.as_ref().and_then(Secure::given_password)) {
             config.password(password.expose());
         }
+
         let tls = match secure {
             Some(secure) => Some((
                 MakeRustlsConnect::new(secure.store_client_config()?),
@@ -125,4 +110,35 @@ impl PostgresStoreBuilder {
         };
         Ok(PostgresStore::new(self.name, Database::new(self.address, config, tls)))
     }
+}
+
+fn validate_name(name: &str) -> Result<(), PortError> {
+    if name.trim().is_empty() || name.contains(char::is_control) {
+        let text = format!("'{}' is not a valid name; write one such as \"north\"", name.escape_debug());
+        return Err(PortError::new(PortErrorKind::Config, text));
+    }
+    Ok(())
+}
+
+fn validate_address(address: &Address) -> Result<(), PortError> {
+    let is_plain = address.as_str().chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c));
+    let has_bad_port = match address.port() {
+        Some(port) => port == 0,
+        None => address.as_str().contains(':'),
+    };
+
+    if address.host().is_empty() || has_bad_port || !is_plain {
+        // The text is not repeated, because a connection URL may contain a password.
+        let text = "the address is not host:port; write one such as \"db.example.com:5432\"";
+        return Err(PortError::new(PortErrorKind::Config, text));
+    }
+    Ok(())
+}
+
+fn system_cas() -> Result<Secure, PortError> {
+    let Some(file) = SYSTEM_CAS.into_iter().find(|file| Path::new(file).is_file()) else {
+        let text = "this system has no CA certificates; name the server's CA";
+        return Err(PortError::new(PortErrorKind::Config, text));
+    };
+    Ok(Secure::ca_file(file))
 }

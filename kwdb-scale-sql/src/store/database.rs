@@ -35,6 +35,9 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_interval(Duration::from_secs(5))
     .with_retries(3);
 
+const CONFIGURE_SESSION: &str = "SET synchronous_commit = on; SET statement_timeout = '5s'; \
+     SET client_min_messages = error; SET default_transaction_isolation = 'read committed'";
+
 /// The parameters of a statement.
 pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 
@@ -121,7 +124,7 @@ impl Database {
         parameters: &Parameters<'_>,
     ) -> Result<Vec<Row>, PortError> {
         if locked(&self.silent_at).is_some_and(|at| at.elapsed() < 2 * DEADLINE) {
-            return Err(self.timed_out());
+            return Err(self.timeout_error());
         }
         self.query(sql, parameters).await
     }
@@ -137,7 +140,7 @@ impl Database {
             }
         }
 
-        let connection = self.in_time(self.connect()).await??;
+        let connection = self.with_deadline(self.connect()).await??;
         self.query_on(connection, sql, parameters).await
     }
 
@@ -148,22 +151,23 @@ impl Database {
         sql: &str,
         parameters: &Parameters<'_>,
     ) -> Result<Vec<Row>, PortError> {
-        let answer = self.in_time(connection.query(sql, parameters)).await?;
+        let answer = self.with_deadline(connection.query(sql, parameters)).await?;
         let rows = answer.map_err(|error| self.explain(&error))?;
         locked(&self.idle).push(connection);
         Ok(rows)
     }
 
-    async fn in_time<T>(&self, call: impl Future<Output = T>) -> Result<T, PortError> {
+    /// Limits a call to [`DEADLINE`]. A time-out is remembered, and closes the idle connections.
+    async fn with_deadline<T>(&self, call: impl Future<Output = T>) -> Result<T, PortError> {
         let result = timeout(DEADLINE, call).await;
         *locked(&self.silent_at) = result.is_err().then(Instant::now);
         result.map_err(|_| {
             locked(&self.idle).clear();
-            self.timed_out()
+            self.timeout_error()
         })
     }
 
-    fn timed_out(&self) -> PortError {
+    fn timeout_error(&self) -> PortError {
         self.error(PortErrorKind::Deadline, format!("it has not answered within {DEADLINE:?}"))
     }
 
@@ -172,6 +176,7 @@ impl Database {
         let stream = open_socket(self.address.host(), port).await;
         let stream =
             stream.map_err(|e| self.error(PortErrorKind::Unreachable, format!("cannot connect: {e}")))?;
+
         let connection = match self.tls.clone() {
             Some((mut tls, name)) => {
                 let tls = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut tls, &name);
@@ -185,69 +190,85 @@ impl Database {
             }
         };
         let mut connection = connection.map_err(|error| self.explain(&error))?;
-        self.prepare(&mut connection).await?;
+
+        self.require_postgres_primary(&mut connection).await?;
+        self.query_value(&mut connection, CONFIGURE_SESSION).await?;
+        self.ensure_tables(&mut connection).await?;
         Ok(connection)
     }
 
-    /// Checks that the server is a PostgreSQL primary, configures the session, and creates the tables.
-    async fn prepare(&self, connection: &mut Connection) -> Result<(), PortError> {
-        let mut query_text = async |sql: &str| {
-            let text = connection.query_text(sql).await.map_err(|error| self.explain(&error))?;
-            Ok::<_, PortError>(text.rows.into_iter().flatten().next().flatten().unwrap_or_default())
-        };
-        match query_text("SELECT version()").await {
+    async fn require_postgres_primary(&self, connection: &mut Connection) -> Result<(), PortError> {
+        match self.query_value(connection, "SELECT version()").await {
             Ok(version) if version.starts_with("PostgreSQL ") => {}
             Err(error) if error.kind().is_transient() => return Err(error),
             _ => return Err(self.error(PortErrorKind::Config, super::NOT_POSTGRESQL)),
         }
-        if query_text("SELECT pg_is_in_recovery()").await? != "f" {
+
+        if self.query_value(connection, "SELECT pg_is_in_recovery()").await? != "f" {
             return Err(
                 self.error(self.failover_or_config(), "it is a standby; use the address of the primary")
             );
         }
-        query_text(
-            "SET synchronous_commit = on; SET statement_timeout = '5s'; SET client_min_messages = error; \
-             SET default_transaction_isolation = 'read committed'",
-        )
-        .await?;
-        if query_text("SELECT to_regclass('kwscale_schema')").await?.is_empty() {
-            query_text(include_str!("schema.sql")).await?;
+        Ok(())
+    }
+
+    /// Creates the tables if they are missing, and checks their version.
+    async fn ensure_tables(&self, connection: &mut Connection) -> Result<(), PortError> {
+        if self.query_value(connection, "SELECT to_regclass('kwscale_schema')").await?.is_empty() {
+            self.query_value(connection, include_str!("schema.sql")).await?;
         }
-        match query_text("SELECT max(version) FROM kwscale_schema").await? {
-            version if version == SCHEMA => Ok(()),
-            version => Err(self.error(
-                PortErrorKind::Config,
-                format!(
-                    "its tables have version {version}, and this release knows {SCHEMA}; use a newer release"
-                ),
-            )),
+
+        let version = self.query_value(connection, "SELECT max(version) FROM kwscale_schema").await?;
+        if version != SCHEMA {
+            let text = format!(
+                "its tables have version {version}, and this release knows {SCHEMA}; use a newer release"
+            );
+            return Err(self.error(PortErrorKind::Config, text));
         }
+        Ok(())
+    }
+
+    /// Runs statements, and returns the first value of the result. It is empty if there is none, or it is NULL.
+    async fn query_value(&self, connection: &mut Connection, sql: &str) -> Result<String, PortError> {
+        let text = connection.query_text(sql).await.map_err(|error| self.explain(&error))?;
+        let first = text.rows.into_iter().flatten().next();
+        Ok(first.flatten().unwrap_or_default())
     }
 
     /// Classifies an error. It is never `Denied`, which would mean that someone else has the lock.
     fn explain(&self, error: &tokio_postgres::Error) -> PortError {
-        let Some(db) = error.as_db_error() else {
-            let text = error_chain(error);
-            let is_lost = error.is_closed() || cause::<io::Error>(error).is_some();
-            return match cause::<rustls::Error>(error) {
-                Some(rustls::Error::General(advice)) => self.error(PortErrorKind::Tls, advice),
-                None if is_lost => self.error(PortErrorKind::ConnectionLost, text),
-                None if text.contains("password missing") => self
-                    .error(PortErrorKind::Authentication, "it asks for a password, and none is configured"),
-                None if !text.contains("TLS") => self.error(PortErrorKind::Other, text),
-                _ => self.error(
-                    PortErrorKind::Tls,
-                    format!(
-                        "{text}; configure the server's CA and a name in its certificate, or switch TLS off"
-                    ),
-                ),
-            };
-        };
+        match error.as_db_error() {
+            Some(db) => self.explain_server_error(db),
+            None => self.explain_client_error(error),
+        }
+    }
+
+    fn explain_client_error(&self, error: &tokio_postgres::Error) -> PortError {
+        let text = error_chain(error);
+        let is_lost = error.is_closed() || find_cause::<io::Error>(error).is_some();
+
+        match find_cause::<rustls::Error>(error) {
+            Some(rustls::Error::General(advice)) => self.error(PortErrorKind::Tls, advice),
+            None if is_lost => self.error(PortErrorKind::ConnectionLost, text),
+            None if text.contains("password missing") => {
+                self.error(PortErrorKind::Authentication, "it asks for a password, and none is configured")
+            }
+            None if !text.contains("TLS") => self.error(PortErrorKind::Other, text),
+            _ => {
+                let cure = "configure the server's CA and a name in its certificate, or switch TLS off";
+                self.error(PortErrorKind::Tls, format!("{text}; {cure}"))
+            }
+        }
+    }
+
+    fn explain_server_error(&self, db: &DbError) -> PortError {
         // KWDB's code for errors without a category, such as a refused login.
         if db.code().code() == "XXUUU" {
             return self.error(PortErrorKind::Config, super::NOT_POSTGRESQL);
         }
-        let (kind, cure) = match (db.code(), db.code().code().get(..2).unwrap_or_default()) {
+
+        let class = db.code().code().get(..2).unwrap_or_default();
+        let (kind, cure) = match (db.code(), class) {
             (&SqlState::READ_ONLY_SQL_TRANSACTION, _) => (
                 self.failover_or_config(),
                 "; use the primary, and switch default_transaction_read_only off for the role",

@@ -48,12 +48,8 @@ impl PostgresStore {
         sql: &str,
         parameters: &Parameters<'_>,
     ) -> Result<Vec<String>, PortError> {
-        self.db()
-            .query_or_fail_fast(sql, parameters)
-            .await?
-            .iter()
-            .map(|row| self.db().column(row, 0))
-            .collect()
+        let rows = self.db().query_or_fail_fast(sql, parameters).await?;
+        rows.iter().map(|row| self.db().column(row, 0)).collect()
     }
 
     fn journal(&self, id: &str) -> StoredJournal {
@@ -81,7 +77,7 @@ impl Journals for PostgresStore {
     }
 
     async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError> {
-        Ok(self.journal(id).up_to(1).await?.pop())
+        Ok(self.journal(id).records_up_to(1).await?.pop())
     }
 }
 
@@ -90,14 +86,14 @@ impl StoredJournal {
         self.store.db().error(kind, format!("the journal {}: {text}", self.id))
     }
 
-    async fn lines(&self, first: i64, last: i64) -> Result<String, PortError> {
+    async fn read_lines(&self, first: i64, last: i64) -> Result<String, PortError> {
         let parameters =
             [self.store.name_parameter(), (&self.id, Type::TEXT), (&first, Type::INT8), (&last, Type::INT8)];
         Ok(self.store.query_strings(LINES, &parameters).await?.concat())
     }
 
-    async fn up_to(&self, last: i64) -> Result<Vec<JournalRecord>, PortError> {
-        decode(&self.lines(1, last).await?).map_err(|error| match error {
+    async fn records_up_to(&self, last: i64) -> Result<Vec<JournalRecord>, PortError> {
+        decode(&self.read_lines(1, last).await?).map_err(|error| match error {
             CodecError::Schema { .. } => self.error(PortErrorKind::Unsupported, error),
             _ => self.error(PortErrorKind::Malformed, error),
         })
@@ -112,16 +108,21 @@ impl StoredJournal {
             (&line, Type::TEXT),
             (&is_final, Type::BOOL),
         ];
+
         let db = self.store.db();
         for row in db.query(APPEND, &parameters).await? {
-            if !db.column::<bool>(&row, 0)? {
+            let holds_lock: bool = db.column(&row, 0)?;
+            if !holds_lock {
                 return Err(self.store.takeover_error());
             }
+
+            let was_added: bool = db.column(&row, 1)?;
             // An earlier attempt may have been committed although its answer was lost.
-            if db.column(&row, 1)? || self.lines(seq, seq).await? == line {
+            if was_added || self.read_lines(seq, seq).await? == line {
                 return Ok(());
             }
         }
+
         let text = format!("record {seq} does not follow its last one; a failover may have lost records");
         Err(self.error(PortErrorKind::Config, text))
     }
@@ -138,6 +139,6 @@ impl Journal for StoredJournal {
     }
 
     async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
-        self.up_to(i64::MAX).await
+        self.records_up_to(i64::MAX).await
     }
 }

@@ -59,6 +59,7 @@ struct State {
     /// The extension that the holder wants.
     extended_until: Instant,
     renewals: i64,
+    /// The number of times that the lease expired before it was renewed.
     lapses: u32,
     is_lost: bool,
 }
@@ -81,35 +82,28 @@ impl PostgresStore {
     /// Returns the token with which this handle holds the lock.
     pub(super) fn held_token(&self) -> Result<String, PortError> {
         let claim = locked(&self.0.claim);
-        let not_held = || self.db().error(PortErrorKind::Denied, "only the holder of its lock may write");
-        claim.label.as_ref().map(|_| claim.token.clone()).ok_or_else(not_held)
+        if claim.label.is_none() {
+            return Err(self.db().error(PortErrorKind::Denied, "only the holder of its lock may write"));
+        }
+        Ok(claim.token.clone())
     }
 
     pub(super) fn takeover_error(&self) -> PortError {
         self.db().error(PortErrorKind::Denied, "another process has taken over the lock")
     }
 
-    async fn take(&self, label: &str, is_repair: bool) -> Result<Box<dyn LockGuard>, PortError> {
+    async fn take_lock(&self, label: &str, is_repair: bool) -> Result<Box<dyn LockGuard>, PortError> {
         if let Some(warning) = self.encoding_warning().await? {
             tracing::warn!("{warning}");
         }
 
         let label = self.storable(&label.replace(char::is_control, " ")).await?;
-        let mut random = [0; 16];
-        let filled = kwdb_scale_tls::provider().secure_random.fill(&mut random);
-        filled.map_err(|_| self.db().error(PortErrorKind::Other, "this system has no random numbers"))?;
-        let token = format!("{:032x}", u128::from_le_bytes(random));
+        let token = self.random_token()?;
         let _taking = self.0.taking.lock().await;
-        let earlier = {
-            let mut claim = locked(&self.0.claim);
-            // Refuse while a guard of this handle exists, even if it has lost the lock. Its operation would
-            // otherwise append to its journal with the new token.
-            if let Some(holder) = &claim.label {
-                return Err(busy(&format!("{holder}, in this process")));
-            }
-            std::mem::replace(&mut claim.token, token.clone())
-        };
-        let (asked, seconds) = (Instant::now(), LEASE.as_secs_f64());
+        let earlier = self.replace_token(&token)?;
+
+        let asked = Instant::now();
+        let seconds = LEASE.as_secs_f64();
         let parameters = [
             self.name_parameter(),
             (&token, Type::TEXT),
@@ -119,19 +113,15 @@ impl PostgresStore {
             (&is_repair, Type::BOOL),
         ];
         if self.db().query_or_fail_fast(ACQUIRE, &parameters).await?.is_empty() {
-            return Err(busy(&match self.read_holder().await? {
-                Some((holder, true, left)) => {
-                    format!("{holder}; if its process has died, the lock is free in {left} s")
-                }
-                Some((holder, false, left)) => format!(
-                    "{holder}, whose process has died during an action; that may run for another {left} s, and \
-                     until then only a repair can start"
-                ),
-                None => "an operation that has just ended".to_owned(),
-            }));
+            return Err(match self.read_holder().await? {
+                Some(holder) => busy_error(&holder.describe()),
+                None => busy_error("an operation that has just ended"),
+            });
         }
+
         locked(&self.0.claim).label = Some(label);
         self.db().set_holds_lock(true);
+
         let state =
             State { until: asked + LEASE, extended_until: asked, renewals: 0, lapses: 0, is_lost: false };
         let lease =
@@ -139,21 +129,60 @@ impl PostgresStore {
         Ok(Box::new(Guard { renewer: tokio::spawn(lease.clone().keep_renewing()), lease }))
     }
 
-    /// Returns the holder's label, whether it still renews, and the seconds until the lock is free.
-    async fn read_holder(&self) -> Result<Option<(String, bool, i64)>, PortError> {
+    fn random_token(&self) -> Result<String, PortError> {
+        let mut random = [0; 16];
+        if kwdb_scale_tls::provider().secure_random.fill(&mut random).is_err() {
+            return Err(self.db().error(PortErrorKind::Other, "this system has no random numbers"));
+        }
+        Ok(format!("{:032x}", u128::from_le_bytes(random)))
+    }
+
+    /// Records the token of a new attempt, and returns that of the previous one.
+    fn replace_token(&self, token: &str) -> Result<String, PortError> {
+        let mut claim = locked(&self.0.claim);
+        // Refuse while a guard of this handle exists, even if it has lost the lock. Its operation would
+        // otherwise append to its journal with the new token.
+        if let Some(holder) = &claim.label {
+            return Err(busy_error(&format!("{holder}, in this process")));
+        }
+        Ok(std::mem::replace(&mut claim.token, token.to_owned()))
+    }
+
+    async fn read_holder(&self) -> Result<Option<Holder>, PortError> {
         let db = self.db();
         let Some(row) = db.query_or_fail_fast(HOLDER, &[self.name_parameter()]).await?.pop() else {
             return Ok(None);
         };
-        Ok(Some((
-            db.column::<&str>(&row, 0)?.replace(char::is_control, " "),
-            db.column(&row, 1)?,
-            db.column(&row, 2)?,
-        )))
+
+        Ok(Some(Holder {
+            label: db.column::<&str>(&row, 0)?.replace(char::is_control, " "),
+            is_renewing: db.column(&row, 1)?,
+            seconds_left: db.column(&row, 2)?,
+        }))
     }
 }
 
-fn busy(holder: &str) -> PortError {
+/// The holder of the lock, as the server sees it.
+struct Holder {
+    label: String,
+    is_renewing: bool,
+    seconds_left: i64,
+}
+
+impl Holder {
+    fn describe(&self) -> String {
+        let Self { label, seconds_left, .. } = self;
+        if self.is_renewing {
+            return format!("{label}; if its process has died, the lock is free in {seconds_left} s");
+        }
+        format!(
+            "{label}, whose process has died during an action; that may run for another {seconds_left} s, and \
+             until then only a repair can start"
+        )
+    }
+}
+
+fn busy_error(holder: &str) -> PortError {
     PortError::new(
         PortErrorKind::Denied,
         format!("another operation runs: the store's lock is held by {holder}"),
@@ -163,19 +192,18 @@ fn busy(holder: &str) -> PortError {
 #[async_trait]
 impl OperationLock for PostgresStore {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        self.take(label, false).await
+        self.take_lock(label, false).await
     }
 
     async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        self.take(label, true).await
+        self.take_lock(label, true).await
     }
 
     async fn holder(&self) -> Result<Option<String>, PortError> {
-        Ok(self
-            .read_holder()
-            .await?
-            .filter(|(_, renews, _)| *renews)
-            .map(|(label, ..)| busy(&label).to_string()))
+        match self.read_holder().await? {
+            Some(holder) if holder.is_renewing => Ok(Some(busy_error(&holder.label).to_string())),
+            _ => Ok(None),
+        }
     }
 }
 
@@ -193,12 +221,14 @@ impl Lease {
     }
 
     async fn renew(&self) -> Result<(), PortError> {
-        let (asked, seconds) = (Instant::now(), LEASE.as_secs_f64());
+        let asked = Instant::now();
+        let seconds = LEASE.as_secs_f64();
         let (extension, number) = {
             let mut state = locked(&self.state);
             state.renewals += 1;
             (state.extended_until.saturating_duration_since(asked).as_secs_f64(), state.renewals)
         };
+
         let parameters = [
             self.store.name_parameter(),
             (&self.token, Type::TEXT),
@@ -207,18 +237,21 @@ impl Lease {
             (&number, Type::INT8),
         ];
         let is_lost = self.store.db().query(RENEW, &parameters).await?.is_empty();
+
         let mut state = locked(&self.state);
         if is_lost {
             state.is_lost = true;
             return Err(self.store.takeover_error());
         }
-        state.lapses += u32::from(Instant::now() >= state.until);
+        if Instant::now() >= state.until {
+            state.lapses += 1;
+        }
         state.until = state.until.max(asked + LEASE);
         Ok(())
     }
 
     /// Ends the handle's claim. Returns `false` if it had ended already.
-    fn give_up(&self) -> bool {
+    fn end_claim(&self) -> bool {
         let mut claim = locked(&self.store.0.claim);
         if claim.token != self.token {
             return false;
@@ -242,12 +275,12 @@ impl Lease {
 impl LockGuard for Guard {
     fn held_until(&self) -> Option<Timestamp> {
         let state = locked(&self.lease.state);
+        if state.is_lost {
+            return Some(Timestamp::MIN);
+        }
+
         let left = state.until.max(state.extended_until).saturating_duration_since(Instant::now());
-        Some(if state.is_lost {
-            Timestamp::MIN
-        } else {
-            Timestamp::now().checked_add(left).unwrap_or(Timestamp::MAX)
-        })
+        Some(Timestamp::now().checked_add(left).unwrap_or(Timestamp::MAX))
     }
 
     async fn extend(&self, length: Duration) -> Result<(), PortError> {
@@ -265,7 +298,9 @@ impl LockGuard for Guard {
     }
 
     fn lapses(&self) -> Result<u32, PortError> {
-        let (state, store) = (locked(&self.lease.state), &self.lease.store);
+        let state = locked(&self.lease.state);
+        let store = &self.lease.store;
+
         if state.is_lost {
             return Err(store.takeover_error());
         }
@@ -279,14 +314,14 @@ impl LockGuard for Guard {
 
     async fn release(&self) -> Result<(), PortError> {
         self.renewer.abort();
-        if self.lease.give_up() { self.lease.release().await } else { Ok(()) }
+        if self.lease.end_claim() { self.lease.release().await } else { Ok(()) }
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
         self.renewer.abort();
-        if self.lease.give_up()
+        if self.lease.end_claim()
             && let Ok(runtime) = Handle::try_current()
         {
             let lease = self.lease.clone();

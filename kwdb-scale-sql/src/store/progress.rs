@@ -46,7 +46,8 @@ impl SharedStore for PostgresStore {
     }
 
     async fn events(&self, after: u64) -> Result<Vec<(u64, String)>, PortError> {
-        let (db, after) = (self.db(), i64::try_from(after).unwrap_or(i64::MAX));
+        let db = self.db();
+        let after = i64::try_from(after).unwrap_or(i64::MAX);
         let rows = db.query_or_fail_fast(EVENTS, &[self.name_parameter(), (&after, Type::INT8)]).await?;
         rows.iter().map(|row| Ok((db.column::<i64>(row, 0)?.unsigned_abs(), db.column(row, 1)?))).collect()
     }
