@@ -36,12 +36,13 @@ impl Secure {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|e| config_error(format!("TLS cannot be set up: {e}")))?
-            .with_root_certificates(roots(&self.ca)?);
+            .with_root_certificates(read_roots(&self.ca)?);
         let Some((cert, key)) = &self.identity else {
             return Ok(builder.with_no_client_auth());
         };
-        let last = Mutex::new(identity(cert, key)?);
-        Ok(builder.with_client_cert_resolver(Arc::new(Renewable {
+
+        let last = Mutex::new(read_identity(cert, key)?);
+        Ok(builder.with_client_cert_resolver(Arc::new(RenewableIdentity {
             cert: cert.clone(),
             key: key.clone(),
             last,
@@ -53,10 +54,11 @@ impl Secure {
     /// [`rustls::Error::General`] has the cause and the cure as its text.
     #[doc(hidden)]
     pub fn store_client_config(&self) -> Result<ClientConfig, PortError> {
-        let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(&self.ca)?), provider())
-            .build()
-            .map_err(|e| config_error(format!("TLS cannot be set up: {e}")))?;
-        let trusted = certificates(&self.ca, "CA certificate")?;
+        let standard =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(read_roots(&self.ca)?), provider())
+                .build()
+                .map_err(|e| config_error(format!("TLS cannot be set up: {e}")))?;
+        let trusted = read_certificates(&self.ca, "CA certificate")?;
 
         let mut config = self.client_config()?;
         config.dangerous().set_certificate_verifier(Arc::new(StoreVerifier { standard, trusted }));
@@ -66,18 +68,18 @@ impl Secure {
 
 /// A client certificate that is read for each handshake, so that a long operation picks up a renewal.
 #[derive(Debug)]
-struct Renewable {
+struct RenewableIdentity {
     cert: Pem,
     key: Pem,
     /// The last valid pair. It is used while the files are being replaced.
     last: Mutex<Arc<CertifiedKey>>,
 }
 
-impl ResolvesClientCert for Renewable {
+impl ResolvesClientCert for RenewableIdentity {
     fn resolve(&self, _issuers: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if certificates(&self.cert, "client certificate").is_ok_and(|chain| chain != last.cert)
-            && let Ok(renewed) = identity(&self.cert, &self.key)
+        if read_certificates(&self.cert, "client certificate").is_ok_and(|chain| chain != last.cert)
+            && let Ok(renewed) = read_identity(&self.cert, &self.key)
         {
             *last = renewed;
         }
@@ -89,21 +91,22 @@ impl ResolvesClientCert for Renewable {
     }
 }
 
-fn identity(cert: &Pem, key: &Pem) -> Result<Arc<CertifiedKey>, PortError> {
-    let chain = certificates(cert, "client certificate")?;
+fn read_identity(cert: &Pem, key: &Pem) -> Result<Arc<CertifiedKey>, PortError> {
+    let chain = read_certificates(cert, "client certificate")?;
     let der = PrivateKeyDer::from_pem_slice(&key.read("client key")?).map_err(|e| {
         let why = "is not an unencrypted PKCS#1, SEC1 or PKCS#8 private key in PEM";
         config_error(format!("client key {} {why}: {e}", key.name())).with_source(e)
     })?;
+
     CertifiedKey::from_der(chain, der, &provider()).map(Arc::new).map_err(|e| {
         let pair = format!("client certificate {} and key {}", cert.name(), key.name());
         config_error(format!("{pair} cannot be used together: {e}")).with_source(e)
     })
 }
 
-fn roots(ca: &Pem) -> Result<RootCertStore, PortError> {
+fn read_roots(ca: &Pem) -> Result<RootCertStore, PortError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca, "CA certificate")? {
+    for certificate in read_certificates(ca, "CA certificate")? {
         roots.add(certificate).map_err(|e| {
             config_error(format!("CA certificate {} cannot be used: {e}", ca.name())).with_source(e)
         })?;
@@ -111,16 +114,16 @@ fn roots(ca: &Pem) -> Result<RootCertStore, PortError> {
     Ok(roots)
 }
 
-fn certificates(pem: &Pem, what: &str) -> Result<Vec<CertificateDer<'static>>, PortError> {
+fn read_certificates(pem: &Pem, what: &str) -> Result<Vec<CertificateDer<'static>>, PortError> {
     let bytes = pem.read(what)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    match found {
-        Ok(found) if found.is_empty() => {
-            Err(config_error(format!("{what} {} holds no certificate in PEM", pem.name())))
-        }
-        Ok(found) => Ok(found),
-        Err(e) => Err(config_error(format!("{what} {} is damaged: {e}", pem.name())).with_source(e)),
+    let certificates = CertificateDer::pem_slice_iter(&bytes)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|e| config_error(format!("{what} {} is damaged: {e}", pem.name())).with_source(e))?;
+
+    if certificates.is_empty() {
+        return Err(config_error(format!("{what} {} holds no certificate in PEM", pem.name())));
     }
+    Ok(certificates)
 }
 
 fn config_error(message: impl Into<String>) -> PortError {

@@ -96,7 +96,8 @@ impl Secure {
 
     /// Returns the name to verify for the node at `address`.
     pub fn name_of<'a>(&'a self, address: &'a Address) -> &'a str {
-        self.server_names.get(address).or(self.server_name.as_ref()).map_or(address.host(), String::as_str)
+        let configured = self.server_names.get(address).or(self.server_name.as_ref());
+        configured.map_or(address.host(), String::as_str)
     }
 
     /// Returns `true` if a client certificate is configured.
@@ -112,7 +113,8 @@ impl Secure {
 
     /// Reads the client certificate. Returns `None` if there is none, or if it cannot be read.
     pub fn client_certificate(&self) -> Option<Certificate> {
-        let pem = self.identity.as_ref()?.0.read("client certificate").ok()?;
+        let (cert, _key) = self.identity.as_ref()?;
+        let pem = cert.read("client certificate").ok()?;
         Certificate::from_pem(std::str::from_utf8(&pem).ok()?).ok()
     }
 

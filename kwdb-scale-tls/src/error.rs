@@ -22,8 +22,8 @@ pub fn explain(error: &Error) -> (PortErrorKind, String) {
         ) => (
             PortErrorKind::Tls,
             format!(
-                "the node's certificate is for another name: {error} (use a name of the certificate as the address, or \
-                 set the server name)"
+                "the node's certificate is for another name: {error} (use a name of the certificate as the \
+                 address, or set the server name)"
             ),
         ),
         Error::InvalidCertificate(why) => {
@@ -47,7 +47,8 @@ pub fn explain(error: &Error) -> (PortErrorKind, String) {
         ),
         Error::InvalidMessage(_) => (
             PortErrorKind::Tls,
-            "the node does not support TLS, which is required (is this an insecure cluster, or another port?)"
+            "the node does not support TLS, which is required (is this an insecure cluster, or \
+             another port?)"
                 .to_owned(),
         ),
         other => (PortErrorKind::Tls, format!("TLS failed: {other}")),
