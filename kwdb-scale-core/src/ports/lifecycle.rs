@@ -72,8 +72,8 @@ impl StopNode {
     pub fn not_ended(&self, refused: &PortError) -> PortError {
         let host = self.host.as_ref().map_or_else(|| "its host".to_owned(), |host| format!("host {host}"));
         let message = format!(
-            "{}; {} was not stopped, and {host} does not say that its process has ended: let {} be reached, or end the \
-             process there",
+            "{}; {} was not stopped, and {host} does not say that its process has ended: let {} be \
+             reached, or end the process there",
             refused.chain(),
             self.node,
             self.address
@@ -175,9 +175,10 @@ pub trait NodeLifecycle: Debug + Send + Sync {
             return inner.reach(host, to, deadline).await;
         }
         let message = format!(
-            "the program's NodeLifecycle implements neither reach nor wrapped, so it cannot connect from host {host}"
+            "the program's NodeLifecycle implements neither reach nor wrapped, so it cannot connect from \
+             host {host}"
         );
-        Err(PortError::new(super::PortErrorKind::Unsupported, message))
+        Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 
     /// Looks up DNS names on a host that this crate's scripts have inspected. Read-only. A name that the host does not know has no address.
@@ -270,7 +271,8 @@ pub trait NodeLifecycle: Debug + Send + Sync {
             return inner.write_start_mode(host, mode, deadline).await;
         }
         let message = format!(
-            "cannot write the start mode file on host {host}: the program's NodeLifecycle does not support that"
+            "cannot write the start mode file on host {host}: the program's NodeLifecycle does not \
+             support that"
         );
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
