@@ -104,7 +104,8 @@ async fn concurrent_queries_to_one_node_share_a_connection() {
     let source = source(&node.address);
     let asked: Vec<_> = (1..=8)
         .map(|n| {
-            let (source, gateway) = (source.clone(), node.address.clone());
+            let source = source.clone();
+            let gateway = node.address.clone();
             tokio::spawn(async move {
                 let query = Query::ReplicaCounts(vec![StoreId(n)]);
                 (source.fetch(&gateway, &query).await.unwrap().rows, rows(&query))
@@ -200,7 +201,10 @@ async fn timeouts_of_unresponsive_seeds_do_not_add_up() {
         })
         .await
     };
-    let (one, two, three, good) = (silent().await, silent().await, silent().await, good().await);
+    let one = silent().await;
+    let two = silent().await;
+    let three = silent().await;
+    let good = good().await;
     let seeds = [&one, &two, &three].map(|node| node.address.clone());
     let within = |seeds: Vec<Address>, secs: u64| {
         let builder = SqlSource::builder(seeds).connect_timeout(Duration::from_secs(1));
@@ -402,7 +406,8 @@ async fn invalid_addresses_are_rejected_before_connecting() {
 
 #[tokio::test]
 async fn the_next_gateway_is_tried_only_after_a_transient_error() {
-    let (dead, alive) = (nobody().await, good().await);
+    let dead = nobody().await;
+    let alive = good().await;
     let draining = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
@@ -456,7 +461,8 @@ async fn settings_are_read_and_set() {
         Ok(())
     })
     .await;
-    let (source, gateway) = (source(&node.address), &node.address);
+    let source = source(&node.address);
+    let gateway = &node.address;
     let name = "server.time_until_store_dead";
     assert_eq!(source.get(gateway, name).await.unwrap().as_deref(), Some("30m0s"));
     assert_eq!(source.get(gateway, "SERVER.time_until_store_dead").await.unwrap().as_deref(), Some("30m0s"));

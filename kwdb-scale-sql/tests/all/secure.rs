@@ -154,7 +154,8 @@ fn sec1(key: &KeyPair) -> String {
 
 #[tokio::test]
 async fn login_works_with_pkcs1_pkcs8_and_sec1_keys() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = node(&ca, &["127.0.0.1", "localhost"]).await;
     write(dir.path(), "ca.crt", &ca.pem());
 
@@ -191,7 +192,8 @@ async fn password_login_over_tls_accepts_only_the_right_password() {
 
 #[tokio::test]
 async fn a_wrong_ca_is_reported_and_no_password_is_sent() {
-    let (ca, other) = (Ca::new(), Ca::new());
+    let ca = Ca::new();
+    let other = Ca::new();
     let node = node(&ca, &["127.0.0.1"]).await;
     let e = ask(&node.address, Secure::ca_pem(other.pem()).password(Secret::new("Alice_12345")))
         .await
@@ -220,7 +222,8 @@ async fn a_server_name_mismatch_is_reported_and_the_name_can_be_overridden() {
 
 #[tokio::test]
 async fn a_client_certificate_of_another_ca_is_refused() {
-    let (ca, other) = (Ca::new(), Ca::new());
+    let ca = Ca::new();
+    let other = Ca::new();
     let node = node(&ca, &["127.0.0.1"]).await;
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let secure = Secure::ca_pem(ca.pem())
@@ -248,8 +251,10 @@ async fn a_non_tls_response_to_the_handshake_is_a_tls_error() {
 
 #[test]
 fn missing_or_invalid_credentials_are_rejected_before_connecting() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
-    let (key, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
+    let key = KeyPair::generate().unwrap();
+    let other = KeyPair::generate().unwrap();
     let certificate = ca.sign("alice", &[], &key);
     let ca_file = write(dir.path(), "ca.crt", &ca.pem());
     let cert_file = write(dir.path(), "alice.crt", &certificate);

@@ -43,7 +43,8 @@ async fn store_passes_the_contract_suites() {
 #[ignore = "starts PostgreSQL"]
 async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
     let Some(server) = Postgres::start() else { return };
-    let (first, second) = (server.store("north"), server.store("north"));
+    let first = server.store("north");
+    let second = server.store("north");
     let held = first.acquire("scale-in").await.unwrap();
     held.extend(Duration::from_secs(600)).await.unwrap();
     // This test has one thread, and the next renewal is seconds away.
@@ -64,7 +65,8 @@ async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
 async fn append_and_lease_outlast_an_outage() {
     let Some(server) = Postgres::start() else { return };
     let store = server.store("north");
-    let (held, journal) = (store.acquire("scale-in").await.unwrap(), store.open("1").await.unwrap());
+    let held = store.acquire("scale-in").await.unwrap();
+    let journal = store.open("1").await.unwrap();
     server.down();
     assert!(store.list().await.unwrap_err().kind().is_transient());
     until(&*held, |lapses| lapses.is_err_and(PortErrorKind::is_transient)).await;

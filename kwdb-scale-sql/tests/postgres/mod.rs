@@ -52,7 +52,8 @@ impl Postgres {
                 "--auth-host=scram-sha-256",
             ],
         );
-        let (port, dir) = (server.port, server.dir.path().display());
+        let port = server.port;
+        let dir = server.dir.path().display();
         server.configure(&format!(
             "listen_addresses = '127.0.0.1'\nport = {port}\nunix_socket_directories = '{dir}'"
         ));
@@ -87,7 +88,8 @@ impl Postgres {
 
     /// Writes a file into the data directory that only the server can read.
     pub(crate) fn put(&self, name: &str, text: &str) {
-        let (data, file) = (self.dir.path().join("data"), self.dir.path().join("data").join(name));
+        let data = self.dir.path().join("data");
+        let file = self.dir.path().join("data").join(name);
         fs::write(&file, text).unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
         std::os::unix::fs::chown(&file, Some(data.metadata().unwrap().uid()), None).unwrap();
@@ -115,7 +117,8 @@ impl Postgres {
     }
 
     fn psql(&self, database: &str, statement: &str) -> String {
-        let (dir, port) = (self.dir.path().to_str().unwrap(), self.port.to_string());
+        let dir = self.dir.path().to_str().unwrap();
+        let port = self.port.to_string();
         self.run("psql", &["-XAt", "-h", dir, "-p", &port, "-U", "postgres", "-d", database, "-c", statement])
     }
 

@@ -31,8 +31,10 @@ impl Fake {
     {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::new(listener.local_addr().unwrap().to_string());
-        let (heard, connections) = (Heard::default(), Arc::new(AtomicUsize::new(0)));
-        let (h, c) = (Arc::clone(&heard), Arc::clone(&connections));
+        let heard = Heard::default();
+        let connections = Arc::new(AtomicUsize::new(0));
+        let h = Arc::clone(&heard);
+        let c = Arc::clone(&connections);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let number = c.fetch_add(1, Ordering::SeqCst) + 1;
