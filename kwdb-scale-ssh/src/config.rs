@@ -7,7 +7,7 @@ use std::time::Duration;
 use kwdb_scale_core::ports::PortError;
 use kwdb_scale_core::secret::Secret;
 
-use crate::error::config;
+use crate::error::{KEY_FOR_PASSWORD, config};
 use crate::host_keys::HostKeyPolicy;
 
 /// A host and how to reach it.
@@ -164,7 +164,8 @@ impl SshHost {
         }
         if self.logins.is_empty() {
             return Err(config(format!(
-                "no way to log in to '{}' is given: name a key file that is there (IdentityFile), or an agent (SSH_AUTH_SOCK, IdentityAgent)",
+                "no way to log in to '{}' is given: name a key file that is there (IdentityFile), or an \
+                 agent (SSH_AUTH_SOCK, IdentityAgent); {KEY_FOR_PASSWORD}",
                 self.shown()
             )));
         }
@@ -474,6 +475,13 @@ mod tests {
     use kwdb_scale_core::ports::PortErrorKind;
 
     use super::*;
+
+    #[test]
+    fn a_user_without_any_key_is_told_to_install_one() {
+        let error =
+            SshHost::new("n1", "ops", HostKeyPolicy::default_files()).check().unwrap_err().to_string();
+        assert!(error.contains("ssh-copy-id") && error.contains("ssh-add"), "{error}");
+    }
 
     #[test]
     fn a_sudo_password_with_a_line_break_or_nul_is_rejected() {

@@ -5,6 +5,10 @@ use std::{fmt, io};
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
+/// Advice for a user who types a password into `ssh`. This crate cannot prompt for one.
+pub(crate) const KEY_FOR_PASSWORD: &str =
+    "if you log in with a password, install a key on the host with ssh-copy-id and load it with ssh-add";
+
 pub(crate) fn config(message: impl Into<String>) -> PortError {
     PortError::new(PortErrorKind::Config, message)
 }

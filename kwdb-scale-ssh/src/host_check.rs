@@ -131,6 +131,7 @@ impl HostCheck {
                      changed on purpose, correct that line"
                 ),
             )),
+            (Verdict::Unknown, policy) if policy.discards_new_keys() => Err(self.refusal(key, NO_REAL_FILE)),
             (Verdict::Unknown, HostKeyPolicy::AcceptNew { file, hashed, .. }) => {
                 self.record(file, *hashed, key)
             }
@@ -216,6 +217,11 @@ impl HostCheck {
 
 /// Advice in the error for a revoked host key.
 const REVOKED: &str = "the host needs a new key before it can be used, unless that line is wrong";
+
+/// Advice in the error for an unknown host key that could only be added to `/dev/null`.
+const NO_REAL_FILE: &str = "which is unknown, and the known_hosts file /dev/null cannot keep it: name a \
+    real file instead (in the ssh_config, 'UserKnownHostsFile ~/.ssh/known_hosts'), compare the fingerprint \
+    with the host's, and log in once with ssh to add the key";
 
 /// Appends a line and syncs the file. First adds a line break if the file does not end with one.
 fn append(file: &Path, line: &str) -> io::Result<()> {

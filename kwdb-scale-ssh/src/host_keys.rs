@@ -1,6 +1,6 @@
 //! Host key policies.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::ports::PortError;
 
@@ -64,6 +64,11 @@ impl HostKeyPolicy {
             }),
             _ => Ok(()),
         }
+    }
+
+    /// Returns `true` if the first file, which is the one that `ssh` adds keys to, is `/dev/null`.
+    pub(crate) fn discards_new_keys(&self) -> bool {
+        self.files().first().is_some_and(|file| file == Path::new("/dev/null"))
     }
 
     pub(crate) fn files(&self) -> Vec<PathBuf> {

@@ -52,6 +52,31 @@ fn strict_policy_accepts_known_keys_and_names_the_conflicting_line() {
 }
 
 #[test]
+fn an_unknown_key_needs_a_real_file_instead_of_dev_null() {
+    let key = private();
+    let (global, _) = strict(&format!("node.example.com {}\n", text(&key)));
+
+    for policy in [
+        HostKeyPolicy::Strict { files: vec!["/dev/null".into(), global.path().into()] },
+        HostKeyPolicy::AcceptNew {
+            file: "/dev/null".into(),
+            also: vec![global.path().into()],
+            hashed: false,
+        },
+    ] {
+        check(&policy).check(&plain(&key)).unwrap();
+        let error = check(&policy).check(&plain(&private())).unwrap_err();
+        assert_eq!(error.kind(), PortErrorKind::Authentication);
+        assert!(error.to_string().contains("'UserKnownHostsFile ~/.ssh/known_hosts'"), "{error}");
+    }
+
+    // `GlobalKnownHostsFile /dev/null` does no harm.
+    let policy = HostKeyPolicy::Strict { files: vec![global.path().into(), "/dev/null".into()] };
+    let error = check(&policy).check(&plain(&private())).unwrap_err();
+    assert!(!error.to_string().contains("UserKnownHostsFile"), "{error}");
+}
+
+#[test]
 fn revoked_keys_are_never_accepted() {
     let (key, other) = (private(), private());
     let (_known, policy) = strict(&format!("[node.example.com]:2222 {}\n", text(&key)));

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::client::{Client, Loss, Lost};
 use crate::config::{Agent, Answer, KeyFile, Login, SshHost};
-use crate::error::{blocking, config, plain, unreachable};
+use crate::error::{KEY_FOR_PASSWORD, blocking, config, plain, unreachable};
 use crate::keys::{CertificateOf, KeySigner, Keys, certificate, public_key};
 
 /// Maximum number of rounds in a keyboard-interactive login. A server may need several: password, code, new
@@ -148,13 +148,13 @@ impl Attempts<'_> {
             false => format!("it did not accept {}", self.tried.join(", nor ")),
         };
         let (tried, cure) = match self.accepted.is_empty() {
-            true => (tried, "give a user, and a key or password, that it accepts"),
+            true => (tried, self.credentials_advice()),
             false => (
                 format!(
                     "it accepted {}, and requires a further login: {tried}",
                     self.accepted.join(", then ")
                 ),
-                "configure that login method too",
+                "configure that login method too".to_owned(),
             ),
         };
         let offered: Vec<String> = self.offered.iter().flat_map(|set| set.iter()).map(String::from).collect();
@@ -170,6 +170,28 @@ impl Attempts<'_> {
                 self.host.user
             ),
         )
+    }
+
+    /// Says what to do if the server accepted none of the logins.
+    fn credentials_advice(&self) -> String {
+        let has_password = self
+            .host
+            .logins
+            .iter()
+            .any(|login| matches!(login, Login::Password(_) | Login::KeyboardInteractive(_)));
+        if has_password {
+            return "give a user, and a key or password, that it accepts".to_owned();
+        }
+
+        let takes_password =
+            self.offers(MethodKind::Password) || self.offers(MethodKind::KeyboardInteractive);
+        if !takes_password {
+            "give a user and a key that it accepts".to_owned()
+        } else if self.offers(MethodKind::PublicKey) {
+            format!("give a user and a key that it accepts; {KEY_FOR_PASSWORD}")
+        } else {
+            format!("set 'PubkeyAuthentication yes' in its sshd_config; {KEY_FOR_PASSWORD}")
+        }
     }
 
     fn cannot_use(&mut self, error: PortError) -> Step {
@@ -577,7 +599,7 @@ async fn listed(
         }
     }
     match identities.is_empty() {
-        true => Err(fault("has no matching key: add one (ssh-add)")),
+        true => Err(fault(&format!("has no matching key: add one (ssh-add); {KEY_FOR_PASSWORD}"))),
         false => Ok((client, identities, certificates)),
     }
 }

@@ -509,3 +509,21 @@ async fn a_server_can_require_two_logins_in_sequence() {
     assert!(text.contains("it accepted the key") && text.contains("it offers publickey; "), "{text}");
     reach(sshd.host().login(KeyFile::new(&other))).await.unwrap();
 }
+
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn a_host_that_wants_a_password_leads_to_ssh_copy_id_and_ssh_add() {
+    let Some(program) = installed() else { return };
+    for (passwords, keys) in [("yes", "yes"), ("yes", "no"), ("no", "yes")] {
+        let sshd = Sshd::start(
+            &program,
+            &format!("PasswordAuthentication {passwords}\nPubkeyAuthentication {keys}"),
+        );
+        std::fs::write(sshd.path("authorized_keys"), "").unwrap();
+
+        let text = sshd.transport().connect(&n1()).await.unwrap_err().to_string();
+
+        assert_eq!(text.contains("ssh-copy-id") && text.contains("ssh-add"), passwords == "yes", "{text}");
+        assert_eq!(text.contains("'PubkeyAuthentication yes'"), keys == "no", "{text}");
+    }
+}

@@ -285,3 +285,28 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     assert_eq!(error.kind(), PortErrorKind::Unsupported);
     assert!(error.to_string().contains("KnownHostsCommand"), "{error}");
 }
+
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn the_advice_for_known_hosts_in_dev_null_works() {
+    let Some(program) = installed() else { return };
+    let node = Sshd::start(&program, "");
+    let file = node.path("config");
+    let settings = format!(
+        "HostName 127.0.0.1\nPort {}\nIdentityFile {}\nIdentityAgent none\nStrictHostKeyChecking no\n\
+         GlobalKnownHostsFile none\n",
+        node.port,
+        node.path("id").display()
+    );
+    let config = SshConfig::in_file(&file);
+
+    std::fs::write(&file, format!("{settings}UserKnownHostsFile /dev/null\n")).unwrap();
+    let error = transport(config.host("node").await.unwrap()).connect(&n1()).await.unwrap_err();
+    assert!(error.to_string().contains("name a real file instead"), "{error}");
+
+    std::fs::write(&file, format!("{settings}UserKnownHostsFile {}\n", node.path("real").display())).unwrap();
+    let login =
+        std::process::Command::new("ssh").arg("-F").arg(&file).args(["node", "true"]).output().unwrap();
+    assert!(login.status.success(), "{login:?}");
+    sh(&transport(config.host("node").await.unwrap()), "true").await;
+}
