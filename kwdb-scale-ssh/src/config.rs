@@ -120,9 +120,10 @@ impl SshHost {
 
     /// Formats `address:port` for messages.
     pub(crate) fn shown(&self) -> String {
-        match self.address.contains(':') {
-            true => format!("[{}]:{}", self.address, self.port),
-            false => format!("{}:{}", self.address, self.port),
+        if self.address.contains(':') {
+            format!("[{}]:{}", self.address, self.port)
+        } else {
+            format!("{}:{}", self.address, self.port)
         }
     }
 
@@ -132,25 +133,20 @@ impl SshHost {
         self.clone().privilege(Privilege::AsIs)
     }
 
+    /// Validates the settings of this host and of its jump hosts.
     pub(crate) fn check(&self) -> Result<(), PortError> {
-        // These values end up in known_hosts lines and on command lines.
-        let plain = |text: &str| {
-            !text.is_empty()
-                && !text.starts_with('-')
-                && !text.chars().any(|c| {
-                    c.is_whitespace()
-                        || c.is_control()
-                        || matches!(c, '*' | '?' | '!' | ',' | '|' | '[' | ']' | '#' | '@' | '/')
-                })
-        };
-        for (what, text) in [("address", Some(&self.address)), ("known_hosts name", self.known_as.as_ref())] {
-            if text.is_some_and(|text| !plain(text)) {
-                return Err(config(format!(
-                    "the {what} '{}' of an SSH host is not a DNS name or an IP address",
-                    text.map(|t| t.escape_default().to_string()).unwrap_or_default()
-                )));
-            }
+        check_host_name("address", &self.address)?;
+        if let Some(name) = &self.known_as {
+            check_host_name("known_hosts name", name)?;
         }
+
+        self.check_login()?;
+        self.check_sudo()?;
+        self.host_keys.check()?;
+        self.via.as_ref().map_or(Ok(()), |jump| jump.check())
+    }
+
+    fn check_login(&self) -> Result<(), PortError> {
         if self.user.is_empty() || self.user.starts_with('-') || self.user.chars().any(char::is_control) {
             return Err(config(format!(
                 "the login user '{}' for '{}' is not a valid user name (it is empty, begins with a dash, or \
@@ -169,6 +165,10 @@ impl SshHost {
                 self.shown()
             )));
         }
+        Ok(())
+    }
+
+    fn check_sudo(&self) -> Result<(), PortError> {
         if let Some(user) = self.privilege.user()
             && (user.is_empty()
                 || user.starts_with('-')
@@ -181,20 +181,33 @@ impl SshHost {
                 self.shown()
             )));
         }
+
         // sudo reads only one line. The rest would become the command's standard input.
         if let Some(password) = self.privilege.password()
-            && let Some(sign) = password.expose().chars().find(|c| matches!(c, '\n' | '\r' | '\0'))
+            && let Some(character) = password.expose().chars().find(|c| matches!(c, '\n' | '\r' | '\0'))
         {
             return Err(config(format!(
                 "the password for sudo on '{}' contains {}, so the rest would be passed to the command: remove \
                  it (password files often end with a line break)",
                 self.shown(),
-                named(sign)
+                control_character_name(character)
             )));
         }
-        self.host_keys.check()?;
-        self.via.as_ref().map_or(Ok(()), |jump| jump.check())
+        Ok(())
     }
+}
+
+/// Rejects a name that would have a special meaning in a known_hosts line or on a command line.
+fn check_host_name(what: &str, name: &str) -> Result<(), PortError> {
+    let has_special_character =
+        name.chars().any(|c| c.is_whitespace() || c.is_control() || "*?!,|[]#@/".contains(c));
+    if name.is_empty() || name.starts_with('-') || has_special_character {
+        return Err(config(format!(
+            "the {what} '{}' of an SSH host is not a DNS name or an IP address",
+            name.escape_default()
+        )));
+    }
+    Ok(())
 }
 
 /// Selects which addresses of a host are tried (`AddressFamily`). If one is slow to respond, the next is
@@ -340,26 +353,29 @@ impl Answer {
 
     /// Fails if the answer cannot be typed on a terminal.
     pub(crate) fn check_typed(&self) -> Result<(), PortError> {
-        typed(&self.secret, &format!("the answer to the prompt '{}'", self.prompt.escape_default()))
+        check_secret_typeable(
+            &self.secret,
+            &format!("the answer to the prompt '{}'", self.prompt.escape_default()),
+        )
     }
 }
 
 /// Fails if `secret` contains a control character, which a terminal would act on: a line break also answers
 /// the next prompt, and others end the command or erase input. `what` names the secret in the error.
-fn typed(secret: &Secret, what: &str) -> Result<(), PortError> {
+fn check_secret_typeable(secret: &Secret, what: &str) -> Result<(), PortError> {
     match secret.expose().chars().find(|c| c.is_control()) {
-        Some(sign) => Err(config(format!(
+        Some(character) => Err(config(format!(
             "{what} contains {}, which a terminal does not accept in an answer; nothing was run: remove it \
              (password files often end with a line break)",
-            named(sign)
+            control_character_name(character)
         ))),
         None => Ok(()),
     }
 }
 
 /// Names a control character, so that an error can describe it without showing the secret.
-fn named(sign: char) -> String {
-    match sign {
+fn control_character_name(character: char) -> String {
+    match character {
         '\n' => "a line break".to_owned(),
         '\r' => "a carriage return".to_owned(),
         '\0' => "a NUL".to_owned(),
@@ -418,7 +434,7 @@ impl Privilege {
 
     /// Fails if the sudo password cannot be typed on a terminal.
     pub(crate) fn check_typed(&self) -> Result<(), PortError> {
-        self.password().map_or(Ok(()), |password| typed(password, "the password for sudo"))
+        self.password().map_or(Ok(()), |password| check_secret_typeable(password, "the password for sudo"))
     }
 
     pub(crate) fn password(&self) -> Option<&Secret> {

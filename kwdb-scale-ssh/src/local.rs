@@ -17,19 +17,23 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let kind = file.metadata()?.file_type();
     // Allow character devices, because /dev/null is commonly used as an empty file.
     if !kind.is_file() && !kind.is_char_device() {
-        let kind = match (kind.is_fifo(), kind.is_dir()) {
-            (true, _) => "a pipe, which can be read only once, but it is read for every connection",
-            (_, true) => "a directory",
-            _ => "not a regular file",
+        let kind = if kind.is_fifo() {
+            "a pipe, which can be read only once, but it is read for every connection"
+        } else if kind.is_dir() {
+            "a directory"
+        } else {
+            "not a regular file"
         };
         return Err(io::Error::other(format!("it is {kind}: name a regular file")));
     }
+
+    let limit = LARGEST_MIB << 20;
     let mut content = Vec::new();
-    file.take((LARGEST_MIB << 20) + 1).read_to_end(&mut content)?;
-    match content.len() as u64 > LARGEST_MIB << 20 {
-        true => Err(io::Error::other(format!("it has more than {LARGEST_MIB} MiB: name the right file"))),
-        false => Ok(content),
+    file.take(limit + 1).read_to_end(&mut content)?;
+    if content.len() as u64 > limit {
+        return Err(io::Error::other(format!("it has more than {LARGEST_MIB} MiB: name the right file")));
     }
+    Ok(content)
 }
 
 /// Like [`read`], but decodes the content as UTF-8.

@@ -11,22 +11,38 @@ use crate::error::config;
 /// them, so a line can be ambiguous. An existing file is preferred. Otherwise a path that starts with `/` or
 /// `~` extends to the next such path, and any other path is one word.
 pub(crate) fn separate<'a>(line: &'a str, is_file: &dyn Fn(&str) -> bool) -> Vec<&'a str> {
-    let (mut paths, mut rest) = (Vec::new(), line.trim_start());
+    let mut paths = Vec::new();
+    let mut rest = line.trim_start();
     while !rest.is_empty() {
-        let gaps = rest.match_indices(' ').map(|(at, _)| at).chain([rest.len()]);
-        let ends: Vec<usize> =
-            gaps.filter(|at| !rest.get(..*at).is_some_and(|path| path.ends_with(' '))).collect();
-        let there = ends.iter().rev().find(|end| rest.get(..**end).is_some_and(is_file));
-        let begins = |end: &usize| {
-            let next = rest.get(*end..).unwrap_or_default().trim_start();
-            next.starts_with(['/', '~']) || !rest.starts_with(['/', '~'])
-        };
-        let end = there.or_else(|| ends.iter().find(|end| begins(end))).copied().unwrap_or(rest.len());
+        let end = end_of_first_path(rest, is_file);
         let (path, next) = rest.split_at_checked(end).unwrap_or((rest, ""));
         paths.push(path);
         rest = next.trim_start();
     }
     paths
+}
+
+fn end_of_first_path(line: &str, is_file: &dyn Fn(&str) -> bool) -> usize {
+    let gaps = line.match_indices(' ').map(|(at, _)| at).chain([line.len()]);
+    let word_ends: Vec<usize> =
+        gaps.filter(|at| !line.get(..*at).is_some_and(|path| path.ends_with(' '))).collect();
+
+    let longest_file = word_ends.iter().rev().find(|end| line.get(..**end).is_some_and(is_file));
+    if let Some(end) = longest_file {
+        return *end;
+    }
+
+    for end in word_ends {
+        let next = line.get(end..).unwrap_or_default().trim_start();
+        if is_rooted(next) || !is_rooted(line) {
+            return end;
+        }
+    }
+    line.len()
+}
+
+fn is_rooted(path: &str) -> bool {
+    path.starts_with(['/', '~'])
 }
 
 /// Splits a path into its expanded leading `~` (empty if it has none) and the rest.
@@ -35,13 +51,13 @@ pub(crate) fn split_home<'a>(path: &'a str, home: Option<&Path>) -> Result<(Stri
         None => Ok((String::new(), path)),
         Some(rest) if rest.is_empty() || rest.starts_with('/') => match home {
             Some(home) => Ok((home.display().to_string(), rest)),
-            None => Err(unusable(path, "HOME is not set")),
+            None => Err(path_error(path, "HOME is not set")),
         },
-        Some(_) => Err(unusable(path, "other users' home directories are not expanded: write it in full")),
+        Some(_) => Err(path_error(path, "other users' home directories are not expanded: write it in full")),
     }
 }
 
-fn unusable(path: &str, why: &str) -> PortError {
+fn path_error(path: &str, why: &str) -> PortError {
     config(format!("the path '{path}' of the ssh_config cannot be used: {why}"))
 }
 
@@ -51,28 +67,35 @@ pub(crate) fn expand(
     home: Option<&Path>,
     tokens: &BTreeMap<char, String>,
 ) -> Result<PathBuf, PortError> {
-    let bad = |why: String| unusable(path, &why);
     // Keep the home directory out of the token expansion, since it may contain `%`.
     let (mut text, mut rest) = split_home(path, home)?;
+
     while let Some(c) = rest.chars().next() {
         rest = rest.get(c.len_utf8()..).unwrap_or_default();
+
         if c == '%' {
             let token =
-                rest.chars().next().ok_or_else(|| bad("it ends with a lone %: write %%".to_owned()))?;
+                rest.chars().next().ok_or_else(|| path_error(path, "it ends with a lone %: write %%"))?;
             rest = rest.get(token.len_utf8()..).unwrap_or_default();
             match token {
                 '%' => text.push('%'),
                 'd' => text += &split_home("~", home)?.0,
                 _ => {
                     text += tokens.get(&token).ok_or_else(|| {
-                        bad(format!("the token %{token} is not known: write out what it stands for"))
+                        path_error(
+                            path,
+                            &format!("the token %{token} is not known: write out what it stands for"),
+                        )
                     })?
                 }
             }
-        } else if let (true, Some(inside)) = (c == '$', rest.strip_prefix('{')) {
+        } else if c == '$'
+            && let Some(inside) = rest.strip_prefix('{')
+        {
             let (name, after) =
-                inside.split_once('}').ok_or_else(|| bad("a variable's '}' is missing".to_owned()))?;
-            text += &std::env::var(name).map_err(|e| bad(format!("the variable '{name}': {e}")))?;
+                inside.split_once('}').ok_or_else(|| path_error(path, "a variable's '}' is missing"))?;
+            text +=
+                &std::env::var(name).map_err(|e| path_error(path, &format!("the variable '{name}': {e}")))?;
             rest = after;
         } else {
             text.push(c);

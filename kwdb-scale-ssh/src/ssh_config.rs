@@ -9,7 +9,7 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::config::{AddressFamily, Agent, KeyFile, SshHost};
+use crate::config::{AddressFamily, Agent, KeyFile, Login, SshHost};
 use crate::error::{SshFault, blocking, config, local_file_kind};
 use crate::host_keys::HostKeyPolicy;
 use crate::keys::{is_public, public_key};
@@ -24,7 +24,7 @@ const TOKENS: [char; 7] = ['C', 'i', 'L', 'l', 'n', 'p', 'u'];
 /// Separates the token values, and occurs in none of them.
 const SEPARATOR: char = '\u{1f}';
 /// Maximum depth of nested jump hosts. A longer chain is assumed to be a cycle.
-const MOST_JUMPS: usize = 8;
+const MAX_JUMPS: usize = 8;
 
 /// Reads host settings from an ssh_config by running `ssh -G`.
 ///
@@ -89,51 +89,57 @@ impl SshConfig {
     }
 
     async fn resolve(&self, target: &Target, depth: usize) -> Result<SshHost, PortError> {
-        if depth > MOST_JUMPS {
+        if depth > MAX_JUMPS {
             return Err(config(format!("the jump hosts of '{}' form a cycle", target.host)));
         }
-        let settings = Settings::parse(&self.ask(target).await?);
+
+        let settings = Settings::parse(&self.settings_text(target).await?);
+        let jumps = settings.unless_none("proxyjump").unwrap_or_default().to_owned();
         let home = std::env::var_os("HOME").map(PathBuf::from);
-        let reading = (settings.clone(), target.host.clone());
-        let mut host = blocking(move || reading.0.host(&reading.1, home.as_deref())).await?;
-        let jumps = settings.one("proxyjump").filter(|j| *j != "none").unwrap_or_default().to_owned();
+        let name = target.host.clone();
+        let mut host = blocking(move || settings.host(&name, home.as_deref())).await?;
+
         // The first jump host is reached by its own settings, and each later one through the previous one.
-        let mut before: Option<SshHost> = None;
-        for jump in jumps.split(',').map(str::trim).filter(|j| !j.is_empty()) {
-            let next = Box::pin(self.resolve(&Target::parse(jump)?, depth + 1)).await?;
-            before = Some(match before {
-                Some(before) => next.via(before),
-                None => next,
-            });
+        let mut last_jump: Option<SshHost> = None;
+        for name in jumps.split(',').map(str::trim).filter(|name| !name.is_empty()) {
+            let mut jump = Box::pin(self.resolve(&Target::parse(name)?, depth + 1)).await?;
+            if let Some(previous) = last_jump {
+                jump = jump.via(previous);
+            }
+            last_jump = Some(jump);
         }
-        if let Some(jump) = before {
+
+        if let Some(jump) = last_jump {
             host = host.via(jump);
         }
         Ok(host)
     }
 
-    async fn ask(&self, target: &Target) -> Result<String, PortError> {
-        let output = match self.resolved(target).await {
+    /// Returns the output of `ssh -G`, or the defaults if there is neither `ssh` nor an ssh_config.
+    async fn settings_text(&self, target: &Target) -> Result<String, PortError> {
+        let output = match self.run_ssh_g(target).await {
             Err(error) if error.kind() == PortErrorKind::NotFound && self.is_absent() => {
                 tracing::debug!(error = error.chain(), "no ssh and no ssh_config");
-                let own = ["LOGNAME", "USER"].iter().find_map(|name| std::env::var(name).ok());
-                return Ok(defaults(target, own.as_deref()));
+                let current_user = ["LOGNAME", "USER"].iter().find_map(|name| std::env::var(name).ok());
+                return Ok(default_settings_text(target, current_user.as_deref()));
             }
             output => output?,
         };
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
+
         let text = String::from_utf8_lossy(&output.stderr);
         let reason = text.lines().map(str::trim).find(|l| !l.is_empty()).unwrap_or("no reason given");
         let error =
             config(format!("'{} -G' cannot resolve '{}': {reason}", self.program.display(), target.host));
+
         // Resolve another name, to learn whether `ssh` rejects only this name or the whole file.
         let other = Target { user: None, host: "localhost".to_owned(), port: None };
-        match self.resolved(&other).await?.status.success() {
-            true => Err(error),
-            false => Err(error.with_source(SshFault::SshConfig.caused_by(reason.to_owned()))),
+        if self.run_ssh_g(&other).await?.status.success() {
+            return Err(error);
         }
+        Err(error.with_source(SshFault::SshConfig.caused_by(reason.to_owned())))
     }
 
     /// Returns `true` if no default ssh_config exists, and the caller chose neither a file nor a program.
@@ -144,7 +150,7 @@ impl SshConfig {
     }
 
     /// Runs `ssh -G` for the target.
-    async fn resolved(&self, target: &Target) -> Result<Output, PortError> {
+    async fn run_ssh_g(&self, target: &Target) -> Result<Output, PortError> {
         let mut command = Command::new(&self.program);
         let tokens: String = TOKENS.iter().map(|token| format!("{SEPARATOR}%{token}")).collect();
         command.arg("-G").arg("-o").arg(format!("ControlPath=/{tokens}"));
@@ -158,6 +164,7 @@ impl SshConfig {
             command.arg("-p").arg(port.to_string());
         }
         command.arg("--").arg(&target.host).stdin(Stdio::null()).kill_on_drop(true);
+
         let shown = self.program.display();
         let output = timeout(DEADLINE, command.output()).await.map_err(|_| {
             let text = format!("'{shown} -G' does not end");
@@ -183,39 +190,56 @@ struct Target {
 
 impl Target {
     fn parse(text: &str) -> Result<Self, PortError> {
-        let bad = || config(format!("'{}' is not a host of an ssh_config", text.escape_default()));
+        Self::split(text)
+            .ok_or_else(|| config(format!("'{}' is not a host of an ssh_config", text.escape_default())))
+    }
+
+    /// Splits a destination into its parts. Returns `None` if one is invalid.
+    fn split(text: &str) -> Option<Self> {
         let rest = text.strip_prefix("ssh://").unwrap_or(text);
         let (user, rest) = match rest.rsplit_once('@') {
             Some((user, rest)) => (Some(user.to_owned()), rest),
             None => (None, rest),
         };
-        let (host, port) =
-            match (rest.strip_prefix('[').and_then(|r| r.split_once(']')), rest.split_once(':')) {
-                (Some((host, "")), _) => (host, None),
-                (Some((host, port)), _) => (host, Some(port.strip_prefix(':').ok_or_else(bad)?)),
-                // More than one colon: an IPv6 address.
-                (None, Some((host, port))) if !port.contains(':') => (host, Some(port)),
-                (None, _) => (rest, None),
-            };
-        let port = port.map(|p| p.parse().map_err(|_| bad())).transpose()?;
-        let usable = |t: &str| !t.is_empty() && !t.starts_with('-') && !t.chars().any(char::is_control);
-        match usable(host) && user.as_deref().is_none_or(usable) {
-            true => Ok(Self { user, host: host.to_owned(), port }),
-            false => Err(bad()),
+        let (host, port) = split_host_and_port(rest)?;
+
+        if !is_safe_argument(host) || !user.as_deref().is_none_or(is_safe_argument) {
+            return None;
         }
+        Some(Self { user, host: host.to_owned(), port })
     }
 }
 
-/// Returns the output that `ssh -G` would give without any ssh_config, for the supported keywords. `own` is
+/// Splits `host[:port]`, where the host may be in brackets. Returns `None` if the port is invalid.
+fn split_host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
+    let bracketed = text.strip_prefix('[').and_then(|rest| rest.split_once(']'));
+    let (host, port) = match bracketed {
+        Some((host, "")) => return Some((host, None)),
+        Some((host, rest)) => (host, rest.strip_prefix(':')?),
+        None => match text.split_once(':') {
+            Some((host, port)) if !port.contains(':') => (host, port),
+            // With more than one colon, the text is an IPv6 address.
+            _ => return Some((text, None)),
+        },
+    };
+    Some((host, Some(port.parse().ok()?)))
+}
+
+fn is_safe_argument(text: &str) -> bool {
+    !text.is_empty() && !text.starts_with('-') && !text.chars().any(char::is_control)
+}
+
+/// Returns the output that `ssh -G` would give without any ssh_config, for the supported keywords. `current_user` is
 /// the current user.
-fn defaults(target: &Target, own: Option<&str>) -> String {
+fn default_settings_text(target: &Target, current_user: Option<&str>) -> String {
     let mut text = format!(
-        "hostname {}\nport {}\nidentityfile ~/.ssh/id_rsa\nidentityfile ~/.ssh/id_ecdsa\nidentityfile ~/.ssh/id_ed25519\n\
+        "hostname {}\nport {}\nidentityfile ~/.ssh/id_rsa\nidentityfile ~/.ssh/id_ecdsa\n\
+         identityfile ~/.ssh/id_ed25519\n\
          userknownhostsfile ~/.ssh/known_hosts\nglobalknownhostsfile /etc/ssh/ssh_known_hosts\n",
         target.host,
         target.port.unwrap_or(22)
     );
-    if let Some(user) = target.user.as_deref().or(own) {
+    if let Some(user) = target.user.as_deref().or(current_user) {
         text += &format!("user {user}\n");
     }
     text
@@ -234,24 +258,66 @@ impl Settings {
         Self(map)
     }
 
-    fn all(&self, keyword: &str) -> &[String] {
+    fn values(&self, keyword: &str) -> &[String] {
         self.0.get(keyword).map_or(&[], Vec::as_slice)
     }
 
-    fn one(&self, keyword: &str) -> Option<&str> {
-        self.all(keyword).first().map(String::as_str)
+    fn value(&self, keyword: &str) -> Option<&str> {
+        self.values(keyword).first().map(String::as_str)
+    }
+
+    /// Returns the keyword's value, unless that is `none`.
+    fn unless_none(&self, keyword: &str) -> Option<&str> {
+        self.value(keyword).filter(|value| *value != "none")
     }
 
     /// Builds the host from these settings. Blocks the thread while it checks key files.
     fn host(&self, name: &str, home: Option<&Path>) -> Result<SshHost, PortError> {
-        if let Some(command) = self.one("proxycommand").filter(|c| *c != "none") {
+        self.reject_commands(name)?;
+
+        let address = self.value("hostname").unwrap_or(name);
+        let user = self.value("user").ok_or_else(|| {
+            config(format!("the login user for '{name}' is not known: write USER@{name}, or set LOGNAME"))
+        })?;
+        let port = self.value("port").map_or(Ok(22), str::parse);
+        let port =
+            port.map_err(|e| config(format!("the port of '{name}' is not a number")).with_source(e))?;
+        let alias = self.value("hostkeyalias");
+
+        let mut host = SshHost::new(address, user, self.host_key_policy(home)?).port(port);
+        if let Some(alias) = alias {
+            host = host.known_as(alias);
+        }
+        host = match self.value("addressfamily") {
+            Some("inet") => host.address_family(AddressFamily::V4),
+            Some("inet6") => host.address_family(AddressFamily::V6),
+            _ => host,
+        };
+        if let Some(seconds) = self.value("connecttimeout").and_then(|t| t.parse().ok()).filter(|s| *s > 0) {
+            host = host.connect_timeout(Duration::from_secs(seconds));
+        }
+        for file in self.files("revokedhostkeys", home)? {
+            host = host.revoked_keys(file);
+        }
+
+        if !matches!(self.value("pubkeyauthentication"), Some("no" | "false")) {
+            let tokens = self.tokens(address, user, alias);
+            host.logins = self.logins(&|path| expand(path, home, &tokens))?;
+        }
+        Ok(host)
+    }
+
+    /// Fails if the host needs a ProxyCommand or a KnownHostsCommand.
+    fn reject_commands(&self, name: &str) -> Result<(), PortError> {
+        if let Some(command) = self.unless_none("proxycommand") {
             let program = command.split_whitespace().next().unwrap_or_default();
             return Err(PortError::new(
                 PortErrorKind::Unsupported,
                 format!("'{name}' is reached by a ProxyCommand ('{program} …'): write a ProxyJump instead"),
             ));
         }
-        if let Some(command) = self.one("knownhostscommand").filter(|c| *c != "none") {
+
+        if let Some(command) = self.unless_none("knownhostscommand") {
             let program = command.split_whitespace().next().unwrap_or_default();
             return Err(PortError::new(
                 PortErrorKind::Unsupported,
@@ -261,80 +327,72 @@ impl Settings {
                 ),
             ));
         }
-        let address = self.one("hostname").unwrap_or(name);
-        let user = self.one("user").ok_or_else(|| {
-            config(format!("the login user for '{name}' is not known: write USER@{name}, or set LOGNAME"))
-        })?;
-        let port = self.one("port").map_or(Ok(22), str::parse);
-        let port =
-            port.map_err(|e| config(format!("the port of '{name}' is not a number")).with_source(e))?;
-        let alias = self.one("hostkeyalias");
-        let tokens = self.tokens(address, user, alias);
-        let expand = |path: &str| expand(path, home, &tokens);
-        let mut host = SshHost::new(address, user, self.policy(home)?).port(port);
-        if let Some(alias) = alias {
-            host = host.known_as(alias);
-        }
-        host = match self.one("addressfamily") {
-            Some("inet") => host.address_family(AddressFamily::V4),
-            Some("inet6") => host.address_family(AddressFamily::V6),
-            _ => host,
-        };
-        if let Some(seconds) = self.one("connecttimeout").and_then(|t| t.parse().ok()).filter(|s| *s > 0) {
-            host = host.connect_timeout(Duration::from_secs(seconds));
-        }
-        for file in self.files("revokedhostkeys", home)? {
-            host = host.revoked_keys(file);
-        }
-        if self.one("pubkeyauthentication") == Some("no") || self.one("pubkeyauthentication") == Some("false")
-        {
-            return Ok(host);
-        }
+        Ok(())
+    }
+
+    /// Returns the login methods in the order of `ssh`: the agent, then the key files.
+    fn logins(&self, expand: &dyn Fn(&str) -> Result<PathBuf, PortError>) -> Result<Vec<Login>, PortError> {
         let identities: Vec<PathBuf> = self
-            .all("identityfile")
+            .values("identityfile")
             .iter()
-            .filter(|i| *i != "none")
-            .map(|i| expand(i))
+            .filter(|path| *path != "none")
+            .map(|path| expand(path))
             .collect::<Result<_, _>>()?;
-        let agent = self.agent(&expand)?;
+        let agent = self.agent(expand)?;
         // An IdentityFile with a public key selects the matching private key in the agent.
-        let in_agent = |identity: &Path| agent.is_some() && is_public(identity);
-        let files: Vec<&PathBuf> = identities.iter().filter(|i| i.is_file() && !in_agent(i)).collect();
+        let is_for_agent = |identity: &Path| agent.is_some() && is_public(identity);
+        let key_files: Vec<&PathBuf> =
+            identities.iter().filter(|path| path.is_file() && !is_for_agent(path)).collect();
         let certificates: Vec<PathBuf> =
-            self.all("certificatefile").iter().map(|c| expand(c)).collect::<Result<_, _>>()?;
-        if let Some(agent) = agent {
-            let named: Vec<PathBuf> = identities.iter().filter_map(|i| public_file(i)).collect();
-            let beside = identities.iter().map(|i| with_suffix(i, "-cert.pub")).filter(|path| path.is_file());
-            let agent = certificates.iter().cloned().chain(beside).fold(agent, Agent::certificate);
-            if self.one("identitiesonly") != Some("yes") {
-                host = host.login(named.into_iter().fold(agent, Agent::first));
-            } else if !named.is_empty() {
-                host = host.login(named.into_iter().fold(agent, Agent::only));
-            }
+            self.values("certificatefile").iter().map(|path| expand(path)).collect::<Result<_, _>>()?;
+
+        let mut logins = Vec::new();
+        if let Some(agent) = agent
+            && let Some(agent) = self.select_agent_keys(agent, &identities, &certificates)
+        {
+            logins.push(Login::Agent(agent));
         }
-        for identity in &files {
-            let beside = with_suffix(identity, "-cert.pub");
-            let certificate = certificates
+
+        for identity in &key_files {
+            let configured = certificates
                 .iter()
-                .find(|c| files.len() == 1 || belongs(c, identity))
-                .cloned()
-                .or_else(|| beside.is_file().then_some(beside));
-            let key = KeyFile::new(identity.as_path());
-            host = host.login(match certificate {
-                Some(certificate) => key.certificate(certificate),
-                None => key,
-            });
+                .find(|certificate| key_files.len() == 1 || is_certificate_for(certificate, identity));
+            let mut key = KeyFile::new(identity.as_path());
+            key.certificate = configured.cloned().or_else(|| certificate_beside(identity));
+            logins.push(Login::Key(key));
         }
-        Ok(host)
+        Ok(logins)
+    }
+
+    /// Sets which keys and certificates the agent offers. Returns `None` if IdentitiesOnly leaves it no key.
+    fn select_agent_keys(
+        &self,
+        mut agent: Agent,
+        identities: &[PathBuf],
+        certificates: &[PathBuf],
+    ) -> Option<Agent> {
+        let public_keys: Vec<PathBuf> = identities.iter().filter_map(|path| public_key_file(path)).collect();
+        agent.certificates.extend_from_slice(certificates);
+        agent.certificates.extend(identities.iter().filter_map(|path| certificate_beside(path)));
+
+        if self.value("identitiesonly") != Some("yes") {
+            agent.first.extend(public_keys);
+        } else if public_keys.is_empty() {
+            return None;
+        } else {
+            agent.only.extend(public_keys);
+        }
+        Some(agent)
     }
 
     /// Returns the values of the percent tokens for paths.
     fn tokens(&self, address: &str, user: &str, alias: Option<&str>) -> BTreeMap<char, String> {
-        let told = self.one("controlpath").unwrap_or_default().split(SEPARATOR).skip(1);
-        let told = TOKENS.into_iter().zip(told.map(str::to_owned));
+        let printed = self.value("controlpath").unwrap_or_default().split(SEPARATOR).skip(1);
+        let printed = TOKENS.into_iter().zip(printed.map(str::to_owned));
         // A release of `ssh` that does not know a token leaves it unexpanded. Skip those.
         let mut tokens: BTreeMap<char, String> =
-            told.filter(|(token, value)| *value != format!("%{token}")).collect();
+            printed.filter(|(token, value)| *value != format!("%{token}")).collect();
+
         tokens.extend([('h', address.to_owned()), ('r', user.to_owned())]);
         if let Some(alias) = alias.map(str::to_owned).or_else(|| tokens.get(&'n').cloned()) {
             tokens.insert('k', alias);
@@ -346,40 +404,46 @@ impl Settings {
     /// `~`.
     fn files(&self, keyword: &str, home: Option<&Path>) -> Result<Vec<PathBuf>, PortError> {
         let files =
-            self.all(keyword).iter().flat_map(|line| separate(line, &|path| Path::new(path).is_file()));
+            self.values(keyword).iter().flat_map(|line| separate(line, &|path| Path::new(path).is_file()));
         let path = |file: &str| split_home(file, home).map(|(home, rest)| (home + rest).into());
         files.filter(|file| *file != "none").map(path).collect()
     }
 
-    fn policy(&self, home: Option<&Path>) -> Result<HostKeyPolicy, PortError> {
-        let files = |keyword| self.files(keyword, home);
-        let (user, global) = (files("userknownhostsfile")?, files("globalknownhostsfile")?);
-        let also = |rest: &[PathBuf]| rest.iter().chain(&global).cloned().collect();
-        Ok(match (self.one("stricthostkeychecking"), user.split_first()) {
-            (Some("accept-new"), Some((file, rest))) => {
-                let hashed = self.one("hashknownhosts") == Some("yes");
-                HostKeyPolicy::AcceptNew { file: file.clone(), also: also(rest), hashed }
-            }
-            _ => HostKeyPolicy::Strict { files: also(&user) },
-        })
+    fn host_key_policy(&self, home: Option<&Path>) -> Result<HostKeyPolicy, PortError> {
+        let user_files = self.files("userknownhostsfile", home)?;
+        let global_files = self.files("globalknownhostsfile", home)?;
+
+        if self.value("stricthostkeychecking") == Some("accept-new")
+            && let Some((file, others)) = user_files.split_first()
+        {
+            return Ok(HostKeyPolicy::AcceptNew {
+                file: file.clone(),
+                also: [others, &global_files].concat(),
+                hashed: self.value("hashknownhosts") == Some("yes"),
+            });
+        }
+        Ok(HostKeyPolicy::Strict { files: [user_files, global_files].concat() })
     }
 
     fn agent(&self, expand: &dyn Fn(&str) -> Result<PathBuf, PortError>) -> Result<Option<Agent>, PortError> {
-        let socket = match self.one("identityagent") {
+        let socket = match self.value("identityagent") {
             Some("none") => return Ok(None),
             None | Some("SSH_AUTH_SOCK") => std::env::var_os("SSH_AUTH_SOCK").map(PathBuf::from),
             Some(variable) if variable.starts_with('$') => {
                 let name = variable.trim_start_matches('$').trim_matches(['{', '}']);
                 std::env::var_os(name).map(PathBuf::from)
             }
+            Some(path) if Path::new(path).exists() => Some(path.into()),
             // OpenSSH up to 8.3 leaves the tokens unexpanded here.
-            Some(path) => Some(match Path::new(path).exists() {
-                true => path.into(),
-                false => expand(path)?,
-            }),
+            Some(path) => Some(expand(path)?),
         };
         Ok(socket.map(Agent::at))
     }
+}
+
+fn certificate_beside(identity: &Path) -> Option<PathBuf> {
+    let path = with_suffix(identity, "-cert.pub");
+    path.is_file().then_some(path)
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
@@ -390,13 +454,13 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 
 /// Returns a file from which the identity's public key can be read: the identity itself, or the `.pub` next
 /// to it.
-fn public_file(identity: &Path) -> Option<PathBuf> {
+fn public_key_file(identity: &Path) -> Option<PathBuf> {
     [identity.to_owned(), with_suffix(identity, ".pub")].into_iter().find(|path| public_key(path).is_ok())
 }
 
 /// Returns `true` if the certificate is for the identity's key.
-fn belongs(certificate: &Path, identity: &Path) -> bool {
-    let key = public_file(identity).and_then(|path| public_key(&path).ok());
+fn is_certificate_for(certificate: &Path, identity: &Path) -> bool {
+    let key = public_key_file(identity).and_then(|path| public_key(&path).ok());
     key.is_some() && key == public_key(certificate).ok()
 }
 
@@ -422,9 +486,9 @@ mod tests {
 
     #[test]
     fn tilde_tokens_and_variables_in_paths_are_expanded() {
-        let told = "hostname h\ncontrolpath /\u{1f}c0\u{1f}1000\u{1f}box\u{1f}%l\u{1f}N\u{1f}22\u{1f}me";
+        let printed = "hostname h\ncontrolpath /\u{1f}c0\u{1f}1000\u{1f}box\u{1f}%l\u{1f}N\u{1f}22\u{1f}me";
         let expand = |path: &str, alias| {
-            let tokens = Settings::parse(told).tokens("h", "r", alias);
+            let tokens = Settings::parse(printed).tokens("h", "r", alias);
             expand(path, Some(Path::new("/home/u%")), &tokens).map(|p| p.display().to_string())
         };
         let good = |path| expand(path, None).unwrap();
@@ -445,8 +509,8 @@ mod tests {
         std::fs::create_dir(home.path().join(".ssh")).unwrap();
         let id = home.path().join(".ssh/id_ed25519");
         std::fs::write(&id, "").unwrap();
-        let host = |text, own| {
-            let text = defaults(&Target::parse(text).unwrap(), own);
+        let host = |text, current_user| {
+            let text = default_settings_text(&Target::parse(text).unwrap(), current_user);
             Settings::parse(&text).host("h", Some(home.path()))
         };
         let found = host("ops@db:2222", Some("me")).unwrap();
@@ -473,13 +537,12 @@ mod tests {
         {
             let files = "userknownhostsfile /a /b\nglobalknownhostsfile /c";
             let text = format!("stricthostkeychecking {word}\nhashknownhosts no\n{files}\n");
-            let policy = Settings::parse(&text).policy(None).unwrap();
+            let policy = Settings::parse(&text).host_key_policy(None).unwrap();
             let (a, rest) = ("/a".into(), ["/b", "/c"].map(PathBuf::from));
-            match new {
-                true => {
-                    assert_eq!(policy, HostKeyPolicy::AcceptNew { file: a, also: rest.into(), hashed: false })
-                }
-                false => assert_eq!(policy, HostKeyPolicy::Strict { files: [vec![a], rest.into()].concat() }),
+            if new {
+                assert_eq!(policy, HostKeyPolicy::AcceptNew { file: a, also: rest.into(), hashed: false });
+            } else {
+                assert_eq!(policy, HostKeyPolicy::Strict { files: [vec![a], rest.into()].concat() });
             }
         }
     }
