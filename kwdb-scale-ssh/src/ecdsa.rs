@@ -8,52 +8,62 @@ use russh::keys::ssh_key::encoding::{Decode, Encode};
 use russh::keys::ssh_key::private::KeypairData;
 use russh::keys::ssh_key::{Cipher, Kdf};
 
-const HEAD: &str = "-----BEGIN OPENSSH PRIVATE KEY-----";
-const TAIL: &str = "-----END OPENSSH PRIVATE KEY-----";
+const PEM_BEGIN: &str = "-----BEGIN OPENSSH PRIVATE KEY-----";
+const PEM_END: &str = "-----END OPENSSH PRIVATE KEY-----";
 const MAGIC: &[u8] = b"openssh-key-v1\0";
 /// The only curve whose scalars can be too short for `ssh-key`.
 const CURVE: &str = "ecdsa-sha2-nistp256";
-const WIDTH: usize = 32;
+const SCALAR_BYTES: usize = 32;
 
 /// Parses a key file that has a short scalar. Returns `None` for any other file, or if the passphrase is
 /// wrong or missing.
 pub(crate) fn with_short_number(text: &str, passphrase: Option<&str>) -> Option<PrivateKey> {
-    let (_, body) = text.split_once(HEAD)?;
-    let (body, _) = body.split_once(TAIL)?;
+    let (_, body) = text.split_once(PEM_BEGIN)?;
+    let (body, _) = body.split_once(PEM_END)?;
     let body: String = body.split_ascii_whitespace().collect();
     let file = Base64::decode_vec(&body).ok()?;
+
     let mut rest = file.strip_prefix(MAGIC)?;
     let cipher = Cipher::decode(&mut rest).ok()?;
     let kdf = Kdf::decode(&mut rest).ok()?;
-    let (1, _public) = (u32::decode(&mut rest).ok()?, Vec::<u8>::decode(&mut rest).ok()?) else {
+    let key_count = u32::decode(&mut rest).ok()?;
+    let _public = Vec::<u8>::decode(&mut rest).ok()?;
+    if key_count != 1 {
         return None;
-    };
+    }
+
     let mut private = Vec::<u8>::decode(&mut rest).ok()?;
     if cipher.is_some() {
         let (key, iv) = kdf.derive_key_and_iv(cipher, passphrase?).ok()?;
         // The remaining bytes are the authentication tag, if the cipher has one.
         cipher.decrypt(&key, &iv, &mut private, rest.try_into().ok()).ok()?;
     }
-    widened(&private)
+    parse_with_padded_scalar(&private)
 }
 
 /// Parses the private section of a key file and pads its scalar. The layout is: two equal check numbers,
 /// name, curve, point, scalar, comment, padding.
-fn widened(mut section: &[u8]) -> Option<PrivateKey> {
+fn parse_with_padded_scalar(mut section: &[u8]) -> Option<PrivateKey> {
     let section = &mut section;
-    if u32::decode(section).ok()? != u32::decode(section).ok()? || String::decode(section).ok()? != CURVE {
+    let check = u32::decode(section).ok()?;
+    let repeated_check = u32::decode(section).ok()?;
+    if check != repeated_check || String::decode(section).ok()? != CURVE {
         return None;
     }
+
     let (curve, point) = (String::decode(section).ok()?, Vec::<u8>::decode(section).ok()?);
     let (short, comment) = (Vec::<u8>::decode(section).ok()?, String::decode(section).ok()?);
-    let mut number = vec![0; WIDTH.checked_sub(short.len()).filter(|zeros| *zeros > 0)?];
-    number.extend(short);
-    let mut wide = Vec::new();
-    CURVE.encode(&mut wide).ok()?;
-    curve.encode(&mut wide).ok()?;
-    point.encode(&mut wide).ok()?;
-    number.encode(&mut wide).ok()?;
-    PrivateKey::new(KeypairData::decode(&mut wide.as_slice()).ok()?, comment).ok()
+
+    let missing_zeros = SCALAR_BYTES.checked_sub(short.len()).filter(|zeros| *zeros > 0)?;
+    let mut scalar = vec![0; missing_zeros];
+    scalar.extend(short);
+
+    let mut keypair = Vec::new();
+    CURVE.encode(&mut keypair).ok()?;
+    curve.encode(&mut keypair).ok()?;
+    point.encode(&mut keypair).ok()?;
+    scalar.encode(&mut keypair).ok()?;
+    PrivateKey::new(KeypairData::decode(&mut keypair.as_slice()).ok()?, comment).ok()
 }
 
 #[cfg(test)]
@@ -79,7 +89,9 @@ mod tests {
         let rng = &mut russh::keys::key::safe_rng();
         let other = PrivateKey::random(rng, russh::keys::Algorithm::Ed25519).unwrap();
         assert!(with_short_number(&pem(other), None).is_none());
-        for text in ["", HEAD, &format!("{HEAD}\n{TAIL}"), &SHORT.replace('A', "B"), &SHORT[..300]] {
+        for text in
+            ["", PEM_BEGIN, &format!("{PEM_BEGIN}\n{PEM_END}"), &SHORT.replace('A', "B"), &SHORT[..300]]
+        {
             assert!(with_short_number(text, None).is_none(), "{text}");
         }
     }

@@ -49,16 +49,14 @@ impl HostCheck {
             Some(name) => name.to_ascii_lowercase(),
             None => lookup_name(&host.address, host.port),
         };
-        let read = |name: &str| {
-            known_hosts::read(&host.host_keys.files(), name).map_err(|(file, e)| {
-                local_file(format!("the known_hosts file '{}' cannot be read", file.display()), e)
-            })
+
+        let mut known = read_known_hosts(host, &name)?;
+        let portless = if host.known_as.is_none() && host.port != 22 {
+            read_known_hosts(host, &lookup_name(&host.address, 22))?
+        } else {
+            Known::default()
         };
-        let mut known = read(&name)?;
-        let portless = match host.known_as.is_none() && host.port != 22 {
-            true => read(&lookup_name(&host.address, 22))?,
-            false => Known::default(),
-        };
+
         if let Some(place) = &known.unreadable {
             return Err(config(format!(
                 "{place} revokes a key of '{}' that cannot be parsed, so its valid keys are unknown: correct or \
@@ -67,16 +65,9 @@ impl HostCheck {
             )));
         }
         for file in &host.revoked {
-            let shown = || format!("the file of revoked host keys '{}'", file.display());
-            let bytes =
-                local::read(file).map_err(|e| local_file(format!("{} cannot be read", shown()), e))?;
-            known.revoke(file, &String::from_utf8_lossy(&bytes)).map_err(|line| {
-                config(format!(
-                    "line {line} of {} is neither a public key nor a certificate: list one per line",
-                    shown()
-                ))
-            })?;
+            add_revocations(&mut known, file)?;
         }
+
         Ok(Self { policy: host.host_keys.clone(), shown: host.shown(), name, principal, known, portless })
     }
 
@@ -99,7 +90,7 @@ impl HostCheck {
 
     pub(crate) fn check(&self, presented: &PublicKeyOrCertificate) -> Result<(), PortError> {
         if let Some(certificate) = presented.certificate()
-            && self.vouched_for(certificate)?
+            && self.is_signed_by_known_ca(certificate)?
         {
             return Ok(());
         }
@@ -110,34 +101,34 @@ impl HostCheck {
     fn check_key(&self, key: &KeyData) -> Result<(), PortError> {
         match (self.known.judge(key), &self.policy) {
             (Verdict::Revoked(place), _) => {
-                Err(self.refusal(key, &format!("which {place} revokes: {REVOKED}")))
+                Err(self.rejected_key_error(key, &format!("which {place} revokes: {REVOKED_ADVICE}")))
             }
-            (_, HostKeyPolicy::Pinned { fingerprints }) => {
-                let fingerprint = key.fingerprint(HashAlg::Sha256);
-                match fingerprints.iter().any(|pin| pin.parse().is_ok_and(|pin| fingerprint == pin)) {
-                    true => Ok(()),
-                    false => {
-                        Err(self.refusal(key, "which is not one of those pinned: if it is right, pin it"))
-                    }
-                }
+
+            (_, HostKeyPolicy::Pinned { fingerprints }) if is_pinned(key, fingerprints) => Ok(()),
+            (_, HostKeyPolicy::Pinned { .. }) => {
+                Err(self.rejected_key_error(key, "which is not one of those pinned: if it is right, pin it"))
             }
+
             (Verdict::Trusted, _) => Ok(()),
             // As in OpenSSH, trust a key that is listed for the host without a port.
             (Verdict::Unknown, _) if self.portless.judge(key) == Verdict::Trusted => Ok(()),
-            (Verdict::Changed(place), _) => Err(self.refusal(
+            (Verdict::Changed(place), _) => Err(self.rejected_key_error(
                 key,
                 &format!(
                     "but {place} has a different one: this may be a man-in-the-middle attack; if the key was \
                      changed on purpose, correct that line"
                 ),
             )),
-            (Verdict::Unknown, policy) if policy.discards_new_keys() => Err(self.refusal(key, NO_REAL_FILE)),
+
+            (Verdict::Unknown, policy) if policy.discards_new_keys() => {
+                Err(self.rejected_key_error(key, DEV_NULL_ADVICE))
+            }
             (Verdict::Unknown, HostKeyPolicy::AcceptNew { file, hashed, .. }) => {
-                self.record(file, *hashed, key)
+                self.record_new_key(file, *hashed, key)
             }
             (Verdict::Unknown, HostKeyPolicy::Strict { files }) => {
                 let files: Vec<String> = files.iter().map(|f| f.display().to_string()).collect();
-                Err(self.refusal(
+                Err(self.rejected_key_error(
                     key,
                     &format!(
                         "and '{}' is not in {}: compare the fingerprint with the host's and add the key",
@@ -151,25 +142,43 @@ impl HostCheck {
 
     /// Returns `true` if a known CA signed the certificate. Fails if such a certificate is invalid, or if its
     /// key or CA is revoked.
-    fn vouched_for(&self, certificate: &Certificate) -> Result<bool, PortError> {
+    fn is_signed_by_known_ca(&self, certificate: &Certificate) -> Result<bool, PortError> {
         let authority = certificate.signature_key();
         if let Some(place) = self.known.revoked(authority) {
-            return Err(self.refusal(
+            return Err(self.rejected_key_error(
                 authority,
-                &format!("as the CA of its certificate, which {place} revokes: {REVOKED}"),
+                &format!("as the CA of its certificate, which {place} revokes: {REVOKED_ADVICE}"),
             ));
         }
         if let Some(place) = self.known.revoked(certificate.public_key()) {
-            return Err(self.refusal(certificate.public_key(), &format!("which {place} revokes: {REVOKED}")));
+            return Err(self.rejected_key_error(
+                certificate.public_key(),
+                &format!("which {place} revokes: {REVOKED_ADVICE}"),
+            ));
         }
+
         if !self.known.is_authority(authority) {
             return Ok(false);
         }
+        let Some(fault) = self.certificate_fault(certificate) else { return Ok(true) };
+        Err(PortError::new(
+            PortErrorKind::Authentication,
+            format!(
+                "the certificate of '{}' {fault}; if this is the right host, issue a new one for it",
+                self.shown
+            ),
+        ))
+    }
+
+    /// Describes what makes a certificate invalid for this host, if anything.
+    fn certificate_fault(&self, certificate: &Certificate) -> Option<String> {
+        let authority = certificate.signature_key();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map(|d| d.as_secs()).unwrap_or_default();
         let principals = certificate.valid_principals();
         // Compare with the lower-case name exactly, as OpenSSH before 10.3 does. Later versions allow
         // patterns.
-        let named = principals.contains(&self.principal);
+        let names_this_host = principals.contains(&self.principal);
+
         let fault = if certificate.cert_type() != CertType::Host {
             "is not a host certificate".to_owned()
         } else if certificate.signature().algorithm() == (Algorithm::Rsa { hash: None }) {
@@ -180,33 +189,28 @@ impl HostCheck {
             "has an invalid signature".to_owned()
         } else if certificate.critical_options().iter().next().is_some() {
             "has a critical option, and none is known for hosts".to_owned()
-        } else if !named {
+        } else if !names_this_host {
             // This also rejects an empty list of principals, which OpenSSH before 10.3 accepts for any host.
             format!("is not for '{}' but for {principals:?}", self.principal)
         } else {
-            return Ok(true);
+            return None;
         };
-        Err(PortError::new(
-            PortErrorKind::Authentication,
-            format!(
-                "the certificate of '{}' {fault}; if this is the right host, issue a new one for it",
-                self.shown
-            ),
-        ))
+        Some(fault)
     }
 
-    fn record(&self, file: &Path, hashed: bool, key: &KeyData) -> Result<(), PortError> {
+    fn record_new_key(&self, file: &Path, hashed: bool, key: &KeyData) -> Result<(), PortError> {
         let line = known_hosts::line(&self.name, hashed, key)
-            .ok_or_else(|| self.refusal(key, "which cannot be written to a known_hosts file"))?;
-        append(file, &line).map_err(|e| {
+            .ok_or_else(|| self.rejected_key_error(key, "which cannot be written to a known_hosts file"))?;
+        append_line(file, &line).map_err(|e| {
             local_file(format!("the key of '{}' cannot be added to '{}'", self.shown, file.display()), e)
         })?;
+
         let fingerprint = key.fingerprint(HashAlg::Sha256);
         tracing::info!(host = self.shown, %fingerprint, file = %file.display(), "a new host key was accepted");
         Ok(())
     }
 
-    fn refusal(&self, key: &KeyData, why: &str) -> PortError {
+    fn rejected_key_error(&self, key: &KeyData, why: &str) -> PortError {
         let (algorithm, fingerprint) = (key.algorithm(), key.fingerprint(HashAlg::Sha256));
         PortError::new(
             PortErrorKind::Authentication,
@@ -215,16 +219,35 @@ impl HostCheck {
     }
 }
 
+fn read_known_hosts(host: &SshHost, name: &str) -> Result<Known, PortError> {
+    known_hosts::read(&host.host_keys.files(), name).map_err(|(file, e)| {
+        local_file(format!("the known_hosts file '{}' cannot be read", file.display()), e)
+    })
+}
+
+fn add_revocations(known: &mut Known, file: &Path) -> Result<(), PortError> {
+    let what = format!("the file of revoked host keys '{}'", file.display());
+    let bytes = local::read(file).map_err(|e| local_file(format!("{what} cannot be read"), e))?;
+    known.revoke(file, &String::from_utf8_lossy(&bytes)).map_err(|line| {
+        config(format!("line {line} of {what} is neither a public key nor a certificate: list one per line"))
+    })
+}
+
+fn is_pinned(key: &KeyData, pins: &[String]) -> bool {
+    let fingerprint = key.fingerprint(HashAlg::Sha256);
+    pins.iter().any(|pin| pin.parse().is_ok_and(|pin| fingerprint == pin))
+}
+
 /// Advice in the error for a revoked host key.
-const REVOKED: &str = "the host needs a new key before it can be used, unless that line is wrong";
+const REVOKED_ADVICE: &str = "the host needs a new key before it can be used, unless that line is wrong";
 
 /// Advice in the error for an unknown host key that could only be added to `/dev/null`.
-const NO_REAL_FILE: &str = "which is unknown, and the known_hosts file /dev/null cannot keep it: name a \
+const DEV_NULL_ADVICE: &str = "which is unknown, and the known_hosts file /dev/null cannot keep it: name a \
     real file instead (in the ssh_config, 'UserKnownHostsFile ~/.ssh/known_hosts'), compare the fingerprint \
     with the host's, and log in once with ssh to add the key";
 
 /// Appends a line and syncs the file. First adds a line break if the file does not end with one.
-fn append(file: &Path, line: &str) -> io::Result<()> {
+fn append_line(file: &Path, line: &str) -> io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt;
     let mut file = OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(file)?;
     let mut last = [b'\n'];
@@ -232,6 +255,7 @@ fn append(file: &Path, line: &str) -> io::Result<()> {
         file.seek(SeekFrom::End(-1))?;
         file.read_exact(&mut last)?;
     }
+
     let text = if last == [b'\n'] { line.to_owned() } else { format!("\n{line}") };
     file.write_all(text.as_bytes())?;
     file.sync_all()

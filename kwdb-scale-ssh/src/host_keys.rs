@@ -54,14 +54,7 @@ impl HostKeyPolicy {
             Self::Pinned { fingerprints } if fingerprints.is_empty() => {
                 Err(config("no host key fingerprint is given"))
             }
-            Self::Pinned { fingerprints } => fingerprints.iter().try_for_each(|text| {
-                match text.parse::<russh::keys::ssh_key::Fingerprint>() {
-                    Ok(fingerprint) if fingerprint.is_sha256() => Ok(()),
-                    _ => Err(config(format!(
-                        "'{text}' is not a host key fingerprint such as 'ssh-keygen -l' prints (SHA256:…)"
-                    ))),
-                }
-            }),
+            Self::Pinned { fingerprints } => fingerprints.iter().try_for_each(|text| check_fingerprint(text)),
             _ => Ok(()),
         }
     }
@@ -77,5 +70,14 @@ impl HostKeyPolicy {
             Self::AcceptNew { file, also, .. } => std::iter::once(file).chain(also).cloned().collect(),
             Self::Pinned { .. } => Vec::new(),
         }
+    }
+}
+
+fn check_fingerprint(text: &str) -> Result<(), PortError> {
+    match text.parse::<russh::keys::ssh_key::Fingerprint>() {
+        Ok(fingerprint) if fingerprint.is_sha256() => Ok(()),
+        _ => Err(config(format!(
+            "'{text}' is not a host key fingerprint such as 'ssh-keygen -l' prints (SHA256:…)"
+        ))),
     }
 }

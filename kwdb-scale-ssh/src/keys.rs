@@ -26,13 +26,13 @@ use crate::local;
 #[derive(Debug, Default)]
 pub(crate) struct Keys(
     /// Locked while a key is decrypted, so that other connections wait for the result.
-    Mutex<Vec<Opened>>,
+    Mutex<Vec<DecryptedKey>>,
 );
 
 pub(crate) type CertificateOf = Result<Option<Certificate>, PortError>;
 
 #[derive(Clone, Debug)]
-struct Opened {
+struct DecryptedKey {
     file: KeyFile,
     /// The content of the file, to detect changes.
     text: Secret,
@@ -42,57 +42,65 @@ struct Opened {
 impl Keys {
     /// Returns the key, and the result of loading its certificate if one is configured.
     pub(crate) async fn open(&self, file: &KeyFile) -> Result<(Arc<PrivateKey>, CertificateOf), PortError> {
-        let mut opened = self.0.lock().await;
-        let before = opened.iter().find(|o| o.file == *file).cloned();
+        let mut cache = self.0.lock().await;
+        let cached = cache.iter().find(|entry| entry.file == *file).cloned();
+
         let given = file.clone();
-        let (now, certificate) = blocking(move || {
-            let now = read_key(given, before)?;
-            let certificate = read_certificate(&now);
-            Ok((now, certificate))
+        let (current, certificate) = blocking(move || {
+            let current = read_key(given, cached)?;
+            let certificate = read_certificate(&current);
+            Ok((current, certificate))
         })
         .await?;
-        let key = Arc::clone(&now.key);
-        opened.retain(|o| o.file != *file);
-        opened.push(now);
+
+        let key = Arc::clone(&current.key);
+        cache.retain(|entry| entry.file != *file);
+        cache.push(current);
         Ok((key, certificate))
     }
 }
 
-/// Reads the file and decodes the key. Reuses `before` if the content is unchanged.
-fn read_key(file: KeyFile, before: Option<Opened>) -> Result<Opened, PortError> {
+/// Reads the file and decodes the key. Reuses `cached` if the content is unchanged.
+fn read_key(file: KeyFile, cached: Option<DecryptedKey>) -> Result<DecryptedKey, PortError> {
     let shown = file.path.display();
     let text = local::read_text(&file.path)
         .map(Secret::new)
         .map_err(|e| local_file(format!("the key file '{shown}' cannot be read"), e))?;
-    if let Some(before) = before.filter(|before| before.text == text) {
-        return Ok(before);
+    if let Some(cached) = cached.filter(|cached| cached.text == text) {
+        return Ok(cached);
     }
-    let passphrase = file.passphrase.as_ref();
-    let open = |e| with_short_number(text.expose(), passphrase.map(Secret::expose)).ok_or(e);
-    let key = russh::keys::decode_secret_key(text.expose(), passphrase.map(Secret::expose));
-    let key = key.or_else(open).map_err(|e| {
-        let cannot = |why: &str| config(format!("the key file '{shown}' cannot be used: {why}"));
-        match (&e, passphrase) {
-            (russh::keys::Error::KeyIsEncrypted, None) => cannot(&format!(
-                "it is encrypted: run ssh-add {}, or give its passphrase",
-                quote(&shown.to_string())
-            ))
-            .with_source(SshFault::Passphrase.caused_by(e)),
-            (_, Some(_)) => cannot("the passphrase is wrong, or it is not a private key: check both")
-                .with_source(SshFault::Passphrase.caused_by(e)),
-            (_, None) if public(text.expose()).is_some() => {
-                cannot("it is a public key: name the private key, or add that to an agent (ssh-add)")
-                    .with_source(e)
-            }
-            (_, None) => {
-                cannot("it is not a private key, or its type is unknown: name a private key").with_source(e)
-            }
-        }
-    })?;
-    Ok(Opened { key: Arc::new(key), text, file })
+
+    let passphrase = file.passphrase.as_ref().map(Secret::expose);
+    let key = russh::keys::decode_secret_key(text.expose(), passphrase)
+        .or_else(|e| with_short_number(text.expose(), passphrase).ok_or(e))
+        .map_err(|e| undecodable_key_error(&file, &text, e))?;
+    Ok(DecryptedKey { key: Arc::new(key), text, file })
 }
 
-fn read_certificate(opened: &Opened) -> CertificateOf {
+/// Explains why `text`, the content of `file`, gave no private key.
+fn undecodable_key_error(file: &KeyFile, text: &Secret, e: russh::keys::Error) -> PortError {
+    let shown = file.path.display();
+    let unusable = |why: &str| config(format!("the key file '{shown}' cannot be used: {why}"));
+
+    match (&e, &file.passphrase) {
+        (russh::keys::Error::KeyIsEncrypted, None) => unusable(&format!(
+            "it is encrypted: run ssh-add {}, or give its passphrase",
+            quote(&shown.to_string())
+        ))
+        .with_source(SshFault::Passphrase.caused_by(e)),
+        (_, Some(_)) => unusable("the passphrase is wrong, or it is not a private key: check both")
+            .with_source(SshFault::Passphrase.caused_by(e)),
+        (_, None) if parse_public_key(text.expose()).is_some() => {
+            unusable("it is a public key: name the private key, or add that to an agent (ssh-add)")
+                .with_source(e)
+        }
+        (_, None) => {
+            unusable("it is not a private key, or its type is unknown: name a private key").with_source(e)
+        }
+    }
+}
+
+fn read_certificate(opened: &DecryptedKey) -> CertificateOf {
     let key = &opened.key;
     let Some(path) = &opened.file.certificate else { return Ok(None) };
     let certificate = certificate(path)?;
@@ -118,7 +126,7 @@ pub(crate) fn public_key(path: &Path) -> Result<KeyData, PortError> {
         .map(Secret::new)
         .map_err(|e| local_file(format!("the public key '{shown}' cannot be read"), e))?;
     let text = text.expose();
-    public(text).or_else(|| public_of(text)).ok_or_else(|| {
+    parse_public_key(text).or_else(|| public_part_of_private_key(text)).ok_or_else(|| {
         config(format!(
             "'{shown}' is not an OpenSSH public key: name the .pub file, or make one with ssh-keygen -y"
         ))
@@ -127,17 +135,17 @@ pub(crate) fn public_key(path: &Path) -> Result<KeyData, PortError> {
 
 /// Returns `true` if the file holds a public key or a certificate instead of a private key.
 pub(crate) fn is_public(path: &Path) -> bool {
-    local::read_text(path).is_ok_and(|text| public(&text).is_some())
+    local::read_text(path).is_ok_and(|text| parse_public_key(&text).is_some())
 }
 
-fn public(text: &str) -> Option<KeyData> {
+fn parse_public_key(text: &str) -> Option<KeyData> {
     let line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'))?;
     let certified = || Certificate::from_openssh(line).ok().map(|c| c.public_key().clone());
     PublicKey::from_openssh(line).ok().map(KeyData::from).or_else(certified)
 }
 
 /// Extracts the public key from a private key. OpenSSH's format stores it unencrypted.
-fn public_of(text: &str) -> Option<KeyData> {
+fn public_part_of_private_key(text: &str) -> Option<KeyData> {
     let key = PrivateKey::from_openssh(text).ok();
     let key = key.or_else(|| russh::keys::decode_secret_key(text, None).ok());
     key.or_else(|| with_short_number(text, None)).map(|key| key.public_key().key_data().clone())

@@ -74,7 +74,7 @@ impl HostKey {
         }
     }
 
-    fn is_plain(&self, key: &KeyData) -> bool {
+    fn is_bare_key(&self, key: &KeyData) -> bool {
         !self.certificate && self.data == *key
     }
 }
@@ -110,7 +110,7 @@ impl Known {
         let file: Arc<Path> = file.into();
         for (index, line) in text.split('\n').enumerate() {
             let place = Place { file: Arc::clone(&file), line: index + 1 };
-            if let Some(fields) = Fields::of(line)
+            if let Some(fields) = LineFields::parse(line)
                 && matches(fields.hosts, name)
             {
                 match fields.key() {
@@ -148,12 +148,18 @@ impl Known {
         if let Some(place) = self.revoked(key) {
             return Verdict::Revoked(place.clone());
         }
-        let plain = || self.entries.iter().filter(|e| e.marker == Marker::None);
-        match (plain().any(|e| e.key.is_plain(key)), plain().next()) {
-            (true, _) => Verdict::Trusted,
-            (false, Some(other)) => Verdict::Changed(other.place.clone()),
-            (false, None) => Verdict::Unknown,
+        if self.unmarked_entries().any(|entry| entry.key.is_bare_key(key)) {
+            return Verdict::Trusted;
         }
+        match self.unmarked_entries().next() {
+            Some(other) => Verdict::Changed(other.place.clone()),
+            None => Verdict::Unknown,
+        }
+    }
+
+    /// Returns the entries that are neither a CA nor a revocation.
+    fn unmarked_entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(|entry| entry.marker == Marker::None)
     }
 
     /// Returns the line that revokes `key` or a certificate for it.
@@ -172,7 +178,7 @@ impl Known {
 
     /// Returns the types of the host's plain keys, so that the server can be asked for those first.
     pub(crate) fn algorithms(&self) -> impl Iterator<Item = Algorithm> {
-        let plain = self.entries.iter().filter(|e| e.marker == Marker::None && !e.key.certificate);
+        let plain = self.unmarked_entries().filter(|e| !e.key.certificate);
         plain.map(|e| e.key.data.algorithm())
     }
 }
@@ -186,12 +192,12 @@ pub(crate) fn lookup_name(host: &str, port: u16) -> String {
 /// Formats a known_hosts line as OpenSSH does. `hashed` corresponds to `HashKnownHosts yes`.
 pub(crate) fn line(name: &str, hashed: bool, key: &KeyData) -> Option<String> {
     let key = PublicKey::new(key.clone(), "").to_openssh().ok()?;
-    let name = if hashed { hash(name)? } else { name.to_owned() };
+    let name = if hashed { hash_host_name(name)? } else { name.to_owned() };
     Some(format!("{name} {}\n", key.trim_end()))
 }
 
 /// Hashes a host name into the form `|1|salt|hash`.
-fn hash(name: &str) -> Option<String> {
+fn hash_host_name(name: &str) -> Option<String> {
     // The salt only has to differ between lines, so the randomly seeded hashers of the standard library are
     // enough.
     let words = (0..3).flat_map(|_| RandomState::new().build_hasher().finish().to_be_bytes());
@@ -213,30 +219,20 @@ pub(crate) fn read(files: &[PathBuf], name: &str) -> Result<Known, (PathBuf, std
     Ok(known)
 }
 
-struct Fields<'a> {
+struct LineFields<'a> {
     marker: Marker,
     hosts: &'a str,
     rest: &'a str,
 }
 
-impl<'a> Fields<'a> {
-    fn of(line: &'a str) -> Option<Self> {
+impl<'a> LineFields<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
         let line = line.trim_end_matches('\r').trim_start_matches(BLANKS);
         if line.is_empty() || line.starts_with('#') {
             return None;
         }
-        let (marker, line) = match line.starts_with('@') {
-            false => (Marker::None, line),
-            true => {
-                let (word, rest) = line.split_once(BLANKS)?;
-                let marker = match word {
-                    "@cert-authority" => Marker::CertAuthority,
-                    "@revoked" => Marker::Revoked,
-                    _ => return None,
-                };
-                (marker, rest.trim_start_matches(BLANKS))
-            }
-        };
+
+        let (marker, line) = split_marker(line)?;
         let (hosts, rest) = line.split_once(BLANKS).unwrap_or((line, ""));
         (!hosts.is_empty()).then_some(Self { marker, hosts, rest })
     }
@@ -250,16 +246,38 @@ impl<'a> Fields<'a> {
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
-fn matches(hosts: &str, name: &str) -> bool {
-    if hosts.starts_with('|') {
-        return match hosts.parse() {
-            Ok(HostPatterns::HashedName { salt, hash }) if salt.len() == HASH_BYTES => {
-                Hmac::<Sha1>::new_from_slice(&salt)
-                    .is_ok_and(|mac| mac.chain_update(name).verify_slice(&hash).is_ok())
-            }
-            _ => false,
-        };
+/// Splits off a line's leading `@marker`, if it has one. Returns `None` for an unknown marker.
+fn split_marker(line: &str) -> Option<(Marker, &str)> {
+    if !line.starts_with('@') {
+        return Some((Marker::None, line));
     }
+
+    let (word, rest) = line.split_once(BLANKS)?;
+    let marker = match word {
+        "@cert-authority" => Marker::CertAuthority,
+        "@revoked" => Marker::Revoked,
+        _ => return None,
+    };
+    Some((marker, rest.trim_start_matches(BLANKS)))
+}
+
+/// Returns `true` if the hosts field of a line applies to `name`.
+fn matches(hosts: &str, name: &str) -> bool {
+    if hosts.starts_with('|') { matches_hash(hosts, name) } else { matches_patterns(hosts, name) }
+}
+
+fn matches_hash(hosts: &str, name: &str) -> bool {
+    match hosts.parse() {
+        Ok(HostPatterns::HashedName { salt, hash }) if salt.len() == HASH_BYTES => {
+            Hmac::<Sha1>::new_from_slice(&salt)
+                .is_ok_and(|mac| mac.chain_update(name).verify_slice(&hash).is_ok())
+        }
+        _ => false,
+    }
+}
+
+/// Returns `true` if one of the comma-separated patterns matches `name`, and no negated one does.
+fn matches_patterns(hosts: &str, name: &str) -> bool {
     let mut found = false;
     for pattern in hosts.split(',') {
         let (negated, pattern) = match pattern.strip_prefix('!') {
@@ -280,10 +298,9 @@ fn matches(hosts: &str, name: &str) -> bool {
 }
 
 /// Matches `text` against a pattern in which `*` is any number of bytes and `?` is one byte.
-fn glob(pattern: &[u8], text: &[u8]) -> bool {
+fn glob(mut pattern: &[u8], mut text: &[u8]) -> bool {
     // On a mismatch, backtrack only to the last `*` and let it match one more byte. This is quadratic at
     // worst.
-    let (mut pattern, mut text) = (pattern, text);
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
         match (pattern.split_first(), text.split_first()) {
@@ -291,15 +308,19 @@ fn glob(pattern: &[u8], text: &[u8]) -> bool {
                 retry = Some((rest, text));
                 pattern = rest;
             }
-            (Some((p, rest)), Some((t, left))) if *p == b'?' || p == t => (pattern, text) = (rest, left),
+            (Some((wanted, pattern_rest)), Some((found, text_rest)))
+                if *wanted == b'?' || wanted == found =>
+            {
+                pattern = pattern_rest;
+                text = text_rest;
+            }
             (None, None) => return true,
-            _ => match retry.and_then(|(p, t)| Some((p, t.split_first()?.1))) {
-                Some(next) => {
-                    retry = Some(next);
-                    (pattern, text) = next;
-                }
-                None => return false,
-            },
+            _ => {
+                let Some((after_star, [_, text_rest @ ..])) = retry else { return false };
+                retry = Some((after_star, text_rest));
+                pattern = after_star;
+                text = text_rest;
+            }
         }
     }
 }

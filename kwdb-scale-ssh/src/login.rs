@@ -22,17 +22,17 @@ use crate::keys::{CertificateOf, KeySigner, Keys, certificate, public_key};
 
 /// Maximum number of rounds in a keyboard-interactive login. A server may need several: password, code, new
 /// password.
-const MOST_ROUNDS: usize = 10;
+const MAX_ROUNDS: usize = 10;
 /// Maximum number of answered prompts, and of unanswered ones, that an error lists.
-const MOST_PROMPTS: usize = 4;
+const MAX_LISTED_PROMPTS: usize = 4;
 const LONGEST_PROMPT: usize = 60;
 /// Maximum number of consecutive logins that a server may require (`AuthenticationMethods`).
-const MOST_STAGES: usize = 8;
+const MAX_STAGES: usize = 8;
 /// Time without a reply to a password after which we suspect that the server wants it changed.
 const PASSWORD_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for the connection's task to finish after a disconnect. No network is involved.
-const ENDING: Duration = Duration::from_secs(1);
+const TASK_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Logs in. If this fails, nothing was done on the host.
 pub(crate) async fn log_in(
@@ -49,36 +49,39 @@ pub(crate) async fn log_in(
         time_limit,
         offered: None,
         accepted: Vec::new(),
-        tried: Vec::new(),
-        used: Vec::new(),
-        declined: Vec::new(),
-        refused: Vec::new(),
+        rejected: Vec::new(),
+        accepted_keys: Vec::new(),
+        rejected_keys: Vec::new(),
+        rejected_certificates: Vec::new(),
         unusable: None,
     };
+
+    // Each method counts as usable until it proves otherwise.
     let mut methods: Vec<_> = host.logins.iter().map(|method| (method, true)).collect();
-    for _ in 0..MOST_STAGES {
-        match login.stage(&mut methods, keys).await? {
-            Step::Done => return Ok(()),
+    for _ in 0..MAX_STAGES {
+        match login.run_stage(&mut methods, keys).await? {
+            Outcome::LoggedIn => return Ok(()),
             // The next stage may accept a method that the server did not offer or accept before.
-            Step::Further => {}
-            Step::Declined | Step::Unusable => break,
+            Outcome::NeedsAnother => {}
+            Outcome::Declined | Outcome::Unusable => break,
         }
     }
+
     match login.unusable.take() {
         // Nothing reached the server, so the unusable key or agent is the cause.
-        Some(error) if login.tried.is_empty() && login.accepted.is_empty() => Err(error),
-        Some(error) => Err(login.refused("").with_source(error)),
-        None => Err(login.refused("")),
+        Some(error) if login.rejected.is_empty() && login.accepted.is_empty() => Err(error),
+        Some(error) => Err(login.rejection_error("").with_source(error)),
+        None => Err(login.rejection_error("")),
     }
 }
 
 /// The result of trying one login method.
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum Outcome {
     /// Logged in.
-    Done,
+    LoggedIn,
     /// The server accepted it, but requires another login.
-    Further,
+    NeedsAnother,
     /// The server rejected it, or does not currently offer the method.
     Declined,
     /// The key or agent cannot be used on this machine.
@@ -96,14 +99,14 @@ struct Attempts<'a> {
     /// Descriptions of the logins that partially succeeded, for the error message.
     accepted: Vec<String>,
     /// Descriptions of the logins rejected in the current stage, for the error message.
-    tried: Vec<String>,
+    rejected: Vec<String>,
     /// Keys that the server accepted. It accepts no key twice.
-    used: Vec<KeyData>,
+    accepted_keys: Vec<KeyData>,
     /// Keys rejected in the current stage. Offering one again would waste one of the server's limited
     /// attempts.
-    declined: Vec<KeyData>,
+    rejected_keys: Vec<KeyData>,
     /// Certificates rejected in the current stage.
-    refused: Vec<Certificate>,
+    rejected_certificates: Vec<Certificate>,
     /// The error of the first key or agent that could not be used. Another may still succeed.
     unusable: Option<PortError>,
 }
@@ -111,65 +114,70 @@ struct Attempts<'a> {
 impl Attempts<'_> {
     /// Tries each login method until the server accepts one. Clears the flag of a method that turns out to be
     /// unusable.
-    async fn stage(&mut self, methods: &mut [(&Login, bool)], keys: &Keys) -> Result<Step, PortError> {
+    async fn run_stage(&mut self, methods: &mut [(&Login, bool)], keys: &Keys) -> Result<Outcome, PortError> {
         for (method, usable) in methods.iter_mut().filter(|(_, usable)| *usable) {
-            let step = match method {
-                Login::Key(file) if self.offers(MethodKind::PublicKey) => match keys.open(file).await {
-                    Ok((key, certificate)) => self.key(file, key, certificate).await?,
-                    Err(error) => self.cannot_use(error),
-                },
-                Login::Agent(agent) if self.offers(MethodKind::PublicKey) => {
-                    match identities(agent, self.time_limit / 3).await {
-                        Ok((signer, identities)) => self.agent(signer, identities).await?,
-                        Err(error) => self.cannot_use(error),
-                    }
-                }
-                Login::Password(password) if self.offers(MethodKind::Password) => {
-                    self.password(password).await?
-                }
-                Login::KeyboardInteractive(answers) if self.offers(MethodKind::KeyboardInteractive) => {
-                    self.dialogue(answers).await?
-                }
-                // The server does not offer that method.
-                _ => Step::Declined,
-            };
-            match step {
-                Step::Done | Step::Further => return Ok(step),
-                Step::Declined => {}
-                Step::Unusable => *usable = false,
+            let outcome = self.try_method(method, keys).await?;
+            match outcome {
+                Outcome::LoggedIn | Outcome::NeedsAnother => return Ok(outcome),
+                Outcome::Declined => {}
+                Outcome::Unusable => *usable = false,
             }
         }
-        Ok(Step::Declined)
+        Ok(Outcome::Declined)
     }
 
-    fn refused(&self, more: &str) -> PortError {
-        let tried = match self.tried.is_empty() {
-            true => "none of the given login methods applies".to_owned(),
-            false => format!("it did not accept {}", self.tried.join(", nor ")),
+    async fn try_method(&mut self, method: &Login, keys: &Keys) -> Result<Outcome, PortError> {
+        let outcome = match method {
+            Login::Key(file) if self.offers(MethodKind::PublicKey) => match keys.open(file).await {
+                Ok((key, certificate)) => self.try_key_file(file, key, certificate).await?,
+                Err(error) => self.record_unusable(error),
+            },
+            Login::Agent(agent) if self.offers(MethodKind::PublicKey) => {
+                match connect_agent(agent, self.time_limit / 3).await {
+                    Ok((signer, identities)) => self.try_agent(signer, identities).await?,
+                    Err(error) => self.record_unusable(error),
+                }
+            }
+            Login::Password(password) if self.offers(MethodKind::Password) => {
+                self.try_password(password).await?
+            }
+            Login::KeyboardInteractive(answers) if self.offers(MethodKind::KeyboardInteractive) => {
+                self.try_keyboard_interactive(answers).await?
+            }
+            // The server does not offer that method.
+            _ => Outcome::Declined,
         };
-        let (tried, cure) = match self.accepted.is_empty() {
-            true => (tried, self.credentials_advice()),
-            false => (
-                format!(
-                    "it accepted {}, and requires a further login: {tried}",
-                    self.accepted.join(", then ")
-                ),
-                "configure that login method too".to_owned(),
-            ),
+        Ok(outcome)
+    }
+
+    /// Builds the error for a rejected login: what was tried, what the server offers, `more`, and advice.
+    fn rejection_error(&self, more: &str) -> PortError {
+        let mut reason = if self.rejected.is_empty() {
+            "none of the given login methods applies".to_owned()
+        } else {
+            format!("it did not accept {}", self.rejected.join(", nor "))
         };
+        if !self.accepted.is_empty() {
+            let accepted = self.accepted.join(", then ");
+            reason = format!("it accepted {accepted}, and requires a further login: {reason}");
+        }
+
         let offered: Vec<String> = self.offered.iter().flat_map(|set| set.iter()).map(String::from).collect();
-        let offered = match offered.is_empty() {
-            true => String::new(),
-            false => format!("; it offers {}", offered.join(", ")),
+        if !offered.is_empty() {
+            reason += &format!("; it offers {}", offered.join(", "));
+        }
+
+        let advice = if self.accepted.is_empty() {
+            self.credentials_advice()
+        } else {
+            "configure that login method too".to_owned()
         };
-        PortError::new(
-            PortErrorKind::Authentication,
-            format!(
-                "'{}' rejected the login of '{}': {tried}{offered}{more}; {cure}",
-                self.host.shown(),
-                self.host.user
-            ),
-        )
+        let message = format!(
+            "'{}' rejected the login of '{}': {reason}{more}; {advice}",
+            self.host.shown(),
+            self.host.user
+        );
+        PortError::new(PortErrorKind::Authentication, message)
     }
 
     /// Says what to do if the server accepted none of the logins.
@@ -194,10 +202,10 @@ impl Attempts<'_> {
         }
     }
 
-    fn cannot_use(&mut self, error: PortError) -> Step {
+    fn record_unusable(&mut self, error: PortError) -> Outcome {
         tracing::debug!(error = error.chain(), "a login method cannot be used");
         self.unusable.get_or_insert(error);
-        Step::Unusable
+        Outcome::Unusable
     }
 
     fn offers(&self, method: MethodKind) -> bool {
@@ -205,109 +213,109 @@ impl Attempts<'_> {
     }
 
     /// Returns `true` if the key was already accepted, or was rejected in this stage.
-    fn had(&self, key: &KeyData) -> bool {
-        self.used.contains(key) || self.declined.contains(key)
+    fn has_offered_key(&self, key: &KeyData) -> bool {
+        self.accepted_keys.contains(key) || self.rejected_keys.contains(key)
     }
 
     /// Records the server's reply to the login attempt that `what` describes.
-    async fn take(
+    async fn record_reply(
         &mut self,
         what: impl Into<String>,
         result: Result<AuthResult, russh::Error>,
-    ) -> Result<Step, PortError> {
+    ) -> Result<Outcome, PortError> {
         match result {
-            Ok(AuthResult::Success) => return Ok(Step::Done),
+            Ok(AuthResult::Success) => Ok(Outcome::LoggedIn),
+            // russh reports a disconnect as a failure with no remaining methods.
+            _ if self.handle.is_closed() => Err(self.disconnect_error(what.into()).await),
             Ok(AuthResult::Failure { remaining_methods, partial_success }) => {
-                // russh reports a disconnect as a failure with no remaining methods.
-                if !self.handle.is_closed() {
-                    self.offered = Some(remaining_methods);
-                    if !partial_success {
-                        self.tried.push(what.into());
-                        return Ok(Step::Declined);
-                    }
-                    // A new stage begins, in which the server may accept what it rejected before.
-                    self.declined.clear();
-                    self.refused.clear();
-                    self.tried.clear();
-                    self.accepted.push(what.into());
-                    return Ok(Step::Further);
+                self.offered = Some(remaining_methods);
+                if !partial_success {
+                    self.rejected.push(what.into());
+                    return Ok(Outcome::Declined);
                 }
+
+                // A new stage begins, in which the server may accept what it rejected before.
+                self.rejected_keys.clear();
+                self.rejected_certificates.clear();
+                self.rejected.clear();
+                self.accepted.push(what.into());
+                Ok(Outcome::NeedsAnother)
             }
-            Err(e) if !self.handle.is_closed() => {
-                return Err(
-                    unreachable(format!("the login to '{}' failed", self.host.shown())).with_source(e)
-                );
-            }
-            Err(_) => {}
+            Err(e) => Err(unreachable(format!("the login to '{}' failed", self.host.shown())).with_source(e)),
         }
-        let told = self.told().await;
+    }
+
+    /// Builds the error for a connection that closed during the attempt that `what` describes.
+    async fn disconnect_error(&mut self, what: String) -> PortError {
+        let reason = self.disconnect_reason().await;
+        if self.offered.is_none() && reason.is_none() {
+            return unreachable(format!("'{}' closed the connection during the login", self.host.shown()));
+        }
+
         // After the last allowed attempt, sshd does not reply but disconnects with a reason.
-        if self.offered.is_none() && told.is_none() {
-            let message = format!("'{}' closed the connection during the login", self.host.shown());
-            return Err(unreachable(message));
-        }
-        self.tried.push(what.into());
-        let told = told.map(|words| format!(", '{words}'")).unwrap_or_default();
-        Err(self.refused(&format!(
-            "; it closed the connection{told} (too many attempts, MaxAuthTries in its sshd_config, or none allowed)"
-        )))
+        self.rejected.push(what);
+        let reason = reason.map(|reason| format!(", '{reason}'")).unwrap_or_default();
+        self.rejection_error(&format!(
+            "; it closed the connection{reason} (too many attempts, MaxAuthTries in its sshd_config, or none \
+             allowed)"
+        ))
     }
 
     /// Returns the reason that the server gave for disconnecting, if any.
-    async fn told(&mut self) -> Option<String> {
+    async fn disconnect_reason(&mut self) -> Option<String> {
         // The reason is stored before the connection's task ends, so wait for the task.
-        let _ = timeout(ENDING, &mut *self.handle).await;
+        let _ = timeout(TASK_END_TIMEOUT, &mut *self.handle).await;
         match self.lost.lock().ok()?.clone()? {
-            Loss::Disconnected(words) => Some(words),
+            Loss::Disconnected(reason) => Some(reason),
             Loss::Broke(_) => None,
         }
     }
 
-    /// Like [`Self::take`], and remembers the key so that it is not offered again.
-    async fn take_key(
+    /// Like [`Self::record_reply`], and remembers the key so that it is not offered again.
+    async fn record_key_reply(
         &mut self,
         what: impl Into<String>,
         key: KeyData,
         result: Result<AuthResult, russh::Error>,
-    ) -> Result<Step, PortError> {
-        let step = self.take(what, result).await?;
-        match step {
-            Step::Further => self.used.push(key),
-            Step::Declined => self.declined.push(key),
-            Step::Done | Step::Unusable => {}
+    ) -> Result<Outcome, PortError> {
+        let outcome = self.record_reply(what, result).await?;
+        match outcome {
+            Outcome::NeedsAnother => self.accepted_keys.push(key),
+            Outcome::Declined => self.rejected_keys.push(key),
+            Outcome::LoggedIn | Outcome::Unusable => {}
         }
-        Ok(step)
+        Ok(outcome)
     }
 
-    /// Like [`Self::take`], and remembers the certificate. If it is rejected, its bare key may still be
+    /// Like [`Self::record_reply`], and remembers the certificate. If it is rejected, its bare key may still be
     /// tried.
-    async fn take_certificate(
+    async fn record_certificate_reply(
         &mut self,
         what: impl Into<String>,
         certificate: Certificate,
         result: Result<AuthResult, russh::Error>,
-    ) -> Result<Step, PortError> {
-        let step = self.take(what, result).await?;
-        match step {
-            Step::Further => self.used.push(certificate.public_key().clone()),
-            Step::Declined => self.refused.push(certificate),
-            Step::Done | Step::Unusable => {}
+    ) -> Result<Outcome, PortError> {
+        let outcome = self.record_reply(what, result).await?;
+        match outcome {
+            Outcome::NeedsAnother => self.accepted_keys.push(certificate.public_key().clone()),
+            Outcome::Declined => self.rejected_certificates.push(certificate),
+            Outcome::LoggedIn | Outcome::Unusable => {}
         }
-        Ok(step)
+        Ok(outcome)
     }
 
-    async fn password(&mut self, password: &Secret) -> Result<Step, PortError> {
+    async fn try_password(&mut self, password: &Secret) -> Result<Outcome, PortError> {
         let asked = self.handle.authenticate_password(&self.host.user, password.expose());
         match timeout(PASSWORD_REPLY_TIMEOUT, asked).await {
-            Ok(result) => self.take("the password", result).await,
-            Err(_) => self.unanswered().await,
+            Ok(result) => self.record_reply("the password", result).await,
+            Err(_) => self.handle_unanswered_password().await,
         }
     }
 
     /// Handles a password that got no reply. russh silently drops a server's request to change the password
     /// (SSH_MSG_USERAUTH_PASSWD_CHANGEREQ). Such a server does reply to the next request, so a `none` request
     /// ends the wait. A server that is merely slow replies to the password first.
-    async fn unanswered(&mut self) -> Result<Step, PortError> {
+    async fn handle_unanswered_password(&mut self) -> Result<Outcome, PortError> {
         let result = self.handle.authenticate_none(&self.host.user).await;
         let (shown, user) = (self.host.shown(), &self.host.user);
         match result {
@@ -323,74 +331,57 @@ impl Attempts<'_> {
                      must be changed by logging in with ssh"
                 ),
             )),
-            result => self.take("the password", result).await,
+            result => self.record_reply("the password", result).await,
         }
     }
 
-    async fn dialogue(&mut self, answers: &[Answer]) -> Result<Step, PortError> {
+    async fn try_keyboard_interactive(&mut self, answers: &[Answer]) -> Result<Outcome, PortError> {
         let mut reply = self.handle.authenticate_keyboard_interactive_start(&self.host.user, None).await;
-        // The first few prompts with and without an answer, for the error message.
-        let (mut asked, mut unknown) = (Vec::new(), Vec::new());
-        for _ in 0..MOST_ROUNDS {
-            let responses = match reply {
-                Ok(Reply::InfoRequest { ref prompts, .. }) => {
-                    let mut responses = Vec::new();
-                    for prompt in prompts {
-                        let answer = answers.iter().find(|a| prompt.prompt.contains(&a.prompt));
-                        let list = if answer.is_some() { &mut asked } else { &mut unknown };
-                        if list.len() < MOST_PROMPTS {
-                            list.push(format!("'{}'", plain(&prompt.prompt, LONGEST_PROMPT)));
-                        }
-                        // An empty response ends the dialogue cleanly, so the next method can use this
-                        // connection.
-                        responses.push(answer.map(|a| a.secret.expose().to_owned()).unwrap_or_default());
-                    }
-                    responses
+        let mut dialogue = Dialogue::default();
+
+        for _ in 0..MAX_ROUNDS {
+            let result = match reply {
+                Ok(Reply::InfoRequest { prompts, .. }) => {
+                    let responses =
+                        prompts.iter().map(|prompt| dialogue.respond(&prompt.prompt, answers)).collect();
+                    reply = self.handle.authenticate_keyboard_interactive_respond(responses).await;
+                    continue;
                 }
-                result => {
-                    let result = match result {
-                        Ok(Reply::Failure { remaining_methods, partial_success }) => {
-                            Ok(AuthResult::Failure { remaining_methods, partial_success })
-                        }
-                        Ok(_) => Ok(AuthResult::Success),
-                        Err(e) => Err(e),
-                    };
-                    let mut what = "the answers".to_owned();
-                    if !asked.is_empty() {
-                        what += &format!(" to {}", asked.join(", "));
-                    }
-                    if !unknown.is_empty() {
-                        what += &format!(" (none is given to {})", unknown.join(", "));
-                    }
-                    return self.take(what, result).await;
+                Ok(Reply::Success) => Ok(AuthResult::Success),
+                Ok(Reply::Failure { remaining_methods, partial_success }) => {
+                    Ok(AuthResult::Failure { remaining_methods, partial_success })
                 }
+                Err(e) => Err(e),
             };
-            reply = self.handle.authenticate_keyboard_interactive_respond(responses).await;
+            return self.record_reply(dialogue.describe(), result).await;
         }
+
         Err(PortError::new(
             PortErrorKind::Authentication,
             format!(
-                "'{}' asked more than {MOST_ROUNDS} times in one login: use another login method",
+                "'{}' asked more than {MAX_ROUNDS} times in one login: use another login method",
                 self.host.shown()
             ),
         ))
     }
 
-    async fn key(
+    /// Offers the key with its certificate, if it has one, and then without.
+    async fn try_key_file(
         &mut self,
         file: &KeyFile,
         key: Arc<PrivateKey>,
         certificate: CertificateOf,
-    ) -> Result<Step, PortError> {
+    ) -> Result<Outcome, PortError> {
         let mut shown = format!("the key '{}'", file.path.display());
         let public = key.public_key().key_data().clone();
-        if self.used.contains(&public) {
-            return Ok(Step::Declined);
+        if self.accepted_keys.contains(&public) {
+            return Ok(Outcome::Declined);
         }
+
         let user = &self.host.user;
-        let hash = self.hash_for(&key.algorithm()).await?;
+        let hash = self.signature_hash_for(&key.algorithm()).await?;
         match certificate {
-            Ok(Some(certificate)) if !self.refused.contains(&certificate) => {
+            Ok(Some(certificate)) if !self.rejected_certificates.contains(&certificate) => {
                 let mut signer = KeySigner(Arc::clone(&key));
                 let given = certificate.clone();
                 let result = self.handle.authenticate_certificate_with(user, given, hash, &mut signer).await;
@@ -398,25 +389,27 @@ impl Attempts<'_> {
                     AgentAuthError::Send(_) => russh::Error::SendError,
                     AgentAuthError::Key(e) => e.into(),
                 });
+
                 let what = format!("{shown} with its certificate");
-                let step = self.take_certificate(what, certificate, result).await?;
-                if !matches!(step, Step::Declined) {
-                    return Ok(step);
+                let outcome = self.record_certificate_reply(what, certificate, result).await?;
+                if !matches!(outcome, Outcome::Declined) {
+                    return Ok(outcome);
                 }
             }
             Ok(_) => {}
             // The key may still be accepted without the certificate.
             Err(error) => shown = format!("{shown} without its certificate ({})", error.chain()),
         }
-        if self.had(&public) {
-            return Ok(Step::Declined);
+
+        if self.has_offered_key(&public) {
+            return Ok(Outcome::Declined);
         }
         let result = self.handle.authenticate_publickey(user, PrivateKeyWithHashAlg::new(key, hash)).await;
-        self.take_key(shown, public, result).await
+        self.record_key_reply(shown, public, result).await
     }
 
     /// Selects the signature hash for an RSA key. Fails if the server supports only SHA-1.
-    async fn hash_for(&self, algorithm: &Algorithm) -> Result<Option<HashAlg>, PortError> {
+    async fn signature_hash_for(&self, algorithm: &Algorithm) -> Result<Option<HashAlg>, PortError> {
         if !matches!(algorithm, Algorithm::Rsa { .. }) {
             return Ok(None);
         }
@@ -431,67 +424,121 @@ impl Attempts<'_> {
         }
     }
 
-    async fn agent(
+    /// Offers the agent's identities in turn, until the server accepts one.
+    async fn try_agent(
         &mut self,
         mut signer: AgentSigner,
         identities: Vec<AgentIdentity>,
-    ) -> Result<Step, PortError> {
+    ) -> Result<Outcome, PortError> {
         signer.time_limit = self.time_limit / 2;
         for identity in &identities {
             if !self.offers(MethodKind::PublicKey) {
                 break;
             }
-            // A certificate is worth offering even if its bare key was rejected.
-            let had = match identity {
-                AgentIdentity::PublicKey { key, .. } => self.had(key.key_data()),
-                AgentIdentity::Certificate { certificate, .. } => {
-                    self.used.contains(certificate.public_key()) || self.refused.contains(certificate)
-                }
-            };
-            if had {
+            if self.has_offered_identity(identity) {
                 continue;
             }
+
             let what = format!("the agent's key {}", identity.public_key().fingerprint(HashAlg::Sha256));
-            let hash = self.hash_for(&identity.public_key().algorithm()).await?;
-            let user = &self.host.user;
-            let result = match identity {
-                AgentIdentity::PublicKey { key, .. } => {
-                    self.handle.authenticate_publickey_with(user, key.clone(), hash, &mut signer).await
-                }
-                AgentIdentity::Certificate { certificate, .. } => {
-                    self.handle
-                        .authenticate_certificate_with(user, certificate.clone(), hash, &mut signer)
-                        .await
-                }
-            };
-            match result {
-                Ok(result) => {
-                    let step = match identity {
-                        AgentIdentity::PublicKey { key, .. } => {
-                            self.take_key(what, key.key_data().clone(), Ok(result)).await?
-                        }
-                        AgentIdentity::Certificate { certificate, .. } => {
-                            let what = format!("{what} with its certificate");
-                            self.take_certificate(what, certificate.clone(), Ok(result)).await?
-                        }
-                    };
-                    if !matches!(step, Step::Declined) {
-                        return Ok(step);
+            let hash = self.signature_hash_for(&identity.public_key().algorithm()).await?;
+            match self.offer_identity(identity, hash, &mut signer).await {
+                Ok(reply) => {
+                    let outcome = self.record_identity_reply(what, identity, reply).await?;
+                    if !matches!(outcome, Outcome::Declined) {
+                        return Ok(outcome);
                     }
                 }
                 // Stop using the agent: its late reply would be mistaken for the reply to the next request.
-                Err(_) if signer.silent => {
-                    return Ok(self.cannot_use(silent(&signer.shown, signer.time_limit)));
+                Err(_) if signer.timed_out => {
+                    return Ok(self.record_unusable(agent_timeout_error(&signer.shown, signer.time_limit)));
                 }
                 // The agent refused to sign, for example because confirmation was denied or a token was
                 // unplugged.
                 Err(e) => {
                     tracing::debug!(error = %e, "{what} could not be used");
-                    self.tried.push(format!("{what} (which the agent would not use)"));
+                    self.rejected.push(format!("{what} (which the agent would not use)"));
                 }
             }
         }
-        Ok(Step::Declined)
+        Ok(Outcome::Declined)
+    }
+
+    fn has_offered_identity(&self, identity: &AgentIdentity) -> bool {
+        match identity {
+            AgentIdentity::PublicKey { key, .. } => self.has_offered_key(key.key_data()),
+            // A certificate is worth offering even if its bare key was rejected.
+            AgentIdentity::Certificate { certificate, .. } => {
+                self.accepted_keys.contains(certificate.public_key())
+                    || self.rejected_certificates.contains(certificate)
+            }
+        }
+    }
+
+    async fn offer_identity(
+        &mut self,
+        identity: &AgentIdentity,
+        hash: Option<HashAlg>,
+        signer: &mut AgentSigner,
+    ) -> Result<AuthResult, AgentAuthError> {
+        let user = &self.host.user;
+        match identity {
+            AgentIdentity::PublicKey { key, .. } => {
+                self.handle.authenticate_publickey_with(user, key.clone(), hash, signer).await
+            }
+            AgentIdentity::Certificate { certificate, .. } => {
+                self.handle.authenticate_certificate_with(user, certificate.clone(), hash, signer).await
+            }
+        }
+    }
+
+    async fn record_identity_reply(
+        &mut self,
+        what: String,
+        identity: &AgentIdentity,
+        reply: AuthResult,
+    ) -> Result<Outcome, PortError> {
+        match identity {
+            AgentIdentity::PublicKey { key, .. } => {
+                self.record_key_reply(what, key.key_data().clone(), Ok(reply)).await
+            }
+            AgentIdentity::Certificate { certificate, .. } => {
+                let what = format!("{what} with its certificate");
+                self.record_certificate_reply(what, certificate.clone(), Ok(reply)).await
+            }
+        }
+    }
+}
+
+/// The first few prompts of a keyboard-interactive login, for the error message.
+#[derive(Default)]
+struct Dialogue {
+    answered: Vec<String>,
+    unanswered: Vec<String>,
+}
+
+impl Dialogue {
+    /// Notes the prompt and returns the response to it.
+    fn respond(&mut self, prompt: &str, answers: &[Answer]) -> String {
+        let answer = answers.iter().find(|answer| prompt.contains(&answer.prompt));
+
+        let prompts = if answer.is_some() { &mut self.answered } else { &mut self.unanswered };
+        if prompts.len() < MAX_LISTED_PROMPTS {
+            prompts.push(format!("'{}'", plain(prompt, LONGEST_PROMPT)));
+        }
+
+        // An empty response ends the dialogue cleanly, so the next method can use this connection.
+        answer.map(|answer| answer.secret.expose().to_owned()).unwrap_or_default()
+    }
+
+    fn describe(&self) -> String {
+        let mut what = "the answers".to_owned();
+        if !self.answered.is_empty() {
+            what += &format!(" to {}", self.answered.join(", "));
+        }
+        if !self.unanswered.is_empty() {
+            what += &format!(" (none is given to {})", self.unanswered.join(", "));
+        }
+        what
     }
 }
 
@@ -502,7 +549,7 @@ struct AgentSigner {
     shown: String,
     time_limit: Duration,
     /// Set once a request has timed out.
-    silent: bool,
+    timed_out: bool,
     /// Certificates read from files. The agent holds only their keys.
     certificates: Vec<Certificate>,
 }
@@ -516,21 +563,22 @@ impl russh::Signer for AgentSigner {
         hash: Option<HashAlg>,
         data: Vec<u8>,
     ) -> Result<Vec<u8>, AgentAuthError> {
-        let plain: AgentIdentity;
+        let bare_key: AgentIdentity;
         let mut key = key;
         if certificate_of(key).is_some_and(|certificate| self.certificates.contains(certificate)) {
-            plain = key.public_key().into_owned().into();
-            key = &plain;
+            bare_key = key.public_key().into_owned().into();
+            key = &bare_key;
         }
+
         let signing = self.client.auth_sign(key, hash, data);
         timeout(self.time_limit, signing).await.unwrap_or_else(|_| {
-            self.silent = true;
+            self.timed_out = true;
             Err(russh::keys::Error::IO(ErrorKind::TimedOut.into()).into())
         })
     }
 }
 
-fn silent(shown: &str, time_limit: Duration) -> PortError {
+fn agent_timeout_error(shown: &str, time_limit: Duration) -> PortError {
     let message =
         format!("the SSH agent at '{shown}' did not answer within {time_limit:?}: end it and start another");
     PortError::new(PortErrorKind::Authentication, message)
@@ -538,7 +586,7 @@ fn silent(shown: &str, time_limit: Duration) -> PortError {
 
 /// Connects to the agent and returns the identities to offer, each key after its certificates. Fails if there
 /// is none.
-async fn identities(
+async fn connect_agent(
     agent: &Agent,
     time_limit: Duration,
 ) -> Result<(AgentSigner, Vec<AgentIdentity>), PortError> {
@@ -548,14 +596,16 @@ async fn identities(
             .map(PathBuf::from)
             .ok_or_else(|| config("no SSH agent is known: SSH_AUTH_SOCK is not set"))?,
     };
+
     let shown = socket.display().to_string();
-    let listing = timeout(time_limit, listed(agent, &socket, &shown)).await;
-    let (client, identities, certificates) = listing.unwrap_or_else(|_| Err(silent(&shown, time_limit)))?;
-    Ok((AgentSigner { client, shown, time_limit, silent: false, certificates }, identities))
+    let listing = timeout(time_limit, list_identities(agent, &socket, &shown)).await;
+    let (client, identities, certificates) =
+        listing.unwrap_or_else(|_| Err(agent_timeout_error(&shown, time_limit)))?;
+    Ok((AgentSigner { client, shown, time_limit, timed_out: false, certificates }, identities))
 }
 
-/// Does the work of [`identities`] without the timeout. Also returns the certificates read from files.
-async fn listed(
+/// Does the work of [`connect_agent`] without the timeout. Also returns the certificates read from files.
+async fn list_identities(
     agent: &Agent,
     socket: &Path,
     shown: &str,
@@ -572,8 +622,9 @@ async fn listed(
     let fault = |why: &str| {
         PortError::new(PortErrorKind::Authentication, format!("the SSH agent at '{shown}' {why}"))
     };
+
     let files = agent.clone();
-    let (only, mut first, mut certificates) = blocking(move || {
+    let (only, first, mut certificates) = blocking(move || {
         let only = files.only.iter().map(|path| public_key(path)).collect::<Result<Vec<_>, _>>()?;
         let first: Vec<KeyData> = files.first.iter().filter_map(|path| public_key(path).ok()).collect();
         let certificates: Vec<Certificate> =
@@ -581,26 +632,38 @@ async fn listed(
         Ok((only, first, certificates))
     })
     .await?;
+
     let mut identities = client
         .request_identities()
         .await
         .map_err(|e| fault("does not list its keys: unlock it, or start another").with_source(e))?;
     identities.retain(|i| only.is_empty() || only.contains(i.public_key().key_data()));
     certificates.retain(|c| !identities.iter().any(|i| certificate_of(i) == Some(c)));
-    first.extend(certificates.iter().map(|c| c.public_key().clone()));
+    arrange_identities(&mut identities, first, &certificates);
+
+    if identities.is_empty() {
+        return Err(fault(&format!("has no matching key: add one (ssh-add); {KEY_FOR_PASSWORD}")));
+    }
+    Ok((client, identities, certificates))
+}
+
+/// Moves the `preferred` and the certified keys to the front, and inserts each certificate before its key.
+fn arrange_identities(
+    identities: &mut Vec<AgentIdentity>,
+    mut preferred: Vec<KeyData>,
+    certificates: &[Certificate],
+) {
+    preferred.extend(certificates.iter().map(|certificate| certificate.public_key().clone()));
     // The sort is stable, so the other keys keep the agent's order.
-    identities.sort_by_key(|i| !first.contains(i.public_key().key_data()));
-    for certificate in &certificates {
-        let is_its = |i: &AgentIdentity| {
-            certificate_of(i).is_none() && i.public_key().key_data() == certificate.public_key()
-        };
-        if let Some(at) = identities.iter().position(is_its) {
+    identities.sort_by_key(|identity| !preferred.contains(identity.public_key().key_data()));
+
+    for certificate in certificates {
+        let bare_key = identities.iter().position(|identity| {
+            certificate_of(identity).is_none() && identity.public_key().key_data() == certificate.public_key()
+        });
+        if let Some(at) = bare_key {
             identities.insert(at, certificate.clone().into());
         }
-    }
-    match identities.is_empty() {
-        true => Err(fault(&format!("has no matching key: add one (ssh-add); {KEY_FOR_PASSWORD}"))),
-        false => Ok((client, identities, certificates)),
     }
 }
 
