@@ -94,6 +94,7 @@
 //!
 //! [`HostTransport`]: kwdb_scale_core::ports::HostTransport
 
+mod agent;
 mod client;
 mod config;
 mod connection;
