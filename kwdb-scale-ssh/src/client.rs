@@ -89,7 +89,7 @@ fn aes_in_hardware() -> bool {
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) check: HostCheck,
-    pub(crate) words: mpsc::UnboundedSender<RefusalReason>,
+    pub(crate) refusal_sender: mpsc::UnboundedSender<RefusalReason>,
     pub(crate) lost: Lost,
 }
 
@@ -110,7 +110,7 @@ impl client::Handler for Client {
     ) -> Result<(), HandshakeError> {
         let text = plain(description, 200);
         let (_taken, taken) = oneshot::channel();
-        if self.words.send(RefusalReason { text, _taken }).is_ok() {
+        if self.refusal_sender.send(RefusalReason { text, _taken }).is_ok() {
             // Resolves (with an error) once the receiver has dropped the `RefusalReason`.
             let _ = timeout(REASON_TIMEOUT, taken).await;
         }
@@ -198,14 +198,17 @@ impl client::Handler for Client {
     async fn disconnected(&mut self, reason: DisconnectReason<HandshakeError>) -> Result<(), HandshakeError> {
         let why = match reason {
             DisconnectReason::ReceivedDisconnect(info) => {
-                Loss::Disconnected(match plain(&info.message, 200) {
-                    none if none.is_empty() => format!("{:?}", info.reason_code),
-                    words => words,
+                let message = plain(&info.message, 200);
+                Loss::Disconnected(if message.is_empty() {
+                    format!("{:?}", info.reason_code)
+                } else {
+                    message
                 })
             }
             DisconnectReason::Error(HandshakeError::Ssh(e)) => Loss::Broke(e.to_string()),
             DisconnectReason::Error(HandshakeError::Refused(e)) => Loss::Broke(e.to_string()),
         };
+
         tracing::debug!(?why, "disconnected");
         if let Ok(mut lost) = self.lost.lock() {
             *lost = Some(why);

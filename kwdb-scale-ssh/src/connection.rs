@@ -21,15 +21,16 @@ use crate::login::log_in;
 use crate::stream::{FirstBytes, QuickStream, RecordingStream};
 
 /// Number of sessions reserved for terminating commands, in case commands occupy all the others.
-const SPARE: usize = 2;
+const SPARE_SESSIONS: usize = 2;
 /// Delay before retrying when the server's session limit is reached.
-const CROWDED_PAUSE: Duration = Duration::from_millis(100);
+const SESSION_LIMIT_PAUSE: Duration = Duration::from_millis(100);
+
 /// An authenticated connection. Dropping the last handle closes it.
 pub(crate) struct Connection {
     handle: Handle<Client>,
     shown: String,
     sessions: Arc<Semaphore>,
-    /// See [`SPARE`].
+    /// See [`SPARE_SESSIONS`].
     spare: Arc<Semaphore>,
     refusals: Mutex<mpsc::UnboundedReceiver<RefusalReason>>,
     retired: AtomicBool,
@@ -79,34 +80,37 @@ impl Connection {
         limits: &SshLimits,
         keys: &Keys,
     ) -> Result<Arc<Self>, NotConnected> {
-        let loading = host.clone();
-        let check = blocking(move || HostCheck::load(&loading)).await?;
+        let settings = host.clone();
+        let check = blocking(move || HostCheck::load(&settings)).await?;
         let config = Arc::new(configuration(&check, limits));
-        let (words, refusals) = mpsc::unbounded_channel();
+        let (refusal_sender, refusals) = mpsc::unbounded_channel();
         let lost = Lost::default();
-        let client = Client { check, words, lost: Arc::clone(&lost) };
+        let client = Client { check, refusal_sender, lost: Arc::clone(&lost) };
+
         let shown = host.shown();
-        let heard = FirstBytes::default();
+        let first_bytes = FirstBytes::default();
         // Give a blocked write as much time as unanswered keepalives get.
         let time_limit = limits.keepalive.saturating_mul(UNANSWERED as u32 + 1);
         let handshake = match stream {
             Stream::Tcp(stream) => {
-                let stream = RecordingStream::new(stream, heard.clone(), time_limit);
+                let stream = RecordingStream::new(stream, first_bytes.clone(), time_limit);
                 client::connect_stream(config, stream, client).await
             }
             Stream::Through(channel) => {
-                let stream = RecordingStream::new(channel.into_stream(), heard.clone(), time_limit);
+                let stream = RecordingStream::new(channel.into_stream(), first_bytes.clone(), time_limit);
                 client::connect_stream(config, stream, client).await
             }
         };
-        let mut handle = handshake.map_err(|e| e.into_not_connected(&shown, &heard.bytes()))?;
+        let mut handle = handshake.map_err(|e| e.into_not_connected(&shown, &first_bytes.bytes()))?;
+
         log_in(&mut handle, &lost, host, keys, host.time_limit(limits)).await?;
         tracing::debug!(host = shown, user = host.user, "connected");
+
         Ok(Arc::new(Self {
             handle,
             shown,
             sessions: Arc::new(Semaphore::new(limits.sessions)),
-            spare: Arc::new(Semaphore::new(SPARE)),
+            spare: Arc::new(Semaphore::new(SPARE_SESSIONS)),
             refusals: Mutex::new(refusals),
             retired: AtomicBool::new(false),
             lost,
@@ -140,37 +144,35 @@ impl Connection {
 
     /// Waits for a free slot and opens a session.
     pub(crate) async fn session(self: &Arc<Self>) -> Result<Session, OpenError> {
-        self.session_of(&self.sessions).await
+        self.open_session_within(&self.sessions).await
     }
 
     /// Opens one of the sessions that are reserved for terminating commands.
     pub(crate) async fn spare_session(self: &Arc<Self>) -> Result<Session, OpenError> {
-        self.session_of(&self.spare).await
+        self.open_session_within(&self.spare).await
     }
 
-    async fn session_of(self: &Arc<Self>, of: &Arc<Semaphore>) -> Result<Session, OpenError> {
-        let permit = Arc::clone(of).acquire_owned().await.map_err(|_| OpenError::Gone)?;
+    async fn open_session_within(self: &Arc<Self>, permits: &Arc<Semaphore>) -> Result<Session, OpenError> {
+        let permit = Arc::clone(permits).acquire_owned().await.map_err(|_| OpenError::Gone)?;
         loop {
-            let opening = Opening::start(self, |c| async move { c.handle.channel_open_session().await });
-            match opening.channel().await {
+            let opening =
+                PendingChannel::start(self, |c| async move { c.handle.channel_open_session().await });
+            let failure = match opening.channel().await {
                 Ok(channel) => return Ok(Session { channel, permit }),
-                Err((
-                    russh::Error::ChannelOpenFailure(
-                        ChannelOpenFailure::ConnectFailed | ChannelOpenFailure::ResourceShortage,
-                    ),
-                    _,
-                )) => {
-                    tracing::debug!(host = self.shown, "the server allows no more sessions for now");
-                    sleep(CROWDED_PAUSE).await;
-                }
-                Err((russh::Error::ChannelOpenFailure(failure), _)) => {
-                    return Err(OpenError::Refused(PortError::new(
-                        PortErrorKind::Denied,
-                        format!("'{}' refused to open a session: {}", self.shown, failure.description()),
-                    )));
-                }
+                Err((russh::Error::ChannelOpenFailure(failure), _)) => failure,
                 Err(_) => return Err(OpenError::Gone),
+            };
+
+            let is_at_session_limit =
+                matches!(failure, ChannelOpenFailure::ConnectFailed | ChannelOpenFailure::ResourceShortage);
+            if !is_at_session_limit {
+                let message =
+                    format!("'{}' refused to open a session: {}", self.shown, failure.description());
+                return Err(OpenError::Refused(PortError::new(PortErrorKind::Denied, message)));
             }
+
+            tracing::debug!(host = self.shown, "the server allows no more sessions for now");
+            sleep(SESSION_LIMIT_PAUSE).await;
         }
     }
 
@@ -178,13 +180,14 @@ impl Connection {
     /// address delays no other.
     pub(crate) async fn forward(self: &Arc<Self>, address: &str, port: u16) -> Result<Forwarding, OpenError> {
         let to = address.to_owned();
-        let opening = Opening::start(self, move |c| async move {
+        let opening = PendingChannel::start(self, move |c| async move {
             c.handle.channel_open_direct_tcpip(to, port.into(), "127.0.0.1", 0).await
         });
+
         match opening.channel().await {
             Ok(channel) => Ok(Forwarding::Open(channel)),
-            Err((russh::Error::ChannelOpenFailure(ChannelOpenFailure::ConnectFailed), words)) => {
-                Ok(Forwarding::Failed(words))
+            Err((russh::Error::ChannelOpenFailure(ChannelOpenFailure::ConnectFailed), reason)) => {
+                Ok(Forwarding::Failed(reason))
             }
             Err((russh::Error::ChannelOpenFailure(failure), _)) => Err(OpenError::Refused(PortError::new(
                 PortErrorKind::Unsupported,
@@ -203,11 +206,11 @@ impl Connection {
     pub(crate) async fn tunnel(self: &Arc<Self>, host: &SshHost) -> Result<Stream, PortError> {
         match self.forward(&host.address, host.port).await {
             Ok(Forwarding::Open(channel)) => Ok(Stream::Through(channel)),
-            Ok(Forwarding::Failed(words)) => Err(unreachable(format!(
+            Ok(Forwarding::Failed(reason)) => Err(unreachable(format!(
                 "'{}' cannot be reached from '{}': {}",
                 host.shown(),
                 self.shown,
-                if words.is_empty() { "connect failed" } else { &words }
+                if reason.is_empty() { "connect failed" } else { &reason }
             ))),
             Err(OpenError::Refused(error)) => Err(error),
             Err(OpenError::Gone) => {
@@ -218,9 +221,9 @@ impl Connection {
 }
 
 /// A task that opens a channel. If this is dropped first, a background task closes the channel once it opens.
-struct Opening(Option<tokio::task::JoinHandle<Result<Channel<Msg>, Refusal>>>);
+struct PendingChannel(Option<tokio::task::JoinHandle<Result<Channel<Msg>, Refusal>>>);
 
-impl Opening {
+impl PendingChannel {
     fn start<F>(connection: &Arc<Connection>, open: impl FnOnce(Arc<Connection>) -> F) -> Self
     where
         F: Future<Output = Result<Channel<Msg>, russh::Error>> + Send + 'static,
@@ -232,8 +235,8 @@ impl Opening {
                 Ok(channel) => Ok(channel),
                 Err(e @ russh::Error::ChannelOpenFailure(_)) => {
                     let mut refusals = connection.refusals.lock().await;
-                    let words = timeout(REASON_TIMEOUT, refusals.recv()).await;
-                    Err((e, words.ok().flatten().map(|words| words.text).unwrap_or_default()))
+                    let reason = timeout(REASON_TIMEOUT, refusals.recv()).await;
+                    Err((e, reason.ok().flatten().map(|reason| reason.text).unwrap_or_default()))
                 }
                 Err(e) => Err((e, String::new())),
             }
@@ -250,9 +253,11 @@ impl Opening {
     }
 }
 
-impl Drop for Opening {
+impl Drop for PendingChannel {
     fn drop(&mut self) {
-        if let (Some(opening), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+        if let Some(opening) = self.0.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
             runtime.spawn(async move {
                 if let Ok(Ok(channel)) = opening.await {
                     let _ = channel.close().await;

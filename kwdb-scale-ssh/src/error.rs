@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
-/// Advice for a user who types a password into `ssh`. This crate cannot prompt for one.
+/// Advice for a user who types a password into `may_be_ssh`. This crate cannot prompt for one.
 pub(crate) const KEY_FOR_PASSWORD: &str =
     "if you log in with a password, install a key on the host with ssh-copy-id and load it with ssh-add";
 
@@ -18,10 +18,10 @@ pub(crate) fn unreachable(message: impl Into<String>) -> PortError {
     PortError::new(PortErrorKind::Unreachable, message)
 }
 
-/// Makes untrusted text safe for a message: removes control characters and truncates it to `most` characters.
-pub(crate) fn plain(text: &str, most: usize) -> String {
+/// Makes untrusted text safe for a message: removes control characters and truncates it to `max` characters.
+pub(crate) fn plain(text: &str, max: usize) -> String {
     let plain: String = text.trim().chars().filter(|c| !c.is_control()).collect();
-    match plain.char_indices().nth(most) {
+    match plain.char_indices().nth(max) {
         Some((end, _)) => format!("{}…", plain.get(..end).unwrap_or_default()),
         None => plain,
     }
@@ -57,7 +57,7 @@ pub(crate) fn local_file_kind(error: &io::Error) -> PortErrorKind {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum SshFault {
-    /// No host of the ssh_config can be resolved: `ssh` cannot be run, hangs, or rejects the file.
+    /// No host of the ssh_config can be resolved: `may_be_ssh` cannot be run, hangs, or rejects the file.
     SshConfig,
     /// A key file is encrypted, and the passphrase is missing or wrong.
     Passphrase,
@@ -68,8 +68,8 @@ impl SshFault {
     pub fn of(error: &PortError) -> Option<Self> {
         let mut next: Option<&(dyn Error + 'static)> = error.source();
         while let Some(cause) = next {
-            if let Some(marked) = cause.downcast_ref::<Marked>() {
-                return Some(marked.fault);
+            if let Some(tagged) = cause.downcast_ref::<TaggedCause>() {
+                return Some(tagged.fault);
             }
             next = cause.source();
         }
@@ -77,25 +77,25 @@ impl SshFault {
     }
 
     /// Tags `cause` with this fault, so that [`Self::of`] finds it. The message is unchanged.
-    pub(crate) fn caused_by(self, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Marked {
-        Marked { fault: self, cause: cause.into() }
+    pub(crate) fn caused_by(self, cause: impl Into<Box<dyn Error + Send + Sync>>) -> TaggedCause {
+        TaggedCause { fault: self, cause: cause.into() }
     }
 }
 
 /// An error cause that is tagged with an [`SshFault`].
 #[derive(Debug)]
-pub(crate) struct Marked {
+pub(crate) struct TaggedCause {
     fault: SshFault,
     cause: Box<dyn Error + Send + Sync>,
 }
 
-impl fmt::Display for Marked {
+impl fmt::Display for TaggedCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.cause.fmt(f)
     }
 }
 
-impl Error for Marked {
+impl Error for TaggedCause {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         self.cause.source()
     }
@@ -124,7 +124,7 @@ impl From<PortError> for NotConnected {
 }
 
 /// Lines that sshd sends instead of its version when it temporarily rejects a client.
-const NOT_NOW: [&str; 2] = ["Exceeded MaxStartups", "Not allowed at this time"];
+const TEMPORARY_REJECTIONS: [&str; 2] = ["Exceeded MaxStartups", "Not allowed at this time"];
 
 /// The error of a handshake: either russh's own, or our rejection of the host key.
 #[derive(Debug)]
@@ -142,7 +142,7 @@ impl From<russh::Error> for HandshakeError {
 impl HandshakeError {
     /// Returns `true` if the server just closed the connection, without a protocol error, as sshd does under
     /// too many concurrent logins.
-    fn turned_away(&self) -> bool {
+    fn is_plain_disconnect(&self) -> bool {
         match self {
             Self::Ssh(russh::Error::Disconnect) => true,
             Self::Ssh(russh::Error::IO(e)) => matches!(
@@ -153,27 +153,34 @@ impl HandshakeError {
         }
     }
 
-    /// Converts this into a connection error. Nothing was done on the host. `heard` is the first bytes that
+    /// Converts this into a connection error. Nothing was done on the host. `first_bytes` is the first bytes that
     /// the server sent.
-    pub(crate) fn into_not_connected(self, host: &str, heard: &[u8]) -> NotConnected {
-        let text = String::from_utf8_lossy(heard);
-        let first = plain(text.lines().next().unwrap_or_default(), 80);
-        let not_now = NOT_NOW.contains(&first.as_str());
+    pub(crate) fn into_not_connected(self, host: &str, first_bytes: &[u8]) -> NotConnected {
+        let text = String::from_utf8_lossy(first_bytes);
+        let first_line = plain(text.lines().next().unwrap_or_default(), 80);
+        let is_temporary = TEMPORARY_REJECTIONS.contains(&first_line.as_str());
         // A server may send other lines before its version.
-        let ssh = b"SSH-".starts_with(heard) || text.lines().any(|line| line.starts_with("SSH-"));
-        if matches!(self, Self::Ssh(_)) && !ssh && !not_now {
+        let may_be_ssh =
+            b"SSH-".starts_with(first_bytes) || text.lines().any(|line| line.starts_with("SSH-"));
+        if matches!(self, Self::Ssh(_)) && !may_be_ssh && !is_temporary {
             return NotConnected::Failed(unreachable(format!(
-                "'{host}' is not an SSH server: it sent '{first}'; give the port of its SSH server"
+                "'{host}' is not an SSH server: it sent '{first_line}'; give the port of its SSH server"
             )));
         }
-        if self.turned_away() {
-            let said = if not_now { format!(" and sends '{first}'") } else { String::new() };
+
+        if self.is_plain_disconnect() {
+            let quoted = if is_temporary { format!(" and sends '{first_line}'") } else { String::new() };
             return NotConnected::TurnedAway(unreachable(format!(
-                "'{host}' closes the connection before the SSH handshake is done{said}: there may be too many \
+                "'{host}' closes the connection before the SSH handshake is done{quoted}: there may be too many \
                  concurrent logins (MaxStartups in its sshd_config), or it does not accept this client's address"
             )));
         }
-        NotConnected::Failed(match self {
+
+        NotConnected::Failed(self.into_port_error(host))
+    }
+
+    fn into_port_error(self, host: &str) -> PortError {
+        match self {
             Self::Refused(error) => error,
             Self::Ssh(error @ russh::Error::NoCommonAlgo { .. }) => PortError::new(
                 PortErrorKind::Unsupported,
@@ -185,12 +192,15 @@ impl HandshakeError {
             .with_source(error),
             Self::Ssh(error @ russh::Error::WrongServerSig) => PortError::new(
                 PortErrorKind::Authentication,
-                format!("'{host}' could not prove that it holds its host key: check for a man-in-the-middle attack, or fix its SSH server"),
+                format!(
+                    "'{host}' could not prove that it holds its host key: check for a \
+                     man-in-the-middle attack, or fix its SSH server"
+                ),
             )
             .with_source(error),
             Self::Ssh(error) => {
                 unreachable(format!("the SSH handshake with '{host}' failed")).with_source(error)
             }
-        })
+        }
     }
 }

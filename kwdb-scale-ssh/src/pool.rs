@@ -26,7 +26,7 @@ const TURNED_AWAY_PAUSE: Duration = Duration::from_millis(100);
 const TURNED_AWAY_TRIES: u32 = 6;
 
 /// A connection is closed if it was not used for this long.
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The connections of a transport.
 #[derive(Debug)]
@@ -45,12 +45,12 @@ struct Slot {
     state: Mutex<State>,
     /// The error of the last rejected attempt while retries continue. Callers that time out meanwhile report
     /// it.
-    turned_away: StdMutex<Option<PortError>>,
+    last_rejection: StdMutex<Option<PortError>>,
 }
 
 impl Slot {
-    fn turned_away(&self) -> MutexGuard<'_, Option<PortError>> {
-        self.turned_away.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_rejection(&self) -> MutexGuard<'_, Option<PortError>> {
+        self.last_rejection.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -66,11 +66,12 @@ struct State {
 
 async fn close_when_idle(slot: Weak<Slot>) {
     loop {
-        sleep(IDLE).await;
+        sleep(IDLE_TIMEOUT).await;
         let Some(slot) = slot.upgrade() else { return };
-        if let Ok(mut state) = slot.state.try_lock()
-            && std::mem::replace(&mut state.is_idle, true)
-        {
+        let Ok(mut state) = slot.state.try_lock() else { continue };
+
+        let was_idle = std::mem::replace(&mut state.is_idle, true);
+        if was_idle {
             // Keep a connection that a running command or a tunnelled connection still holds.
             state.current.take_if(|connection| Arc::strong_count(connection) == 1);
         }
@@ -99,6 +100,7 @@ impl Pool {
         if let Some((_, slot)) = slots.iter().find(|(known, _)| *known == key) {
             return Arc::clone(slot);
         }
+
         let slot = Arc::new(Slot::default());
         tokio::spawn(close_when_idle(Arc::downgrade(&slot)));
         slots.push((key, Arc::clone(&slot)));
@@ -109,20 +111,25 @@ impl Pool {
     /// attempt.
     pub(crate) async fn connection(&self, host: &SshHost) -> Result<Arc<Connection>, PortError> {
         let slot = self.slot(host);
-        let asked = Instant::now();
+        let asked_at = Instant::now();
         let mut state = slot.state.lock().await;
         state.is_idle = false;
+
         if let Some(connection) = state.current.as_ref().filter(|c| c.is_usable()) {
             return Ok(Arc::clone(connection));
         }
-        if let Some((_, error)) = state.failed.as_ref().filter(|(failed, _)| asked < *failed) {
+        // An attempt failed while this caller waited for the lock.
+        if let Some((failed_at, error)) = &state.failed
+            && asked_at < *failed_at
+        {
             return Err(error.clone());
         }
+
         *state = State::default();
-        *slot.turned_away() = None;
-        match self.connect_anew(host, &slot).await {
+        *slot.last_rejection() = None;
+        match self.connect_with_timeout(host, &slot).await {
             Ok(connection) => {
-                *slot.turned_away() = None;
+                *slot.last_rejection() = None;
                 state.current = Some(Arc::clone(&connection));
                 Ok(connection)
             }
@@ -133,19 +140,20 @@ impl Pool {
         }
     }
 
-    async fn connect_anew(&self, host: &SshHost, slot: &Slot) -> Result<Arc<Connection>, PortError> {
+    async fn connect_with_timeout(&self, host: &SshHost, slot: &Slot) -> Result<Arc<Connection>, PortError> {
         // Connect to the jump host before taking a handshake permit. It needs one too, and must not wait for
         // ours.
         let via = match &host.via {
             Some(jump) => Some(Box::pin(self.connection(jump)).await?),
             None => None,
         };
+
         // The wait for a permit is not the host's fault, so it does not count towards the timeout.
         let permit = self.handshake_permit().await?;
         let time_limit = host.time_limit(&self.limits);
-        let connecting = self.connect(host, via.as_ref(), permit, slot);
+        let connecting = self.connect_with_retries(host, via.as_ref(), permit, slot);
         timeout(time_limit, connecting).await.unwrap_or_else(|_| {
-            Err(slot.turned_away().clone().unwrap_or_else(|| {
+            Err(slot.last_rejection().clone().unwrap_or_else(|| {
                 unreachable(format!(
                     "'{}' did not answer or complete the login within {time_limit:?}",
                     host.shown()
@@ -155,7 +163,7 @@ impl Pool {
     }
 
     /// Connects, and retries with exponential backoff if the server is only overloaded.
-    async fn connect<'a>(
+    async fn connect_with_retries<'a>(
         &'a self,
         host: &SshHost,
         via: Option<&Arc<Connection>>,
@@ -173,13 +181,15 @@ impl Pool {
                         ?pause,
                         "connection rejected, retrying after a pause"
                     );
-                    *slot.turned_away() = Some(error);
+                    *slot.last_rejection() = Some(error);
                 }
             }
+
             sleep(pause).await;
             pause *= 2;
             permit = self.handshake_permit().await?;
         }
+
         self.connect_once(host, via, permit).await.map_err(NotConnected::into_error)
     }
 
@@ -196,15 +206,18 @@ impl Pool {
             }
         };
         let mut opening = pin!(opening);
+
         let stream = match timeout(SLOW_DIAL, &mut opening).await {
             Ok(stream) => stream?,
             Err(_) => {
+                // Let other hosts use the permit while this one is slow to answer.
                 drop(permit);
                 let stream = opening.await?;
                 permit = self.handshake_permit().await?;
                 stream
             }
         };
+
         let connection = Connection::open(host, stream, via.cloned(), &self.limits, &self.keys).await;
         drop(permit);
         connection
@@ -217,7 +230,7 @@ impl Pool {
         until: Instant,
     ) -> Result<(Arc<Connection>, Session), PortError> {
         timeout_at(until, self.open_session(host)).await.unwrap_or_else(|_| {
-            Err(self.slot(host).turned_away().clone().unwrap_or_else(|| {
+            Err(self.slot(host).last_rejection().clone().unwrap_or_else(|| {
                 unreachable(format!("no session on '{}' was available before the deadline", host.shown()))
             }))
         })
@@ -225,21 +238,14 @@ impl Pool {
 
     /// Opens a session, reconnecting once if the connection turns out to be lost.
     async fn open_session(&self, host: &SshHost) -> Result<(Arc<Connection>, Session), PortError> {
-        let mut tries = 0;
-        loop {
+        for _ in 0..2 {
             let connection = self.connection(host).await?;
             match connection.session().await {
                 Ok(session) => return Ok((connection, session)),
                 Err(OpenError::Refused(error)) => return Err(error),
-                Err(OpenError::Gone) if tries == 0 => {
-                    connection.retire();
-                    tries += 1;
-                }
-                Err(OpenError::Gone) => {
-                    connection.retire();
-                    return Err(unreachable(format!("'{}' closes every connection", host.shown())));
-                }
+                Err(OpenError::Gone) => connection.retire(),
             }
         }
+        Err(unreachable(format!("'{}' closes every connection", host.shown())))
     }
 }

@@ -20,41 +20,41 @@ pub(crate) async fn probe(
     address: &Address,
     deadline: Duration,
 ) -> Result<PortState, PortError> {
-    let (name, Some(port)) = (address.host(), address.port()) else {
+    let name = address.host();
+    let Some(port) = address.port() else {
         return Err(config(format!("'{address}' has no port to probe")));
     };
     if name.is_empty() {
         return Err(config(format!("'{address}' has no host to probe")));
     }
-    let mut tries = 0;
-    loop {
+
+    // Try once more if the connection turns out to be lost.
+    for _ in 0..2 {
         // The deadline covers only the probe. Failing to reach the host itself is a separate error.
         let connection = pool.connection(host).await?;
-        let answer = match timeout(deadline, connection.forward(name, port)).await {
-            Ok(answer) => answer,
-            Err(_) => return Ok(PortState::NoAnswer),
+        let Ok(answer) = timeout(deadline, connection.forward(name, port)).await else {
+            return Ok(PortState::NoAnswer);
         };
+
         match answer {
             Ok(Forwarding::Open(channel)) => {
                 let _ = channel.close().await;
                 return Ok(PortState::Open);
             }
-            Ok(Forwarding::Failed(words)) => {
-                return state(host, name, &words);
+            Ok(Forwarding::Failed(reason)) => {
+                return classify_connect_error(host, name, &reason);
             }
             Err(OpenError::Refused(error)) => {
-                return by_bash(pool, host, name, port, deadline, error).await;
+                return probe_with_bash(pool, host, name, port, deadline, error).await;
             }
-            Err(OpenError::Gone) if tries == 0 => tries += 1,
-            Err(OpenError::Gone) => {
-                return Err(unreachable(format!("'{}' closes every connection", host.shown())));
-            }
+            Err(OpenError::Gone) => {}
         }
     }
+    Err(unreachable(format!("'{}' closes every connection", host.shown())))
 }
 
 /// Probes with bash's `/dev/tcp`. If bash is missing, returns `refusal`, the SSH server's refusal to forward.
-async fn by_bash(
+async fn probe_with_bash(
     pool: &Arc<Pool>,
     host: &SshHost,
     name: &str,
@@ -65,9 +65,10 @@ async fn by_bash(
     let port = port.to_string();
     let text = r#"exec 3<>"/dev/tcp/$1/$2""#;
     let command = Command::new(["bash", "-c", text, "bash", name, &port]).deadline(deadline);
+
     match run(pool, host, &command, None).await {
         Ok(finished) if finished.end.success() => Ok(PortState::Open),
-        Ok(finished) => state(host, name, &String::from_utf8_lossy(&finished.outputs.err)),
+        Ok(finished) => classify_connect_error(host, name, &String::from_utf8_lossy(&finished.outputs.err)),
         Err(e) if e.kind() == PortErrorKind::Deadline => Ok(PortState::NoAnswer),
         Err(e) if e.kind() == PortErrorKind::NotFound => Err(refusal.with_source(e)),
         Err(e) => Err(e),
@@ -76,17 +77,19 @@ async fn by_bash(
 
 /// Classifies a connect error by its text. OpenSSH and bash both print the English message of strerror(3) or
 /// gai_strerror(3). Any other text gives `NoAnswer`.
-fn state(host: &SshHost, name: &str, words: &str) -> Result<PortState, PortError> {
-    let words = words.to_ascii_lowercase();
-    if words.contains("refused") {
+fn classify_connect_error(host: &SshHost, name: &str, reason: &str) -> Result<PortState, PortError> {
+    let reason = reason.to_ascii_lowercase();
+    if reason.contains("refused") {
         return Ok(PortState::Closed);
     }
+
     let unresolved =
         ["name or service not known", "no address associated", "name resolution", "unknown host"];
-    if unresolved.iter().any(|u| words.contains(u)) {
+    if unresolved.iter().any(|u| reason.contains(u)) {
         return Err(unreachable(format!("'{}' cannot resolve the name '{name}'", host.shown())));
     }
-    tracing::debug!(host = host.shown(), name, words, "a probe failed");
+
+    tracing::debug!(host = host.shown(), name, words = reason, "a probe failed");
     Ok(PortState::NoAnswer)
 }
 
@@ -100,7 +103,7 @@ mod tests {
     #[test]
     fn connect_error_messages_map_to_port_states() {
         let host = SshHost::new("h", "u", HostKeyPolicy::default_files());
-        let said = |words| state(&host, "x", words).map_err(|e| e.kind());
+        let said = |reason| classify_connect_error(&host, "x", reason).map_err(|e| e.kind());
         assert_eq!(said("Connection refused"), Ok(PortState::Closed));
         for unknown in
             ["", "Connection timed out", "No route to host", "open failed", "Network is unreachable"]

@@ -25,7 +25,7 @@ const BUFFER: usize = 32 << 10;
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Number of initial bytes from the server that are recorded.
-const HEARD: usize = 256;
+const RECORDED_BYTES: usize = 256;
 
 /// The first bytes that a server sent.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +33,7 @@ pub(crate) struct FirstBytes(Arc<Mutex<Vec<u8>>>);
 
 impl FirstBytes {
     pub(crate) fn bytes(&self) -> Vec<u8> {
-        self.0.lock().map(|heard| heard.clone()).unwrap_or_default()
+        self.0.lock().map(|first_bytes| first_bytes.clone()).unwrap_or_default()
     }
 }
 
@@ -41,26 +41,31 @@ impl FirstBytes {
 /// also times out blocked writes, because russh neither sends nor reads keepalives while it writes.
 pub(crate) struct RecordingStream<S> {
     stream: S,
-    heard: FirstBytes,
-    left: usize,
+    first_bytes: FirstBytes,
+    left_to_record: usize,
     time_limit: Duration,
     /// The timer of the currently blocked write.
-    stuck: Option<Pin<Box<Sleep>>>,
+    write_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> RecordingStream<S> {
-    pub(crate) fn new(stream: S, heard: FirstBytes, time_limit: Duration) -> Self {
-        Self { stream, heard, left: HEARD, time_limit, stuck: None }
+    pub(crate) fn new(stream: S, first_bytes: FirstBytes, time_limit: Duration) -> Self {
+        Self { stream, first_bytes, left_to_record: RECORDED_BYTES, time_limit, write_timer: None }
     }
 
     /// Passes on the result of a write, or fails if writing has been blocked for too long.
-    fn in_time<T>(&mut self, written: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
+    fn enforce_write_timeout<T>(
+        &mut self,
+        written: Poll<io::Result<T>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            self.stuck = None;
+            self.write_timer = None;
             return written;
         }
-        let time_limit = self.time_limit;
-        ready!(self.stuck.get_or_insert_with(|| Box::pin(sleep(time_limit))).as_mut().poll(cx));
+
+        let timer = self.write_timer.get_or_insert_with(|| Box::pin(sleep(self.time_limit)));
+        ready!(timer.as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer accepts no more data")))
     }
 }
@@ -73,14 +78,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let result = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if self.left > 0
+
+        if self.left_to_record > 0
             && let Some(new) = buf.filled().get(before..)
         {
-            let new = new.get(..self.left).unwrap_or(new);
-            if let Ok(mut heard) = self.heard.0.lock() {
-                heard.extend_from_slice(new);
+            let new = new.get(..self.left_to_record).unwrap_or(new);
+            if let Ok(mut first_bytes) = self.first_bytes.0.lock() {
+                first_bytes.extend_from_slice(new);
             }
-            self.left -= new.len();
+            self.left_to_record -= new.len();
         }
         result
     }
@@ -89,12 +95,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.in_time(written, cx)
+        self.enforce_write_timeout(written, cx)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-        self.in_time(flushed, cx)
+        self.enforce_write_timeout(flushed, cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -105,25 +111,28 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<S> {
 /// Connects to the first address that responds. Attempts overlap, so that a silent address (such as
 /// unroutable IPv6) does not use up the timeout.
 async fn connect(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<TcpStream> {
-    let mut failed =
+    let mut last_error =
         io::Error::new(io::ErrorKind::NotFound, "it has no address of that kind (AddressFamily)");
-    let mut tries = JoinSet::new();
+    let mut attempts = JoinSet::new();
+
     for address in addresses {
-        tries.spawn(TcpStream::connect(address));
-        match timeout(HEAD_START, tries.join_next()).await {
+        attempts.spawn(TcpStream::connect(address));
+        match timeout(HEAD_START, attempts.join_next()).await {
             Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
-            Ok(Some(Ok(Err(e)))) => failed = e,
+            Ok(Some(Ok(Err(e)))) => last_error = e,
             _ => {}
         }
     }
-    while let Some(tried) = tries.join_next().await {
+
+    // Every attempt has started. Wait for those that are still pending.
+    while let Some(tried) = attempts.join_next().await {
         match tried {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(e)) => failed = e,
+            Ok(Err(e)) => last_error = e,
             Err(_) => {}
         }
     }
-    Err(failed)
+    Err(last_error)
 }
 
 /// A TCP stream that acknowledges every read at once. See the module documentation.
