@@ -19,8 +19,9 @@ use crate::run::no_program;
 use crate::script::{self, WrapperStatus};
 
 /// Timeout for starting the command, not counting the wait for its exit.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Starts the command, and waits up to `detached.wait` for it to exit.
 pub(crate) async fn spawn(
     pool: &Arc<Pool>,
     host: &SshHost,
@@ -34,70 +35,60 @@ pub(crate) async fn spawn(
             "the output file '{output_file}' of '{program}' is not an absolute path"
         )));
     }
+
     let mark = script::mark();
     let line = script::spawn(&mark, &host.privilege, argv, &detached.command.env, output_file)?;
     let sudo = host.privilege.password().cloned();
-    let order = ExecRequest { line, mark, stdin: None, held: false, sudo, terminal: None, cap: 0 };
-    let until = Instant::now() + START;
+    let request = ExecRequest { line, mark, stdin: None, held: false, sudo, terminal: None, cap: 0 };
+
+    let until = Instant::now() + START_TIMEOUT;
     let (connection, session) = pool.session(host, until).await?;
-    let lost = |c: &Connection| c.lost(&format!("starting '{program}'"));
+    let lost = || connection.lost(&format!("starting '{program}'"));
+
     // sshd counts a session until its process exits, even if the channel is closed. Retire the connection, so
     // that long-lived processes do not use up its sessions. Create the guard before the start, in case the
     // caller drops this future.
-    let mut staying = Staying { connection: &connection, stays: true };
-    let mut exchange = Exchange::start(session, order).await.map_err(|_| lost(&connection))?;
+    let mut guard = RetireGuard { connection: &connection, process_may_run: true };
+    let mut exchange = Exchange::start(session, request).await.map_err(|_| lost())?;
 
-    let begun = timeout_at(until, async {
+    let starting = timeout_at(until, async {
         while exchange.said.is_none() && !exchange.was_refused() && exchange.step().await == Step::More {}
     });
-    if begun.await.is_err() {
+    if starting.await.is_err() {
         return Err(PortError::new(
             PortErrorKind::Deadline,
-            format!("'{program}' had not been started on '{}' after {START:?}", host.shown()),
+            format!("'{program}' had not been started on '{}' after {START_TIMEOUT:?}", host.shown()),
         ));
     }
+
     let shown = host.shown();
     let process = match exchange.said.clone() {
         Some(WrapperStatus::Start(process)) => process,
-        Some(said) => {
-            staying.stays = false;
-            return Err(match said {
-                WrapperStatus::NoProgram => no_program(&shown, program),
-                WrapperStatus::NoDirectory => PortError::new(
-                    PortErrorKind::NotFound,
-                    format!(
-                        "'{program}' was not started on '{shown}': the directory of '{output_file}' does not exist"
-                    ),
-                ),
-                WrapperStatus::NoOutput => PortError::new(
-                    PortErrorKind::Denied,
-                    format!("'{program}' was not started on '{shown}': '{output_file}' cannot be written"),
-                ),
-                WrapperStatus::Start(_) | WrapperStatus::Invalid => PortError::new(
-                    PortErrorKind::Malformed,
-                    format!("'{shown}' sent unexpected output when starting '{program}'"),
-                ),
-            });
+        Some(status) => {
+            guard.process_may_run = false;
+            return Err(not_started_error(&status, &shown, program, output_file));
         }
         None if exchange.end.is_some() || exchange.was_refused() => {
             // The shell has exited or was refused, so no process remains.
-            staying.stays = false;
+            guard.process_may_run = false;
             return Err(exchange.not_begun(&shown, program, &host.privilege));
         }
-        None => return Err(lost(&connection)),
+        None => return Err(lost()),
     };
 
-    let waited = timeout(detached.wait, async {
+    let waiting = timeout(detached.wait, async {
         while exchange.end.is_none() && exchange.step().await == Step::More {}
     });
-    let waited = waited.await.is_ok();
+    let timed_out = waiting.await.is_err();
     match exchange.end {
         Some(end) => {
-            staying.stays = false;
+            guard.process_may_run = false;
             tracing::debug!(host = shown, program, %end, "detached command ended");
             Ok(Spawned::Ended(end))
         }
-        None if waited => Err(connection.lost(&format!("waiting for '{program}' (process {})", process.pid))),
+        None if !timed_out => {
+            Err(connection.lost(&format!("waiting for '{program}' (process {})", process.pid)))
+        }
         None => {
             tracing::debug!(host = shown, program, pid = process.pid, "detached command runs");
             Ok(Spawned::Running(process.pid))
@@ -105,15 +96,36 @@ pub(crate) async fn spawn(
     }
 }
 
-/// Retires the connection on drop, unless the process is known to be gone.
-struct Staying<'a> {
-    connection: &'a Connection,
-    stays: bool,
+fn not_started_error(status: &WrapperStatus, host: &str, program: &str, output_file: &str) -> PortError {
+    match status {
+        WrapperStatus::NoProgram => no_program(host, program),
+        WrapperStatus::NoDirectory => PortError::new(
+            PortErrorKind::NotFound,
+            format!(
+                "'{program}' was not started on '{host}': the directory of '{output_file}' does not \
+                 exist"
+            ),
+        ),
+        WrapperStatus::NoOutput => PortError::new(
+            PortErrorKind::Denied,
+            format!("'{program}' was not started on '{host}': '{output_file}' cannot be written"),
+        ),
+        WrapperStatus::Start(_) | WrapperStatus::Invalid => PortError::new(
+            PortErrorKind::Malformed,
+            format!("'{host}' sent unexpected output when starting '{program}'"),
+        ),
+    }
 }
 
-impl Drop for Staying<'_> {
+/// Retires the connection on drop, unless the process is known to be gone.
+struct RetireGuard<'a> {
+    connection: &'a Connection,
+    process_may_run: bool,
+}
+
+impl Drop for RetireGuard<'_> {
     fn drop(&mut self) {
-        if self.stays {
+        if self.process_may_run {
             self.connection.retire();
         }
     }

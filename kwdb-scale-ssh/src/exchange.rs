@@ -3,10 +3,10 @@
 //! A wrapper script (see `script.rs`) prints a line with a random *mark* just before it starts the command.
 //! Output before that line is *noise* from login scripts or sudo.
 
-use kwdb_scale_core::ports::{CommandEnd, PortError, PortErrorKind};
-use kwdb_scale_core::secret::Secret;
 use std::time::Duration;
 
+use kwdb_scale_core::ports::{CommandEnd, PortError, PortErrorKind};
+use kwdb_scale_core::secret::Secret;
 use russh::client::Msg;
 use russh::{ChannelMsg, ChannelReadHalf, ChannelWriteHalf, Pty, Sig};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -16,16 +16,16 @@ use crate::connection::Session;
 use crate::script::{Process, WrapperStatus, ends_in_start, find, find_bare, prompt};
 
 /// Bytes of login output that are kept while waiting for the mark. Older output is discarded.
-const NOISE: usize = 64 << 10;
+const MAX_NOISE: usize = 64 << 10;
 /// Upper bound on the length of a marker line.
-const LINE: usize = 256;
+const MAX_MARKER_LINE: usize = 256;
 /// Time that a command may run before its watcher on the host starts counting towards the deadline.
-const HOLD: Duration = Duration::from_secs(1);
+const EOF_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of characters that an error quotes from sudo or the login shell.
-const WORDS: usize = 200;
+const MAX_QUOTED_CHARS: usize = 200;
 /// OpenSSH prints this when the password has expired. It then runs `passwd` on the terminal instead of the
 /// command.
-const EXPIRED: &[u8] = b"You must change your password now and login again!";
+const PASSWORD_EXPIRED: &[u8] = b"You must change your password now and login again!";
 /// Bytes of recent terminal output that are searched for a prompt.
 const PROMPT_TAIL: usize = 4 << 10;
 
@@ -43,24 +43,25 @@ pub(crate) struct Exchange {
     stdin: Option<Vec<u8>>,
     held: bool,
     /// Set if sudo may prompt for a password.
-    asks: bool,
+    sudo_may_prompt: bool,
     sudo: Option<Secret>,
     answers: std::vec::IntoIter<Answer>,
-    next: Option<Answer>,
-    tail: Vec<u8>,
+    next_answer: Option<Answer>,
+    /// Recent output, in which the next prompt is searched.
+    recent_output: Vec<u8>,
     pub(crate) said: Option<WrapperStatus>,
     pub(crate) end: Option<CommandEnd>,
     pub(crate) sudo_refused: bool,
-    refused: bool,
+    server_refused: bool,
     /// Set if the host demands a password change instead of running the command.
-    expired: bool,
+    password_expired: bool,
     _permit: OwnedSemaphorePermit,
 }
 
 enum Feed {
     Bytes(Vec<u8>),
-    /// Closes the input after [`HOLD`], or sooner if another item is sent.
-    HeldEof,
+    /// Closes the input after [`EOF_DELAY`], or sooner if another item is sent.
+    DelayedEof,
     Eof,
 }
 
@@ -89,13 +90,14 @@ pub(crate) enum Step {
 impl Exchange {
     /// Sends the command line. An error means that the connection is lost; the host may still have received
     /// the line.
-    pub(crate) async fn start(session: Session, order: ExecRequest) -> Result<Self, russh::Error> {
+    pub(crate) async fn start(session: Session, request: ExecRequest) -> Result<Self, russh::Error> {
         let Session { channel, permit } = session;
         let (read, write) = channel.split();
         let (feed, fed) = mpsc::unbounded_channel();
-        let writer = tokio::spawn(write_all(write.make_writer(), fed));
-        let terminal = order.terminal.is_some();
-        let mut answers = order.terminal.unwrap_or_default().into_iter();
+        let writer = tokio::spawn(write_input(write.make_writer(), fed));
+        let terminal = request.terminal.is_some();
+        let mut answers = request.terminal.unwrap_or_default().into_iter();
+
         // Construct this before sending anything, so that `Drop` closes the channel if the caller is
         // cancelled.
         let this = Self {
@@ -103,31 +105,32 @@ impl Exchange {
             write: Some(write),
             feed,
             writer,
-            out: Capture::new(order.cap),
-            err: Capture::new(order.cap),
-            mark: order.mark,
+            out: Capture::new(request.cap),
+            err: Capture::new(request.cap),
+            mark: request.mark,
             // A terminal has no EOF, so its input stays open.
-            stdin: if terminal { None } else { Some(order.stdin.unwrap_or_default()) },
-            held: order.held,
-            asks: order.sudo.is_some(),
-            sudo: order.sudo,
-            next: answers.next(),
+            stdin: if terminal { None } else { Some(request.stdin.unwrap_or_default()) },
+            held: request.held,
+            sudo_may_prompt: request.sudo.is_some(),
+            sudo: request.sudo,
+            next_answer: answers.next(),
             answers,
-            tail: Vec::new(),
+            recent_output: Vec::new(),
             said: None,
             end: None,
             sudo_refused: false,
-            refused: false,
-            expired: false,
+            server_refused: false,
+            password_expired: false,
             _permit: permit,
         };
+
         if let Some(write) = &this.write {
             if terminal {
                 // Disable echo of the input, and carriage returns in the output.
                 let modes = [(Pty::ECHO, 0), (Pty::OPOST, 0), (Pty::ICRNL, 1)];
                 write.request_pty(true, "dumb", 80, 24, 0, 0, &modes).await?;
             }
-            write.exec(true, order.line).await?;
+            write.exec(true, request.line).await?;
         }
         Ok(this)
     }
@@ -143,7 +146,9 @@ impl Exchange {
     /// Discards the pending input, password and answers, so that a command that starts later gets none of
     /// them.
     pub(crate) fn withhold_input(&mut self) {
-        (self.stdin, self.sudo, self.next) = (None, None, None);
+        self.stdin = None;
+        self.sudo = None;
+        self.next_answer = None;
         self.send(Feed::Eof);
     }
 
@@ -151,46 +156,47 @@ impl Exchange {
     pub(crate) async fn step(&mut self) -> Step {
         match self.read.wait().await {
             Some(ChannelMsg::Data { data }) => {
-                let fresh = self.out.take(&data);
-                self.look(fresh, data.len());
+                let output = self.out.push(&data);
+                self.scan_output(&output, data.len());
             }
             Some(ChannelMsg::ExtendedData { data, ext: 1 }) => {
-                self.err.take(&data);
-                self.look(Vec::new(), data.len());
+                self.err.push(&data);
+                self.scan_output(&[], data.len());
             }
             Some(ChannelMsg::ExitStatus { exit_status }) => {
-                self.ended(CommandEnd::Exit(i32::try_from(exit_status).unwrap_or(-1)));
+                self.record_exit(CommandEnd::Exit(i32::try_from(exit_status).unwrap_or(-1)));
             }
             Some(ChannelMsg::ExitSignal { signal_name, .. }) => {
-                self.ended(CommandEnd::Signal(number(&signal_name)));
+                self.record_exit(CommandEnd::Signal(signal_number(&signal_name)));
             }
-            Some(ChannelMsg::Failure) => self.refused = true,
+            Some(ChannelMsg::Failure) => self.server_refused = true,
             Some(ChannelMsg::Close) | None => {
                 // No data arrives after a channel is closed.
                 return Step::Closed;
             }
             Some(ChannelMsg::Eof) => {
-                self.out.ended = true;
-                self.err.ended = true;
+                self.out.reached_eof = true;
+                self.err.reached_eof = true;
             }
             Some(_) => {}
         }
-        if self.refused { Step::Closed } else { Step::More }
+
+        if self.server_refused { Step::Closed } else { Step::More }
     }
 
     /// Returns the last line of login output, which may be a prompt, if there is no sign that the command
     /// started.
     pub(crate) fn waits_for(&self, privilege: &Privilege) -> Option<String> {
-        if self.said.is_some() || self.began() {
+        if self.said.is_some() || self.wrapper_has_started() {
             return None;
         }
         [&self.err.noise, &self.out.noise].into_iter().find_map(|noise| {
             let last = noise.rsplit(|b| *b == b'\n').find(|line| !line.trim_ascii().is_empty())?;
-            words(last, &prompt(&self.mark), privilege.password())
+            explanation_line(last, &prompt(&self.mark), privilege.password())
         })
     }
 
-    fn ended(&mut self, end: CommandEnd) {
+    fn record_exit(&mut self, end: CommandEnd) {
         self.end = Some(end);
         // OpenSSH closes the input itself when the command exits, but other servers may not.
         if self.held {
@@ -198,46 +204,58 @@ impl Exchange {
         }
     }
 
-    /// Scans the `came` newly received bytes for the mark and for prompts.
-    fn look(&mut self, fresh: Vec<u8>, came: usize) {
+    /// Scans the last `received` bytes for the mark and for prompts. `output` is the command's own part of them.
+    fn scan_output(&mut self, output: &[u8], received: usize) {
         if self.said.is_none() {
-            let (seen, tail) = self.out.tail(came);
-            if let Some((said, at)) = find(tail, &self.mark) {
-                let rest = self.out.begin(seen + at);
-                self.said = Some(said);
-                if let Some(bytes) = self.stdin.take() {
-                    if !bytes.is_empty() {
-                        self.send(Feed::Bytes(bytes));
-                    }
-                    self.send(if self.held { Feed::HeldEof } else { Feed::Eof });
-                }
-                self.expect(&rest);
-            } else {
-                let new = tail.windows(EXPIRED.len()).any(|w| w == EXPIRED);
-                self.expired |= new && !self.began();
-                if self.asks {
-                    self.ask_sudo();
-                }
-            }
+            self.scan_login_output(received);
         } else {
-            self.expect(&fresh);
+            self.answer_prompts(output);
         }
-        let (seen, tail) = self.err.tail(came);
-        if self.err.waits
+
+        let (offset, tail) = self.err.noise_tail(received);
+        if self.err.awaits_mark
             && let Some(at) = find_bare(tail, &self.mark)
         {
-            self.err.begin(seen + at);
+            self.err.start_output_at(offset + at);
         }
     }
 
+    /// Looks for the marker line, and until it appears, for an expired password and for sudo's prompt.
+    fn scan_login_output(&mut self, received: usize) {
+        let (offset, tail) = self.out.noise_tail(received);
+        if let Some((status, at)) = find(tail, &self.mark) {
+            let output = self.out.start_output_at(offset + at);
+            self.said = Some(status);
+            self.send_stdin();
+            self.answer_prompts(&output);
+            return;
+        }
+
+        if position_of(PASSWORD_EXPIRED, tail).is_some() && !self.wrapper_has_started() {
+            self.password_expired = true;
+        }
+        if self.sudo_may_prompt {
+            self.answer_sudo_prompt();
+        }
+    }
+
+    fn send_stdin(&mut self) {
+        let Some(bytes) = self.stdin.take() else { return };
+        if !bytes.is_empty() {
+            self.send(Feed::Bytes(bytes));
+        }
+        self.send(if self.held { Feed::DelayedEof } else { Feed::Eof });
+    }
+
     /// Answers sudo's password prompt, which appears on standard error, or on the terminal if there is one.
-    fn ask_sudo(&mut self) {
+    fn answer_sudo_prompt(&mut self) {
         let prompt = prompt(&self.mark);
-        let asked = [&self.err.noise, &self.out.noise]
+        let prompt_count = [&self.err.noise, &self.out.noise]
             .iter()
             .map(|noise| noise.windows(prompt.len()).filter(|w| *w == prompt.as_bytes()).count())
             .sum::<usize>();
-        match (asked, self.sudo.take()) {
+
+        match (prompt_count, self.sudo.take()) {
             (0, secret) => self.sudo = secret,
             (1, Some(secret)) => self.send(Feed::Bytes(format!("{}\n", secret.expose()).into_bytes())),
             // The only prompt so far is already answered. A second prompt means that the password was wrong.
@@ -247,30 +265,28 @@ impl Exchange {
     }
 
     /// Sends the next answers whose prompts have appeared in the output.
-    fn expect(&mut self, fresh: &[u8]) {
-        if self.next.is_none() {
+    fn answer_prompts(&mut self, output: &[u8]) {
+        if self.next_answer.is_none() {
             return;
         }
-        self.tail.extend_from_slice(fresh);
-        while let Some(answer) = &self.next {
+
+        self.recent_output.extend_from_slice(output);
+        while let Some(answer) = &self.next_answer {
             let prompt = answer.prompt.as_bytes();
-            let at = match prompt.is_empty() {
-                true => Some(0),
-                false => self.tail.windows(prompt.len()).position(|w| w == prompt),
-            };
-            let Some(at) = at else { break };
-            self.tail.drain(..at + prompt.len());
+            let Some(at) = position_of(prompt, &self.recent_output) else { break };
+            self.recent_output.drain(..at + prompt.len());
             let typed = format!("{}\n", answer.secret.expose()).into_bytes();
-            self.next = self.answers.next();
+            self.next_answer = self.answers.next();
             self.send(Feed::Bytes(typed));
         }
-        let keep = PROMPT_TAIL.max(self.next.as_ref().map_or(0, |a| a.prompt.len()));
-        self.tail.drain(..self.tail.len().saturating_sub(keep));
+
+        let keep = PROMPT_TAIL.max(self.next_answer.as_ref().map_or(0, |a| a.prompt.len()));
+        self.recent_output.drain(..self.recent_output.len().saturating_sub(keep));
     }
 
     /// Returns the first expected prompt that has not appeared.
     pub(crate) fn unanswered(&self) -> Option<&str> {
-        self.next.as_ref().map(|answer| answer.prompt.as_str())
+        self.next_answer.as_ref().map(|answer| answer.prompt.as_str())
     }
 
     fn send(&self, feed: Feed) {
@@ -280,22 +296,23 @@ impl Exchange {
 
     /// Returns `true` if the server or sudo refused to run the command, or the password has expired.
     pub(crate) fn was_refused(&self) -> bool {
-        self.refused || self.sudo_refused || self.expired
+        self.server_refused || self.sudo_refused || self.password_expired
     }
 
     /// Returns `true` if the output shows that the wrapper script started, even without a complete marker
     /// line.
-    fn began(&self) -> bool {
-        !self.err.waits
+    fn wrapper_has_started(&self) -> bool {
+        !self.err.awaits_mark
             || [&self.out.noise, &self.err.noise].iter().any(|noise| ends_in_start(noise, &self.mark))
     }
 
     /// Returns an error if the output ended before the marker line was complete. The command may still have
     /// run.
-    fn cut_short(&self, host: &str, program: &str) -> Option<PortError> {
-        if self.said.is_some() || self.was_refused() || !self.began() {
+    fn cut_short_error(&self, host: &str, program: &str) -> Option<PortError> {
+        if self.said.is_some() || self.was_refused() || !self.wrapper_has_started() {
             return None;
         }
+
         let end = self.end.map(|end| format!(" ({end})")).unwrap_or_default();
         Some(PortError::new(
             PortErrorKind::ConnectionLost,
@@ -308,43 +325,33 @@ impl Exchange {
 
     /// Builds the error for a session that ended without reporting the command's start.
     pub(crate) fn not_begun(&self, host: &str, program: &str, privilege: &Privilege) -> PortError {
-        if let Some(error) = self.cut_short(host, program) {
+        if let Some(error) = self.cut_short_error(host, program) {
             return error;
         }
+
         let end = self.end.map(|end| format!(" ({end})")).unwrap_or_default();
         // On a terminal, standard error is merged into standard output, so check both.
-        let said = [&self.err.noise, &self.out.noise]
+        let printed = [&self.err.noise, &self.out.noise]
             .into_iter()
-            .find_map(|noise| words(noise, &prompt(&self.mark), privilege.password()));
-        let (kind, why) = match (self.refused, self.sudo_refused, privilege.is_sudo()) {
-            (true, ..) => (
-                PortErrorKind::Denied,
-                "the server refuses to run commands, or to give a terminal".to_owned(),
-            ),
-            _ if self.expired => (
-                PortErrorKind::Denied,
-                "the password of the login has expired, and has to be changed first: log in by hand and change it".to_owned(),
-            ),
-            (_, true, _) => {
-                (PortErrorKind::Authentication, "sudo did not accept the password: correct it".to_owned())
-            }
-            (.., true) => {
-                let why =
-                    said.unwrap_or_else(|| "it may be missing, require a password, or not allow it".to_owned());
-                let cure = match privilege.password() {
-                    _ if why.contains("must have a tty") => {
-                        "; add `Defaults:USER !requiretty` for the login to sudoers"
-                    }
-                    Some(_) => "",
-                    None => "; if sudo needs a password, configure one (sudo_password_file in [ssh] of cluster.toml)",
-                };
-                (PortErrorKind::Denied, format!("sudo did not run it{end}: {why}{cure}"))
-            }
-            _ => {
-                let said = said.map(|said| format!("; it printed '{said}'")).unwrap_or_default();
-                let why = "it may be restricted, or not a POSIX shell";
-                (PortErrorKind::Denied, format!("the login shell did not run it{end}: {why}{said}"))
-            }
+            .find_map(|noise| explanation_line(noise, &prompt(&self.mark), privilege.password()));
+
+        let (kind, why) = if self.server_refused {
+            let why = "the server refuses to run commands, or to give a terminal";
+            (PortErrorKind::Denied, why.to_owned())
+        } else if self.password_expired {
+            let why = "the password of the login has expired, and has to be changed first: log in by hand \
+                       and change it";
+            (PortErrorKind::Denied, why.to_owned())
+        } else if self.sudo_refused {
+            (PortErrorKind::Authentication, "sudo did not accept the password: correct it".to_owned())
+        } else if privilege.is_sudo() {
+            let why = printed.as_deref().unwrap_or("it may be missing, require a password, or not allow it");
+            let advice = sudo_advice(why, privilege);
+            (PortErrorKind::Denied, format!("sudo did not run it{end}: {why}{advice}"))
+        } else {
+            let printed = printed.map(|line| format!("; it printed '{line}'")).unwrap_or_default();
+            let why = "it may be restricted, or not a POSIX shell";
+            (PortErrorKind::Denied, format!("the login shell did not run it{end}: {why}{printed}"))
         };
         PortError::new(kind, format!("no command can be run on '{host}': {why}"))
     }
@@ -361,21 +368,41 @@ impl Drop for Exchange {
     /// A channel that is neither read nor closed would eventually block the whole connection.
     fn drop(&mut self) {
         self.writer.abort();
-        if let (Some(write), Ok(runtime)) = (self.write.take(), tokio::runtime::Handle::try_current()) {
+        if let Some(write) = self.write.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
             runtime.spawn(async move { write.close().await });
         }
     }
 }
 
-async fn write_all(writer: impl tokio::io::AsyncWrite + Send, mut fed: mpsc::UnboundedReceiver<Feed>) {
+/// Returns the advice to append to `why`, the reason for which sudo ran nothing.
+fn sudo_advice(why: &str, privilege: &Privilege) -> &'static str {
+    if why.contains("must have a tty") {
+        "; add `Defaults:USER !requiretty` for the login to sudoers"
+    } else if privilege.password().is_none() {
+        "; if sudo needs a password, configure one (sudo_password_file in [ssh] of cluster.toml)"
+    } else {
+        ""
+    }
+}
+
+fn position_of(needle: &[u8], haystack: &[u8]) -> Option<usize> {
+    if needle.is_empty() {
+        return Some(0);
+    }
+    haystack.windows(needle.len()).position(|window| window == needle)
+}
+
+async fn write_input(writer: impl tokio::io::AsyncWrite + Send, mut fed: mpsc::UnboundedReceiver<Feed>) {
     use tokio::io::AsyncWriteExt;
     let mut writer = std::pin::pin!(writer);
     while let Some(feed) = fed.recv().await {
         let result = match feed {
             Feed::Bytes(bytes) => writer.write_all(&bytes).await,
             Feed::Eof => writer.shutdown().await,
-            Feed::HeldEof => {
-                let _ = tokio::time::timeout(HOLD, fed.recv()).await;
+            Feed::DelayedEof => {
+                let _ = tokio::time::timeout(EOF_DELAY, fed.recv()).await;
                 writer.shutdown().await
             }
         };
@@ -392,49 +419,57 @@ async fn write_all(writer: impl tokio::io::AsyncWrite + Send, mut fed: mpsc::Unb
 pub(crate) struct Capture {
     /// Output received before the mark, from login scripts or sudo.
     noise: Vec<u8>,
-    waits: bool,
+    awaits_mark: bool,
     kept: Vec<u8>,
     cap: usize,
-    cut: bool,
-    ended: bool,
+    truncated: bool,
+    reached_eof: bool,
 }
 
 impl Capture {
     fn new(cap: usize) -> Self {
-        Self { noise: Vec::new(), waits: true, kept: Vec::new(), cap, cut: false, ended: false }
+        Self {
+            noise: Vec::new(),
+            awaits_mark: true,
+            kept: Vec::new(),
+            cap,
+            truncated: false,
+            reached_eof: false,
+        }
     }
 
     /// Stores output up to the cap and discards the rest, so that the command never blocks. Returns `bytes`
     /// if they are the command's output, or nothing if they precede the mark.
-    fn take(&mut self, bytes: &[u8]) -> Vec<u8> {
-        if self.waits {
+    fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
+        if self.awaits_mark {
             self.noise.extend_from_slice(bytes);
-            self.noise.drain(..self.noise.len().saturating_sub(NOISE + bytes.len()));
+            self.noise.drain(..self.noise.len().saturating_sub(MAX_NOISE + bytes.len()));
             return Vec::new();
         }
+
         let keep = bytes.len().min(self.cap.saturating_sub(self.kept.len()));
         self.kept.extend_from_slice(bytes.get(..keep).unwrap_or_default());
-        self.cut |= keep < bytes.len();
+        self.truncated |= keep < bytes.len();
         bytes.to_vec()
     }
 
     /// Returns the offset and the part of the login output that may hold a marker line completed by the last
-    /// `came` bytes.
-    fn tail(&self, came: usize) -> (usize, &[u8]) {
-        let seen = self.noise.len().saturating_sub(came + LINE);
-        (seen, self.noise.get(seen..).unwrap_or_default())
+    /// `received` bytes.
+    fn noise_tail(&self, received: usize) -> (usize, &[u8]) {
+        let offset = self.noise.len().saturating_sub(received + MAX_MARKER_LINE);
+        (offset, self.noise.get(offset..).unwrap_or_default())
     }
 
     /// Treats the buffered bytes from offset `at` as the command's output, and returns them.
-    fn begin(&mut self, at: usize) -> Vec<u8> {
-        self.waits = false;
+    fn start_output_at(&mut self, at: usize) -> Vec<u8> {
+        self.awaits_mark = false;
         let noise = std::mem::take(&mut self.noise);
-        self.take(noise.get(at..).unwrap_or_default())
+        self.push(noise.get(at..).unwrap_or_default())
     }
 
     /// Returns `true` if the output was truncated or has not reached EOF.
     pub(crate) fn incomplete(&self) -> bool {
-        self.cut || !self.ended
+        self.truncated || !self.reached_eof
     }
 
     pub(crate) fn bytes(&mut self) -> Vec<u8> {
@@ -445,25 +480,31 @@ impl Capture {
 /// Extracts the line in which sudo or the login shell explains why nothing ran, leaving out control
 /// characters, the password and the command. Only text after sudo's last `prompt` counts, and a line from
 /// sudo is preferred to one from a login script.
-fn words(noise: &[u8], prompt: &str, password: Option<&Secret>) -> Option<String> {
+fn explanation_line(noise: &[u8], prompt: &str, password: Option<&Secret>) -> Option<String> {
     let text = String::from_utf8_lossy(noise);
     let text = text.rsplit(prompt).next().unwrap_or_default();
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+
     // Skip the warning that sudo always prints on a host that cannot resolve its own name.
-    let of_sudo = |line: &&&str| line.contains("sudo") && !line.contains("unable to resolve host");
-    let line = lines.iter().find(of_sudo).or(lines.first())?;
+    let is_from_sudo = |line: &&&str| line.contains("sudo") && !line.contains("unable to resolve host");
+    let line = lines.iter().find(is_from_sudo).or(lines.first())?;
+
     // sudo quotes a command that it forbids. Cut it off, along with the shell's path.
     let line = match line.split_once("sh -c ") {
         Some((before, _)) => before.rsplit_once(' ').map_or("", |(before, _)| before),
         None => line,
     };
-    let given = password.is_some_and(|password| line.contains(password.expose()));
-    let said: String = line.chars().filter(|c| !c.is_control()).take(WORDS).collect();
-    (!given && !said.trim().is_empty()).then(|| said.trim().to_owned())
+    if password.is_some_and(|password| line.contains(password.expose())) {
+        return None;
+    }
+
+    let printable: String = line.chars().filter(|c| !c.is_control()).take(MAX_QUOTED_CHARS).collect();
+    let printable = printable.trim();
+    (!printable.is_empty()).then(|| printable.to_owned())
 }
 
 /// Returns the Linux number of a signal, or 0 if it is unknown.
-fn number(signal: &Sig) -> i32 {
+fn signal_number(signal: &Sig) -> i32 {
     match signal {
         Sig::HUP => 1,
         Sig::INT => 2,
@@ -496,18 +537,19 @@ mod tests {
 
     #[test]
     fn a_sudo_error_is_reduced_to_one_line_without_password_or_command() {
-        let words = |noise: &str| words(noise.as_bytes(), "mark-password:", Some(&Secret::new("hunter2")));
+        let words =
+            |noise: &str| explanation_line(noise.as_bytes(), "mark-password:", Some(&Secret::new("hunter2")));
         let said = |text: &str| Some(text.to_owned());
         assert_eq!(words("sudo: unknown user: nobody2\nsudo: error\n"), said("sudo: unknown user: nobody2"));
         assert_eq!(
             words("stty: no terminal\r\nsudo: a password is required\r\n"),
             said("sudo: a password is required")
         );
-        let asked = "We trust you have received the lecture.\n\nmark-password:ops is not in the sudoers file.\nIt was told.\n";
-        assert_eq!(words(asked), said("ops is not in the sudoers file."));
-        let refused =
+        let prompt_count = "We trust you have received the lecture.\n\nmark-password:ops is not in the sudoers file.\nIt was told.\n";
+        assert_eq!(words(prompt_count), said("ops is not in the sudoers file."));
+        let server_refused =
             "Sorry, user ops is not allowed to execute '/usr/bin/sh -c n=$1 secret' as root on db1.\n";
-        assert_eq!(words(refused), said("Sorry, user ops is not allowed to execute"));
+        assert_eq!(words(server_refused), said("Sorry, user ops is not allowed to execute"));
         let host = "sudo: unable to resolve host db1: Name or service not known\n";
         assert_eq!(words(&format!("{host}sudo: unknown user: x\n")), said("sudo: unknown user: x"));
         assert_eq!(words(host), said(host.trim_end()));

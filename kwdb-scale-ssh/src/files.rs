@@ -16,9 +16,9 @@ use crate::script::mark;
 /// Timeout for one transfer. The files that we transfer are small.
 const DEADLINE: Duration = Duration::from_secs(300);
 /// Number of attempts to read a file that changes while it is read.
-const TRIES: usize = 3;
+const READ_ATTEMPTS: usize = 3;
 /// Room for the header line that `get.sh` prints before the content.
-const HEADER: usize = 256;
+const MAX_HEADER: usize = 256;
 
 /// Shell function `sum`: sets `h` to the SHA-256 of standard input, or to `-` if the host has no tool for it.
 const SHA: &str = include_str!("files/sum.sh");
@@ -46,38 +46,47 @@ pub(crate) async fn put(
     mode: u32,
     owner: Option<&str>,
 ) -> Result<(), PortError> {
-    check(path)?;
+    check_path(path)?;
     if let Some(owner) = owner
         && (owner.is_empty() || owner.starts_with('-') || owner.contains('\0'))
     {
         return Err(config(format!("'{}' is not an owner", owner.escape_default())));
     }
+
     let text = format!("{ABSENT}{SHA}{PUT}");
-    let (mode, size, sum) = (format!("{:o}", mode & 0o7777), content.len().to_string(), sum(content));
+    let (mode, size, sum) = (format!("{:o}", mode & 0o7777), content.len().to_string(), sha256_hex(content));
     let args = [path, &mode, owner.unwrap_or_default(), &size, &sum, &mark()];
     let what = format!("the transfer of '{path}'");
-    let finished = copy(pool, host, what, &text, &args, Some(content.to_vec()), HEADER, DEADLINE).await?;
+    let finished = copy(pool, host, what, &text, &args, Some(content.to_vec()), MAX_HEADER, DEADLINE).await?;
+    put_result(&finished, host, path)
+}
+
+/// Interprets the word that `put.sh` printed.
+fn put_result(finished: &Finished, host: &SshHost, path: &str) -> Result<(), PortError> {
     let failed = |kind, why: &str| {
         Err(PortError::new(kind, format!("'{path}' was not written on '{}': {why}", host.shown())))
     };
-    match said(&finished).trim() {
+
+    match String::from_utf8_lossy(&finished.outputs.out).trim() {
         "written" => Ok(()),
         "no-directory" => failed(PortErrorKind::NotFound, "its directory does not exist"),
         "no-entry" => failed(PortErrorKind::Denied, "a directory above it may not be entered"),
         "directory" => failed(PortErrorKind::Malformed, "it is a directory"),
         "no-file" => failed(PortErrorKind::Malformed, "it exists and is not a regular file"),
-        "not-owned" => {
-            failed(PortErrorKind::Denied, &format!("its owner cannot be changed: {}", reason(&finished)))
-        }
+        "not-owned" => failed(
+            PortErrorKind::Denied,
+            &format!("its owner cannot be changed: {}", first_error_line(finished)),
+        ),
         // The old file is unchanged, except after a rename that failed for an unknown reason.
-        said @ ("not-written" | "not-replaced") => {
-            let reason = reason(&finished);
-            let kind =
-                match ["ermission denied", "not permitted", "ead-only"].iter().any(|r| reason.contains(r)) {
-                    true => PortErrorKind::Denied,
-                    false if said == "not-written" => PortErrorKind::CommandFailed,
-                    false => PortErrorKind::Other,
-                };
+        outcome @ ("not-written" | "not-replaced") => {
+            let reason = first_error_line(finished);
+            let kind = if is_permission_error(&reason) {
+                PortErrorKind::Denied
+            } else if outcome == "not-written" {
+                PortErrorKind::CommandFailed
+            } else {
+                PortErrorKind::Other
+            };
             failed(kind, &reason)
         }
         "differs" => failed(
@@ -86,7 +95,7 @@ pub(crate) async fn put(
         ),
         "not-synced" => Err(PortError::new(
             PortErrorKind::Other,
-            format!("'{path}' on '{}' may not be durable: {}", host.shown(), reason(&finished)),
+            format!("'{path}' on '{}' may not be durable: {}", host.shown(), first_error_line(finished)),
         )),
         _ => failed(PortErrorKind::Other, &format!("the script ended with {}", finished.end)),
     }
@@ -99,24 +108,23 @@ pub(crate) async fn get(
     path: &str,
     max: usize,
 ) -> Result<Vec<u8>, PortError> {
-    check(path)?;
+    check_path(path)?;
     let text = format!("{ABSENT}{SHA}{GET}");
     let failed = |kind, why: &str| PortError::new(kind, format!("'{path}' on '{}' {why}", host.shown()));
     // Shell arithmetic uses signed 64-bit integers.
     let limit = max.min(i64::MAX as usize).to_string();
-    for _ in 0..TRIES {
-        let (what, cap) = (format!("the transfer of '{path}'"), max.saturating_add(HEADER));
+
+    for _ in 0..READ_ATTEMPTS {
+        let (what, cap) = (format!("the transfer of '{path}'"), max.saturating_add(MAX_HEADER));
         let finished = copy(pool, host, what, &text, &[path, &limit], None, cap, DEADLINE).await?;
-        let out = &finished.outputs.out;
-        let (header, content) = match out.iter().position(|b| *b == b'\n') {
-            Some(at) => (out.get(..at).unwrap_or_default(), out.get(at + 1..).unwrap_or_default()),
-            None => (&out[..], &[][..]),
-        };
+
+        let (header, content) = split_first_line(&finished.outputs.out);
         let header = String::from_utf8_lossy(header);
         match header.split(' ').collect::<Vec<_>>().as_slice() {
             ["content", size, hash] => {
-                let same = size.parse() == Ok(content.len()) && (*hash == "-" || *hash == sum(content));
-                if same {
+                let is_intact =
+                    size.parse() == Ok(content.len()) && (*hash == "-" || *hash == sha256_hex(content));
+                if is_intact {
                     return Ok(content.to_vec());
                 }
                 tracing::debug!(host = host.shown(), path, "a file changed while it was read");
@@ -129,7 +137,7 @@ pub(crate) async fn get(
             }
             ["long"] => return Err(failed(PortErrorKind::Malformed, &format!("is longer than {max} bytes"))),
             _ => {
-                let why = format!("cannot be read: {} ({})", reason(&finished), finished.end);
+                let why = format!("cannot be read: {} ({})", first_error_line(&finished), finished.end);
                 return Err(failed(PortErrorKind::Other, &why));
             }
         }
@@ -137,24 +145,30 @@ pub(crate) async fn get(
     Err(failed(PortErrorKind::Malformed, "changes while it is read"))
 }
 
-fn check(path: &str) -> Result<(), PortError> {
+fn check_path(path: &str) -> Result<(), PortError> {
     // A leading dash would be parsed as an option.
-    match path.is_empty() || path.starts_with('-') || path.ends_with('/') {
-        true => Err(config(format!("'{}' is not the path of a file", path.escape_default()))),
-        false => Ok(()),
+    if path.is_empty() || path.starts_with('-') || path.ends_with('/') {
+        return Err(config(format!("'{}' is not the path of a file", path.escape_default())));
     }
+    Ok(())
 }
 
-fn sum(content: &[u8]) -> String {
+fn sha256_hex(content: &[u8]) -> String {
     hex(&Sha256::digest(content))
 }
 
-fn said(finished: &Finished) -> String {
-    String::from_utf8_lossy(&finished.outputs.out).into_owned()
+fn split_first_line(bytes: &[u8]) -> (&[u8], &[u8]) {
+    let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
+    (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
+}
+
+fn is_permission_error(message: &str) -> bool {
+    // Without their first letter, these match in either case.
+    ["ermission denied", "not permitted", "ead-only"].iter().any(|part| message.contains(part))
 }
 
 /// Returns the first line that the script wrote to standard error.
-fn reason(finished: &Finished) -> String {
+fn first_error_line(finished: &Finished) -> String {
     let text = String::from_utf8_lossy(&finished.outputs.err);
     let line = text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("no reason given");
     line.chars().filter(|c| !c.is_control()).take(200).collect()

@@ -21,13 +21,13 @@ use crate::script::{self, Backstop, Input, Process, WrapperStatus};
 const PIPE_GRACE: Duration = Duration::from_secs(2);
 /// Timeout for the second session that terminates a command. It covers the round trips, SIGTERM, a second's
 /// wait and SIGKILL.
-const END_GRACE: Duration = Duration::from_secs(10);
+const TERMINATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to wait for a command that was sent and then cancelled to report its process id.
 const START_GRACE: Duration = Duration::from_secs(10);
 /// Time to wait for the channel to close after SIGKILL. Only a process stuck in the kernel takes longer.
 const KILL_GRACE: Duration = Duration::from_secs(5);
 /// Cap on deadlines, so that adding one to an `Instant` cannot overflow.
-const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
+const MAX_DEADLINE: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// The exit status and raw output of a command.
 #[derive(Debug)]
@@ -61,10 +61,10 @@ pub(crate) async fn run(
     terminal: Option<Vec<Answer>>,
 ) -> Result<Finished, PortError> {
     let what = format!("'{}'", script::program(&command.argv)?);
-    run_with(pool, host, command, terminal, Backstop::Watcher(command.deadline), what).await
+    run_supervised(pool, host, command, terminal, Backstop::Watcher(command.deadline), what).await
 }
 
-async fn run_with(
+async fn run_supervised(
     pool: &Arc<Pool>,
     host: &SshHost,
     command: &Command,
@@ -80,7 +80,7 @@ async fn run_with(
         (None, None) => Input::Empty,
     };
     let (line, held) = script::run(&mark, &host.privilege, &command.argv, &command.env, input, backstop)?;
-    let order = ExecRequest {
+    let request = ExecRequest {
         line,
         mark,
         stdin: command.stdin.clone(),
@@ -89,12 +89,14 @@ async fn run_with(
         terminal,
         cap: command.output_cap,
     };
-    let until = Instant::now() + command.deadline.min(NEVER);
+
+    let until = Instant::now() + command.deadline.min(MAX_DEADLINE);
     let (connection, session) = pool.session(host, until).await?;
+
     // A separate task supervises the command, so that it is terminated even if this future is dropped. The
     // task notices that because `caller` is dropped too.
-    let (caller, gone) = oneshot::channel();
-    let this = Supervised {
+    let (caller, caller_gone) = oneshot::channel();
+    let supervisor = Supervisor {
         connection,
         host: host.clone(),
         program,
@@ -106,9 +108,10 @@ async fn run_with(
     let counted = pool.running.begin();
     let task = tokio::spawn(async move {
         let _counted = counted;
-        let exchange = Exchange::start(session, order).await.map_err(|_| this.lost())?;
-        this.supervise(exchange, gone).await
+        let exchange = Exchange::start(session, request).await.map_err(|_| supervisor.lost())?;
+        supervisor.supervise(exchange, caller_gone).await
     });
+
     let result = task.await;
     drop(caller);
     result.unwrap_or_else(|e| {
@@ -117,7 +120,7 @@ async fn run_with(
     })
 }
 
-struct Supervised {
+struct Supervisor {
     connection: Arc<Connection>,
     host: SshHost,
     program: String,
@@ -129,17 +132,17 @@ struct Supervised {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Why {
+enum StopReason {
     Closed,
     /// The command exited, but its outputs may still be open.
-    Ended,
+    Exited,
     Deadline,
-    Dropped,
+    CallerGone,
     /// The server or sudo refused the command, or the login's password has expired.
     Refused,
 }
 
-impl Supervised {
+impl Supervisor {
     fn lost(&self) -> PortError {
         self.connection.lost(&self.what)
     }
@@ -147,62 +150,75 @@ impl Supervised {
     async fn supervise(
         &self,
         mut exchange: Exchange,
-        mut gone: oneshot::Receiver<()>,
+        mut caller_gone: oneshot::Receiver<()>,
     ) -> Result<Finished, PortError> {
-        let why = {
-            let mut deadline = pin!(sleep_until(self.until));
-            loop {
-                tokio::select! {
-                    step = exchange.step() => match step {
-                        Step::Closed => break Why::Closed,
-                        Step::More if exchange.was_refused() => break Why::Refused,
-                        Step::More if exchange.end.is_some() => break Why::Ended,
-                        Step::More => {}
-                    },
-                    () = &mut deadline => break Why::Deadline,
-                    _ = &mut gone => break Why::Dropped,
-                }
-            }
-        };
+        let why = self.read_until_stopped(&mut exchange, &mut caller_gone).await;
         match why {
-            Why::Closed | Why::Refused => {}
+            StopReason::Closed | StopReason::Refused => {}
             // Read the output that is still in transit, but with a timeout: a child process may hold the
             // pipes open forever.
-            Why::Ended => drop(timeout(PIPE_GRACE, read_on(&mut exchange)).await),
-            Why::Deadline | Why::Dropped => {
-                if why == Why::Dropped && exchange.said.is_none() {
+            StopReason::Exited => drop(timeout(PIPE_GRACE, read_until_closed(&mut exchange)).await),
+            StopReason::Deadline | StopReason::CallerGone => {
+                if why == StopReason::CallerGone && exchange.said.is_none() {
                     // The host runs the line even if we close the channel, so wait for the process id and
                     // then terminate it.
                     exchange.withhold_input();
-                    drop(timeout(START_GRACE, read_start(&mut exchange)).await);
+                    drop(timeout(START_GRACE, read_until_started(&mut exchange)).await);
                 }
-                let ended = match exchange.process() {
-                    Some(process) => {
-                        // Keep reading meanwhile, so that the command's writes after SIGTERM do not fail.
-                        let reading = async {
-                            read_on(&mut exchange).await;
-                            pending::<()>().await;
-                        };
-                        tokio::select! {
-                            ended = self.end(process) => ended,
-                            () = reading => false,
-                        }
-                    }
-                    None => false,
-                };
-                if ended {
-                    drop(timeout(KILL_GRACE, read_on(&mut exchange)).await);
-                }
+
+                let ended = self.terminate(&mut exchange).await;
                 // Dropping the exchange also closes it, without waiting on a stuck connection.
-                return Err(self.ended_by_us(why, ended, &exchange));
+                return Err(self.report_interruption(why, ended, &exchange));
             }
         }
-        let result = self.judge(&mut exchange);
+
+        let result = self.collect_result(&mut exchange);
         exchange.close().await;
         result
     }
 
-    fn judge(&self, exchange: &mut Exchange) -> Result<Finished, PortError> {
+    async fn read_until_stopped(
+        &self,
+        exchange: &mut Exchange,
+        caller_gone: &mut oneshot::Receiver<()>,
+    ) -> StopReason {
+        let mut deadline = pin!(sleep_until(self.until));
+        loop {
+            tokio::select! {
+                step = exchange.step() => match step {
+                    Step::Closed => return StopReason::Closed,
+                    Step::More if exchange.was_refused() => return StopReason::Refused,
+                    Step::More if exchange.end.is_some() => return StopReason::Exited,
+                    Step::More => {}
+                },
+                () = &mut deadline => return StopReason::Deadline,
+                _ = &mut *caller_gone => return StopReason::CallerGone,
+            }
+        }
+    }
+
+    /// Terminates the command. Returns `false` if its process is unknown or its end was not confirmed.
+    async fn terminate(&self, exchange: &mut Exchange) -> bool {
+        let Some(process) = exchange.process() else { return false };
+
+        // Keep reading meanwhile, so that the command's writes after SIGTERM do not fail.
+        let reading = async {
+            read_until_closed(exchange).await;
+            pending::<()>().await;
+        };
+        let ended = tokio::select! {
+            ended = self.signal_group(process) => ended,
+            () = reading => false,
+        };
+
+        if ended {
+            drop(timeout(KILL_GRACE, read_until_closed(exchange)).await);
+        }
+        ended
+    }
+
+    /// Returns the command's exit status and output, or the reason why there is none.
+    fn collect_result(&self, exchange: &mut Exchange) -> Result<Finished, PortError> {
         let host = self.host.shown();
         match (&exchange.said, exchange.end) {
             (Some(WrapperStatus::NoProgram), _) => Err(no_program(&host, &self.program)),
@@ -211,6 +227,7 @@ impl Supervised {
                 if let Some(prompt) = exchange.unanswered() {
                     tracing::debug!(host, program = self.program, prompt, "the prompt never came");
                 }
+
                 let truncated = exchange.out.incomplete() || exchange.err.incomplete();
                 let (out, err) = (exchange.out.bytes(), exchange.err.bytes());
                 Ok(Finished { end, outputs: Outputs { out, err, truncated } })
@@ -225,38 +242,39 @@ impl Supervised {
         }
     }
 
-    fn ended_by_us(&self, why: Why, ended: bool, exchange: &Exchange) -> PortError {
-        let (program, what, deadline) = (&self.program, &self.what, self.deadline);
-        if why == Why::Dropped {
+    /// Builds the error for a command that was cancelled or timed out. Records a cancelled one that may still run.
+    fn report_interruption(&self, why: StopReason, ended: bool, exchange: &Exchange) -> PortError {
+        let Self { program, what, deadline, .. } = self;
+
+        if why == StopReason::CallerGone {
             if !ended && exchange.end.is_none() && !exchange.was_refused() {
                 self.running.left_on(self.host.shown());
             }
             tracing::debug!(program, ended, "command ended because its caller went away");
             return PortError::new(PortErrorKind::Other, format!("the caller of {what} went away"));
         }
+
         tracing::debug!(program, ?deadline, ended, "command ended at its deadline");
-        let how = match (ended, exchange.waits_for(&self.host.privilege)) {
-            (true, _) => "its process group was terminated".to_owned(),
+        let how = if ended {
+            "its process group was terminated".to_owned()
+        } else if let Some(line) = exchange.waits_for(&self.host.privilege) {
             // A slow login script may still start the command later.
-            (false, Some(said)) => {
-                format!(
-                    "there is no evidence that it started; the host printed '{said}', and may be waiting for \
-                     input: log in by hand to see the prompt"
-                )
-            }
-            (false, None) => {
-                "it could not be terminated from here; if it started, its watcher on the host terminates it"
-                    .to_owned()
-            }
+            format!(
+                "there is no evidence that it started; the host printed '{line}', and may be waiting for \
+                 input: log in by hand to see the prompt"
+            )
+        } else {
+            "it could not be terminated from here; if it started, its watcher on the host terminates it"
+                .to_owned()
         };
         PortError::new(PortErrorKind::Deadline, format!("{what} had not returned after {deadline:?}; {how}"))
     }
 
     /// Terminates the process group through a second session. Returns `false` if that could not be confirmed.
-    async fn end(&self, process: Process) -> bool {
+    async fn signal_group(&self, process: Process) -> bool {
         let mark = script::mark();
         let Ok(line) = script::end(&mark, &self.host.privilege, process) else { return false };
-        let order = ExecRequest {
+        let request = ExecRequest {
             line,
             mark,
             stdin: None,
@@ -265,25 +283,26 @@ impl Supervised {
             terminal: None,
             cap: 0,
         };
+
         let ending = async {
             let session = self.connection.spare_session().await.ok()?;
-            let mut exchange = Exchange::start(session, order).await.ok()?;
-            read_on(&mut exchange).await;
+            let mut exchange = Exchange::start(session, request).await.ok()?;
+            read_until_closed(&mut exchange).await;
             let ended = exchange.process().is_some() && exchange.end.is_some();
             exchange.close().await;
             Some(ended)
         };
-        timeout(END_GRACE, ending).await.ok().flatten().unwrap_or(false)
+        timeout(TERMINATE_TIMEOUT, ending).await.ok().flatten().unwrap_or(false)
     }
 }
 
 /// Reads until the command reports its process, or the channel is closed.
-async fn read_start(exchange: &mut Exchange) {
+async fn read_until_started(exchange: &mut Exchange) {
     while exchange.process().is_none() && exchange.step().await == Step::More {}
 }
 
 /// Reads until the channel is closed.
-async fn read_on(exchange: &mut Exchange) {
+async fn read_until_closed(exchange: &mut Exchange) {
     while exchange.step().await == Step::More {}
 }
 
@@ -310,5 +329,5 @@ pub(crate) async fn copy(
     // An upload needs a watcher: it would wait for input forever if the host never notices a lost connection.
     let backstop = if stdin.is_some() { Backstop::Watcher(deadline) } else { Backstop::Itself };
     let command = Command { argv, env: BTreeMap::new(), stdin, deadline, output_cap: cap };
-    run_with(pool, host, &command, None, backstop, what).await
+    run_supervised(pool, host, &command, None, backstop, what).await
 }

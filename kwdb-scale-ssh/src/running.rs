@@ -29,8 +29,10 @@ impl Running {
         if hosts.is_empty() {
             return Ok(());
         }
+
         let message = format!(
-            "a command may still run on '{}', because the host did not confirm its end: end it there, or wait for its deadline",
+            "a command may still run on '{}', because the host did not confirm its end: end it \
+             there, or wait for its deadline",
             hosts.join("', '")
         );
         Err(PortError::new(PortErrorKind::Deadline, message))

@@ -19,7 +19,7 @@ use crate::error::config;
 /// The line is passed as one argument, whose length Linux limits (`MAX_ARG_STRLEN`).
 const LONGEST_LINE: usize = (128 << 10) - 1;
 /// The `$0` of the wrapper scripts.
-const OWN_NAME: &str = "kwdb-scale";
+const WRAPPER_NAME: &str = "kwdb-scale";
 /// Prefix of every mark.
 const MARK: &str = "kwdb-scale-";
 /// Upper bound on the rest of a start line after the mark: `start`, the process id and the group id.
@@ -30,10 +30,10 @@ const WATCH_MARGIN: Duration = Duration::from_secs(2);
 
 /// Prefix reserved for the wrapper's variables, so that they never clash with those of the login or the
 /// caller.
-const OURS: &str = "_kwdb_";
+const WRAPPER_PREFIX: &str = "_kwdb_";
 /// Variables that shells reserve, in addition to `BASH…`. Assigning one fails, exits the shell or does not
 /// keep the value.
-const OF_SHELLS: [&str; 20] = [
+const RESERVED_VARIABLES: [&str; 20] = [
     "_",
     "DIRSTACK",
     "EGID",
@@ -57,7 +57,7 @@ const OF_SHELLS: [&str; 20] = [
 ];
 /// Variables that affect how `sh` is found or starts. If the caller sets one, an `sh -c` script gets its own
 /// shell.
-const AT_START: [&str; 3] = ["IFS", "PATH", "PWD"];
+const STARTUP_VARIABLES: [&str; 3] = ["IFS", "PATH", "PWD"];
 
 /// First part of the wrapper: sets `_kwdb_g` to the process group id, or to 0 if other processes may share
 /// the group. `$1` is the mark and `$2` the session leader.
@@ -65,7 +65,7 @@ const AT_START: [&str; 3] = ["IFS", "PATH", "PWD"];
 /// A group that the script leads also counts as its own, because sudo with I/O logging may create one. If the
 /// script is the session leader, it only checks that a group with its id exists, since no other process can
 /// have created it. That avoids reading /proc, which costs a system call per byte.
-const IDENTITY: &str = include_str!("script/identity.sh");
+const FIND_GROUP: &str = include_str!("script/identity.sh");
 
 /// Second part: unsets the `KWBASE_*` variables and sets the locale. It runs `env` and `sed` only if there is
 /// something to unset. The subshell that lists the environment also starts the watcher (at `WATCH`), because
@@ -84,16 +84,16 @@ const WATCHER: &str = include_str!("script/watcher.sh");
 /// Makes the watcher of a command without input block on the session's input before it starts counting. That
 /// input closes when the command exits, when the connection is lost, or when the client closes it because the
 /// command runs long ([`crate::exchange`]). A short command thus starts no `sleep` on the host.
-const HELD: [&str; 2] = ["exec 3<&0", "read -r c <&3\n"];
+const AWAIT_EOF: [&str; 2] = ["exec 3<&0", "read -r c <&3\n"];
 
 /// Prints the marker line, which separates the output of login scripts from that of the command.
-const START: &str = r#"printf '%s start %s %s\n' "$1" "$$" "$_kwdb_g"
+const PRINT_START: &str = r#"printf '%s start %s %s\n' "$1" "$$" "$_kwdb_g"
 "#;
-const START_STDERR: &str = r#"printf '%s\n' "$1" >&2
+const PRINT_START_STDERR: &str = r#"printf '%s\n' "$1" >&2
 "#;
 
 /// Terminates a command. `$3` is its process id, and `$4` its group id or 0.
-const END: &str = include_str!("script/end.sh");
+const TERMINATE: &str = include_str!("script/end.sh");
 
 /// Generates the *mark* of one command: a random token that no other output contains by accident.
 pub(crate) fn mark() -> String {
@@ -131,52 +131,64 @@ pub(crate) fn run(
     backstop: Backstop,
 ) -> Result<(String, bool), PortError> {
     program(argv)?;
-    // Run an `sh -c` script in the wrapper's own shell, which saves starting another.
-    let own = match argv {
-        [sh, c, text, rest @ ..]
-            if sh == "sh" && c == "-c" && !AT_START.iter().any(|name| env.contains_key(*name)) =>
-        {
-            Some((text, rest))
-        }
-        _ => None,
+    let inlined = inlinable_script(argv, env);
+
+    let seconds = watcher_seconds(backstop);
+    let held = seconds > 0 && input == Input::Empty && privilege.password().is_none();
+    let watcher = if seconds == 0 {
+        String::new()
+    } else if held {
+        format!("{}{}", AWAIT_EOF[0], WATCHER.replace("HELD", AWAIT_EOF[1]))
+    } else {
+        WATCHER.replace("HELD", "")
     };
-    // A deadline of decades overflows `i32` below, and gets no watcher.
-    let watch = match backstop {
-        Backstop::Watcher(deadline) => deadline.saturating_add(WATCH_MARGIN).as_millis().div_ceil(1000),
-        Backstop::Itself => 0,
-    };
-    let watch = i32::try_from(watch).unwrap_or(0);
-    let held = watch > 0 && input == Input::Empty && privilege.password().is_none();
-    let watcher = match (watch > 0, held) {
-        (false, _) => String::new(),
-        (true, true) => format!("{}{}", HELD[0], WATCHER.replace("HELD", HELD[1])),
-        (true, false) => WATCHER.replace("HELD", ""),
-    };
-    let mut text = format!("{IDENTITY}{}", ENVIRONMENT.replace("WATCH", &watcher));
-    let path = exports(env, &mut text)?;
-    if own.is_none() {
-        text += &search(env);
+
+    let mut text = format!("{FIND_GROUP}{}", ENVIRONMENT.replace("WATCH", &watcher));
+    let path_export = append_exports(env, &mut text)?;
+    if inlined.is_none() {
+        text += &program_check(env);
     }
-    text += START;
+    text += PRINT_START;
     if input != Input::Terminal {
-        text += START_STDERR;
+        text += PRINT_START_STDERR;
     }
-    text += &path;
-    let from = if input == Input::Empty { " </dev/null" } else { "" };
-    let (name, args) = match own {
+    text += &path_export;
+
+    let redirect = if input == Input::Empty { " </dev/null" } else { "" };
+    let (name, args) = match inlined {
         Some((script, rest)) => {
-            text += &format!("exec{from}\nunset _kwdb_g; eval \"shift 4\n$4\"");
+            text += &format!("exec{redirect}\nunset _kwdb_g; eval \"shift 4\n$4\"");
             let (name, args) = rest.split_first().map_or(("sh", rest), |(name, args)| (name.as_str(), args));
             (name, [std::slice::from_ref(script), args].concat())
         }
         None => {
-            text += &format!("shift 3; exec \"$@\"{from}");
-            (OWN_NAME, argv.to_vec())
+            text += &format!("shift 3; exec \"$@\"{redirect}");
+            (WRAPPER_NAME, argv.to_vec())
         }
     };
-    let watch = watch.to_string();
-    let line = line(name, mark, privilege, &text, std::iter::once(&watch).chain(&args))?;
+
+    let seconds = seconds.to_string();
+    let line = login_shell_line(name, mark, privilege, &text, std::iter::once(&seconds).chain(&args))?;
     Ok((line, held))
+}
+
+/// Returns the script and the arguments of an `sh -c` command that can run in the wrapper's own shell, which
+/// saves starting another.
+fn inlinable_script<'a>(
+    argv: &'a [String],
+    env: &BTreeMap<String, String>,
+) -> Option<(&'a String, &'a [String])> {
+    let [program, option, script, rest @ ..] = argv else { return None };
+    let needs_new_shell = STARTUP_VARIABLES.iter().any(|name| env.contains_key(*name));
+    (program == "sh" && option == "-c" && !needs_new_shell).then_some((script, rest))
+}
+
+/// Returns the time after which the watcher terminates the command, or 0 if there is no watcher.
+fn watcher_seconds(backstop: Backstop) -> i32 {
+    let Backstop::Watcher(deadline) = backstop else { return 0 };
+    let seconds = deadline.saturating_add(WATCH_MARGIN).as_millis().div_ceil(1000);
+    // A deadline of decades overflows, and gets no watcher.
+    i32::try_from(seconds).unwrap_or(0)
 }
 
 /// Builds the line that starts a detached command, whose input and output are redirected away from the
@@ -188,27 +200,29 @@ pub(crate) fn spawn(
     env: &BTreeMap<String, String>,
     output_file: &str,
 ) -> Result<String, PortError> {
-    let mut text = format!("{IDENTITY}{}", ENVIRONMENT.replace("WATCH", ""));
-    let path = exports(env, &mut text)?;
-    text += &search(env);
+    let mut text = format!("{FIND_GROUP}{}", ENVIRONMENT.replace("WATCH", ""));
+    let path_export = append_exports(env, &mut text)?;
+    text += &program_check(env);
     text += r#"[ -d "${3%/*}/" ] || { printf '%s no-directory\n' "$1"; exit 0; }
 (umask 077; : >>"$3") 2>/dev/null || { printf '%s no-output\n' "$1"; exit 0; }
 "#;
-    text += START;
-    text += START_STDERR;
-    text += &path;
+
+    text += PRINT_START;
+    text += PRINT_START_STDERR;
+    text += &path_export;
     text += r#"exec </dev/null >>"$3" 2>&1
 shift 3; exec "$@""#;
+
     program(argv)?;
     let args = std::iter::once(output_file).chain(argv.iter().map(String::as_str));
-    line(OWN_NAME, mark, privilege, &text, args)
+    login_shell_line(WRAPPER_NAME, mark, privilege, &text, args)
 }
 
 /// Builds the line that terminates a command started by [`run`].
 pub(crate) fn end(mark: &str, privilege: &Privilege, process: Process) -> Result<String, PortError> {
-    let text = format!("{IDENTITY}{START}{START_STDERR}{END}");
+    let text = format!("{FIND_GROUP}{PRINT_START}{PRINT_START_STDERR}{TERMINATE}");
     let (pid, group) = (process.pid.to_string(), process.group.to_string());
-    line(OWN_NAME, mark, privilege, &text, [pid, group])
+    login_shell_line(WRAPPER_NAME, mark, privilege, &text, [pid, group])
 }
 
 /// Validates and returns the program name. Messages show only this, since arguments could contain secrets.
@@ -226,33 +240,41 @@ pub(crate) fn program(argv: &[String]) -> Result<&str, PortError> {
 /// Appends the exports for `env` to `text`. The export of `PATH` is returned instead, to be added last, so
 /// that the wrapper does not use it to find its own tools. Rejects names whose assignment could fail, since
 /// the command would then seem to have started.
-fn exports(env: &BTreeMap<String, String>, text: &mut String) -> Result<String, PortError> {
+fn append_exports(env: &BTreeMap<String, String>, text: &mut String) -> Result<String, PortError> {
     let mut path = String::new();
     for (name, value) in env {
-        let identifier = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-            && name.chars().next().is_some_and(|c| !c.is_ascii_digit());
-        if !identifier {
-            return Err(config(format!("'{}' is not the name of a variable", name.escape_default())));
-        }
-        let of_bash = name.starts_with("BASH") && name != "BASH_ENV";
-        if of_bash || name.starts_with(OURS) || OF_SHELLS.contains(&name.as_str()) {
-            return Err(config(format!(
-                "the variable '{name}' cannot be set over SSH, because the shell that starts a command keeps that name for itself: run \
-                 'env {name}=VALUE PROGRAM' instead"
-            )));
-        }
+        check_variable_name(name)?;
         let text = if name == "PATH" { &mut path } else { &mut *text };
         *text += &format!("{name}={}; export {name}\n", quote::quote(value));
     }
     Ok(path)
 }
 
-fn search(env: &BTreeMap<String, String>) -> String {
+fn check_variable_name(name: &str) -> Result<(), PortError> {
+    let is_identifier = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        && name.chars().next().is_some_and(|c| !c.is_ascii_digit());
+    if !is_identifier {
+        return Err(config(format!("'{}' is not the name of a variable", name.escape_default())));
+    }
+
+    let is_reserved_by_bash = name.starts_with("BASH") && name != "BASH_ENV";
+    if is_reserved_by_bash || name.starts_with(WRAPPER_PREFIX) || RESERVED_VARIABLES.contains(&name) {
+        return Err(config(format!(
+            "the variable '{name}' cannot be set over SSH, because the shell that starts a command keeps \
+             that name for itself: run 'env {name}=VALUE PROGRAM' instead"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the part of the wrapper that checks that the program exists.
+fn program_check(env: &BTreeMap<String, String>) -> String {
     let path = env.get("PATH").map_or("$PATH".into(), |path| quote::quote(path));
     PROGRAM.replacen("PATH", &path, 1)
 }
 
-fn line(
+/// Builds the line for the login shell. It runs the script `text`, through sudo if needed, with `name` as `$0`.
+fn login_shell_line(
     name: &str,
     mark: &str,
     privilege: &Privilege,
@@ -262,6 +284,7 @@ fn line(
     let mut words = privilege.prefix(&prompt(mark));
     words.extend(["sh", "-c", text, name, mark].map(str::to_owned));
     let line = format!("exec {} \"$$\" {}", quote::line(words), quote::line(args));
+
     if line.contains('\0') {
         return Err(config("an argument or a variable contains a NUL byte"));
     }
@@ -302,8 +325,9 @@ pub(crate) fn find(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, usize)> {
     let rest = bytes.get(at + mark.len()..)?;
     let length = rest.iter().position(|b| *b == b'\n')?;
     let line = String::from_utf8_lossy(rest.get(..length)?);
+
     let words: Vec<&str> = line.split_whitespace().collect();
-    let said = match words.as_slice() {
+    let status = match words.as_slice() {
         ["start", pid, group] => match (pid.parse(), group.parse()) {
             // Passed to `kill`, 0 or -1 would signal unrelated processes.
             (Ok(pid), Ok(group)) if pid > 1 && group != 1 => WrapperStatus::Start(Process { pid, group }),
@@ -314,7 +338,7 @@ pub(crate) fn find(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, usize)> {
         ["no-output"] => WrapperStatus::NoOutput,
         _ => WrapperStatus::Invalid,
     };
-    Some((said, at + mark.len() + length + 1))
+    Some((status, at + mark.len() + length + 1))
 }
 
 /// Returns `true` if the output ends partway through a start line, which shows that the wrapper ran. The mark
@@ -323,15 +347,16 @@ pub(crate) fn ends_in_start(bytes: &[u8], mark: &str) -> bool {
     let tail = bytes.rsplit(|b| *b == b'\n').next().unwrap_or_default();
     let tail = tail.get(tail.len().saturating_sub(mark.len() + START_LENGTH)..).unwrap_or_default();
     let tail = String::from_utf8_lossy(tail);
+
     let Some(at) = tail.rfind(MARK) else { return false };
-    let said = tail.get(at..).unwrap_or_default();
-    match said.strip_prefix(mark) {
+    let candidate = tail.get(at..).unwrap_or_default();
+    match candidate.strip_prefix(mark) {
         Some(rest) => {
             let numbers = rest.strip_prefix(" start ");
             " start ".starts_with(rest)
                 || numbers.is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit() || b == b' '))
         }
-        None => mark.starts_with(said),
+        None => mark.starts_with(candidate),
     }
 }
 
