@@ -13,7 +13,7 @@ use russh::keys::{Certificate, HashAlg};
 use tokio::time::timeout;
 
 use crate::config::Agent;
-use crate::error::{KEY_FOR_PASSWORD, blocking, config};
+use crate::error::{KEY_FOR_PASSWORD, blocking, config_error};
 use crate::keys::{certificate, public_key};
 
 /// An agent client with a timeout for signing.
@@ -68,7 +68,7 @@ pub(crate) async fn connect_agent(
         Some(socket) => socket.clone(),
         None => std::env::var_os("SSH_AUTH_SOCK")
             .map(PathBuf::from)
-            .ok_or_else(|| config("no SSH agent is known: SSH_AUTH_SOCK is not set"))?,
+            .ok_or_else(|| config_error("no SSH agent is known: SSH_AUTH_SOCK is not set"))?,
     };
 
     let shown = socket.display().to_string();

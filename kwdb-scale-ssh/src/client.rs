@@ -11,11 +11,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::config::SshLimits;
-use crate::error::{HandshakeError, plain};
+use crate::error::{HandshakeError, sanitize};
 use crate::host_check::HostCheck;
 
 /// Number of unanswered keepalives after which the connection counts as lost.
-pub(crate) const UNANSWERED: usize = 3;
+pub(crate) const MAX_UNANSWERED_KEEPALIVES: usize = 3;
 /// Timeout for passing a [`RefusalReason`] between two tasks of this process. No network is involved.
 pub(crate) const REASON_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -29,7 +29,7 @@ pub(crate) struct RefusalReason {
 }
 
 /// The reason why a connection ended; `None` while it is open.
-pub(crate) type Lost = Arc<Mutex<Option<Loss>>>;
+pub(crate) type SharedLoss = Arc<Mutex<Option<Loss>>>;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Loss {
@@ -42,7 +42,7 @@ pub(crate) enum Loss {
 /// Builds the client configuration: the algorithms to offer and the keepalive settings.
 pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Config {
     let keys = check.algorithms();
-    let certificates = if check.certificates() { keys.clone() } else { Vec::new() };
+    let certificates = if check.has_known_ca() { keys.clone() } else { Vec::new() };
     client::Config {
         preferred: Preferred {
             key: Cow::Owned(keys),
@@ -54,7 +54,7 @@ pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Co
         },
         nodelay: true,
         keepalive_interval: Some(limits.keepalive),
-        keepalive_max: UNANSWERED,
+        keepalive_max: MAX_UNANSWERED_KEEPALIVES,
         ..client::Config::default()
     }
 }
@@ -90,7 +90,7 @@ fn aes_in_hardware() -> bool {
 pub(crate) struct Client {
     pub(crate) check: HostCheck,
     pub(crate) refusal_sender: mpsc::UnboundedSender<RefusalReason>,
-    pub(crate) lost: Lost,
+    pub(crate) lost: SharedLoss,
 }
 
 impl client::Handler for Client {
@@ -108,7 +108,7 @@ impl client::Handler for Client {
         _: &str,
         _: &mut client::Session,
     ) -> Result<(), HandshakeError> {
-        let text = plain(description, 200);
+        let text = sanitize(description, 200);
         let (_taken, taken) = oneshot::channel();
         if self.refusal_sender.send(RefusalReason { text, _taken }).is_ok() {
             // Resolves (with an error) once the receiver has dropped the `RefusalReason`.
@@ -198,7 +198,7 @@ impl client::Handler for Client {
     async fn disconnected(&mut self, reason: DisconnectReason<HandshakeError>) -> Result<(), HandshakeError> {
         let why = match reason {
             DisconnectReason::ReceivedDisconnect(info) => {
-                let message = plain(&info.message, 200);
+                let message = sanitize(&info.message, 200);
                 Loss::Disconnected(if message.is_empty() {
                     format!("{:?}", info.reason_code)
                 } else {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kwdb_scale_core::ports::PortError;
 use kwdb_scale_core::secret::Secret;
 
-use crate::error::{KEY_FOR_PASSWORD, config};
+use crate::error::{KEY_FOR_PASSWORD, config_error};
 use crate::host_keys::HostKeyPolicy;
 
 /// A host and how to reach it.
@@ -119,7 +119,7 @@ impl SshHost {
     }
 
     /// Formats `address:port` for messages.
-    pub(crate) fn shown(&self) -> String {
+    pub(crate) fn endpoint(&self) -> String {
         if self.address.contains(':') {
             format!("[{}]:{}", self.address, self.port)
         } else {
@@ -129,7 +129,7 @@ impl SshHost {
 
     /// Returns a copy without the settings that do not affect the connection. Hosts with equal copies share a
     /// connection.
-    pub(crate) fn connection(&self) -> Self {
+    pub(crate) fn connection_key(&self) -> Self {
         self.clone().privilege(Privilege::AsIs)
     }
 
@@ -148,21 +148,21 @@ impl SshHost {
 
     fn check_login(&self) -> Result<(), PortError> {
         if self.user.is_empty() || self.user.starts_with('-') || self.user.chars().any(char::is_control) {
-            return Err(config(format!(
+            return Err(config_error(format!(
                 "the login user '{}' for '{}' is not a valid user name (it is empty, begins with a dash, or \
                  contains control characters): write only the name",
                 self.user.escape_default(),
-                self.shown()
+                self.endpoint()
             )));
         }
         if self.port == 0 {
-            return Err(config(format!("'{}' has port 0", self.address)));
+            return Err(config_error(format!("'{}' has port 0", self.address)));
         }
         if self.logins.is_empty() {
-            return Err(config(format!(
+            return Err(config_error(format!(
                 "no way to log in to '{}' is given: name a key file that is there (IdentityFile), or an \
                  agent (SSH_AUTH_SOCK, IdentityAgent); {KEY_FOR_PASSWORD}",
-                self.shown()
+                self.endpoint()
             )));
         }
         Ok(())
@@ -174,11 +174,11 @@ impl SshHost {
                 || user.starts_with('-')
                 || user.chars().any(|c| c.is_control() || c.is_whitespace()))
         {
-            return Err(config(format!(
+            return Err(config_error(format!(
                 "the sudo user '{}' for '{}' is not a valid user name (it is empty, begins with a dash, or \
                  contains spaces): write only the name",
                 user.escape_default(),
-                self.shown()
+                self.endpoint()
             )));
         }
 
@@ -186,10 +186,10 @@ impl SshHost {
         if let Some(password) = self.privilege.password()
             && let Some(character) = password.expose().chars().find(|c| matches!(c, '\n' | '\r' | '\0'))
         {
-            return Err(config(format!(
+            return Err(config_error(format!(
                 "the password for sudo on '{}' contains {}, so the rest would be passed to the command: remove \
                  it (password files often end with a line break)",
-                self.shown(),
+                self.endpoint(),
                 control_character_name(character)
             )));
         }
@@ -202,7 +202,7 @@ fn check_host_name(what: &str, name: &str) -> Result<(), PortError> {
     let has_special_character =
         name.chars().any(|c| c.is_whitespace() || c.is_control() || "*?!,|[]#@/".contains(c));
     if name.is_empty() || name.starts_with('-') || has_special_character {
-        return Err(config(format!(
+        return Err(config_error(format!(
             "the {what} '{}' of an SSH host is not a DNS name or an IP address",
             name.escape_default()
         )));
@@ -224,7 +224,7 @@ pub enum AddressFamily {
 }
 
 impl AddressFamily {
-    pub(crate) fn has(self, address: &SocketAddr) -> bool {
+    pub(crate) fn includes(self, address: &SocketAddr) -> bool {
         match self {
             Self::Any => true,
             Self::V4 => address.is_ipv4(),
@@ -352,7 +352,7 @@ impl Answer {
     }
 
     /// Fails if the answer cannot be typed on a terminal.
-    pub(crate) fn check_typed(&self) -> Result<(), PortError> {
+    pub(crate) fn check_typeable(&self) -> Result<(), PortError> {
         check_secret_typeable(
             &self.secret,
             &format!("the answer to the prompt '{}'", self.prompt.escape_default()),
@@ -364,7 +364,7 @@ impl Answer {
 /// the next prompt, and others end the command or erase input. `what` names the secret in the error.
 fn check_secret_typeable(secret: &Secret, what: &str) -> Result<(), PortError> {
     match secret.expose().chars().find(|c| c.is_control()) {
-        Some(character) => Err(config(format!(
+        Some(character) => Err(config_error(format!(
             "{what} contains {}, which a terminal does not accept in an answer; nothing was run: remove it \
              (password files often end with a line break)",
             control_character_name(character)
@@ -415,7 +415,7 @@ impl Privilege {
 
     /// Returns the arguments to put before the command. `prompt` is the password prompt that sudo should
     /// print.
-    pub(crate) fn prefix(&self, prompt: &str) -> Vec<String> {
+    pub(crate) fn sudo_prefix(&self, prompt: &str) -> Vec<String> {
         let mut argv = match self {
             Self::AsIs => return Vec::new(),
             Self::Sudo { .. } => vec!["sudo".to_owned(), "-n".to_owned()],
@@ -433,7 +433,7 @@ impl Privilege {
     }
 
     /// Fails if the sudo password cannot be typed on a terminal.
-    pub(crate) fn check_typed(&self) -> Result<(), PortError> {
+    pub(crate) fn check_typeable(&self) -> Result<(), PortError> {
         self.password().map_or(Ok(()), |password| check_secret_typeable(password, "the password for sudo"))
     }
 
@@ -480,7 +480,7 @@ impl Default for SshLimits {
 impl SshLimits {
     pub(crate) fn check(&self) -> Result<(), PortError> {
         if self.handshakes == 0 || self.sessions == 0 || self.connect.is_zero() || self.keepalive.is_zero() {
-            return Err(config("a limit of the SSH transport is zero"));
+            return Err(config_error("a limit of the SSH transport is zero"));
         }
         Ok(())
     }
@@ -526,7 +526,7 @@ mod tests {
 
     #[test]
     fn a_terminal_answer_with_a_control_character_is_rejected() {
-        let answer = |secret: &str| Answer::new("Password:", Secret::new(secret)).check_typed();
+        let answer = |secret: &str| Answer::new("Password:", Secret::new(secret)).check_typeable();
         assert!(answer("correct horse ü").is_ok());
         for (secret, name) in [
             ("hunter2\nyes", "a line break"),

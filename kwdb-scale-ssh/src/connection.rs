@@ -12,13 +12,15 @@ use tokio::io::BufReader;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
-use crate::client::{Client, Loss, Lost, REASON_TIMEOUT, RefusalReason, UNANSWERED, configuration};
+use crate::client::{
+    Client, Loss, MAX_UNANSWERED_KEEPALIVES, REASON_TIMEOUT, RefusalReason, SharedLoss, configuration,
+};
 use crate::config::{SshHost, SshLimits};
-use crate::error::{NotConnected, blocking, unreachable};
+use crate::error::{NotConnected, blocking, unreachable_error};
 use crate::host_check::HostCheck;
-use crate::keys::Keys;
+use crate::keys::KeyCache;
 use crate::login::log_in;
-use crate::stream::{FirstBytes, QuickStream, RecordingStream};
+use crate::stream::{FirstBytes, QuickAckStream, RecordingStream};
 
 /// Number of sessions reserved for terminating commands, in case commands occupy all the others.
 const SPARE_SESSIONS: usize = 2;
@@ -34,7 +36,7 @@ pub(crate) struct Connection {
     spare: Arc<Semaphore>,
     refusals: Mutex<mpsc::UnboundedReceiver<RefusalReason>>,
     retired: AtomicBool,
-    lost: Lost,
+    lost: SharedLoss,
     /// Keeps the connection to the jump host open.
     _via: Option<Arc<Connection>>,
 }
@@ -78,19 +80,19 @@ impl Connection {
         stream: Stream,
         via: Option<Arc<Connection>>,
         limits: &SshLimits,
-        keys: &Keys,
+        keys: &KeyCache,
     ) -> Result<Arc<Self>, NotConnected> {
         let settings = host.clone();
         let check = blocking(move || HostCheck::load(&settings)).await?;
         let config = Arc::new(configuration(&check, limits));
         let (refusal_sender, refusals) = mpsc::unbounded_channel();
-        let lost = Lost::default();
+        let lost = SharedLoss::default();
         let client = Client { check, refusal_sender, lost: Arc::clone(&lost) };
 
-        let shown = host.shown();
+        let shown = host.endpoint();
         let first_bytes = FirstBytes::default();
         // Give a blocked write as much time as unanswered keepalives get.
-        let time_limit = limits.keepalive.saturating_mul(UNANSWERED as u32 + 1);
+        let time_limit = limits.keepalive.saturating_mul(MAX_UNANSWERED_KEEPALIVES as u32 + 1);
         let handshake = match stream {
             Stream::Tcp(stream) => {
                 let stream = RecordingStream::new(stream, first_bytes.clone(), time_limit);
@@ -129,7 +131,7 @@ impl Connection {
     }
 
     /// Builds the error for a connection that was lost during `what`.
-    pub(crate) fn lost(&self, what: &str) -> PortError {
+    pub(crate) fn lost_error(&self, what: &str) -> PortError {
         let why = self.lost.lock().ok().and_then(|lost| lost.clone());
         let why = match why {
             Some(Loss::Disconnected(why)) => format!(" (the server ended it: {why})"),
@@ -206,15 +208,15 @@ impl Connection {
     pub(crate) async fn tunnel(self: &Arc<Self>, host: &SshHost) -> Result<Stream, PortError> {
         match self.forward(&host.address, host.port).await {
             Ok(Forwarding::Open(channel)) => Ok(Stream::Through(channel)),
-            Ok(Forwarding::Failed(reason)) => Err(unreachable(format!(
+            Ok(Forwarding::Failed(reason)) => Err(unreachable_error(format!(
                 "'{}' cannot be reached from '{}': {}",
-                host.shown(),
+                host.endpoint(),
                 self.shown,
                 if reason.is_empty() { "connect failed" } else { &reason }
             ))),
             Err(OpenError::Refused(error)) => Err(error),
             Err(OpenError::Gone) => {
-                Err(unreachable(format!("the connection to the jump host '{}' was lost", self.shown)))
+                Err(unreachable_error(format!("the connection to the jump host '{}' was lost", self.shown)))
             }
         }
     }
@@ -269,14 +271,14 @@ impl Drop for PendingChannel {
 
 /// The byte stream under a connection: direct TCP, or a channel of a jump host.
 pub(crate) enum Stream {
-    Tcp(BufReader<QuickStream>),
+    Tcp(BufReader<QuickAckStream>),
     Through(Channel<Msg>),
 }
 
 /// Opens a TCP connection to a host that has no jump host.
 pub(crate) async fn dial(host: &SshHost) -> Result<Stream, PortError> {
-    QuickStream::connect(&host.address, host.port, host.family)
+    QuickAckStream::connect(&host.address, host.port, host.family)
         .await
         .map(Stream::Tcp)
-        .map_err(|e| unreachable(format!("nothing answers at '{}'", host.shown())).with_source(e))
+        .map_err(|e| unreachable_error(format!("nothing answers at '{}'", host.endpoint())).with_source(e))
 }

@@ -12,10 +12,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::SshHost;
 use crate::connection::Connection;
-use crate::error::config;
-use crate::exchange::{Exchange, ExecRequest, Step};
+use crate::error::config_error;
+use crate::exchange::{ChannelState, Exchange, ExecRequest};
 use crate::pool::Pool;
-use crate::run::no_program;
+use crate::run::no_program_error;
 use crate::script::{self, WrapperStatus};
 
 /// Timeout for starting the command, not counting the wait for its exit.
@@ -31,38 +31,49 @@ pub(crate) async fn spawn(
     let program = script::program(argv)?;
     let output_file = &detached.output_file;
     if !output_file.starts_with('/') {
-        return Err(config(format!(
+        return Err(config_error(format!(
             "the output file '{output_file}' of '{program}' is not an absolute path"
         )));
     }
 
     let mark = script::mark();
     let line = script::spawn(&mark, &host.privilege, argv, &detached.command.env, output_file)?;
-    let sudo = host.privilege.password().cloned();
-    let request = ExecRequest { line, mark, stdin: None, held: false, sudo, terminal: None, cap: 0 };
+    let sudo_password = host.privilege.password().cloned();
+    let request = ExecRequest {
+        line,
+        mark,
+        stdin: None,
+        watcher_awaits_eof: false,
+        sudo_password,
+        terminal: None,
+        cap: 0,
+    };
 
     let until = Instant::now() + START_TIMEOUT;
     let (connection, session) = pool.session(host, until).await?;
-    let lost = || connection.lost(&format!("starting '{program}'"));
+    let lost_error = || connection.lost_error(&format!("starting '{program}'"));
 
     // sshd counts a session until its process exits, even if the channel is closed. Retire the connection, so
     // that long-lived processes do not use up its sessions. Create the guard before the start, in case the
     // caller drops this future.
     let mut guard = RetireGuard { connection: &connection, process_may_run: true };
-    let mut exchange = Exchange::start(session, request).await.map_err(|_| lost())?;
+    let mut exchange = Exchange::start(session, request).await.map_err(|_| lost_error())?;
 
     let starting = timeout_at(until, async {
-        while exchange.said.is_none() && !exchange.was_refused() && exchange.step().await == Step::More {}
+        while exchange.wrapper_status.is_none()
+            && !exchange.was_refused()
+            && exchange.read_message().await == ChannelState::Open
+        {}
     });
     if starting.await.is_err() {
         return Err(PortError::new(
             PortErrorKind::Deadline,
-            format!("'{program}' had not been started on '{}' after {START_TIMEOUT:?}", host.shown()),
+            format!("'{program}' had not been started on '{}' after {START_TIMEOUT:?}", host.endpoint()),
         ));
     }
 
-    let shown = host.shown();
-    let process = match exchange.said.clone() {
+    let shown = host.endpoint();
+    let process = match exchange.wrapper_status.clone() {
         Some(WrapperStatus::Start(process)) => process,
         Some(status) => {
             guard.process_may_run = false;
@@ -71,13 +82,13 @@ pub(crate) async fn spawn(
         None if exchange.end.is_some() || exchange.was_refused() => {
             // The shell has exited or was refused, so no process remains.
             guard.process_may_run = false;
-            return Err(exchange.not_begun(&shown, program, &host.privilege));
+            return Err(exchange.not_started_error(&shown, program, &host.privilege));
         }
-        None => return Err(lost()),
+        None => return Err(lost_error()),
     };
 
     let waiting = timeout(detached.wait, async {
-        while exchange.end.is_none() && exchange.step().await == Step::More {}
+        while exchange.end.is_none() && exchange.read_message().await == ChannelState::Open {}
     });
     let timed_out = waiting.await.is_err();
     match exchange.end {
@@ -87,7 +98,7 @@ pub(crate) async fn spawn(
             Ok(Spawned::Ended(end))
         }
         None if !timed_out => {
-            Err(connection.lost(&format!("waiting for '{program}' (process {})", process.pid)))
+            Err(connection.lost_error(&format!("waiting for '{program}' (process {})", process.pid)))
         }
         None => {
             tracing::debug!(host = shown, program, pid = process.pid, "detached command runs");
@@ -98,7 +109,7 @@ pub(crate) async fn spawn(
 
 fn not_started_error(status: &WrapperStatus, host: &str, program: &str, output_file: &str) -> PortError {
     match status {
-        WrapperStatus::NoProgram => no_program(host, program),
+        WrapperStatus::NoProgram => no_program_error(host, program),
         WrapperStatus::NoDirectory => PortError::new(
             PortErrorKind::NotFound,
             format!(

@@ -17,7 +17,7 @@ const SCALAR_BYTES: usize = 32;
 
 /// Parses a key file that has a short scalar. Returns `None` for any other file, or if the passphrase is
 /// wrong or missing.
-pub(crate) fn with_short_number(text: &str, passphrase: Option<&str>) -> Option<PrivateKey> {
+pub(crate) fn parse_short_scalar_key(text: &str, passphrase: Option<&str>) -> Option<PrivateKey> {
     let (_, body) = text.split_once(PEM_BEGIN)?;
     let (body, _) = body.split_once(PEM_END)?;
     let body: String = body.split_ascii_whitespace().collect();
@@ -78,7 +78,7 @@ mod tests {
             russh::keys::decode_secret_key(SHORT, None).is_err(),
             "the library takes it now: delete this file"
         );
-        let key = with_short_number(SHORT, None).unwrap();
+        let key = parse_short_scalar_key(SHORT, None).unwrap();
         assert_eq!(key.key_data().ecdsa().unwrap().private_key_bytes()[0], 0);
         assert_eq!(key.comment().to_string(), "only for tests");
     }
@@ -88,11 +88,11 @@ mod tests {
         let pem = |key: PrivateKey| key.to_openssh(Default::default()).unwrap().to_string();
         let rng = &mut russh::keys::key::safe_rng();
         let other = PrivateKey::random(rng, russh::keys::Algorithm::Ed25519).unwrap();
-        assert!(with_short_number(&pem(other), None).is_none());
+        assert!(parse_short_scalar_key(&pem(other), None).is_none());
         for text in
             ["", PEM_BEGIN, &format!("{PEM_BEGIN}\n{PEM_END}"), &SHORT.replace('A', "B"), &SHORT[..300]]
         {
-            assert!(with_short_number(text, None).is_none(), "{text}");
+            assert!(parse_short_scalar_key(text, None).is_none(), "{text}");
         }
     }
 }

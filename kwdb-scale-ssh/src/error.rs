@@ -9,21 +9,21 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 pub(crate) const KEY_FOR_PASSWORD: &str =
     "if you log in with a password, install a key on the host with ssh-copy-id and load it with ssh-add";
 
-pub(crate) fn config(message: impl Into<String>) -> PortError {
+pub(crate) fn config_error(message: impl Into<String>) -> PortError {
     PortError::new(PortErrorKind::Config, message)
 }
 
 /// Builds an `Unreachable` error, which tells the caller that nothing was done on the host.
-pub(crate) fn unreachable(message: impl Into<String>) -> PortError {
+pub(crate) fn unreachable_error(message: impl Into<String>) -> PortError {
     PortError::new(PortErrorKind::Unreachable, message)
 }
 
 /// Makes untrusted text safe for a message: removes control characters and truncates it to `max` characters.
-pub(crate) fn plain(text: &str, max: usize) -> String {
-    let plain: String = text.trim().chars().filter(|c| !c.is_control()).collect();
-    match plain.char_indices().nth(max) {
-        Some((end, _)) => format!("{}…", plain.get(..end).unwrap_or_default()),
-        None => plain,
+pub(crate) fn sanitize(text: &str, max: usize) -> String {
+    let clean: String = text.trim().chars().filter(|c| !c.is_control()).collect();
+    match clean.char_indices().nth(max) {
+        Some((end, _)) => format!("{}…", clean.get(..end).unwrap_or_default()),
+        None => clean,
     }
 }
 
@@ -40,7 +40,7 @@ where
 }
 
 /// Builds the error for a configured local file that cannot be used.
-pub(crate) fn local_file(what: impl Into<String>, error: io::Error) -> PortError {
+pub(crate) fn local_file_error(what: impl Into<String>, error: io::Error) -> PortError {
     PortError::new(local_file_kind(&error), what).with_source(error)
 }
 
@@ -157,20 +157,20 @@ impl HandshakeError {
     /// the server sent.
     pub(crate) fn into_not_connected(self, host: &str, first_bytes: &[u8]) -> NotConnected {
         let text = String::from_utf8_lossy(first_bytes);
-        let first_line = plain(text.lines().next().unwrap_or_default(), 80);
+        let first_line = sanitize(text.lines().next().unwrap_or_default(), 80);
         let is_temporary = TEMPORARY_REJECTIONS.contains(&first_line.as_str());
         // A server may send other lines before its version.
         let may_be_ssh =
             b"SSH-".starts_with(first_bytes) || text.lines().any(|line| line.starts_with("SSH-"));
         if matches!(self, Self::Ssh(_)) && !may_be_ssh && !is_temporary {
-            return NotConnected::Failed(unreachable(format!(
+            return NotConnected::Failed(unreachable_error(format!(
                 "'{host}' is not an SSH server: it sent '{first_line}'; give the port of its SSH server"
             )));
         }
 
         if self.is_plain_disconnect() {
             let quoted = if is_temporary { format!(" and sends '{first_line}'") } else { String::new() };
-            return NotConnected::TurnedAway(unreachable(format!(
+            return NotConnected::TurnedAway(unreachable_error(format!(
                 "'{host}' closes the connection before the SSH handshake is done{quoted}: there may be too many \
                  concurrent logins (MaxStartups in its sshd_config), or it does not accept this client's address"
             )));
@@ -199,7 +199,7 @@ impl HandshakeError {
             )
             .with_source(error),
             Self::Ssh(error) => {
-                unreachable(format!("the SSH handshake with '{host}' failed")).with_source(error)
+                unreachable_error(format!("the SSH handshake with '{host}' failed")).with_source(error)
             }
         }
     }

@@ -13,7 +13,9 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use crate::config::{Answer, Privilege};
 use crate::connection::Session;
-use crate::script::{Process, WrapperStatus, ends_in_start, find, find_bare, prompt};
+use crate::script::{
+    Process, WrapperStatus, ends_in_partial_start_line, find_status, find_stderr_mark, prompt,
+};
 
 /// Bytes of login output that are kept while waiting for the mark. Older output is discarded.
 const MAX_NOISE: usize = 64 << 10;
@@ -41,15 +43,15 @@ pub(crate) struct Exchange {
     pub(crate) err: Capture,
     mark: String,
     stdin: Option<Vec<u8>>,
-    held: bool,
+    watcher_awaits_eof: bool,
     /// Set if sudo may prompt for a password.
     sudo_may_prompt: bool,
-    sudo: Option<Secret>,
+    sudo_password: Option<Secret>,
     answers: std::vec::IntoIter<Answer>,
     next_answer: Option<Answer>,
     /// Recent output, in which the next prompt is searched.
     recent_output: Vec<u8>,
-    pub(crate) said: Option<WrapperStatus>,
+    pub(crate) wrapper_status: Option<WrapperStatus>,
     pub(crate) end: Option<CommandEnd>,
     pub(crate) sudo_refused: bool,
     server_refused: bool,
@@ -71,8 +73,8 @@ pub(crate) struct ExecRequest {
     pub(crate) mark: String,
     pub(crate) stdin: Option<Vec<u8>>,
     /// Set if only the watcher reads the session's input. It waits for EOF before it starts counting.
-    pub(crate) held: bool,
-    pub(crate) sudo: Option<Secret>,
+    pub(crate) watcher_awaits_eof: bool,
+    pub(crate) sudo_password: Option<Secret>,
     /// If set, the command runs on a terminal and gets these answers to its prompts.
     pub(crate) terminal: Option<Vec<Answer>>,
     pub(crate) cap: usize,
@@ -80,9 +82,9 @@ pub(crate) struct ExecRequest {
 
 /// The state of the channel after one message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum ChannelState {
     /// More messages may follow.
-    More,
+    Open,
     /// The channel is closed.
     Closed,
 }
@@ -110,13 +112,13 @@ impl Exchange {
             mark: request.mark,
             // A terminal has no EOF, so its input stays open.
             stdin: if terminal { None } else { Some(request.stdin.unwrap_or_default()) },
-            held: request.held,
-            sudo_may_prompt: request.sudo.is_some(),
-            sudo: request.sudo,
+            watcher_awaits_eof: request.watcher_awaits_eof,
+            sudo_may_prompt: request.sudo_password.is_some(),
+            sudo_password: request.sudo_password,
             next_answer: answers.next(),
             answers,
             recent_output: Vec::new(),
-            said: None,
+            wrapper_status: None,
             end: None,
             sudo_refused: false,
             server_refused: false,
@@ -137,7 +139,7 @@ impl Exchange {
 
     /// Returns the command's process, once the wrapper script has reported it.
     pub(crate) fn process(&self) -> Option<Process> {
-        match self.said {
+        match self.wrapper_status {
             Some(WrapperStatus::Start(process)) => Some(process),
             _ => None,
         }
@@ -147,13 +149,13 @@ impl Exchange {
     /// them.
     pub(crate) fn withhold_input(&mut self) {
         self.stdin = None;
-        self.sudo = None;
+        self.sudo_password = None;
         self.next_answer = None;
         self.send(Feed::Eof);
     }
 
     /// Processes the next channel message. Cancel safe.
-    pub(crate) async fn step(&mut self) -> Step {
+    pub(crate) async fn read_message(&mut self) -> ChannelState {
         match self.read.wait().await {
             Some(ChannelMsg::Data { data }) => {
                 let output = self.out.push(&data);
@@ -172,7 +174,7 @@ impl Exchange {
             Some(ChannelMsg::Failure) => self.server_refused = true,
             Some(ChannelMsg::Close) | None => {
                 // No data arrives after a channel is closed.
-                return Step::Closed;
+                return ChannelState::Closed;
             }
             Some(ChannelMsg::Eof) => {
                 self.out.reached_eof = true;
@@ -181,13 +183,13 @@ impl Exchange {
             Some(_) => {}
         }
 
-        if self.server_refused { Step::Closed } else { Step::More }
+        if self.server_refused { ChannelState::Closed } else { ChannelState::Open }
     }
 
     /// Returns the last line of login output, which may be a prompt, if there is no sign that the command
     /// started.
-    pub(crate) fn waits_for(&self, privilege: &Privilege) -> Option<String> {
-        if self.said.is_some() || self.wrapper_has_started() {
+    pub(crate) fn possible_login_prompt(&self, privilege: &Privilege) -> Option<String> {
+        if self.wrapper_status.is_some() || self.wrapper_has_started() {
             return None;
         }
         [&self.err.noise, &self.out.noise].into_iter().find_map(|noise| {
@@ -199,14 +201,14 @@ impl Exchange {
     fn record_exit(&mut self, end: CommandEnd) {
         self.end = Some(end);
         // OpenSSH closes the input itself when the command exits, but other servers may not.
-        if self.held {
+        if self.watcher_awaits_eof {
             self.send(Feed::Eof);
         }
     }
 
     /// Scans the last `received` bytes for the mark and for prompts. `output` is the command's own part of them.
     fn scan_output(&mut self, output: &[u8], received: usize) {
-        if self.said.is_none() {
+        if self.wrapper_status.is_none() {
             self.scan_login_output(received);
         } else {
             self.answer_prompts(output);
@@ -214,7 +216,7 @@ impl Exchange {
 
         let (offset, tail) = self.err.noise_tail(received);
         if self.err.awaits_mark
-            && let Some(at) = find_bare(tail, &self.mark)
+            && let Some(at) = find_stderr_mark(tail, &self.mark)
         {
             self.err.start_output_at(offset + at);
         }
@@ -223,9 +225,9 @@ impl Exchange {
     /// Looks for the marker line, and until it appears, for an expired password and for sudo's prompt.
     fn scan_login_output(&mut self, received: usize) {
         let (offset, tail) = self.out.noise_tail(received);
-        if let Some((status, at)) = find(tail, &self.mark) {
+        if let Some((status, at)) = find_status(tail, &self.mark) {
             let output = self.out.start_output_at(offset + at);
-            self.said = Some(status);
+            self.wrapper_status = Some(status);
             self.send_stdin();
             self.answer_prompts(&output);
             return;
@@ -244,7 +246,7 @@ impl Exchange {
         if !bytes.is_empty() {
             self.send(Feed::Bytes(bytes));
         }
-        self.send(if self.held { Feed::DelayedEof } else { Feed::Eof });
+        self.send(if self.watcher_awaits_eof { Feed::DelayedEof } else { Feed::Eof });
     }
 
     /// Answers sudo's password prompt, which appears on standard error, or on the terminal if there is one.
@@ -255,8 +257,8 @@ impl Exchange {
             .map(|noise| noise.windows(prompt.len()).filter(|w| *w == prompt.as_bytes()).count())
             .sum::<usize>();
 
-        match (prompt_count, self.sudo.take()) {
-            (0, secret) => self.sudo = secret,
+        match (prompt_count, self.sudo_password.take()) {
+            (0, secret) => self.sudo_password = secret,
             (1, Some(secret)) => self.send(Feed::Bytes(format!("{}\n", secret.expose()).into_bytes())),
             // The only prompt so far is already answered. A second prompt means that the password was wrong.
             (1, None) => {}
@@ -285,7 +287,7 @@ impl Exchange {
     }
 
     /// Returns the first expected prompt that has not appeared.
-    pub(crate) fn unanswered(&self) -> Option<&str> {
+    pub(crate) fn unanswered_prompt(&self) -> Option<&str> {
         self.next_answer.as_ref().map(|answer| answer.prompt.as_str())
     }
 
@@ -303,13 +305,15 @@ impl Exchange {
     /// line.
     fn wrapper_has_started(&self) -> bool {
         !self.err.awaits_mark
-            || [&self.out.noise, &self.err.noise].iter().any(|noise| ends_in_start(noise, &self.mark))
+            || [&self.out.noise, &self.err.noise]
+                .iter()
+                .any(|noise| ends_in_partial_start_line(noise, &self.mark))
     }
 
     /// Returns an error if the output ended before the marker line was complete. The command may still have
     /// run.
     fn cut_short_error(&self, host: &str, program: &str) -> Option<PortError> {
-        if self.said.is_some() || self.was_refused() || !self.wrapper_has_started() {
+        if self.wrapper_status.is_some() || self.was_refused() || !self.wrapper_has_started() {
             return None;
         }
 
@@ -324,7 +328,7 @@ impl Exchange {
     }
 
     /// Builds the error for a session that ended without reporting the command's start.
-    pub(crate) fn not_begun(&self, host: &str, program: &str, privilege: &Privilege) -> PortError {
+    pub(crate) fn not_started_error(&self, host: &str, program: &str, privilege: &Privilege) -> PortError {
         if let Some(error) = self.cut_short_error(host, program) {
             return error;
         }
@@ -468,11 +472,11 @@ impl Capture {
     }
 
     /// Returns `true` if the output was truncated or has not reached EOF.
-    pub(crate) fn incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         self.truncated || !self.reached_eof
     }
 
-    pub(crate) fn bytes(&mut self) -> Vec<u8> {
+    pub(crate) fn take_bytes(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.kept)
     }
 }

@@ -8,9 +8,9 @@ use kwdb_scale_core::ports::{PortError, PortErrorKind};
 use sha2::{Digest, Sha256};
 
 use crate::config::SshHost;
-use crate::error::config;
+use crate::error::config_error;
 use crate::pool::Pool;
-use crate::run::{Finished, copy};
+use crate::run::{Finished, run_transfer};
 use crate::script::mark;
 
 /// Timeout for one transfer. The files that we transfer are small.
@@ -50,21 +50,22 @@ pub(crate) async fn put(
     if let Some(owner) = owner
         && (owner.is_empty() || owner.starts_with('-') || owner.contains('\0'))
     {
-        return Err(config(format!("'{}' is not an owner", owner.escape_default())));
+        return Err(config_error(format!("'{}' is not an owner", owner.escape_default())));
     }
 
     let text = format!("{ABSENT}{SHA}{PUT}");
     let (mode, size, sum) = (format!("{:o}", mode & 0o7777), content.len().to_string(), sha256_hex(content));
     let args = [path, &mode, owner.unwrap_or_default(), &size, &sum, &mark()];
     let what = format!("the transfer of '{path}'");
-    let finished = copy(pool, host, what, &text, &args, Some(content.to_vec()), MAX_HEADER, DEADLINE).await?;
+    let finished =
+        run_transfer(pool, host, what, &text, &args, Some(content.to_vec()), MAX_HEADER, DEADLINE).await?;
     put_result(&finished, host, path)
 }
 
 /// Interprets the word that `put.sh` printed.
 fn put_result(finished: &Finished, host: &SshHost, path: &str) -> Result<(), PortError> {
     let failed = |kind, why: &str| {
-        Err(PortError::new(kind, format!("'{path}' was not written on '{}': {why}", host.shown())))
+        Err(PortError::new(kind, format!("'{path}' was not written on '{}': {why}", host.endpoint())))
     };
 
     match String::from_utf8_lossy(&finished.outputs.out).trim() {
@@ -95,7 +96,7 @@ fn put_result(finished: &Finished, host: &SshHost, path: &str) -> Result<(), Por
         ),
         "not-synced" => Err(PortError::new(
             PortErrorKind::Other,
-            format!("'{path}' on '{}' may not be durable: {}", host.shown(), first_error_line(finished)),
+            format!("'{path}' on '{}' may not be durable: {}", host.endpoint(), first_error_line(finished)),
         )),
         _ => failed(PortErrorKind::Other, &format!("the script ended with {}", finished.end)),
     }
@@ -110,13 +111,13 @@ pub(crate) async fn get(
 ) -> Result<Vec<u8>, PortError> {
     check_path(path)?;
     let text = format!("{ABSENT}{SHA}{GET}");
-    let failed = |kind, why: &str| PortError::new(kind, format!("'{path}' on '{}' {why}", host.shown()));
+    let failed = |kind, why: &str| PortError::new(kind, format!("'{path}' on '{}' {why}", host.endpoint()));
     // Shell arithmetic uses signed 64-bit integers.
     let limit = max.min(i64::MAX as usize).to_string();
 
     for _ in 0..READ_ATTEMPTS {
         let (what, cap) = (format!("the transfer of '{path}'"), max.saturating_add(MAX_HEADER));
-        let finished = copy(pool, host, what, &text, &[path, &limit], None, cap, DEADLINE).await?;
+        let finished = run_transfer(pool, host, what, &text, &[path, &limit], None, cap, DEADLINE).await?;
 
         let (header, content) = split_first_line(&finished.outputs.out);
         let header = String::from_utf8_lossy(header);
@@ -127,7 +128,7 @@ pub(crate) async fn get(
                 if is_intact {
                     return Ok(content.to_vec());
                 }
-                tracing::debug!(host = host.shown(), path, "a file changed while it was read");
+                tracing::debug!(host = host.endpoint(), path, "a file changed while it was read");
             }
             ["absent"] => return Err(failed(PortErrorKind::NotFound, "does not exist")),
             ["no-file"] => return Err(failed(PortErrorKind::Malformed, "is not a regular file")),
@@ -148,7 +149,7 @@ pub(crate) async fn get(
 fn check_path(path: &str) -> Result<(), PortError> {
     // A leading dash would be parsed as an option.
     if path.is_empty() || path.starts_with('-') || path.ends_with('/') {
-        return Err(config(format!("'{}' is not the path of a file", path.escape_default())));
+        return Err(config_error(format!("'{}' is not the path of a file", path.escape_default())));
     }
     Ok(())
 }

@@ -11,9 +11,9 @@ use russh::keys::ssh_key::public::KeyData;
 use russh::keys::{Algorithm, Certificate, EcdsaCurve, HashAlg, PublicKeyOrCertificate};
 
 use crate::config::SshHost;
-use crate::error::{config, local_file};
+use crate::error::{config_error, local_file_error};
 use crate::host_keys::HostKeyPolicy;
-use crate::known_hosts::{self, Known, Verdict, lookup_name};
+use crate::known_hosts::{self, KnownKeys, Verdict, lookup_name};
 use crate::local;
 
 /// The host key policy for one handshake, with the known_hosts entries read at its start.
@@ -26,9 +26,9 @@ pub(crate) struct HostCheck {
     name: String,
     /// The host's name in certificates.
     principal: String,
-    known: Known,
+    known: KnownKeys,
     /// The entries for the host's name without a port. Used only if the port is not 22.
-    portless: Known,
+    portless: KnownKeys,
 }
 
 /// Host key algorithms to offer, in order of preference. Excludes SHA-1 and DSA.
@@ -54,21 +54,21 @@ impl HostCheck {
         let portless = if host.known_as.is_none() && host.port != 22 {
             read_known_hosts(host, &lookup_name(&host.address, 22))?
         } else {
-            Known::default()
+            KnownKeys::default()
         };
 
         if let Some(place) = &known.unreadable {
-            return Err(config(format!(
+            return Err(config_error(format!(
                 "{place} revokes a key of '{}' that cannot be parsed, so its valid keys are unknown: correct or \
                  remove that line",
-                host.shown()
+                host.endpoint()
             )));
         }
         for file in &host.revoked {
             add_revocations(&mut known, file)?;
         }
 
-        Ok(Self { policy: host.host_keys.clone(), shown: host.shown(), name, principal, known, portless })
+        Ok(Self { policy: host.host_keys.clone(), shown: host.endpoint(), name, principal, known, portless })
     }
 
     /// Returns the host key algorithms to offer. The types of the host's known keys come first, so that the
@@ -84,7 +84,7 @@ impl HostCheck {
     }
 
     /// Returns `true` if a CA is known for the host, so that asking for a certificate is useful.
-    pub(crate) fn certificates(&self) -> bool {
+    pub(crate) fn has_known_ca(&self) -> bool {
         self.known.authorities().next().is_some()
     }
 
@@ -99,7 +99,7 @@ impl HostCheck {
     }
 
     fn check_key(&self, key: &KeyData) -> Result<(), PortError> {
-        match (self.known.judge(key), &self.policy) {
+        match (self.known.verdict_on(key), &self.policy) {
             (Verdict::Revoked(place), _) => {
                 Err(self.rejected_key_error(key, &format!("which {place} revokes: {REVOKED_ADVICE}")))
             }
@@ -111,7 +111,7 @@ impl HostCheck {
 
             (Verdict::Trusted, _) => Ok(()),
             // As in OpenSSH, trust a key that is listed for the host without a port.
-            (Verdict::Unknown, _) if self.portless.judge(key) == Verdict::Trusted => Ok(()),
+            (Verdict::Unknown, _) if self.portless.verdict_on(key) == Verdict::Trusted => Ok(()),
             (Verdict::Changed(place), _) => Err(self.rejected_key_error(
                 key,
                 &format!(
@@ -144,13 +144,13 @@ impl HostCheck {
     /// key or CA is revoked.
     fn is_signed_by_known_ca(&self, certificate: &Certificate) -> Result<bool, PortError> {
         let authority = certificate.signature_key();
-        if let Some(place) = self.known.revoked(authority) {
+        if let Some(place) = self.known.revocation_of(authority) {
             return Err(self.rejected_key_error(
                 authority,
                 &format!("as the CA of its certificate, which {place} revokes: {REVOKED_ADVICE}"),
             ));
         }
-        if let Some(place) = self.known.revoked(certificate.public_key()) {
+        if let Some(place) = self.known.revocation_of(certificate.public_key()) {
             return Err(self.rejected_key_error(
                 certificate.public_key(),
                 &format!("which {place} revokes: {REVOKED_ADVICE}"),
@@ -199,10 +199,13 @@ impl HostCheck {
     }
 
     fn record_new_key(&self, file: &Path, hashed: bool, key: &KeyData) -> Result<(), PortError> {
-        let line = known_hosts::line(&self.name, hashed, key)
+        let line = known_hosts::format_line(&self.name, hashed, key)
             .ok_or_else(|| self.rejected_key_error(key, "which cannot be written to a known_hosts file"))?;
         append_line(file, &line).map_err(|e| {
-            local_file(format!("the key of '{}' cannot be added to '{}'", self.shown, file.display()), e)
+            local_file_error(
+                format!("the key of '{}' cannot be added to '{}'", self.shown, file.display()),
+                e,
+            )
         })?;
 
         let fingerprint = key.fingerprint(HashAlg::Sha256);
@@ -219,17 +222,19 @@ impl HostCheck {
     }
 }
 
-fn read_known_hosts(host: &SshHost, name: &str) -> Result<Known, PortError> {
+fn read_known_hosts(host: &SshHost, name: &str) -> Result<KnownKeys, PortError> {
     known_hosts::read(&host.host_keys.files(), name).map_err(|(file, e)| {
-        local_file(format!("the known_hosts file '{}' cannot be read", file.display()), e)
+        local_file_error(format!("the known_hosts file '{}' cannot be read", file.display()), e)
     })
 }
 
-fn add_revocations(known: &mut Known, file: &Path) -> Result<(), PortError> {
+fn add_revocations(known: &mut KnownKeys, file: &Path) -> Result<(), PortError> {
     let what = format!("the file of revoked host keys '{}'", file.display());
-    let bytes = local::read(file).map_err(|e| local_file(format!("{what} cannot be read"), e))?;
+    let bytes = local::read(file).map_err(|e| local_file_error(format!("{what} cannot be read"), e))?;
     known.revoke(file, &String::from_utf8_lossy(&bytes)).map_err(|line| {
-        config(format!("line {line} of {what} is neither a public key nor a certificate: list one per line"))
+        config_error(format!(
+            "line {line} of {what} is neither a public key nor a certificate: list one per line"
+        ))
     })
 }
 

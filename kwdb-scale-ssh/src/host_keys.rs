@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::ports::PortError;
 
-use crate::error::config;
+use crate::error::config_error;
 
 /// Decides which host keys are accepted. Verification cannot be turned off.
 ///
@@ -50,9 +50,9 @@ impl HostKeyPolicy {
 
     pub(crate) fn check(&self) -> Result<(), PortError> {
         match self {
-            Self::Strict { files } if files.is_empty() => Err(config("no known_hosts file is given")),
+            Self::Strict { files } if files.is_empty() => Err(config_error("no known_hosts file is given")),
             Self::Pinned { fingerprints } if fingerprints.is_empty() => {
-                Err(config("no host key fingerprint is given"))
+                Err(config_error("no host key fingerprint is given"))
             }
             Self::Pinned { fingerprints } => fingerprints.iter().try_for_each(|text| check_fingerprint(text)),
             _ => Ok(()),
@@ -76,7 +76,7 @@ impl HostKeyPolicy {
 fn check_fingerprint(text: &str) -> Result<(), PortError> {
     match text.parse::<russh::keys::ssh_key::Fingerprint>() {
         Ok(fingerprint) if fingerprint.is_sha256() => Ok(()),
-        _ => Err(config(format!(
+        _ => Err(config_error(format!(
             "'{text}' is not a host key fingerprint such as 'ssh-keygen -l' prints (SHA256:…)"
         ))),
     }

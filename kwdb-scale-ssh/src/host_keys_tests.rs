@@ -203,7 +203,7 @@ fn types_of_known_host_keys_are_requested_first() {
         "{algorithms:?}"
     );
     assert_eq!(algorithms.len(), ALGORITHMS.len());
-    assert!(!check(&policy).certificates());
+    assert!(!check(&policy).has_known_ca());
 }
 
 const DAY: u64 = 86_400;
@@ -249,7 +249,7 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
     let (_file, policy) =
         strict(&format!("@cert-authority *.example.com,[*.example.com]:* {}\n", text(&authority)));
     let check = check(&policy);
-    assert!(check.certificates());
+    assert!(check.has_known_ca());
     check.check(&Cert::default().sign(&authority, &key)).unwrap();
     check
         .check(&Cert { principals: vec!["x", "node.example.com"], ..Cert::default() }.sign(&authority, &key))

@@ -17,19 +17,19 @@ use russh::keys::{Certificate, HashAlg, PrivateKey, PublicKey};
 use tokio::sync::Mutex;
 
 use crate::config::KeyFile;
-use crate::ecdsa::with_short_number;
-use crate::error::{SshFault, blocking, config, local_file};
+use crate::ecdsa::parse_short_scalar_key;
+use crate::error::{SshFault, blocking, config_error, local_file_error};
 use crate::local;
 
 /// Cache of a transport's decrypted keys. Decrypting is slow by design (a large fraction of a second), and
 /// most hosts share one key.
 #[derive(Debug, Default)]
-pub(crate) struct Keys(
+pub(crate) struct KeyCache(
     /// Locked while a key is decrypted, so that other connections wait for the result.
     Mutex<Vec<DecryptedKey>>,
 );
 
-pub(crate) type CertificateOf = Result<Option<Certificate>, PortError>;
+pub(crate) type LoadedCertificate = Result<Option<Certificate>, PortError>;
 
 #[derive(Clone, Debug)]
 struct DecryptedKey {
@@ -39,9 +39,12 @@ struct DecryptedKey {
     key: Arc<PrivateKey>,
 }
 
-impl Keys {
+impl KeyCache {
     /// Returns the key, and the result of loading its certificate if one is configured.
-    pub(crate) async fn open(&self, file: &KeyFile) -> Result<(Arc<PrivateKey>, CertificateOf), PortError> {
+    pub(crate) async fn open(
+        &self,
+        file: &KeyFile,
+    ) -> Result<(Arc<PrivateKey>, LoadedCertificate), PortError> {
         let mut cache = self.0.lock().await;
         let cached = cache.iter().find(|entry| entry.file == *file).cloned();
 
@@ -65,14 +68,14 @@ fn read_key(file: KeyFile, cached: Option<DecryptedKey>) -> Result<DecryptedKey,
     let shown = file.path.display();
     let text = local::read_text(&file.path)
         .map(Secret::new)
-        .map_err(|e| local_file(format!("the key file '{shown}' cannot be read"), e))?;
+        .map_err(|e| local_file_error(format!("the key file '{shown}' cannot be read"), e))?;
     if let Some(cached) = cached.filter(|cached| cached.text == text) {
         return Ok(cached);
     }
 
     let passphrase = file.passphrase.as_ref().map(Secret::expose);
     let key = russh::keys::decode_secret_key(text.expose(), passphrase)
-        .or_else(|e| with_short_number(text.expose(), passphrase).ok_or(e))
+        .or_else(|e| parse_short_scalar_key(text.expose(), passphrase).ok_or(e))
         .map_err(|e| undecodable_key_error(&file, &text, e))?;
     Ok(DecryptedKey { key: Arc::new(key), text, file })
 }
@@ -80,7 +83,7 @@ fn read_key(file: KeyFile, cached: Option<DecryptedKey>) -> Result<DecryptedKey,
 /// Explains why `text`, the content of `file`, gave no private key.
 fn undecodable_key_error(file: &KeyFile, text: &Secret, e: russh::keys::Error) -> PortError {
     let shown = file.path.display();
-    let unusable = |why: &str| config(format!("the key file '{shown}' cannot be used: {why}"));
+    let unusable = |why: &str| config_error(format!("the key file '{shown}' cannot be used: {why}"));
 
     match (&e, &file.passphrase) {
         (russh::keys::Error::KeyIsEncrypted, None) => unusable(&format!(
@@ -100,12 +103,12 @@ fn undecodable_key_error(file: &KeyFile, text: &Secret, e: russh::keys::Error) -
     }
 }
 
-fn read_certificate(opened: &DecryptedKey) -> CertificateOf {
+fn read_certificate(opened: &DecryptedKey) -> LoadedCertificate {
     let key = &opened.key;
     let Some(path) = &opened.file.certificate else { return Ok(None) };
     let certificate = certificate(path)?;
     if certificate.public_key() != key.public_key().key_data() {
-        return Err(config(format!("the certificate '{}' belongs to another key", path.display())));
+        return Err(config_error(format!("the certificate '{}' belongs to another key", path.display())));
     }
     Ok(Some(certificate))
 }
@@ -114,9 +117,9 @@ fn read_certificate(opened: &DecryptedKey) -> CertificateOf {
 pub(crate) fn certificate(path: &Path) -> Result<Certificate, PortError> {
     let shown = path.display();
     let text = local::read_text(path)
-        .map_err(|e| local_file(format!("the certificate '{shown}' cannot be read"), e))?;
+        .map_err(|e| local_file_error(format!("the certificate '{shown}' cannot be read"), e))?;
     Certificate::from_openssh(text.trim())
-        .map_err(|e| config(format!("'{shown}' is not an OpenSSH certificate")).with_source(e))
+        .map_err(|e| config_error(format!("'{shown}' is not an OpenSSH certificate")).with_source(e))
 }
 
 /// Reads the public key from a public key, certificate or private key file, without a passphrase.
@@ -124,17 +127,17 @@ pub(crate) fn public_key(path: &Path) -> Result<KeyData, PortError> {
     let shown = path.display();
     let text = local::read_text(path)
         .map(Secret::new)
-        .map_err(|e| local_file(format!("the public key '{shown}' cannot be read"), e))?;
+        .map_err(|e| local_file_error(format!("the public key '{shown}' cannot be read"), e))?;
     let text = text.expose();
     parse_public_key(text).or_else(|| public_part_of_private_key(text)).ok_or_else(|| {
-        config(format!(
+        config_error(format!(
             "'{shown}' is not an OpenSSH public key: name the .pub file, or make one with ssh-keygen -y"
         ))
     })
 }
 
 /// Returns `true` if the file holds a public key or a certificate instead of a private key.
-pub(crate) fn is_public(path: &Path) -> bool {
+pub(crate) fn is_public_key_file(path: &Path) -> bool {
     local::read_text(path).is_ok_and(|text| parse_public_key(&text).is_some())
 }
 
@@ -148,7 +151,7 @@ fn parse_public_key(text: &str) -> Option<KeyData> {
 fn public_part_of_private_key(text: &str) -> Option<KeyData> {
     let key = PrivateKey::from_openssh(text).ok();
     let key = key.or_else(|| russh::keys::decode_secret_key(text, None).ok());
-    key.or_else(|| with_short_number(text, None)).map(|key| key.public_key().key_data().clone())
+    key.or_else(|| parse_short_scalar_key(text, None)).map(|key| key.public_key().key_data().clone())
 }
 
 /// Signs with a private key, using the requested hash. russh itself would use SHA-1 for an RSA key with a
@@ -202,7 +205,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("id");
         let first = write(&path, "secret");
-        let (keys, file) = (Keys::default(), KeyFile::new(&path).passphrase(Secret::new("secret")));
+        let (keys, file) = (KeyCache::default(), KeyFile::new(&path).passphrase(Secret::new("secret")));
         let (one, _) = keys.open(&file).await.unwrap();
         let (two, _) = keys.open(&file).await.unwrap();
         assert!(Arc::ptr_eq(&one, &two) && one.public_key().key_data() == first.public_key().key_data());

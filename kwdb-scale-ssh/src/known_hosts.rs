@@ -81,7 +81,7 @@ impl HostKey {
 
 /// The known_hosts entries for one host.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct KnownKeys {
     pub(crate) entries: Vec<Entry>,
     /// The first `@revoked` line whose key cannot be parsed. If there is one, no key of the host can be
     /// trusted.
@@ -101,7 +101,7 @@ pub(crate) enum Verdict {
     Unknown,
 }
 
-impl Known {
+impl KnownKeys {
     /// Adds the lines of `text`, the content of `file`, that match `name` (see [`lookup_name`]).
     ///
     /// Skips the lines that OpenSSH skips: comments, unknown markers, and invalid or unknown keys. A
@@ -144,8 +144,8 @@ impl Known {
     }
 
     /// Checks a plain key against the entries.
-    pub(crate) fn judge(&self, key: &KeyData) -> Verdict {
-        if let Some(place) = self.revoked(key) {
+    pub(crate) fn verdict_on(&self, key: &KeyData) -> Verdict {
+        if let Some(place) = self.revocation_of(key) {
             return Verdict::Revoked(place.clone());
         }
         if self.unmarked_entries().any(|entry| entry.key.is_bare_key(key)) {
@@ -163,7 +163,7 @@ impl Known {
     }
 
     /// Returns the line that revokes `key` or a certificate for it.
-    pub(crate) fn revoked(&self, key: &KeyData) -> Option<&Place> {
+    pub(crate) fn revocation_of(&self, key: &KeyData) -> Option<&Place> {
         self.entries.iter().find(|e| e.marker == Marker::Revoked && &e.key.data == key).map(|e| &e.place)
     }
 
@@ -190,7 +190,7 @@ pub(crate) fn lookup_name(host: &str, port: u16) -> String {
 }
 
 /// Formats a known_hosts line as OpenSSH does. `hashed` corresponds to `HashKnownHosts yes`.
-pub(crate) fn line(name: &str, hashed: bool, key: &KeyData) -> Option<String> {
+pub(crate) fn format_line(name: &str, hashed: bool, key: &KeyData) -> Option<String> {
     let key = PublicKey::new(key.clone(), "").to_openssh().ok()?;
     let name = if hashed { hash_host_name(name)? } else { name.to_owned() };
     Some(format!("{name} {}\n", key.trim_end()))
@@ -207,8 +207,8 @@ fn hash_host_name(name: &str) -> Option<String> {
 }
 
 /// Reads the entries for `name`. As in OpenSSH, a missing file counts as empty.
-pub(crate) fn read(files: &[PathBuf], name: &str) -> Result<Known, (PathBuf, std::io::Error)> {
-    let mut known = Known::default();
+pub(crate) fn read(files: &[PathBuf], name: &str) -> Result<KnownKeys, (PathBuf, std::io::Error)> {
+    let mut known = KnownKeys::default();
     for file in files {
         match local::read(file) {
             Ok(bytes) => known.add(file, &String::from_utf8_lossy(&bytes), name),
@@ -287,7 +287,7 @@ fn matches_patterns(hosts: &str, name: &str) -> bool {
         if pattern.len() > LONGEST_PATTERN {
             return false;
         }
-        if glob(pattern.to_ascii_lowercase().as_bytes(), name.as_bytes()) {
+        if matches_glob(pattern.to_ascii_lowercase().as_bytes(), name.as_bytes()) {
             if negated {
                 return false;
             }
@@ -298,7 +298,7 @@ fn matches_patterns(hosts: &str, name: &str) -> bool {
 }
 
 /// Matches `text` against a pattern in which `*` is any number of bytes and `?` is one byte.
-fn glob(mut pattern: &[u8], mut text: &[u8]) -> bool {
+fn matches_glob(mut pattern: &[u8], mut text: &[u8]) -> bool {
     // On a mismatch, backtrack only to the last `*` and let it match one more byte. This is quadratic at
     // worst.
     let mut retry: Option<(&[u8], &[u8])> = None;

@@ -17,14 +17,14 @@ fn key(text: &str) -> KeyData {
     PublicKey::from_openssh(text).unwrap().into()
 }
 
-fn known(text: &str, name: &str) -> Known {
-    let mut known = Known::default();
+fn known(text: &str, name: &str) -> KnownKeys {
+    let mut known = KnownKeys::default();
     known.add(Path::new("kh"), text, name);
     known
 }
 
 fn judged(text: &str, name: &str, presented: &str) -> Verdict {
-    known(text, name).judge(&key(presented))
+    known(text, name).verdict_on(&key(presented))
 }
 
 fn at(line: usize) -> Place {
@@ -59,9 +59,9 @@ fn a_revoked_key_is_rejected_even_if_also_listed_as_trusted() {
 fn revoking_a_certificate_also_revokes_its_key() {
     assert_eq!(judged(&format!("h {ED}\n@revoked h {ED_CERT} x\n"), "h", ED), Verdict::Revoked(at(2)));
     assert_eq!(judged(&format!("h {ED2}\n@revoked h {ED_CERT}\n"), "h", ED2), Verdict::Trusted);
-    let mut listed = Known::default();
+    let mut listed = KnownKeys::default();
     listed.revoke(Path::new("kh"), &format!("{ED_CERT} x\n")).unwrap();
-    assert_eq!(listed.judge(&key(ED)), Verdict::Revoked(at(1)));
+    assert_eq!(listed.verdict_on(&key(ED)), Verdict::Revoked(at(1)));
 }
 
 /// As in OpenSSH, a certificate on a `@cert-authority` line makes its key a CA. On a plain line it matches no
@@ -141,7 +141,7 @@ fn lookup_names_are_lower_case_and_include_a_non_default_port() {
 
 #[test]
 fn a_written_line_is_found_again() {
-    let text = line("[h]:2222", false, &key(ED)).unwrap();
+    let text = format_line("[h]:2222", false, &key(ED)).unwrap();
     assert_eq!(text, format!("[h]:2222 {ED}\n"));
     assert_eq!(judged(&text, "[h]:2222", ED), Verdict::Trusted);
 }
@@ -149,7 +149,7 @@ fn a_written_line_is_found_again() {
 #[test]
 fn a_pattern_with_many_wildcards_is_matched_quickly() {
     let pattern = "*a".repeat(500);
-    assert!(!glob(pattern.as_bytes(), "a".repeat(400).as_bytes()));
+    assert!(!matches_glob(pattern.as_bytes(), "a".repeat(400).as_bytes()));
 }
 
 /// Returns the numbers and markers of the lines that `ssh-keygen -F` finds.

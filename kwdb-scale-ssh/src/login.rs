@@ -13,10 +13,10 @@ use russh::{AgentAuthError, MethodKind, MethodSet};
 use tokio::time::timeout;
 
 use crate::agent::{AgentSigner, agent_timeout_error, connect_agent};
-use crate::client::{Client, Loss, Lost};
+use crate::client::{Client, Loss, SharedLoss};
 use crate::config::{Answer, KeyFile, Login, SshHost};
-use crate::error::{KEY_FOR_PASSWORD, plain, unreachable};
-use crate::keys::{CertificateOf, KeySigner, Keys};
+use crate::error::{KEY_FOR_PASSWORD, sanitize, unreachable_error};
+use crate::keys::{KeyCache, KeySigner, LoadedCertificate};
 
 /// Maximum number of rounds in a keyboard-interactive login. A server may need several: password, code, new
 /// password.
@@ -35,9 +35,9 @@ const TASK_END_TIMEOUT: Duration = Duration::from_secs(1);
 /// Logs in. If this fails, nothing was done on the host.
 pub(crate) async fn log_in(
     handle: &mut Handle<Client>,
-    lost: &Lost,
+    lost: &SharedLoss,
     host: &SshHost,
-    keys: &Keys,
+    keys: &KeyCache,
     time_limit: Duration,
 ) -> Result<(), PortError> {
     let mut login = Attempts {
@@ -88,7 +88,7 @@ enum Outcome {
 
 struct Attempts<'a> {
     handle: &'a mut Handle<Client>,
-    lost: &'a Lost,
+    lost: &'a SharedLoss,
     host: &'a SshHost,
     /// Timeout for connecting and logging in together.
     time_limit: Duration,
@@ -112,7 +112,11 @@ struct Attempts<'a> {
 impl Attempts<'_> {
     /// Tries each login method until the server accepts one. Clears the flag of a method that turns out to be
     /// unusable.
-    async fn run_stage(&mut self, methods: &mut [(&Login, bool)], keys: &Keys) -> Result<Outcome, PortError> {
+    async fn run_stage(
+        &mut self,
+        methods: &mut [(&Login, bool)],
+        keys: &KeyCache,
+    ) -> Result<Outcome, PortError> {
         for (method, usable) in methods.iter_mut().filter(|(_, usable)| *usable) {
             let outcome = self.try_method(method, keys).await?;
             match outcome {
@@ -124,7 +128,7 @@ impl Attempts<'_> {
         Ok(Outcome::Declined)
     }
 
-    async fn try_method(&mut self, method: &Login, keys: &Keys) -> Result<Outcome, PortError> {
+    async fn try_method(&mut self, method: &Login, keys: &KeyCache) -> Result<Outcome, PortError> {
         let outcome = match method {
             Login::Key(file) if self.offers(MethodKind::PublicKey) => match keys.open(file).await {
                 Ok((key, certificate)) => self.try_key_file(file, key, certificate).await?,
@@ -172,7 +176,7 @@ impl Attempts<'_> {
         };
         let message = format!(
             "'{}' rejected the login of '{}': {reason}{more}; {advice}",
-            self.host.shown(),
+            self.host.endpoint(),
             self.host.user
         );
         PortError::new(PortErrorKind::Authentication, message)
@@ -239,7 +243,10 @@ impl Attempts<'_> {
                 self.accepted.push(what.into());
                 Ok(Outcome::NeedsAnother)
             }
-            Err(e) => Err(unreachable(format!("the login to '{}' failed", self.host.shown())).with_source(e)),
+            Err(e) => {
+                Err(unreachable_error(format!("the login to '{}' failed", self.host.endpoint()))
+                    .with_source(e))
+            }
         }
     }
 
@@ -247,7 +254,10 @@ impl Attempts<'_> {
     async fn disconnect_error(&mut self, what: String) -> PortError {
         let reason = self.disconnect_reason().await;
         if self.offered.is_none() && reason.is_none() {
-            return unreachable(format!("'{}' closed the connection during the login", self.host.shown()));
+            return unreachable_error(format!(
+                "'{}' closed the connection during the login",
+                self.host.endpoint()
+            ));
         }
 
         // After the last allowed attempt, sshd does not reply but disconnects with a reason.
@@ -315,11 +325,11 @@ impl Attempts<'_> {
     /// ends the wait. A server that is merely slow replies to the password first.
     async fn handle_unanswered_password(&mut self) -> Result<Outcome, PortError> {
         let result = self.handle.authenticate_none(&self.host.user).await;
-        let (shown, user) = (self.host.shown(), &self.host.user);
+        let (shown, user) = (self.host.endpoint(), &self.host.user);
         match result {
             // The reply to the `none` request is still pending, so no other method can be tried on this
             // connection.
-            Ok(AuthResult::Failure { partial_success: true, .. }) => Err(unreachable(format!(
+            Ok(AuthResult::Failure { partial_success: true, .. }) => Err(unreachable_error(format!(
                 "'{shown}' took too long to check the password of '{user}': try again"
             ))),
             Ok(AuthResult::Failure { .. }) if !self.handle.is_closed() => Err(PortError::new(
@@ -358,7 +368,7 @@ impl Attempts<'_> {
             PortErrorKind::Authentication,
             format!(
                 "'{}' asked more than {MAX_ROUNDS} times in one login: use another login method",
-                self.host.shown()
+                self.host.endpoint()
             ),
         ))
     }
@@ -368,7 +378,7 @@ impl Attempts<'_> {
         &mut self,
         file: &KeyFile,
         key: Arc<PrivateKey>,
-        certificate: CertificateOf,
+        certificate: LoadedCertificate,
     ) -> Result<Outcome, PortError> {
         let mut shown = format!("the key '{}'", file.path.display());
         let public = key.public_key().key_data().clone();
@@ -414,7 +424,7 @@ impl Attempts<'_> {
         match self.handle.best_supported_rsa_hash().await {
             Ok(Some(None)) => Err(PortError::new(
                 PortErrorKind::Unsupported,
-                format!("'{}' accepts RSA keys with SHA-1 only: use an Ed25519 key", self.host.shown()),
+                format!("'{}' accepts RSA keys with SHA-1 only: use an Ed25519 key", self.host.endpoint()),
             )),
             Ok(Some(hash)) => Ok(hash),
             // The server did not list its hashes. All servers since 2016 support SHA-256.
@@ -521,7 +531,7 @@ impl Dialogue {
 
         let prompts = if answer.is_some() { &mut self.answered } else { &mut self.unanswered };
         if prompts.len() < MAX_LISTED_PROMPTS {
-            prompts.push(format!("'{}'", plain(prompt, LONGEST_PROMPT)));
+            prompts.push(format!("'{}'", sanitize(prompt, LONGEST_PROMPT)));
         }
 
         // An empty response ends the dialogue cleanly, so the next method can use this connection.

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use kwdb_scale_core::ports::PortError;
 
-use crate::error::config;
+use crate::error::config_error;
 
 /// Splits a line of `ssh -G` into paths. It separates paths with spaces and does not quote spaces within
 /// them, so a line can be ambiguous. An existing file is preferred. Otherwise a path that starts with `/` or
 /// `~` extends to the next such path, and any other path is one word.
-pub(crate) fn separate<'a>(line: &'a str, is_file: &dyn Fn(&str) -> bool) -> Vec<&'a str> {
+pub(crate) fn split_paths<'a>(line: &'a str, is_file: &dyn Fn(&str) -> bool) -> Vec<&'a str> {
     let mut paths = Vec::new();
     let mut rest = line.trim_start();
     while !rest.is_empty() {
@@ -58,7 +58,7 @@ pub(crate) fn split_home<'a>(path: &'a str, home: Option<&Path>) -> Result<(Stri
 }
 
 fn path_error(path: &str, why: &str) -> PortError {
-    config(format!("the path '{path}' of the ssh_config cannot be used: {why}"))
+    config_error(format!("the path '{path}' of the ssh_config cannot be used: {why}"))
 }
 
 /// Expands what `ssh -G` leaves unexpanded: `~`, percent tokens and `${VARIABLE}`.
@@ -122,7 +122,7 @@ mod tests {
             ("none", &[], &["none"]),
         ];
         for (line, there, expected) in cases {
-            assert_eq!(separate(line, &|path| there.contains(&path)), expected, "{line}");
+            assert_eq!(split_paths(line, &|path| there.contains(&path)), expected, "{line}");
         }
     }
 }

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::config::{SshHost, SshLimits};
 use crate::connection::{self, Connection, OpenError, Session};
-use crate::error::{NotConnected, config, unreachable};
-use crate::keys::Keys;
+use crate::error::{NotConnected, config_error, unreachable_error};
+use crate::keys::KeyCache;
 use crate::running::Running;
 
 /// Time after which a pending TCP connect releases its handshake permit, so that hosts that are down do not
@@ -33,7 +33,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct Pool {
     limits: SshLimits,
     handshakes: Semaphore,
-    keys: Keys,
+    keys: KeyCache,
     /// Keyed by the host's connection settings. There are few hosts, so a linear search is fine.
     slots: StdMutex<Vec<(SshHost, Arc<Slot>)>>,
     pub(crate) running: Running,
@@ -84,18 +84,18 @@ impl Pool {
         Self {
             limits,
             handshakes,
-            keys: Keys::default(),
+            keys: KeyCache::default(),
             slots: StdMutex::default(),
             running: Running::default(),
         }
     }
 
     async fn handshake_permit(&self) -> Result<SemaphorePermit<'_>, PortError> {
-        self.handshakes.acquire().await.map_err(|_| config("the transport is closed"))
+        self.handshakes.acquire().await.map_err(|_| config_error("the transport is closed"))
     }
 
     fn slot(&self, host: &SshHost) -> Arc<Slot> {
-        let key = host.connection();
+        let key = host.connection_key();
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, slot)) = slots.iter().find(|(known, _)| *known == key) {
             return Arc::clone(slot);
@@ -154,9 +154,9 @@ impl Pool {
         let connecting = self.connect_with_retries(host, via.as_ref(), permit, slot);
         timeout(time_limit, connecting).await.unwrap_or_else(|_| {
             Err(slot.last_rejection().clone().unwrap_or_else(|| {
-                unreachable(format!(
+                unreachable_error(format!(
                     "'{}' did not answer or complete the login within {time_limit:?}",
-                    host.shown()
+                    host.endpoint()
                 ))
             }))
         })
@@ -177,7 +177,7 @@ impl Pool {
                 Err(NotConnected::Failed(error)) => return Err(error),
                 Err(NotConnected::TurnedAway(error)) => {
                     tracing::debug!(
-                        host = host.shown(),
+                        host = host.endpoint(),
                         ?pause,
                         "connection rejected, retrying after a pause"
                     );
@@ -231,7 +231,10 @@ impl Pool {
     ) -> Result<(Arc<Connection>, Session), PortError> {
         timeout_at(until, self.open_session(host)).await.unwrap_or_else(|_| {
             Err(self.slot(host).last_rejection().clone().unwrap_or_else(|| {
-                unreachable(format!("no session on '{}' was available before the deadline", host.shown()))
+                unreachable_error(format!(
+                    "no session on '{}' was available before the deadline",
+                    host.endpoint()
+                ))
             }))
         })
     }
@@ -246,6 +249,6 @@ impl Pool {
                 Err(OpenError::Gone) => connection.retire(),
             }
         }
-        Err(unreachable(format!("'{}' closes every connection", host.shown())))
+        Err(unreachable_error(format!("'{}' closes every connection", host.endpoint())))
     }
 }

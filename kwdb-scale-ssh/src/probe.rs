@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::config::SshHost;
 use crate::connection::{Forwarding, OpenError};
-use crate::error::{config, unreachable};
+use crate::error::{config_error, unreachable_error};
 use crate::pool::Pool;
 use crate::run::run;
 
@@ -22,10 +22,10 @@ pub(crate) async fn probe(
 ) -> Result<PortState, PortError> {
     let name = address.host();
     let Some(port) = address.port() else {
-        return Err(config(format!("'{address}' has no port to probe")));
+        return Err(config_error(format!("'{address}' has no port to probe")));
     };
     if name.is_empty() {
-        return Err(config(format!("'{address}' has no host to probe")));
+        return Err(config_error(format!("'{address}' has no host to probe")));
     }
 
     // Try once more if the connection turns out to be lost.
@@ -50,7 +50,7 @@ pub(crate) async fn probe(
             Err(OpenError::Gone) => {}
         }
     }
-    Err(unreachable(format!("'{}' closes every connection", host.shown())))
+    Err(unreachable_error(format!("'{}' closes every connection", host.endpoint())))
 }
 
 /// Probes with bash's `/dev/tcp`. If bash is missing, returns `refusal`, the SSH server's refusal to forward.
@@ -86,10 +86,10 @@ fn classify_connect_error(host: &SshHost, name: &str, reason: &str) -> Result<Po
     let unresolved =
         ["name or service not known", "no address associated", "name resolution", "unknown host"];
     if unresolved.iter().any(|u| reason.contains(u)) {
-        return Err(unreachable(format!("'{}' cannot resolve the name '{name}'", host.shown())));
+        return Err(unreachable_error(format!("'{}' cannot resolve the name '{name}'", host.endpoint())));
     }
 
-    tracing::debug!(host = host.shown(), name, words = reason, "a probe failed");
+    tracing::debug!(host = host.endpoint(), name, words = reason, "a probe failed");
     Ok(PortState::NoAnswer)
 }
 

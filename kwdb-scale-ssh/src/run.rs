@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::config::{Answer, SshHost};
 use crate::connection::Connection;
-use crate::exchange::{Exchange, ExecRequest, Step};
+use crate::exchange::{ChannelState, Exchange, ExecRequest};
 use crate::pool::Pool;
 use crate::running::Running;
 use crate::script::{self, Backstop, Input, Process, WrapperStatus};
@@ -79,13 +79,14 @@ async fn run_supervised(
         (None, Some(_)) => Input::Given,
         (None, None) => Input::Empty,
     };
-    let (line, held) = script::run(&mark, &host.privilege, &command.argv, &command.env, input, backstop)?;
+    let (line, watcher_awaits_eof) =
+        script::run(&mark, &host.privilege, &command.argv, &command.env, input, backstop)?;
     let request = ExecRequest {
         line,
         mark,
         stdin: command.stdin.clone(),
-        held,
-        sudo: host.privilege.password().cloned(),
+        watcher_awaits_eof,
+        sudo_password: host.privilege.password().cloned(),
         terminal,
         cap: command.output_cap,
     };
@@ -108,7 +109,7 @@ async fn run_supervised(
     let counted = pool.running.begin();
     let task = tokio::spawn(async move {
         let _counted = counted;
-        let exchange = Exchange::start(session, request).await.map_err(|_| supervisor.lost())?;
+        let exchange = Exchange::start(session, request).await.map_err(|_| supervisor.lost_error())?;
         supervisor.supervise(exchange, caller_gone).await
     });
 
@@ -143,8 +144,8 @@ enum StopReason {
 }
 
 impl Supervisor {
-    fn lost(&self) -> PortError {
-        self.connection.lost(&self.what)
+    fn lost_error(&self) -> PortError {
+        self.connection.lost_error(&self.what)
     }
 
     async fn supervise(
@@ -159,7 +160,7 @@ impl Supervisor {
             // pipes open forever.
             StopReason::Exited => drop(timeout(PIPE_GRACE, read_until_closed(&mut exchange)).await),
             StopReason::Deadline | StopReason::CallerGone => {
-                if why == StopReason::CallerGone && exchange.said.is_none() {
+                if why == StopReason::CallerGone && exchange.wrapper_status.is_none() {
                     // The host runs the line even if we close the channel, so wait for the process id and
                     // then terminate it.
                     exchange.withhold_input();
@@ -185,11 +186,11 @@ impl Supervisor {
         let mut deadline = pin!(sleep_until(self.until));
         loop {
             tokio::select! {
-                step = exchange.step() => match step {
-                    Step::Closed => return StopReason::Closed,
-                    Step::More if exchange.was_refused() => return StopReason::Refused,
-                    Step::More if exchange.end.is_some() => return StopReason::Exited,
-                    Step::More => {}
+                state = exchange.read_message() => match state {
+                    ChannelState::Closed => return StopReason::Closed,
+                    ChannelState::Open if exchange.was_refused() => return StopReason::Refused,
+                    ChannelState::Open if exchange.end.is_some() => return StopReason::Exited,
+                    ChannelState::Open => {}
                 },
                 () = &mut deadline => return StopReason::Deadline,
                 _ = &mut *caller_gone => return StopReason::CallerGone,
@@ -219,26 +220,26 @@ impl Supervisor {
 
     /// Returns the command's exit status and output, or the reason why there is none.
     fn collect_result(&self, exchange: &mut Exchange) -> Result<Finished, PortError> {
-        let host = self.host.shown();
-        match (&exchange.said, exchange.end) {
-            (Some(WrapperStatus::NoProgram), _) => Err(no_program(&host, &self.program)),
+        let host = self.host.endpoint();
+        match (&exchange.wrapper_status, exchange.end) {
+            (Some(WrapperStatus::NoProgram), _) => Err(no_program_error(&host, &self.program)),
             (Some(WrapperStatus::Start(_)), Some(end)) => {
                 tracing::debug!(host, program = self.program, %end, "command ended");
-                if let Some(prompt) = exchange.unanswered() {
+                if let Some(prompt) = exchange.unanswered_prompt() {
                     tracing::debug!(host, program = self.program, prompt, "the prompt never came");
                 }
 
-                let truncated = exchange.out.incomplete() || exchange.err.incomplete();
-                let (out, err) = (exchange.out.bytes(), exchange.err.bytes());
+                let truncated = exchange.out.is_incomplete() || exchange.err.is_incomplete();
+                let (out, err) = (exchange.out.take_bytes(), exchange.err.take_bytes());
                 Ok(Finished { end, outputs: Outputs { out, err, truncated } })
             }
-            (Some(WrapperStatus::Start(_)), None) => Err(self.lost()),
+            (Some(WrapperStatus::Start(_)), None) => Err(self.lost_error()),
             (Some(_), _) => Err(PortError::new(
                 PortErrorKind::Malformed,
                 format!("'{host}' sent unexpected output when starting {}", self.what),
             )),
-            (None, None) if !exchange.was_refused() => Err(self.lost()),
-            (None, _) => Err(exchange.not_begun(&host, &self.program, &self.host.privilege)),
+            (None, None) if !exchange.was_refused() => Err(self.lost_error()),
+            (None, _) => Err(exchange.not_started_error(&host, &self.program, &self.host.privilege)),
         }
     }
 
@@ -248,7 +249,7 @@ impl Supervisor {
 
         if why == StopReason::CallerGone {
             if !ended && exchange.end.is_none() && !exchange.was_refused() {
-                self.running.left_on(self.host.shown());
+                self.running.record_leftover_on(self.host.endpoint());
             }
             tracing::debug!(program, ended, "command ended because its caller went away");
             return PortError::new(PortErrorKind::Other, format!("the caller of {what} went away"));
@@ -257,7 +258,7 @@ impl Supervisor {
         tracing::debug!(program, ?deadline, ended, "command ended at its deadline");
         let how = if ended {
             "its process group was terminated".to_owned()
-        } else if let Some(line) = exchange.waits_for(&self.host.privilege) {
+        } else if let Some(line) = exchange.possible_login_prompt(&self.host.privilege) {
             // A slow login script may still start the command later.
             format!(
                 "there is no evidence that it started; the host printed '{line}', and may be waiting for \
@@ -278,8 +279,8 @@ impl Supervisor {
             line,
             mark,
             stdin: None,
-            held: false,
-            sudo: self.host.privilege.password().cloned(),
+            watcher_awaits_eof: false,
+            sudo_password: self.host.privilege.password().cloned(),
             terminal: None,
             cap: 0,
         };
@@ -298,15 +299,15 @@ impl Supervisor {
 
 /// Reads until the command reports its process, or the channel is closed.
 async fn read_until_started(exchange: &mut Exchange) {
-    while exchange.process().is_none() && exchange.step().await == Step::More {}
+    while exchange.process().is_none() && exchange.read_message().await == ChannelState::Open {}
 }
 
 /// Reads until the channel is closed.
 async fn read_until_closed(exchange: &mut Exchange) {
-    while exchange.step().await == Step::More {}
+    while exchange.read_message().await == ChannelState::Open {}
 }
 
-pub(crate) fn no_program(host: &str, program: &str) -> PortError {
+pub(crate) fn no_program_error(host: &str, program: &str) -> PortError {
     PortError::new(
         PortErrorKind::NotFound,
         format!("'{program}' could not be started on '{host}': there is no such executable file"),
@@ -315,7 +316,7 @@ pub(crate) fn no_program(host: &str, program: &str) -> PortError {
 
 /// Runs the file transfer script `text` and returns its result. `what` describes the transfer in messages.
 #[expect(clippy::too_many_arguments, reason = "one caller for each direction")]
-pub(crate) async fn copy(
+pub(crate) async fn run_transfer(
     pool: &Arc<Pool>,
     host: &SshHost,
     what: String,
@@ -327,7 +328,7 @@ pub(crate) async fn copy(
 ) -> Result<Finished, PortError> {
     let argv = ["sh", "-c", text, "sh"].into_iter().chain(args.iter().copied()).map(str::to_owned).collect();
     // An upload needs a watcher: it would wait for input forever if the host never notices a lost connection.
-    let backstop = if stdin.is_some() { Backstop::Watcher(deadline) } else { Backstop::Itself };
+    let backstop = if stdin.is_some() { Backstop::Watcher(deadline) } else { Backstop::ExitsOnDisconnect };
     let command = Command { argv, env: BTreeMap::new(), stdin, deadline, output_cap: cap };
     run_supervised(pool, host, &command, None, backstop, what).await
 }

@@ -17,7 +17,7 @@ impl Running {
     }
 
     /// Records that a cancelled command may still be running on `host`.
-    pub(crate) fn left_on(&self, host: String) {
+    pub(crate) fn record_leftover_on(&self, host: String) {
         self.0.send_modify(|hosts| {
             hosts.insert(host);
         });

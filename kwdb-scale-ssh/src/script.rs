@@ -14,7 +14,7 @@ use kwdb_scale_core::kwbase::quote;
 use kwdb_scale_core::ports::PortError;
 
 use crate::config::Privilege;
-use crate::error::config;
+use crate::error::config_error;
 
 /// The line is passed as one argument, whose length Linux limits (`MAX_ARG_STRLEN`).
 const LONGEST_LINE: usize = (128 << 10) - 1;
@@ -117,7 +117,7 @@ pub(crate) enum Backstop {
     /// A watcher on the host, started with the command.
     Watcher(Duration),
     /// The command exits when the connection is lost, because it only copies data from or to it.
-    Itself,
+    ExitsOnDisconnect,
 }
 
 /// Builds the line that runs a command. The flag is `true` if its watcher waits for EOF on the session's
@@ -134,10 +134,10 @@ pub(crate) fn run(
     let inlined = inlinable_script(argv, env);
 
     let seconds = watcher_seconds(backstop);
-    let held = seconds > 0 && input == Input::Empty && privilege.password().is_none();
+    let watcher_awaits_eof = seconds > 0 && input == Input::Empty && privilege.password().is_none();
     let watcher = if seconds == 0 {
         String::new()
-    } else if held {
+    } else if watcher_awaits_eof {
         format!("{}{}", AWAIT_EOF[0], WATCHER.replace("HELD", AWAIT_EOF[1]))
     } else {
         WATCHER.replace("HELD", "")
@@ -169,7 +169,7 @@ pub(crate) fn run(
 
     let seconds = seconds.to_string();
     let line = login_shell_line(name, mark, privilege, &text, std::iter::once(&seconds).chain(&args))?;
-    Ok((line, held))
+    Ok((line, watcher_awaits_eof))
 }
 
 /// Returns the script and the arguments of an `sh -c` command that can run in the wrapper's own shell, which
@@ -230,10 +230,10 @@ pub(crate) fn program(argv: &[String]) -> Result<&str, PortError> {
     match argv.first() {
         // `exec` would parse a leading dash as an option.
         Some(program) if program.starts_with('-') => {
-            Err(config(format!("'{}' is not the name of a program", program.escape_default())))
+            Err(config_error(format!("'{}' is not the name of a program", program.escape_default())))
         }
         Some(program) if !program.is_empty() => Ok(program),
-        _ => Err(config("a command line without a program")),
+        _ => Err(config_error("a command line without a program")),
     }
 }
 
@@ -254,12 +254,12 @@ fn check_variable_name(name: &str) -> Result<(), PortError> {
     let is_identifier = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
         && name.chars().next().is_some_and(|c| !c.is_ascii_digit());
     if !is_identifier {
-        return Err(config(format!("'{}' is not the name of a variable", name.escape_default())));
+        return Err(config_error(format!("'{}' is not the name of a variable", name.escape_default())));
     }
 
     let is_reserved_by_bash = name.starts_with("BASH") && name != "BASH_ENV";
     if is_reserved_by_bash || name.starts_with(WRAPPER_PREFIX) || RESERVED_VARIABLES.contains(&name) {
-        return Err(config(format!(
+        return Err(config_error(format!(
             "the variable '{name}' cannot be set over SSH, because the shell that starts a command keeps \
              that name for itself: run 'env {name}=VALUE PROGRAM' instead"
         )));
@@ -281,15 +281,15 @@ fn login_shell_line(
     text: &str,
     args: impl IntoIterator<Item = impl AsRef<str>>,
 ) -> Result<String, PortError> {
-    let mut words = privilege.prefix(&prompt(mark));
+    let mut words = privilege.sudo_prefix(&prompt(mark));
     words.extend(["sh", "-c", text, name, mark].map(str::to_owned));
     let line = format!("exec {} \"$$\" {}", quote::line(words), quote::line(args));
 
     if line.contains('\0') {
-        return Err(config("an argument or a variable contains a NUL byte"));
+        return Err(config_error("an argument or a variable contains a NUL byte"));
     }
     if line.len() > LONGEST_LINE {
-        return Err(config(format!("the command line is longer than {LONGEST_LINE} bytes")));
+        return Err(config_error(format!("the command line is longer than {LONGEST_LINE} bytes")));
     }
     Ok(line)
 }
@@ -319,7 +319,7 @@ pub(crate) enum WrapperStatus {
 
 /// Parses the marker line and returns it with its end offset, or `None` if it is not complete yet. Skips
 /// sudo's [`prompt`], which also contains the mark and precedes the line on a terminal.
-pub(crate) fn find(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, usize)> {
+pub(crate) fn find_status(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, usize)> {
     let begin = format!("{mark} ");
     let at = bytes.windows(begin.len()).position(|w| w == begin.as_bytes())?;
     let rest = bytes.get(at + mark.len()..)?;
@@ -343,7 +343,7 @@ pub(crate) fn find(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, usize)> {
 
 /// Returns `true` if the output ends partway through a start line, which shows that the wrapper ran. The mark
 /// does not count elsewhere, such as in a restricted shell's error that quotes the command line.
-pub(crate) fn ends_in_start(bytes: &[u8], mark: &str) -> bool {
+pub(crate) fn ends_in_partial_start_line(bytes: &[u8], mark: &str) -> bool {
     let tail = bytes.rsplit(|b| *b == b'\n').next().unwrap_or_default();
     let tail = tail.get(tail.len().saturating_sub(mark.len() + START_LENGTH)..).unwrap_or_default();
     let tail = String::from_utf8_lossy(tail);
@@ -361,7 +361,7 @@ pub(crate) fn ends_in_start(bytes: &[u8], mark: &str) -> bool {
 }
 
 /// Returns the end offset of the line that holds only the mark, which the wrapper prints on standard error.
-pub(crate) fn find_bare(bytes: &[u8], mark: &str) -> Option<usize> {
+pub(crate) fn find_stderr_mark(bytes: &[u8], mark: &str) -> Option<usize> {
     let line = format!("{mark}\n");
     bytes.windows(line.len()).position(|w| w == line.as_bytes()).map(|at| at + line.len())
 }

@@ -43,13 +43,15 @@ fn words(argv: &[&str]) -> Vec<String> {
 }
 
 fn plain(argv: &[&str]) -> String {
-    run("MARK", &Privilege::AsIs, &words(argv), &BTreeMap::new(), Input::Empty, Backstop::Itself).unwrap().0
+    run("MARK", &Privilege::AsIs, &words(argv), &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect)
+        .unwrap()
+        .0
 }
 
 /// Splits the output into the wrapper's status and the command's stdout and stderr.
 fn said(output: &Output) -> (WrapperStatus, String, String) {
-    let (said, at) = find(&output.stdout, "MARK").expect("the mark");
-    let err = find_bare(&output.stderr, "MARK").unwrap_or(0);
+    let (said, at) = find_status(&output.stdout, "MARK").expect("the mark");
+    let err = find_stderr_mark(&output.stderr, "MARK").unwrap_or(0);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (said, text(&output.stdout[at..]), text(&output.stderr[err..]))
 }
@@ -121,7 +123,7 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
             std::io::BufRead::read_line(&mut out, &mut line).unwrap();
             line
         };
-        let Some((WrapperStatus::Start(process), _)) = find(line().as_bytes(), "MARK") else {
+        let Some((WrapperStatus::Start(process), _)) = find_status(line().as_bytes(), "MARK") else {
             let mut more = String::new();
             let _ = std::io::Read::read_to_string(&mut child.stderr.take().unwrap(), &mut more);
             panic!("{shell}: {more}")
@@ -152,7 +154,9 @@ fn a_process_group_created_by_sudo_is_reported() {
     kwdb_scale_sim::programs::write_program(&sudo, "#!/bin/sh\nshift 2\nexec setsid -w \"$@\"\n", 0o755)
         .unwrap();
     let (privilege, argv) = (Privilege::Sudo { user: None }, words(&["sh", "-c", "echo $$"]));
-    let line = run("MARK", &privilege, &argv, &BTreeMap::new(), Input::Empty, Backstop::Itself).unwrap().0;
+    let line = run("MARK", &privilege, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect)
+        .unwrap()
+        .0;
     on_each_sh(|shell, path| {
         let output = login("sh", &format!("{path}PATH={}:$PATH; {line}", dir.path().display()));
         let (said, out, err) = said(&output);
@@ -170,8 +174,14 @@ fn missing_programs_and_invalid_program_names_are_reported() {
         }
     }
     for argv in [&[][..], &[""], &["-c"]] {
-        let error =
-            run("MARK", &Privilege::AsIs, &words(argv), &BTreeMap::new(), Input::Empty, Backstop::Itself);
+        let error = run(
+            "MARK",
+            &Privilege::AsIs,
+            &words(argv),
+            &BTreeMap::new(),
+            Input::Empty,
+            Backstop::ExitsOnDisconnect,
+        );
         assert!(error.is_err(), "{argv:?}");
     }
 }
@@ -182,7 +192,9 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
         [("A".to_owned(), "it's\n$x".to_owned()), ("KWBASE_B".to_owned(), "b".to_owned())].into();
     for shell in shells() {
         let line =
-            run("MARK", &Privilege::AsIs, &words(&["env"]), &env, Input::Empty, Backstop::Itself).unwrap().0;
+            run("MARK", &Privilege::AsIs, &words(&["env"]), &env, Input::Empty, Backstop::ExitsOnDisconnect)
+                .unwrap()
+                .0;
         let (_, out, _) = said(&login(shell, &line));
         let has = |line: &str| out.lines().any(|l| l == line);
         assert!(has("A=it's") && has("$x") && has("KWBASE_B=b") && has("LC_ALL=C"), "{shell}: {out}");
@@ -190,7 +202,8 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
     }
     for name in ["A B", "UID", "PPID", "OPTIND", "_", "BASH_VERSINFO", "_kwdb_g"] {
         let env = [(name.to_owned(), "5".to_owned())].into();
-        let error = run("MARK", &Privilege::AsIs, &words(&["env"]), &env, Input::Empty, Backstop::Itself);
+        let error =
+            run("MARK", &Privilege::AsIs, &words(&["env"]), &env, Input::Empty, Backstop::ExitsOnDisconnect);
         let error = error.unwrap_err().to_string();
         assert!(error.contains(&format!("'{name}'")), "{error}");
         assert!(spawn("MARK", &Privilege::AsIs, &words(&["env"]), &env, "/dev/null").is_err(), "{name}");
@@ -278,7 +291,7 @@ fn nul_bytes_and_overlong_lines_are_rejected_without_showing_arguments() {
             &words(&["echo", arg]),
             &BTreeMap::new(),
             Input::Empty,
-            Backstop::Itself,
+            Backstop::ExitsOnDisconnect,
         );
         let error = error.unwrap_err().to_string();
         assert!(!error.contains("hunter2") && !error.contains("xxx"), "{error}");
@@ -290,7 +303,7 @@ fn the_command_line_is_prefixed_with_sudo_and_omits_the_password() {
     let user = Some("kaiwudb".to_owned());
     let argv = words(&["true"]);
     let line = |privilege: &Privilege| {
-        run("MARK", privilege, &argv, &BTreeMap::new(), Input::Empty, Backstop::Itself).unwrap().0
+        run("MARK", privilege, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect).unwrap().0
     };
     assert!(line(&Privilege::Sudo { user: None }).starts_with("exec sudo -n -- sh -c "));
     assert!(line(&Privilege::Sudo { user: user.clone() }).starts_with("exec sudo -n -u kaiwudb -- sh -c "));
@@ -316,16 +329,16 @@ fn a_truncated_start_line_is_distinguished_from_other_output() {
     let start = format!("{mark} start 4194304 4194304");
     for length in MARK.len()..=start.len() {
         let cut = &start[..length];
-        assert!(ends_in_start(format!("motd\nno newline {cut}").as_bytes(), &mark), "{cut}");
+        assert!(ends_in_partial_start_line(format!("motd\nno newline {cut}").as_bytes(), &mark), "{cut}");
     }
     let repeated = format!("unknown command: exec sh -c 'x' kwdb-scale {mark} \"$$\" 0 id");
     let (asked, other) = (prompt(&mark), format!("{}1", &mark[..mark.len() - 1]));
     let (before, tail) = (format!("{start}\nx"), format!("{start}x"));
     let words = ["", "kwdb-scale", "kwdb-scale-host $", &repeated, &asked, &before, &tail];
     for words in words {
-        assert!(!ends_in_start(words.as_bytes(), &mark), "{words}");
+        assert!(!ends_in_partial_start_line(words.as_bytes(), &mark), "{words}");
     }
-    assert!(mark == other || !ends_in_start(other.as_bytes(), &mark), "another command's");
+    assert!(mark == other || !ends_in_partial_start_line(other.as_bytes(), &mark), "another command's");
 }
 
 #[test]
@@ -338,15 +351,15 @@ fn an_invalid_start_line_yields_no_process_id() {
         "MARK \n",
         "MARK else\n",
     ] {
-        assert_eq!(find(line.as_bytes(), "MARK").unwrap().0, WrapperStatus::Invalid, "{line}");
+        assert_eq!(find_status(line.as_bytes(), "MARK").unwrap().0, WrapperStatus::Invalid, "{line}");
     }
-    assert_eq!(find(b"noise MARK start 5 5", "MARK"), None, "not complete");
+    assert_eq!(find_status(b"noise MARK start 5 5", "MARK"), None, "not complete");
     let asked = format!("{}\r\nMARK start 5 5\r\nrest", prompt("MARK"));
-    let (said, at) = find(asked.as_bytes(), "MARK").unwrap();
+    let (said, at) = find_status(asked.as_bytes(), "MARK").unwrap();
     assert_eq!((said, &asked[at..]), (WrapperStatus::Start(Process { pid: 5, group: 5 }), "rest"));
-    assert_eq!(find(prompt("MARK").as_bytes(), "MARK"), None);
+    assert_eq!(find_status(prompt("MARK").as_bytes(), "MARK"), None);
     assert_eq!(
-        find(b"noise MARK start 5 0\nrest", "MARK"),
+        find_status(b"noise MARK start 5 0\nrest", "MARK"),
         Some((WrapperStatus::Start(Process { pid: 5, group: 0 }), 21))
     );
 }
@@ -359,7 +372,7 @@ proptest! {
     fn arguments_reach_the_command_unchanged(args in prop::collection::vec("[^\0]{0,40}|[ -~\n\t'\"\\\\$`!*?~]{0,40}", 0..6)) {
         let mut argv = words(&["printf", "%s\\0", "first"]);
         argv.extend(args.iter().cloned());
-        let line = run("MARK", &Privilege::AsIs, &argv, &BTreeMap::new(), Input::Empty, Backstop::Itself).unwrap().0;
+        let line = run("MARK", &Privilege::AsIs, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect).unwrap().0;
         for shell in shells() {
             let (_, out, err) = said(&login(shell, &line));
             let arrived: Vec<&str> = out.split_terminator('\0').skip(1).collect();

@@ -10,10 +10,10 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::config::{AddressFamily, Agent, KeyFile, Login, SshHost};
-use crate::error::{SshFault, blocking, config, local_file_kind};
+use crate::error::{SshFault, blocking, config_error, local_file_kind};
 use crate::host_keys::HostKeyPolicy;
-use crate::keys::{is_public, public_key};
-use crate::paths::{expand, separate, split_home};
+use crate::keys::{is_public_key_file, public_key};
+use crate::paths::{expand, split_home, split_paths};
 
 const SSH: &str = "ssh";
 /// Timeout for `ssh -G`, which may run any command through `Match exec`.
@@ -90,7 +90,7 @@ impl SshConfig {
 
     async fn resolve(&self, target: &Target, depth: usize) -> Result<SshHost, PortError> {
         if depth > MAX_JUMPS {
-            return Err(config(format!("the jump hosts of '{}' form a cycle", target.host)));
+            return Err(config_error(format!("the jump hosts of '{}' form a cycle", target.host)));
         }
 
         let settings = Settings::parse(&self.settings_text(target).await?);
@@ -131,8 +131,11 @@ impl SshConfig {
 
         let text = String::from_utf8_lossy(&output.stderr);
         let reason = text.lines().map(str::trim).find(|l| !l.is_empty()).unwrap_or("no reason given");
-        let error =
-            config(format!("'{} -G' cannot resolve '{}': {reason}", self.program.display(), target.host));
+        let error = config_error(format!(
+            "'{} -G' cannot resolve '{}': {reason}",
+            self.program.display(),
+            target.host
+        ));
 
         // Resolve another name, to learn whether `ssh` rejects only this name or the whole file.
         let other = Target { user: None, host: "localhost".to_owned(), port: None };
@@ -190,8 +193,9 @@ struct Target {
 
 impl Target {
     fn parse(text: &str) -> Result<Self, PortError> {
-        Self::split(text)
-            .ok_or_else(|| config(format!("'{}' is not a host of an ssh_config", text.escape_default())))
+        Self::split(text).ok_or_else(|| {
+            config_error(format!("'{}' is not a host of an ssh_config", text.escape_default()))
+        })
     }
 
     /// Splits a destination into its parts. Returns `None` if one is invalid.
@@ -277,11 +281,13 @@ impl Settings {
 
         let address = self.value("hostname").unwrap_or(name);
         let user = self.value("user").ok_or_else(|| {
-            config(format!("the login user for '{name}' is not known: write USER@{name}, or set LOGNAME"))
+            config_error(format!(
+                "the login user for '{name}' is not known: write USER@{name}, or set LOGNAME"
+            ))
         })?;
         let port = self.value("port").map_or(Ok(22), str::parse);
         let port =
-            port.map_err(|e| config(format!("the port of '{name}' is not a number")).with_source(e))?;
+            port.map_err(|e| config_error(format!("the port of '{name}' is not a number")).with_source(e))?;
         let alias = self.value("hostkeyalias");
 
         let mut host = SshHost::new(address, user, self.host_key_policy(home)?).port(port);
@@ -340,7 +346,7 @@ impl Settings {
             .collect::<Result<_, _>>()?;
         let agent = self.agent(expand)?;
         // An IdentityFile with a public key selects the matching private key in the agent.
-        let is_for_agent = |identity: &Path| agent.is_some() && is_public(identity);
+        let is_for_agent = |identity: &Path| agent.is_some() && is_public_key_file(identity);
         let key_files: Vec<&PathBuf> =
             identities.iter().filter(|path| path.is_file() && !is_for_agent(path)).collect();
         let certificates: Vec<PathBuf> =
@@ -404,7 +410,7 @@ impl Settings {
     /// `~`.
     fn files(&self, keyword: &str, home: Option<&Path>) -> Result<Vec<PathBuf>, PortError> {
         let files =
-            self.values(keyword).iter().flat_map(|line| separate(line, &|path| Path::new(path).is_file()));
+            self.values(keyword).iter().flat_map(|line| split_paths(line, &|path| Path::new(path).is_file()));
         let path = |file: &str| split_home(file, home).map(|(home, rest)| (home + rest).into());
         files.filter(|file| *file != "none").map(path).collect()
     }

@@ -136,12 +136,12 @@ async fn connect(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<
 }
 
 /// A TCP stream that acknowledges every read at once. See the module documentation.
-pub(crate) struct QuickStream(TcpStream);
+pub(crate) struct QuickAckStream(TcpStream);
 
-impl QuickStream {
+impl QuickAckStream {
     pub(crate) async fn connect(host: &str, port: u16, family: AddressFamily) -> io::Result<BufReader<Self>> {
         let addresses = lookup_host((host, port)).await?;
-        let stream = connect(addresses.filter(|address| family.has(address))).await?;
+        let stream = connect(addresses.filter(|address| family.includes(address))).await?;
         // If this or `set_quickack` fails, the connection is only slower.
         let _ = stream.set_nodelay(true);
         Ok(BufReader::with_capacity(BUFFER, Self(stream)))
@@ -156,7 +156,7 @@ impl QuickStream {
     fn acknowledge(&self) {}
 }
 
-impl AsyncRead for QuickStream {
+impl AsyncRead for QuickAckStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -171,7 +171,7 @@ impl AsyncRead for QuickStream {
     }
 }
 
-impl AsyncWrite for QuickStream {
+impl AsyncWrite for QuickAckStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, buf)
     }
@@ -214,8 +214,8 @@ mod tests {
         let stream = timeout(Duration::from_secs(20), first).await.unwrap().unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
         assert_eq!(connect([refused]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
-        let none = QuickStream::connect("127.0.0.1", good.port(), AddressFamily::V6).await;
+        let none = QuickAckStream::connect("127.0.0.1", good.port(), AddressFamily::V6).await;
         assert!(none.err().unwrap().to_string().contains("AddressFamily"));
-        QuickStream::connect("127.0.0.1", good.port(), AddressFamily::V4).await.unwrap();
+        QuickAckStream::connect("127.0.0.1", good.port(), AddressFamily::V4).await.unwrap();
     }
 }

@@ -12,7 +12,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::{Address, HostName};
 
 use crate::config::{Answer, SshHost, SshLimits};
-use crate::error::config;
+use crate::error::config_error;
 use crate::pool::Pool;
 use crate::{detached, files, probe, run};
 
@@ -78,7 +78,8 @@ impl SshTransport {
         limits.check()?;
         let hosts: BTreeMap<HostName, SshHost> = hosts.into_iter().collect();
         for (name, host) in &hosts {
-            host.check().map_err(|e| config(format!("host '{name}' cannot be used: {e}")).with_source(e))?;
+            host.check()
+                .map_err(|e| config_error(format!("host '{name}' cannot be used: {e}")).with_source(e))?;
         }
         Ok(Self { hosts: Arc::new(hosts), pool: Arc::new(Pool::new(limits)) })
     }
@@ -96,11 +97,11 @@ impl SshTransport {
         answers: Vec<Answer>,
     ) -> Result<CommandOutput, PortError> {
         if command.stdin.is_some() {
-            return Err(config("a command on a terminal has no other standard input"));
+            return Err(config_error("a command on a terminal has no other standard input"));
         }
         let host = self.host(host)?;
-        host.privilege.check_typed()?;
-        answers.iter().try_for_each(Answer::check_typed)?;
+        host.privilege.check_typeable()?;
+        answers.iter().try_for_each(Answer::check_typeable)?;
         run::run(&self.pool, host, command, Some(answers)).await.map(Into::into)
     }
 
