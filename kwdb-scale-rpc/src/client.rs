@@ -1,7 +1,6 @@
 //! The RPC client: one channel per node, retries within a deadline, and the status and decommission calls.
 
 use std::collections::HashMap;
-use std::error::Error;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,7 +19,7 @@ use tonic_prost::ProstCodec;
 
 use crate::config::AdminRpcBuilder;
 use crate::connection::{Channel, Connector};
-use crate::error::{ServerSaid, Stage, is_loss, is_overload};
+use crate::error::{Stage, is_loss, is_overload, server_status};
 use crate::messages::{
     DECOMMISSION, DECOMMISSION_STATUS, DecommissionRequest, DecommissionStatusRequest,
     DecommissionStatusResponse, HEALTH, HealthRequest, HealthResponse, NodeStatus,
@@ -56,8 +55,25 @@ struct Inner {
 /// The channel of each node, with a counter value from its last use for LRU eviction.
 #[derive(Default)]
 struct Slots {
-    used: u64,
+    uses: u64,
     by_node: HashMap<Address, (u64, Arc<Slot>)>,
+}
+
+impl Slots {
+    /// Returns the node's slot, creating it if needed, and marks it as the most recently used.
+    fn touch(&mut self, node: &Address) -> Arc<Slot> {
+        self.uses += 1;
+        let (last_use, slot) = self.by_node.entry(node.clone()).or_default();
+        *last_use = self.uses;
+        Arc::clone(slot)
+    }
+
+    fn evict_least_recently_used(&mut self) {
+        let oldest = self.by_node.iter().min_by_key(|(_, (last_use, _))| *last_use);
+        if let Some(oldest) = oldest.map(|(address, _)| address.clone()) {
+            self.by_node.remove(&oldest);
+        }
+    }
 }
 
 type Slot = tokio::sync::Mutex<Option<Channel>>;
@@ -70,7 +86,7 @@ impl AdminRpc {
 
     pub(crate) fn new(builder: AdminRpcBuilder) -> Result<Self, PortError> {
         let connector = Connector::new(&builder)?;
-        let (attempt_timeout, max_channels) = (builder.attempt_timeout, builder.max_channels);
+        let AdminRpcBuilder { attempt_timeout, max_channels, .. } = builder;
         Ok(Self {
             inner: Arc::new(Inner { connector, attempt_timeout, max_channels, slots: Mutex::default() }),
         })
@@ -84,13 +100,13 @@ impl AdminRpc {
         let request = HealthRequest { ready: true };
         let answer: Result<HealthResponse, _> = self.call(node, HEALTH, &request, deadline).await;
         let Err(error) = answer else { return Ok(Readiness::Ready) };
-        let raw = error.source().and_then(|e| e.downcast_ref::<ServerSaid>());
-        match (error.kind(), raw) {
+
+        match (error.kind(), server_status(&error)) {
             (PortErrorKind::NotInitialised, _) => Ok(Readiness::WaitingForInit),
             (PortErrorKind::ShuttingDown, _) => Ok(Readiness::ShuttingDown),
             (PortErrorKind::Unreachable, _) => Ok(Readiness::Unreachable(error.to_string())),
-            (PortErrorKind::Other, Some(said)) if said.code == "UNAVAILABLE" => {
-                Ok(Readiness::NotReady(said.message.clone()))
+            (PortErrorKind::Other, Some(status)) if status.code == "UNAVAILABLE" => {
+                Ok(Readiness::NotReady(status.message.clone()))
             }
             _ => Err(error),
         }
@@ -115,6 +131,7 @@ impl AdminRpc {
         let end = Instant::now() + deadline.min(LONGEST);
         let mut pause = FIRST_PAUSE;
         let mut attempts = 0_u32;
+
         loop {
             let left = end.saturating_duration_since(Instant::now());
             let limit = left.min(self.inner.attempt_timeout);
@@ -123,16 +140,12 @@ impl AdminRpc {
                 Ok(answer) => return Ok(answer),
                 Err(failed) => failed,
             };
+
             let left = end.saturating_duration_since(Instant::now());
             if !failed.busy || left <= pause {
-                return Err(match failed.busy && attempts > 1 {
-                    true => {
-                        let text = format!("{} (tried {attempts} times)", failed.error);
-                        PortError::new(failed.error.kind(), text).with_source(failed.error)
-                    }
-                    false => failed.error,
-                });
+                return Err(failed.into_error(attempts));
             }
+
             tracing::debug!(%node, path, attempts, error = %failed.error, "again");
             sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
@@ -147,36 +160,40 @@ impl AdminRpc {
         path: &'static str,
         request: &Q,
         limit: Duration,
-    ) -> Result<R, Failed>
+    ) -> Result<R, FailedAttempt>
     where
         Q: Message + Clone + 'static,
         R: Message + Default + 'static,
     {
         let (began, limit) = (Instant::now(), limit.min(LONGEST));
-        let (mut used, mut again) = (None, true);
-        let answer = timeout(limit, async {
+        let mut last_channel = None;
+
+        let calling = async {
+            let mut may_reconnect = true;
             loop {
-                let (channel, kept) = self.channel(node).await.map_err(Failed::of)?;
-                used = Some(channel.clone());
+                let (channel, reused) = self.channel(node).await.map_err(FailedAttempt::without_retry)?;
+                last_channel = Some(channel.clone());
                 let left = limit.saturating_sub(began.elapsed());
-                match unary(&channel, path, request.clone(), left).await {
+                let status = match unary_call(&channel, path, request.clone(), left).await {
                     Ok(answer) => return Ok(answer),
-                    Err(status) => {
-                        let lost = is_loss(&status);
-                        if lost {
-                            self.forget(node, &channel);
-                        }
-                        if lost && kept && std::mem::take(&mut again) {
-                            continue;
-                        }
-                        let busy = is_overload(&status);
-                        let error = self.connector().peer(node).of_status(Stage::Calling, status);
-                        return Err(Failed { error, busy });
+                    Err(status) => status,
+                };
+
+                if is_loss(&status) {
+                    self.forget(node, &channel);
+                    if reused && may_reconnect {
+                        may_reconnect = false;
+                        continue;
                     }
                 }
+
+                let busy = is_overload(&status);
+                let error = self.connector().peer(node).of_status(Stage::Calling, status);
+                return Err(FailedAttempt { error, busy });
             }
-        })
-        .await;
+        };
+        let answer = timeout(limit, calling).await;
+
         let ms = began.elapsed().as_millis();
         match answer {
             Ok(Ok(answer)) => {
@@ -190,12 +207,12 @@ impl AdminRpc {
             Err(_) => {
                 // The channel may be at fault, so the next call opens a new one. Running calls continue on
                 // this one.
-                if let Some(channel) = used {
+                if let Some(channel) = last_channel {
                     self.forget(node, &channel);
                 }
-                let text = format!("no answer within {} s ({})", limit.as_secs_f32(), method(path));
+                let text = format!("no answer within {} s ({})", limit.as_secs_f32(), method_name(path));
                 let error = self.connector().peer(node).error(PortErrorKind::Deadline, text);
-                Err(Failed { error, busy: true })
+                Err(FailedAttempt { error, busy: true })
             }
         }
     }
@@ -208,6 +225,7 @@ impl AdminRpc {
         if let Some(channel) = slot.as_ref().filter(|channel| channel.is_usable()) {
             return Ok((channel.clone(), true));
         }
+
         *slot = None;
         let channel = self.connector().connect(node).await?;
         *slot = Some(channel.clone());
@@ -226,16 +244,9 @@ impl AdminRpc {
 
     fn slot(&self, node: &Address) -> Arc<Slot> {
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        slots.used += 1;
-        let used = slots.used;
-        let entry = slots.by_node.entry(node.clone()).or_default();
-        entry.0 = used;
-        let slot = Arc::clone(&entry.1);
+        let slot = slots.touch(node);
         if slots.by_node.len() > self.inner.max_channels {
-            let oldest = slots.by_node.iter().min_by_key(|(_, (used, _))| *used);
-            if let Some(oldest) = oldest.map(|(address, _)| address.clone()) {
-                slots.by_node.remove(&oldest);
-            }
+            slots.evict_least_recently_used();
         }
         slot
     }
@@ -245,7 +256,7 @@ impl AdminRpc {
         self.connector().client_fingerprint()
     }
 
-    async fn statuses(
+    async fn fetch_statuses(
         &self,
         via: &Address,
         ids: &[i32],
@@ -253,30 +264,31 @@ impl AdminRpc {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let request = DecommissionStatusRequest { node_ids: ids.to_vec() };
         match self.call(via, DECOMMISSION_STATUS, &request, deadline).await {
-            Ok(answer) => self.read(via, ids, answer),
+            Ok(answer) => self.parse_statuses(via, ids, answer),
             // The server's error does not always name the unknown node, so add the ids.
-            Err(e) if e.kind() == PortErrorKind::UnknownNode => Err(about(&e, ids)),
+            Err(e) if e.kind() == PortErrorKind::UnknownNode => Err(with_requested_ids(&e, ids)),
             Err(e) => Err(e),
         }
     }
 
     /// Sets or clears the decommissioning flag of all `nodes` in one call. Verifies the ids first, because on
     /// an unknown id the server would leave the preceding nodes marked.
-    async fn set_bit(
+    async fn verify_and_set_flag(
         &self,
         via: &Address,
         nodes: &[NodeId],
         decommissioning: bool,
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        let node_ids = self.ids(via, nodes)?;
+        let node_ids = self.wire_node_ids(via, nodes)?;
         let end = Instant::now() + deadline.min(LONGEST);
-        self.statuses(via, &node_ids, deadline).await?;
+        self.fetch_statuses(via, &node_ids, deadline).await?;
         let left = end.saturating_duration_since(Instant::now());
-        self.decommission(via, node_ids, decommissioning, left).await
+        self.set_decommissioning_flag(via, node_ids, decommissioning, left).await
     }
 
-    async fn decommission(
+    /// Sets or clears the decommissioning flag, and checks that the answer shows the new value.
+    async fn set_decommissioning_flag(
         &self,
         via: &Address,
         node_ids: Vec<i32>,
@@ -285,7 +297,8 @@ impl AdminRpc {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let request = DecommissionRequest { node_ids, decommissioning };
         let answer = self.call(via, DECOMMISSION, &request, left).await?;
-        let found = self.read(via, &request.node_ids, answer)?;
+        let found = self.parse_statuses(via, &request.node_ids, answer)?;
+
         match found.iter().find(|status| status.decommissioning != decommissioning) {
             None => Ok(found),
             Some(other) => {
@@ -300,12 +313,13 @@ impl AdminRpc {
     }
 
     /// Converts node ids for the server and removes duplicates. Fails for an empty list or an invalid id.
-    fn ids(&self, via: &Address, nodes: &[NodeId]) -> Result<Vec<i32>, PortError> {
+    fn wire_node_ids(&self, via: &Address, nodes: &[NodeId]) -> Result<Vec<i32>, PortError> {
         let peer = self.connector().peer(via);
         if nodes.is_empty() {
             let text = "no node was named, and the server would treat an empty list as the gateway itself";
             return Err(peer.error(PortErrorKind::Config, text));
         }
+
         let mut ids = Vec::new();
         for node in nodes {
             let id = i32::try_from(node.0).ok().filter(|id| *id > 0);
@@ -318,13 +332,15 @@ impl AdminRpc {
         Ok(ids)
     }
 
-    fn read(
+    /// Converts an answer. Fails unless it covers exactly the `asked` nodes.
+    fn parse_statuses(
         &self,
         via: &Address,
         asked: &[i32],
         answer: DecommissionStatusResponse,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let malformed = |text: String| self.connector().peer(via).error(PortErrorKind::Malformed, text);
+
         let mut found: Vec<i32> = answer.status.iter().map(|status| status.node_id).collect();
         let mut wanted = asked.to_vec();
         found.sort_unstable();
@@ -334,25 +350,28 @@ impl AdminRpc {
                 "the answer covers nodes {found:?}, but {wanted:?} were requested"
             )));
         }
+
         answer
             .status
             .iter()
-            .map(|status| one(status).ok_or_else(|| malformed(format!("invalid status: {status:?}"))))
+            .map(|status| {
+                parse_status(status).ok_or_else(|| malformed(format!("invalid status: {status:?}")))
+            })
             .collect()
     }
 }
 
 /// Adds the requested node ids to an error's message.
-fn about(error: &PortError, ids: &[i32]) -> PortError {
+fn with_requested_ids(error: &PortError, ids: &[i32]) -> PortError {
     let ids: Vec<String> = ids.iter().map(i32::to_string).collect();
-    let about = PortError::new(error.kind(), format!("{error} (it was asked about {})", ids.join(", ")));
-    match error.source().and_then(|said| said.downcast_ref::<ServerSaid>()) {
-        Some(said) => about.with_source(said.clone()),
-        None => about,
+    let extended = PortError::new(error.kind(), format!("{error} (it was asked about {})", ids.join(", ")));
+    match server_status(error) {
+        Some(status) => extended.with_source(status.clone()),
+        None => extended,
     }
 }
 
-fn one(status: &NodeStatus) -> Option<DecommissionStatus> {
+fn parse_status(status: &NodeStatus) -> Option<DecommissionStatus> {
     Some(DecommissionStatus {
         node: NodeId(u32::try_from(status.node_id).ok()?),
         is_live: status.is_live,
@@ -363,30 +382,45 @@ fn one(status: &NodeStatus) -> Option<DecommissionStatus> {
 }
 
 /// An attempt that failed.
-pub(crate) struct Failed {
+pub(crate) struct FailedAttempt {
     pub(crate) error: PortError,
     /// Set if the server was overloaded or did not respond in time.
     pub(crate) busy: bool,
 }
 
-impl Failed {
-    fn of(error: PortError) -> Self {
+impl FailedAttempt {
+    fn without_retry(error: PortError) -> Self {
         Self { error, busy: false }
+    }
+
+    /// Returns the error, with the number of attempts if the server stayed busy through several.
+    fn into_error(self, attempts: u32) -> PortError {
+        if !self.busy || attempts <= 1 {
+            return self.error;
+        }
+        let text = format!("{} (tried {attempts} times)", self.error);
+        PortError::new(self.error.kind(), text).with_source(self.error)
     }
 }
 
 /// Returns the method name from a gRPC path.
-pub(crate) fn method(path: &str) -> &str {
+pub(crate) fn method_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-async fn unary<Q, R>(channel: &Channel, path: &'static str, message: Q, limit: Duration) -> Result<R, Status>
+async fn unary_call<Q, R>(
+    channel: &Channel,
+    path: &'static str,
+    message: Q,
+    limit: Duration,
+) -> Result<R, Status>
 where
     Q: Message + 'static,
     R: Message + Default + 'static,
 {
     let mut grpc = channel.grpc();
     grpc.ready().await.map_err(|e| Status::from_error(Box::new(e)))?;
+
     let mut request = tonic::Request::new(message);
     request.set_timeout(limit);
     let codec = ProstCodec::<Q, R>::default();
@@ -414,7 +448,7 @@ impl DecommissionControl for AdminRpc {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        self.set_bit(&via.address, nodes, true, deadline).await
+        self.verify_and_set_flag(&via.address, nodes, true, deadline).await
     }
 
     /// Skips the status request that verifies the ids. `DecommissionStatus` fails for a dead node that is
@@ -426,8 +460,8 @@ impl DecommissionControl for AdminRpc {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        let ids = self.ids(&via.address, nodes)?;
-        self.decommission(&via.address, ids, true, deadline.min(LONGEST)).await
+        let ids = self.wire_node_ids(&via.address, nodes)?;
+        self.set_decommissioning_flag(&via.address, ids, true, deadline.min(LONGEST)).await
     }
 
     async fn recommission(
@@ -436,7 +470,7 @@ impl DecommissionControl for AdminRpc {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        self.set_bit(&via.address, nodes, false, deadline).await
+        self.verify_and_set_flag(&via.address, nodes, false, deadline).await
     }
 
     async fn status(
@@ -445,8 +479,8 @@ impl DecommissionControl for AdminRpc {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
-        let ids = self.ids(&via.address, nodes)?;
-        self.statuses(&via.address, &ids, deadline).await.map(Some)
+        let ids = self.wire_node_ids(&via.address, nodes)?;
+        self.fetch_statuses(&via.address, &ids, deadline).await.map(Some)
     }
 
     async fn raft_progress(

@@ -46,7 +46,8 @@ pub(crate) struct Connector {
 impl Connector {
     /// Returns the SHA-256 of the client certificate, if there is a readable one.
     pub(crate) fn client_fingerprint(&self) -> Option<String> {
-        self.tls.as_ref()?.1.client_fingerprint()
+        let (_, secure) = self.tls.as_ref()?;
+        secure.client_fingerprint()
     }
 
     pub(crate) fn new(builder: &AdminRpcBuilder) -> Result<Self, PortError> {
@@ -58,6 +59,7 @@ impl Connector {
                                    given (put client.root.crt and client.root.key beside ca.crt)";
                     return Err(PortError::new(PortErrorKind::Config, message));
                 }
+
                 let mut config = secure.client_config()?;
                 config.alpn_protocols = vec![b"h2".to_vec()];
                 Some((TlsConnector::from(Arc::new(config)), secure.clone()))
@@ -79,26 +81,11 @@ impl Connector {
     /// any real request is sent.
     pub(crate) async fn connect(&self, address: &Address) -> Result<Channel, PortError> {
         let peer = self.peer(address);
-        let stream = self.tcp(&peer, address).await?;
+        let stream = self.connect_tcp(&peer, address).await?;
+
         let start = async {
-            let channel = match &self.tls {
-                None => self.http2(&peer, stream, "http").await?,
-                Some((connector, secure)) => {
-                    let name = secure.name_of(address);
-                    let name = ServerName::try_from(name.to_owned()).map_err(|e| {
-                        let text = format!("'{name}' is not a valid name for certificate verification: {e}");
-                        peer.error(PortErrorKind::Config, text)
-                    })?;
-                    let stream = connector.connect(name, stream).await.map_err(|e| of_handshake(&peer, e))?;
-                    self.http2(&peer, stream, "https").await?
-                }
-            };
-            let mut grpc = channel.grpc();
-            grpc.ready().await.map_err(|e| peer.of_transport(Stage::Connecting, e))?;
-            let codec = ProstCodec::<HealthRequest, HealthResponse>::default();
-            let request = tonic::Request::new(HealthRequest { ready: false });
-            let greeted = grpc.unary(request, PathAndQuery::from_static(HEALTH), codec).await;
-            greeted.map_err(|status| peer.of_status(Stage::Connecting, status))?;
+            let channel = self.handshake(&peer, stream).await?;
+            check_health(&peer, &channel).await?;
             Ok(channel)
         };
         // The TCP connect has its own timeout. If this one expires, the node did accept the connection.
@@ -112,23 +99,31 @@ impl Connector {
         })
     }
 
-    async fn tcp(&self, peer: &Peer<'_>, address: &Address) -> Result<TcpStream, PortError> {
-        let (host, port) = host_and_port(address)?;
-        let connect = async {
-            let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-            for found in tokio::net::lookup_host((host, port)).await? {
-                match TcpStream::connect(found).await {
-                    Ok(stream) => return Ok(stream),
-                    Err(error) => last = error,
-                }
-            }
-            Err(last)
+    /// Sets up TLS, if it is configured, and then HTTP/2.
+    async fn handshake(&self, peer: &Peer<'_>, stream: TcpStream) -> Result<Channel, PortError> {
+        let Some((connector, secure)) = &self.tls else {
+            return self.start_http2(peer, stream, "http").await;
         };
-        let no_answer = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time"));
-        let stream = timeout(self.connect_timeout, connect).await.unwrap_or_else(no_answer).map_err(|e| {
+
+        let name = secure.name_of(peer.address);
+        let name = ServerName::try_from(name.to_owned()).map_err(|e| {
+            let text = format!("'{name}' is not a valid name for certificate verification: {e}");
+            peer.error(PortErrorKind::Config, text)
+        })?;
+        let stream = connector.connect(name, stream).await.map_err(|e| tls_handshake_error(peer, e))?;
+        self.start_http2(peer, stream, "https").await
+    }
+
+    async fn connect_tcp(&self, peer: &Peer<'_>, address: &Address) -> Result<TcpStream, PortError> {
+        let (host, port) = host_and_port(address)?;
+        let connected = timeout(self.connect_timeout, connect_to_any_address(host, port))
+            .await
+            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")));
+        let stream = connected.map_err(|e| {
             let text = format!("cannot connect: {e} (is the node up, and is this its RPC address?)");
             peer.error(PortErrorKind::Unreachable, text).with_source(e)
         })?;
+
         // A failure here only affects latency.
         let _ = stream.set_nodelay(true);
         Ok(stream)
@@ -138,7 +133,7 @@ impl Connector {
     /// inconclusive and gives an error.
     pub(crate) async fn is_open(&self, address: &Address, within: Duration) -> Result<bool, PortError> {
         let peer = self.peer(address);
-        match timeout(within, self.tcp(&peer, address)).await {
+        match timeout(within, self.connect_tcp(&peer, address)).await {
             Ok(Ok(_)) => Ok(true),
             Ok(Err(e)) if is_refused(&e) => Ok(false),
             Ok(Err(e)) => Err(e),
@@ -146,13 +141,14 @@ impl Connector {
         }
     }
 
-    async fn http2<S>(&self, peer: &Peer<'_>, stream: S, scheme: &str) -> Result<Channel, PortError>
+    async fn start_http2<S>(&self, peer: &Peer<'_>, stream: S, scheme: &str) -> Result<Channel, PortError>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let origin =
             Uri::builder().scheme(scheme).authority(peer.address.as_str()).path_and_query("/").build();
         let origin = origin.map_err(|e| peer.error(PortErrorKind::Config, format!("no RPC address: {e}")))?;
+
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(self.keepalive)
@@ -161,14 +157,37 @@ impl Connector {
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|e| peer.of_transport(Stage::Connecting, e))?;
+
         let address = peer.address.clone();
         let task = tokio::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%address, error = &error as &dyn Error, "RPC channel ended");
             }
         });
-        Ok(Channel { sender, origin, task: Arc::new(Task(task)) })
+        Ok(Channel { sender, origin, task: Arc::new(SocketTask(task)) })
     }
+}
+
+/// Tries the addresses of `host` in turn.
+async fn connect_to_any_address(host: &str, port: u16) -> io::Result<TcpStream> {
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    for address in tokio::net::lookup_host((host, port)).await? {
+        match TcpStream::connect(address).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
+}
+
+async fn check_health(peer: &Peer<'_>, channel: &Channel) -> Result<(), PortError> {
+    let mut grpc = channel.grpc();
+    grpc.ready().await.map_err(|e| peer.of_transport(Stage::Connecting, e))?;
+
+    let codec = ProstCodec::<HealthRequest, HealthResponse>::default();
+    let request = tonic::Request::new(HealthRequest { ready: false });
+    let answer = grpc.unary(request, PathAndQuery::from_static(HEALTH), codec).await;
+    answer.map(drop).map_err(|status| peer.of_status(Stage::Connecting, status))
 }
 
 /// Returns `true` if the host refused the connection, which shows that nothing listens on the port.
@@ -177,7 +196,7 @@ pub(crate) fn is_refused(error: &PortError) -> bool {
         && cause::<io::Error>(error).is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
 }
 
-fn of_handshake(peer: &Peer<'_>, error: io::Error) -> PortError {
+fn tls_handshake_error(peer: &Peer<'_>, error: io::Error) -> PortError {
     if cause::<rustls::Error>(&error).is_some() {
         return peer.of_transport(Stage::Connecting, error);
     }
@@ -189,9 +208,9 @@ fn of_handshake(peer: &Peer<'_>, error: io::Error) -> PortError {
 
 /// The task that drives a channel's socket. It is aborted when the last clone of the channel is dropped.
 #[derive(Debug)]
-struct Task(JoinHandle<()>);
+struct SocketTask(JoinHandle<()>);
 
-impl Drop for Task {
+impl Drop for SocketTask {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -202,7 +221,7 @@ impl Drop for Task {
 pub(crate) struct Channel {
     sender: http2::SendRequest<Body>,
     origin: Uri,
-    task: Arc<Task>,
+    task: Arc<SocketTask>,
 }
 
 impl Channel {

@@ -16,7 +16,7 @@ use crate::messages::{DRAIN, DrainRequest, DrainResponse};
 
 /// Delay between drain calls. Without it the loop would spin, since a call with nothing to do returns at
 /// once.
-const PAUSE: Duration = Duration::from_millis(100);
+const DRAIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// The progress of a drain, as reported by the node.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -57,24 +57,26 @@ impl AdminRpc {
         let end = Instant::now() + deadline.min(LONGEST);
         let left = || end.saturating_duration_since(Instant::now());
         progress(&self.drain_progress(node, left()).await?);
+
         loop {
-            let now = self.drain_once(node, true, left()).await?;
-            tracing::debug!(%node, remaining = now.remaining, what = now.description, "draining");
-            progress(&now);
-            if now.remaining == 0 {
+            let current = self.drain_once(node, true, left()).await?;
+            tracing::debug!(%node, remaining = current.remaining, what = current.description, "draining");
+            progress(&current);
+            if current.remaining == 0 {
                 return Ok(());
             }
-            if left() <= PAUSE {
+
+            if left() <= DRAIN_PAUSE {
                 let text = format!(
                     "the node was not drained within {} s; {} remain ({}): look for clients with open transactions, and \
                      for ranges without a quorum",
                     deadline.as_secs_f32(),
-                    now.remaining,
-                    now.description
+                    current.remaining,
+                    current.description
                 );
                 return Err(self.connector().peer(node).error(PortErrorKind::Deadline, text));
             }
-            sleep(PAUSE).await;
+            sleep(DRAIN_PAUSE).await;
         }
     }
 
@@ -87,13 +89,14 @@ impl AdminRpc {
         let peer = self.connector().peer(node);
         let run = async {
             loop {
-                let (channel, kept) = self.channel(node).await?;
+                let (channel, reused) = self.channel(node).await?;
                 let sent = self.send_shutdown(&channel).await;
                 self.forget(node, &channel);
+
                 match sent {
                     Ok(result) => return result.map_err(|status| peer.of_status(Stage::Calling, status)),
                     // The reused channel was already dead. Reconnect to find out whether the node is still up.
-                    Err(NotSent) if kept => {}
+                    Err(NotSent) if reused => {}
                     Err(NotSent) => {
                         let text = "the connection closed before the request to stop was sent";
                         return Err(peer.error(PortErrorKind::Unreachable, text));
@@ -101,6 +104,7 @@ impl AdminRpc {
                 }
             }
         };
+
         timeout(deadline, run).await.unwrap_or_else(|_| {
             let text = format!("the node did not stop within {} s of the request", deadline.as_secs_f32());
             Err(peer.error(PortErrorKind::Deadline, text))
@@ -111,16 +115,22 @@ impl AdminRpc {
     async fn send_shutdown(&self, channel: &Channel) -> Result<Result<(), Status>, NotSent> {
         let mut grpc = channel.grpc();
         grpc.ready().await.map_err(|_| NotSent)?;
+
         let request = DrainRequest { shutdown: true, do_drain: false };
         let codec = ProstCodec::<DrainRequest, DrainResponse>::default();
         let answer = grpc
             .server_streaming(tonic::Request::new(request), PathAndQuery::from_static(DRAIN), codec)
             .await;
         let ended = match answer {
-            Ok(answer) => last(answer.into_inner()).await.map(drop),
+            Ok(answer) => last_message(answer.into_inner()).await.map(drop),
             Err(status) => Err(status),
         };
-        Ok(ended.or_else(|status| if is_loss(&status) { Ok(()) } else { Err(status) }))
+
+        match ended {
+            // A node that shuts down closes the connection without responding.
+            Err(status) if is_loss(&status) => Ok(Ok(())),
+            ended => Ok(ended),
+        }
     }
 
     /// Makes one drain call. Repeats it if a reused channel turns out to be dead, or while the server is
@@ -133,31 +143,35 @@ impl AdminRpc {
     ) -> Result<DrainProgress, PortError> {
         let peer = self.connector().peer(node);
         let end = Instant::now() + limit.min(LONGEST);
+
         let run = async {
-            let mut again = true;
+            let mut may_reconnect = true;
             loop {
-                let (channel, kept) = self.channel(node).await?;
+                let (channel, reused) = self.channel(node).await?;
                 let left = end.saturating_duration_since(Instant::now());
                 let status = match drain_call(&channel, do_drain, left).await {
-                    Ok(Some(last)) => return Ok(read(last)),
+                    Ok(Some(last)) => return Ok(parse_progress(last)),
                     Ok(None) => {
                         let text = "the drain response is empty";
                         return Err(peer.error(PortErrorKind::Malformed, text));
                     }
                     Err(status) => status,
                 };
+
                 if is_loss(&status) {
                     self.forget(node, &channel);
-                    if kept && std::mem::take(&mut again) {
+                    if reused && may_reconnect {
+                        may_reconnect = false;
                         continue;
                     }
-                } else if is_overload(&status) && end > Instant::now() + PAUSE {
-                    sleep(PAUSE).await;
+                } else if is_overload(&status) && end > Instant::now() + DRAIN_PAUSE {
+                    sleep(DRAIN_PAUSE).await;
                     continue;
                 }
                 return Err(peer.of_status(Stage::Calling, status));
             }
         };
+
         timeout(limit, run).await.unwrap_or_else(|_| {
             let text = format!("the drain call did not return within {} s", limit.as_secs_f32());
             Err(peer.error(PortErrorKind::Deadline, text))
@@ -175,15 +189,16 @@ async fn drain_call(
 ) -> Result<Option<DrainResponse>, Status> {
     let mut grpc = channel.grpc();
     grpc.ready().await.map_err(|e| Status::from_error(Box::new(e)))?;
+
     let mut request = tonic::Request::new(DrainRequest { shutdown: false, do_drain });
     request.set_timeout(limit);
     let codec = ProstCodec::<DrainRequest, DrainResponse>::default();
     let answer = grpc.server_streaming(request, PathAndQuery::from_static(DRAIN), codec).await?;
-    last(answer.into_inner()).await
+    last_message(answer.into_inner()).await
 }
 
 /// Reads a stream to its end and returns the last message.
-async fn last(mut stream: Streaming<DrainResponse>) -> Result<Option<DrainResponse>, Status> {
+async fn last_message(mut stream: Streaming<DrainResponse>) -> Result<Option<DrainResponse>, Status> {
     let mut last = None;
     while let Some(message) = stream.message().await? {
         last = Some(message);
@@ -191,7 +206,7 @@ async fn last(mut stream: Streaming<DrainResponse>) -> Result<Option<DrainRespon
     Ok(last)
 }
 
-fn read(response: DrainResponse) -> DrainProgress {
+fn parse_progress(response: DrainResponse) -> DrainProgress {
     DrainProgress {
         is_draining: response.is_draining,
         remaining: response.drain_remaining_indicator,

@@ -1,6 +1,5 @@
 //! Runs a range through a store's queue, so that the server processes it before its scanner would.
 
-use std::error::Error;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -9,7 +8,7 @@ use kwdb_scale_core::ports::{self, Gateway, PortError, PortErrorKind, ReplicateQ
 use kwdb_scale_core::topology::{NodeId, RangeId};
 
 use crate::client::AdminRpc;
-use crate::error::{ServerSaid, one_line};
+use crate::error::{one_line, server_status};
 use crate::messages::{ENQUEUE_RANGE, EnqueueDetails, EnqueueRangeRequest, EnqueueRangeResponse, TraceEvent};
 
 /// A request to run one range through one queue.
@@ -32,6 +31,26 @@ impl EnqueueRange {
     /// `skip_should_queue`.
     pub fn replicate(leaseholder: NodeId, range: RangeId) -> Self {
         Self { node: Some(leaseholder), queue: "replicate".to_owned(), range, skip_should_queue: true }
+    }
+
+    /// Builds the message for the server, or says which field is invalid.
+    fn to_request(&self) -> Result<EnqueueRangeRequest, String> {
+        let node_id = match self.node {
+            None => 0,
+            Some(node) => positive_id(node.0).ok_or_else(|| format!("{node} is not a node id"))?,
+        };
+        let range_id =
+            positive_id(self.range.0).ok_or_else(|| format!("{} is not a range id", self.range))?;
+        if self.queue.is_empty() {
+            return Err("no queue is named (such as replicate)".to_owned());
+        }
+
+        Ok(EnqueueRangeRequest {
+            node_id,
+            queue: self.queue.clone(),
+            range_id,
+            skip_should_queue: self.skip_should_queue,
+        })
     }
 }
 
@@ -97,7 +116,7 @@ pub enum EnqueueErrorKind {
 const NO_HEARTBEAT: &str = "initial connection heartbeat failed";
 
 /// Substrings of the server's messages, and their categories. The first match wins.
-const KINDS: &[(&str, EnqueueErrorKind)] = &[
+const KINDS_BY_MESSAGE: &[(&str, EnqueueErrorKind)] = &[
     ("has no replica for r", EnqueueErrorKind::NoReplica),
     ("does not have the range lease", EnqueueErrorKind::NotLeaseholder),
     ("descriptor changed", EnqueueErrorKind::DescriptorChanged),
@@ -111,7 +130,7 @@ const KINDS: &[(&str, EnqueueErrorKind)] = &[
 impl EnqueueError {
     /// Classifies a server's error message.
     pub fn new(words: &str) -> Self {
-        Self { kind: EnqueueErrorKind::of(words), text: one_line(words) }
+        Self { kind: EnqueueErrorKind::classify(words), text: one_line(words) }
     }
 
     /// Converts this into the result of the [`ReplicateQueue`] port.
@@ -133,10 +152,12 @@ impl EnqueueError {
 }
 
 impl EnqueueErrorKind {
-    fn of(text: &str) -> Self {
-        let found = KINDS.iter().find(|(needle, _)| text.contains(needle)).map(|(_, kind)| *kind);
-        let gone = || text.contains("target n") && text.contains(" not found");
-        found.unwrap_or_else(|| if gone() { Self::TargetNotFound } else { Self::Other })
+    fn classify(text: &str) -> Self {
+        match KINDS_BY_MESSAGE.iter().find(|(needle, _)| text.contains(needle)) {
+            Some((_, kind)) => *kind,
+            None if text.contains("target n") && text.contains(" not found") => Self::TargetNotFound,
+            None => Self::Other,
+        }
     }
 }
 
@@ -149,8 +170,8 @@ impl ReplicateQueue for AdminRpc {
         range: RangeId,
         deadline: Duration,
     ) -> Result<ports::Enqueued, PortError> {
-        let said = self.enqueue_range(via, &EnqueueRange::replicate(node, range), deadline).await?;
-        let error = said.into_iter().find_map(|said| said.error);
+        let responses = self.enqueue_range(via, &EnqueueRange::replicate(node, range), deadline).await?;
+        let error = responses.into_iter().find_map(|response| response.error);
         error.map_or(Ok(ports::Enqueued::Processed), EnqueueError::into_outcome)
     }
 }
@@ -168,58 +189,41 @@ impl AdminRpc {
         deadline: Duration,
     ) -> Result<Vec<Enqueued>, PortError> {
         let peer = self.connector().peer(&via.address);
-        let bad = |text: String| peer.error(PortErrorKind::Config, text);
-        let node_id = match job.node {
-            None => 0,
-            Some(node) => {
-                let id = i32::try_from(node.0).ok().filter(|id| *id > 0);
-                id.ok_or_else(|| bad(format!("{node} is not a node id")))?
-            }
-        };
-        let range_id = i32::try_from(job.range.0).ok().filter(|id| *id > 0);
-        let range_id = range_id.ok_or_else(|| bad(format!("{} is not a range id", job.range)))?;
-        if job.queue.is_empty() {
-            return Err(bad("no queue is named (such as replicate)".to_owned()));
-        }
-        let request = EnqueueRangeRequest {
-            node_id,
-            queue: job.queue.clone(),
-            range_id,
-            skip_should_queue: job.skip_should_queue,
-        };
+        let request = job.to_request().map_err(|text| peer.error(PortErrorKind::Config, text))?;
+
         // No retries: a run may use the whole deadline, and the caller counts timeouts to pace its requests.
         let answer = self.attempt(&via.address, ENQUEUE_RANGE, &request, deadline).await;
         let answer: EnqueueRangeResponse = match answer {
             Ok(answer) => answer,
             // If the only requested node is unreachable, the server fails the whole call. Report it as that
             // node's error instead.
-            Err(failed) => match said(&failed.error).filter(|text| text.contains(NO_HEARTBEAT)) {
-                Some(text) => {
-                    let details = EnqueueDetails { node_id, events: Vec::new(), error: text.to_owned() };
+            Err(failed) => match server_status(&failed.error) {
+                Some(status) if status.message.contains(NO_HEARTBEAT) => {
+                    let error = status.message.clone();
+                    let details = EnqueueDetails { node_id: request.node_id, events: Vec::new(), error };
                     EnqueueRangeResponse { details: vec![details] }
                 }
-                None => return Err(failed.error),
+                _ => return Err(failed.error),
             },
         };
-        Ok(answer.details.into_iter().map(read).collect())
+        Ok(answer.details.into_iter().map(parse_details).collect())
     }
 }
 
-fn said(error: &PortError) -> Option<&str> {
-    let said = error.source().and_then(|e| e.downcast_ref::<ServerSaid>());
-    said.map(|said| said.message.as_str())
+fn positive_id(id: impl TryInto<i32>) -> Option<i32> {
+    id.try_into().ok().filter(|id| *id > 0)
 }
 
-fn read(details: EnqueueDetails) -> Enqueued {
+fn parse_details(details: EnqueueDetails) -> Enqueued {
     let error = (!details.error.is_empty()).then(|| EnqueueError::new(&details.error));
     Enqueued {
         node: u32::try_from(details.node_id).ok().filter(|id| *id > 0).map(NodeId),
-        events: details.events.into_iter().map(event).collect(),
+        events: details.events.into_iter().map(parse_event).collect(),
         error,
     }
 }
 
-fn event(event: TraceEvent) -> EnqueueEvent {
+fn parse_event(event: TraceEvent) -> EnqueueEvent {
     let time = event.time.and_then(|t| Timestamp::new(t.seconds, t.nanos).ok());
     EnqueueEvent { time, message: one_line(&event.message) }
 }
@@ -256,7 +260,7 @@ mod tests {
             ("unknown queue type \"replicat\"", Kind::Other),
         ];
         for (text, kind) in seen {
-            assert_eq!(Kind::of(text), kind, "{text}");
+            assert_eq!(Kind::classify(text), kind, "{text}");
         }
     }
 }

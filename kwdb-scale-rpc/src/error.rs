@@ -36,13 +36,13 @@ impl Error for ServerSaid {}
 
 struct Rule {
     /// Lower-case substrings, any of which selects this rule.
-    any: &'static [&'static str],
+    needles: &'static [&'static str],
     kind: PortErrorKind,
-    says: &'static str,
+    advice: &'static str,
 }
 
-const fn rule(any: &'static [&'static str], kind: PortErrorKind, says: &'static str) -> Rule {
-    Rule { any, kind, says }
+const fn rule(needles: &'static [&'static str], kind: PortErrorKind, advice: &'static str) -> Rule {
+    Rule { needles, kind, advice }
 }
 
 /// Rules that classify a server's message. The first match wins.
@@ -115,11 +115,12 @@ const RULES: &[Rule] = &[
 ];
 
 /// Returns the error kind and the advice for a status that a server sent. Not for transport errors.
-fn kind_of(code: Code, message: &str) -> (PortErrorKind, Option<&'static str>) {
+fn classify_status(code: Code, message: &str) -> (PortErrorKind, Option<&'static str>) {
     let text = message.to_lowercase();
-    if let Some(rule) = RULES.iter().find(|r| r.any.iter().any(|needle| text.contains(needle))) {
-        return (rule.kind, Some(rule.says));
+    if let Some(rule) = RULES.iter().find(|r| r.needles.iter().any(|needle| text.contains(needle))) {
+        return (rule.kind, Some(rule.advice));
     }
+
     match code {
         Code::DeadlineExceeded | Code::Cancelled => {
             (PortErrorKind::Deadline, Some("the call timed out: try again, and check the cluster's health"))
@@ -169,10 +170,11 @@ impl Peer<'_> {
         if status.source().is_some() {
             return self.of_transport(stage, status);
         }
-        let (kind, says) = kind_of(status.code(), status.message());
+
+        let (kind, advice) = classify_status(status.code(), status.message());
         let said = ServerSaid { code: code_name(status.code()), message: one_line(status.message()) };
-        let what = match says {
-            Some(says) => says.to_owned(),
+        let what = match advice {
+            Some(advice) => advice.to_owned(),
             None => format!("the server failed: {} [{}]", said.message, said.code),
         };
         self.error(kind, what).with_source(said)
@@ -180,28 +182,22 @@ impl Peer<'_> {
 
     /// Converts an error from TCP, TLS or HTTP/2.
     pub(crate) fn of_transport(&self, stage: Stage, error: impl Error + Send + Sync + 'static) -> PortError {
-        let (kind, text) = self.transport_text(stage, &error);
+        let (kind, text) = self.classify_transport_error(stage, &error);
         self.error(kind, text).with_source(error)
     }
 
-    fn transport_text(&self, stage: Stage, error: &(dyn Error + 'static)) -> (PortErrorKind, String) {
+    fn classify_transport_error(
+        &self,
+        stage: Stage,
+        error: &(dyn Error + 'static),
+    ) -> (PortErrorKind, String) {
         if let Some(tls) = cause::<rustls::Error>(error) {
             return kwdb_scale_tls::explain(tls);
         }
-        let causes = causes(error);
-        let text = causes.to_lowercase();
-        // A response that is not HTTP/2 causes a protocol error, after which our side closes the connection.
-        let garbled = [
-            "frame with invalid size",
-            "protocol error",
-            "http/2 error: unspecific",
-            "invalid preface",
-            "grpc-status",
-        ]
-        .iter()
-        .any(|needle| text.contains(needle));
+
+        let causes = format_causes(error);
         match stage {
-            _ if garbled => (
+            _ if is_not_grpc(&causes) => (
                 PortErrorKind::Malformed,
                 format!("the answer is not that of an RPC port ({causes}): is this a node's RPC address (--host)?"),
             ),
@@ -223,14 +219,34 @@ impl Peer<'_> {
     }
 }
 
+/// Returns `true` if a transport error shows that the peer does not speak gRPC.
+fn is_not_grpc(causes: &str) -> bool {
+    let text = causes.to_lowercase();
+    // A response that is not HTTP/2 causes a protocol error, after which our side closes the connection.
+    let symptoms = [
+        "frame with invalid size",
+        "protocol error",
+        "http/2 error: unspecific",
+        "invalid preface",
+        "grpc-status",
+    ];
+    symptoms.iter().any(|needle| text.contains(needle))
+}
+
+/// Returns the server's status, if it is the direct cause of `error`.
+pub(crate) fn server_status(error: &PortError) -> Option<&ServerSaid> {
+    error.source()?.downcast_ref()
+}
+
 /// Returns `true` if the server was only overloaded, so that the call can be retried.
 pub(crate) fn is_overload(status: &Status) -> bool {
-    status.source().is_none() && kind_of(status.code(), status.message()).0 == PortErrorKind::Deadline
+    status.source().is_none() && classify_status(status.code(), status.message()).0 == PortErrorKind::Deadline
 }
 
 /// Returns `true` if the connection was lost during a call.
 pub(crate) fn is_loss(status: &Status) -> bool {
-    status.source().is_some() || kind_of(status.code(), status.message()).0 == PortErrorKind::ConnectionLost
+    status.source().is_some()
+        || classify_status(status.code(), status.message()).0 == PortErrorKind::ConnectionLost
 }
 
 /// Puts text on one line without control characters, and truncates it to [`MAX_TEXT`] characters.
@@ -282,9 +298,10 @@ pub(crate) fn cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) ->
 }
 
 /// Formats the error and its causes on one line.
-fn causes(error: &(dyn Error + 'static)) -> String {
+fn format_causes(error: &(dyn Error + 'static)) -> String {
     // Skip a `Status` that has a source, because it only rephrases that source.
     let error = error.downcast_ref::<Status>().and_then(Error::source).unwrap_or(error);
+
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(e) = next {

@@ -15,9 +15,9 @@ use crate::client::AdminRpc;
 use crate::stop::{RpcStop, left_behind};
 
 /// Timeout for testing the RPC on one node.
-const TRY: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of nodes on which the RPC is tested.
-const TRIED: usize = 2;
+const MAX_PROBED_GATEWAYS: usize = 2;
 
 /// Chooses between the admin RPC and `C`, another implementation of the ports, such as `kwbase` on hosts.
 ///
@@ -79,13 +79,16 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
     /// Chooses the RPC if one of the first two `gateways` accepts it, and the commands otherwise.
     pub async fn choose(self, gateways: &[Gateway]) -> Chosen {
         match first_accepting_gateway(&self.rpc, gateways).await {
-            Ok((rpc, via)) => self.over_rpc(rpc, says(&via)),
+            Ok((rpc, via)) => self.over_rpc(rpc, describe_acceptance(&via)),
             Err(e) => {
-                let refused = matches!(e.kind(), PortErrorKind::Authentication | PortErrorKind::Denied);
-                let theirs =
-                    self.rpc.as_ref().ok().filter(|_| refused).and_then(AdminRpc::client_fingerprint);
+                let is_rejected = matches!(e.kind(), PortErrorKind::Authentication | PortErrorKind::Denied);
+                let refused = match &self.rpc {
+                    Ok(rpc) if is_rejected => rpc.client_fingerprint(),
+                    _ => None,
+                };
+
                 let why = format!("the admin RPC is not available: {}", e.chain());
-                Self::over_commands(self.commands, self.rpc.ok(), Means::CommandLine { why, refused: theirs })
+                Self::over_commands(self.commands, self.rpc.ok(), Means::CommandLine { why, refused })
             }
         }
     }
@@ -96,7 +99,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
     /// Fails if the RPC is not available.
     pub async fn demand(self, gateways: &[Gateway], whom: &str) -> Result<Chosen, PortError> {
         let (rpc, via) = first_accepting_gateway(&self.rpc, gateways).await?;
-        Ok(self.over_rpc(rpc, format!("{whom}; {}", says(&via))))
+        Ok(self.over_rpc(rpc, format!("{whom}; {}", describe_acceptance(&via))))
     }
 
     /// Chooses the commands for the reason `why`, without contacting any node.
@@ -106,7 +109,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
 
     fn over_commands(commands: Arc<C>, rpc: Option<AdminRpc>, means: Means) -> Chosen {
         Chosen {
-            control: Arc::new(Control { rpc, commands: commands.clone(), means: means.clone() }),
+            control: Arc::new(RoutedControl { rpc, commands: commands.clone(), means: means.clone() }),
             queue: None,
             lifecycle: commands,
             means,
@@ -115,9 +118,10 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
 
     fn over_rpc(self, rpc: AdminRpc, why: String) -> Chosen {
         let means = Means::AdminRpc { why, marks_on_hosts: self.marks_on_hosts };
-        let (commands, control) = (self.commands.clone(), Some(rpc.clone()));
+        let control =
+            RoutedControl { rpc: Some(rpc.clone()), commands: self.commands.clone(), means: means.clone() };
         Chosen {
-            control: Arc::new(Control { rpc: control, commands, means: means.clone() }),
+            control: Arc::new(control),
             queue: Some(Arc::new(rpc.clone())),
             lifecycle: Arc::new(RpcStop::new(rpc, self.commands)),
             means,
@@ -125,7 +129,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
     }
 }
 
-fn says(via: &Gateway) -> String {
+fn describe_acceptance(via: &Gateway) -> String {
     format!("node {} at {} accepts it", via.node.0, via.address)
 }
 
@@ -139,27 +143,28 @@ async fn first_accepting_gateway(
         Ok(rpc) => rpc.clone(),
         Err(e) => return Err(PortError::new(e.kind(), e.chain())),
     };
+
     let text = "no live remaining member is known, so there is no node to ask over the admin RPC";
-    let mut last = PortError::new(PortErrorKind::Unreachable, text);
-    for gateway in gateways.iter().take(TRIED) {
-        match rpc.status(gateway, &[gateway.node], TRY).await {
+    let mut last_error = PortError::new(PortErrorKind::Unreachable, text);
+    for gateway in gateways.iter().take(MAX_PROBED_GATEWAYS) {
+        match rpc.status(gateway, &[gateway.node], PROBE_TIMEOUT).await {
             Ok(_) => return Ok((rpc, gateway.clone())),
-            Err(e) => last = e,
+            Err(e) => last_error = e,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Routes each decommission and status call to the chosen implementation.
 #[derive(Debug)]
-struct Control<C> {
+struct RoutedControl<C> {
     /// The client, even if it was not chosen. `None` if it is forbidden or lacks credentials.
     rpc: Option<AdminRpc>,
     commands: Arc<C>,
     means: Means,
 }
 
-impl<C: DecommissionControl> Control<C> {
+impl<C: DecommissionControl> RoutedControl<C> {
     fn chosen_rpc(&self) -> Option<&AdminRpc> {
         match self.means {
             Means::AdminRpc { .. } => self.rpc.as_ref(),
@@ -167,7 +172,7 @@ impl<C: DecommissionControl> Control<C> {
         }
     }
 
-    fn marking(&self) -> &dyn DecommissionControl {
+    fn control_for_marks(&self) -> &dyn DecommissionControl {
         match self.chosen_rpc() {
             Some(rpc) if !self.means.marks_on_hosts() => rpc,
             _ => self.commands.as_ref(),
@@ -176,7 +181,7 @@ impl<C: DecommissionControl> Control<C> {
 }
 
 #[async_trait]
-impl<C: DecommissionControl + 'static> DecommissionControl for Control<C> {
+impl<C: DecommissionControl + 'static> DecommissionControl for RoutedControl<C> {
     fn means(&self) -> Option<Means> {
         Some(self.means.clone())
     }
@@ -187,7 +192,7 @@ impl<C: DecommissionControl + 'static> DecommissionControl for Control<C> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        self.marking().mark(via, nodes, deadline).await
+        self.control_for_marks().mark(via, nodes, deadline).await
     }
 
     /// Uses the RPC even if a script decommissions live nodes on their own hosts.
@@ -209,7 +214,7 @@ impl<C: DecommissionControl + 'static> DecommissionControl for Control<C> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        self.marking().recommission(via, nodes, deadline).await
+        self.control_for_marks().recommission(via, nodes, deadline).await
     }
 
     async fn status(
@@ -239,8 +244,8 @@ impl<C: DecommissionControl + 'static> DecommissionControl for Control<C> {
 
     /// An earlier run's RPC call ended with its connection, but its commands on hosts may still be running.
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
-        let told = self.commands.mark_under_way(begun).await;
-        let nowhere = begun.hosts.is_empty() && begun.via.iter().all(|via| via.host.is_none());
-        left_behind(told, self.chosen_rpc().is_some() && nowhere)
+        let found = self.commands.mark_under_way(begun).await;
+        let no_host_known = begun.hosts.is_empty() && begun.via.iter().all(|via| via.host.is_none());
+        left_behind(found, self.chosen_rpc().is_some() && no_host_known)
     }
 }

@@ -22,13 +22,13 @@ use crate::drain::DrainProgress;
 
 /// Part of a stop's deadline that is reserved for the shutdown after the drain, which takes up to 10 s. The
 /// stop through `kwbase quit` reserves the same.
-const AFTER_DRAIN: Duration = Duration::from_secs(15);
+const SHUTDOWN_RESERVE: Duration = Duration::from_secs(15);
 
 /// Timeout for checking that the node is empty.
-const GUARD: Duration = Duration::from_secs(20);
+const EMPTY_CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Timeout for probing the node's port.
-const PROBE: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Callback for each step of a drain.
 type OnProgress = Arc<dyn Fn(&StopNode, &DrainProgress) + Send + Sync>;
@@ -54,8 +54,11 @@ impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
 
     /// Sets a callback for each step of a drain.
     #[must_use]
-    pub fn with_progress(mut self, told: impl Fn(&StopNode, &DrainProgress) + Send + Sync + 'static) -> Self {
-        self.progress = Some(Arc::new(told));
+    pub fn with_progress(
+        mut self,
+        callback: impl Fn(&StopNode, &DrainProgress) + Send + Sync + 'static,
+    ) -> Self {
+        self.progress = Some(Arc::new(callback));
         self
     }
 
@@ -63,27 +66,39 @@ impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
         node.host.as_ref().is_some_and(|host| self.inner.owned().contains(host))
     }
 
-    fn looks_on_its_host(&self, node: &StopNode) -> bool {
+    fn can_inspect_host(&self, node: &StopNode) -> bool {
         node.host.as_ref().is_some_and(|host| self.inner.looks_on(host))
     }
 
     /// Fails unless a remaining node confirms that `node` is decommissioning and has no replicas.
     async fn must_be_empty(&self, node: &StopNode) -> Result<(), PortError> {
-        let said = self.rpc.status(&node.via, &[node.node], node.deadline.min(GUARD)).await?;
-        let why = match said.and_then(|list| list.into_iter().find(|s| s.node == node.node)) {
+        let statuses =
+            self.rpc.status(&node.via, &[node.node], node.deadline.min(EMPTY_CHECK_TIMEOUT)).await?;
+        let why = match statuses.and_then(|list| list.into_iter().find(|s| s.node == node.node)) {
             Some(status) if !status.decommissioning => "it is not marked as decommissioning".to_owned(),
             Some(status) if status.replicas > 0 => format!("it holds {} replicas", status.replicas),
             Some(_) => return Ok(()),
             None => "its status is not reported".to_owned(),
         };
+
         let text = format!("node {} was not stopped: according to {}, {why}", node.node.0, node.via);
         Err(PortError::new(PortErrorKind::Denied, text))
     }
 
-    fn report(&self, node: &StopNode, progress: &DrainProgress) {
+    fn report_progress(&self, node: &StopNode, progress: &DrainProgress) {
         if let Some(report) = &self.progress {
             report(node, progress);
         }
+    }
+
+    /// Drains an empty node unless it is draining already. Leaves time for the shutdown before `end`.
+    async fn drain_before_stop(&self, node: &StopNode, end: Instant) -> Result<(), PortError> {
+        let left = || drain_budget(end.saturating_duration_since(Instant::now()));
+        let progress = self.rpc.drain_progress(&node.address, left()).await?;
+        if progress.is_draining {
+            return Ok(());
+        }
+        self.drain_empty(node, left()).await
     }
 
     /// Drains a node that has no replicas, with one call.
@@ -91,7 +106,8 @@ impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
     /// Each call sleeps for `server.shutdown.drain_wait`. Meanwhile the node's own jobs start new work, so further calls may never report
     /// that nothing remains.
     async fn drain_empty(&self, node: &StopNode, limit: Duration) -> Result<(), PortError> {
-        self.report(node, &self.rpc.drain_once(&node.address, true, limit).await?);
+        let progress = self.rpc.drain_once(&node.address, true, limit).await?;
+        self.report_progress(node, &progress);
         Ok(())
     }
 }
@@ -109,8 +125,8 @@ impl<L: NodeLifecycle + ?Sized> fmt::Debug for RpcStop<L> {
 }
 
 /// Returns the part of a stop's deadline that the drain may use.
-fn drain_wait(deadline: Duration) -> Duration {
-    deadline.saturating_sub(AFTER_DRAIN).max(deadline / 2)
+fn drain_budget(deadline: Duration) -> Duration {
+    deadline.saturating_sub(SHUTDOWN_RESERVE).max(deadline / 2)
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -187,22 +203,18 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         if self.must_be_empty(node).await.is_ok() {
             return self.drain_empty(node, node.deadline).await;
         }
-        self.rpc.drain(&node.address, node.deadline, |progress| self.report(node, progress)).await
+        self.rpc.drain(&node.address, node.deadline, |progress| self.report_progress(node, progress)).await
     }
 
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
         if self.is_owned(node) {
             return self.inner.stop(node).await;
         }
+
         let end = Instant::now() + node.deadline.min(LONGEST);
         self.must_be_empty(node).await?;
-        let left = || drain_wait(end.saturating_duration_since(Instant::now()));
-        let drained = match self.rpc.drain_progress(&node.address, left()).await {
-            Ok(progress) if progress.is_draining => Ok(()),
-            Ok(_) => self.drain_empty(node, left()).await,
-            Err(e) => Err(e),
-        };
-        match drained {
+
+        match self.drain_before_stop(node, end).await {
             Ok(()) => {}
             // The node holds no data, so only its clients can delay it. `kwbase quit` also shuts it down then.
             Err(e) if e.kind() == PortErrorKind::Deadline => {
@@ -211,12 +223,13 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
             // Connection refused: nothing listens, so the node is already down, unless its host still finds
             // the process. A host that does not respond proves nothing.
             Err(e) if is_refused(&e) => {
-                let is_down = !self.looks_on_its_host(node)
+                let is_down = !self.can_inspect_host(node)
                     || matches!(self.inner.process(node).await, Ok(ProcessState::Stopped));
                 return if is_down { Ok(()) } else { Err(node.not_ended(&e)) };
             }
             Err(e) => return Err(e),
         }
+
         match self.rpc.shutdown(&node.address, end.saturating_duration_since(Instant::now())).await {
             // The node exited on its own in the meantime.
             Err(e) if is_refused(&e) => Ok(()),
@@ -228,17 +241,17 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         if self.is_owned(node) {
             return self.inner.check_stop(node).await;
         }
-        let limit = node.deadline.min(GUARD);
+        let limit = node.deadline.min(EMPTY_CHECK_TIMEOUT);
         self.rpc.status(&node.via, &[node.node], limit).await?;
         self.rpc.drain_progress(&node.address, limit).await.map(drop)
     }
 
     /// An earlier run's RPC call ended with its connection, but its commands on hosts may still be running.
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
-        let told = self.inner.work_under_way(begun).await;
-        let nowhere = matches!(begun, BegunWork::Stop { node, via }
+        let found = self.inner.work_under_way(begun).await;
+        let no_host_known = matches!(begun, BegunWork::Stop { node, via }
             if node.host.is_none() && via.iter().all(|via| via.host.is_none()));
-        left_behind(told, nowhere)
+        left_behind(found, no_host_known)
     }
 
     fn looks_on(&self, host: &HostName) -> bool {
@@ -251,22 +264,22 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         if self.is_owned(node) {
             return self.inner.process(node).await;
         }
-        match self.rpc.connector().is_open(&node.address, PROBE).await {
+        match self.rpc.connector().is_open(&node.address, PROBE_TIMEOUT).await {
             Ok(true) => Ok(ProcessState::Running),
-            Ok(false) if !self.looks_on_its_host(node) => Ok(ProcessState::Stopped),
+            Ok(false) if !self.can_inspect_host(node) => Ok(ProcessState::Stopped),
             _ => self.inner.process(node).await,
         }
     }
 }
 
-/// Passes on the result of searching hosts for an earlier run's command. If no host is known (`nowhere`), a
+/// Passes on the result of searching hosts for an earlier run's command. If no host is known (`no_host_known`), a
 /// `Config` error means that no such command can exist.
 pub(crate) fn left_behind(
-    told: Result<Option<String>, PortError>,
-    nowhere: bool,
+    found: Result<Option<String>, PortError>,
+    no_host_known: bool,
 ) -> Result<Option<String>, PortError> {
-    match told {
-        Err(e) if nowhere && e.kind() == PortErrorKind::Config => Ok(None),
-        told => told,
+    match found {
+        Err(e) if no_host_known && e.kind() == PortErrorKind::Config => Ok(None),
+        found => found,
     }
 }
