@@ -19,7 +19,7 @@ use tonic_prost::ProstCodec;
 
 use crate::config::AdminRpcBuilder;
 use crate::connection::{Channel, Connector};
-use crate::error::{Stage, is_loss, is_overload, server_status};
+use crate::error::{Stage, is_connection_loss, is_overload, server_status};
 use crate::messages::{
     DECOMMISSION, DECOMMISSION_STATUS, DecommissionRequest, DecommissionStatusRequest,
     DecommissionStatusResponse, HEALTH, HealthRequest, HealthResponse, NodeStatus,
@@ -31,7 +31,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// Cap on deadlines, so that they can be added to an `Instant` and fit the eight digits of gRPC's timeout
 /// header.
-pub(crate) const LONGEST: Duration = Duration::from_secs(30 * 86_400);
+pub(crate) const MAX_DEADLINE: Duration = Duration::from_secs(30 * 86_400);
 
 /// A client of KWDB's admin RPC.
 ///
@@ -128,7 +128,7 @@ impl AdminRpc {
         Q: Message + Clone + 'static,
         R: Message + Default + 'static,
     {
-        let end = Instant::now() + deadline.min(LONGEST);
+        let end = Instant::now() + deadline.min(MAX_DEADLINE);
         let mut pause = FIRST_PAUSE;
         let mut attempts = 0_u32;
 
@@ -136,7 +136,7 @@ impl AdminRpc {
             let left = end.saturating_duration_since(Instant::now());
             let limit = left.min(self.inner.attempt_timeout);
             attempts += 1;
-            let failed = match self.attempt(node, path, request, limit).await {
+            let failed = match self.call_once(node, path, request, limit).await {
                 Ok(answer) => return Ok(answer),
                 Err(failed) => failed,
             };
@@ -154,7 +154,7 @@ impl AdminRpc {
 
     /// Makes one attempt at a call. If a reused channel turns out to be dead, repeats it once on a new
     /// channel.
-    pub(crate) async fn attempt<Q, R>(
+    pub(crate) async fn call_once<Q, R>(
         &self,
         node: &Address,
         path: &'static str,
@@ -165,7 +165,7 @@ impl AdminRpc {
         Q: Message + Clone + 'static,
         R: Message + Default + 'static,
     {
-        let (began, limit) = (Instant::now(), limit.min(LONGEST));
+        let (began, limit) = (Instant::now(), limit.min(MAX_DEADLINE));
         let mut last_channel = None;
 
         let calling = async {
@@ -179,8 +179,8 @@ impl AdminRpc {
                     Err(status) => status,
                 };
 
-                if is_loss(&status) {
-                    self.forget(node, &channel);
+                if is_connection_loss(&status) {
+                    self.discard_channel(node, &channel);
                     if reused && may_reconnect {
                         may_reconnect = false;
                         continue;
@@ -188,7 +188,7 @@ impl AdminRpc {
                 }
 
                 let busy = is_overload(&status);
-                let error = self.connector().peer(node).of_status(Stage::Calling, status);
+                let error = self.connector().peer(node).status_error(Stage::Calling, status);
                 return Err(FailedAttempt { error, busy });
             }
         };
@@ -208,7 +208,7 @@ impl AdminRpc {
                 // The channel may be at fault, so the next call opens a new one. Running calls continue on
                 // this one.
                 if let Some(channel) = last_channel {
-                    self.forget(node, &channel);
+                    self.discard_channel(node, &channel);
                 }
                 let text = format!("no answer within {} s ({})", limit.as_secs_f32(), method_name(path));
                 let error = self.connector().peer(node).error(PortErrorKind::Deadline, text);
@@ -233,7 +233,7 @@ impl AdminRpc {
     }
 
     /// Discards a failed channel, unless it has already been replaced or a replacement is being opened.
-    pub(crate) fn forget(&self, node: &Address, failed: &Channel) {
+    pub(crate) fn discard_channel(&self, node: &Address, failed: &Channel) {
         let slot = self.slot(node);
         if let Ok(mut slot) = slot.try_lock()
             && slot.as_ref().is_some_and(|channel| channel.is_same(failed))
@@ -281,7 +281,7 @@ impl AdminRpc {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let node_ids = self.wire_node_ids(via, nodes)?;
-        let end = Instant::now() + deadline.min(LONGEST);
+        let end = Instant::now() + deadline.min(MAX_DEADLINE);
         self.fetch_statuses(via, &node_ids, deadline).await?;
         let left = end.saturating_duration_since(Instant::now());
         self.set_decommissioning_flag(via, node_ids, decommissioning, left).await
@@ -461,7 +461,7 @@ impl DecommissionControl for AdminRpc {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let ids = self.wire_node_ids(&via.address, nodes)?;
-        self.set_decommissioning_flag(&via.address, ids, true, deadline.min(LONGEST)).await
+        self.set_decommissioning_flag(&via.address, ids, true, deadline.min(MAX_DEADLINE)).await
     }
 
     async fn recommission(

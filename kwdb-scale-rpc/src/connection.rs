@@ -26,7 +26,7 @@ use tonic_prost::ProstCodec;
 use tower_service::Service;
 
 use crate::config::{AdminRpcBuilder, host_and_port};
-use crate::error::{Peer, Stage, cause};
+use crate::error::{Peer, Stage, find_cause};
 use crate::messages::{HEALTH, HealthRequest, HealthResponse};
 
 /// Time without a reply to a ping after which the channel is closed.
@@ -131,7 +131,7 @@ impl Connector {
 
     /// Returns `true` if `address` accepts a TCP connection, and `false` if it refuses. Any other outcome is
     /// inconclusive and gives an error.
-    pub(crate) async fn is_open(&self, address: &Address, within: Duration) -> Result<bool, PortError> {
+    pub(crate) async fn is_port_open(&self, address: &Address, within: Duration) -> Result<bool, PortError> {
         let peer = self.peer(address);
         match timeout(within, self.connect_tcp(&peer, address)).await {
             Ok(Ok(_)) => Ok(true),
@@ -156,7 +156,7 @@ impl Connector {
             .keep_alive_while_idle(true)
             .handshake(TokioIo::new(stream))
             .await
-            .map_err(|e| peer.of_transport(Stage::Connecting, e))?;
+            .map_err(|e| peer.transport_error(Stage::Connecting, e))?;
 
         let address = peer.address.clone();
         let task = tokio::spawn(async move {
@@ -182,23 +182,23 @@ async fn connect_to_any_address(host: &str, port: u16) -> io::Result<TcpStream> 
 
 async fn check_health(peer: &Peer<'_>, channel: &Channel) -> Result<(), PortError> {
     let mut grpc = channel.grpc();
-    grpc.ready().await.map_err(|e| peer.of_transport(Stage::Connecting, e))?;
+    grpc.ready().await.map_err(|e| peer.transport_error(Stage::Connecting, e))?;
 
     let codec = ProstCodec::<HealthRequest, HealthResponse>::default();
     let request = tonic::Request::new(HealthRequest { ready: false });
     let answer = grpc.unary(request, PathAndQuery::from_static(HEALTH), codec).await;
-    answer.map(drop).map_err(|status| peer.of_status(Stage::Connecting, status))
+    answer.map(drop).map_err(|status| peer.status_error(Stage::Connecting, status))
 }
 
 /// Returns `true` if the host refused the connection, which shows that nothing listens on the port.
 pub(crate) fn is_refused(error: &PortError) -> bool {
     error.kind() == PortErrorKind::Unreachable
-        && cause::<io::Error>(error).is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
+        && find_cause::<io::Error>(error).is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 fn tls_handshake_error(peer: &Peer<'_>, error: io::Error) -> PortError {
-    if cause::<rustls::Error>(&error).is_some() {
-        return peer.of_transport(Stage::Connecting, error);
+    if find_cause::<rustls::Error>(&error).is_some() {
+        return peer.transport_error(Stage::Connecting, error);
     }
     let text = format!(
         "the connection ended during the TLS handshake: {error} (is this an insecure cluster, or another port?)"

@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::client::{AdminRpc, LONGEST};
+use crate::client::{AdminRpc, MAX_DEADLINE};
 use crate::connection::Channel;
-use crate::error::{Stage, is_loss, is_overload, one_line};
+use crate::error::{Stage, is_connection_loss, is_overload, one_line};
 use crate::messages::{DRAIN, DrainRequest, DrainResponse};
 
 /// Delay between drain calls. Without it the loop would spin, since a call with nothing to do returns at
@@ -54,7 +54,7 @@ impl AdminRpc {
         deadline: Duration,
         mut progress: impl FnMut(&DrainProgress) + Send,
     ) -> Result<(), PortError> {
-        let end = Instant::now() + deadline.min(LONGEST);
+        let end = Instant::now() + deadline.min(MAX_DEADLINE);
         let left = || end.saturating_duration_since(Instant::now());
         progress(&self.drain_progress(node, left()).await?);
 
@@ -91,10 +91,10 @@ impl AdminRpc {
             loop {
                 let (channel, reused) = self.channel(node).await?;
                 let sent = self.send_shutdown(&channel).await;
-                self.forget(node, &channel);
+                self.discard_channel(node, &channel);
 
                 match sent {
-                    Ok(result) => return result.map_err(|status| peer.of_status(Stage::Calling, status)),
+                    Ok(result) => return result.map_err(|status| peer.status_error(Stage::Calling, status)),
                     // The reused channel was already dead. Reconnect to find out whether the node is still up.
                     Err(NotSent) if reused => {}
                     Err(NotSent) => {
@@ -128,7 +128,7 @@ impl AdminRpc {
 
         match ended {
             // A node that shuts down closes the connection without responding.
-            Err(status) if is_loss(&status) => Ok(Ok(())),
+            Err(status) if is_connection_loss(&status) => Ok(Ok(())),
             ended => Ok(ended),
         }
     }
@@ -142,7 +142,7 @@ impl AdminRpc {
         limit: Duration,
     ) -> Result<DrainProgress, PortError> {
         let peer = self.connector().peer(node);
-        let end = Instant::now() + limit.min(LONGEST);
+        let end = Instant::now() + limit.min(MAX_DEADLINE);
 
         let run = async {
             let mut may_reconnect = true;
@@ -158,8 +158,8 @@ impl AdminRpc {
                     Err(status) => status,
                 };
 
-                if is_loss(&status) {
-                    self.forget(node, &channel);
+                if is_connection_loss(&status) {
+                    self.discard_channel(node, &channel);
                     if reused && may_reconnect {
                         may_reconnect = false;
                         continue;
@@ -168,7 +168,7 @@ impl AdminRpc {
                     sleep(DRAIN_PAUSE).await;
                     continue;
                 }
-                return Err(peer.of_status(Stage::Calling, status));
+                return Err(peer.status_error(Stage::Calling, status));
             }
         };
 

@@ -192,7 +192,7 @@ impl AdminRpc {
         let request = job.to_request().map_err(|text| peer.error(PortErrorKind::Config, text))?;
 
         // No retries: a run may use the whole deadline, and the caller counts timeouts to pace its requests.
-        let answer = self.attempt(&via.address, ENQUEUE_RANGE, &request, deadline).await;
+        let answer = self.call_once(&via.address, ENQUEUE_RANGE, &request, deadline).await;
         let answer: EnqueueRangeResponse = match answer {
             Ok(answer) => answer,
             // If the only requested node is unreachable, the server fails the whole call. Report it as that

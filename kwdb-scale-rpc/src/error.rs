@@ -164,11 +164,11 @@ impl Peer<'_> {
     }
 
     /// Converts a gRPC status, from the server or from the transport, into a port error.
-    pub(crate) fn of_status(&self, stage: Stage, status: Status) -> PortError {
+    pub(crate) fn status_error(&self, stage: Stage, status: Status) -> PortError {
         // A status with a source was created locally from a transport error. Its code from tonic is
         // meaningless.
         if status.source().is_some() {
-            return self.of_transport(stage, status);
+            return self.transport_error(stage, status);
         }
 
         let (kind, advice) = classify_status(status.code(), status.message());
@@ -181,7 +181,11 @@ impl Peer<'_> {
     }
 
     /// Converts an error from TCP, TLS or HTTP/2.
-    pub(crate) fn of_transport(&self, stage: Stage, error: impl Error + Send + Sync + 'static) -> PortError {
+    pub(crate) fn transport_error(
+        &self,
+        stage: Stage,
+        error: impl Error + Send + Sync + 'static,
+    ) -> PortError {
         let (kind, text) = self.classify_transport_error(stage, &error);
         self.error(kind, text).with_source(error)
     }
@@ -191,7 +195,7 @@ impl Peer<'_> {
         stage: Stage,
         error: &(dyn Error + 'static),
     ) -> (PortErrorKind, String) {
-        if let Some(tls) = cause::<rustls::Error>(error) {
+        if let Some(tls) = find_cause::<rustls::Error>(error) {
             return kwdb_scale_tls::explain(tls);
         }
 
@@ -244,7 +248,7 @@ pub(crate) fn is_overload(status: &Status) -> bool {
 }
 
 /// Returns `true` if the connection was lost during a call.
-pub(crate) fn is_loss(status: &Status) -> bool {
+pub(crate) fn is_connection_loss(status: &Status) -> bool {
     status.source().is_some()
         || classify_status(status.code(), status.message()).0 == PortErrorKind::ConnectionLost
 }
@@ -282,7 +286,7 @@ fn code_name(code: Code) -> &'static str {
 }
 
 /// Returns the first `T` among the error and its causes, including one wrapped in an `io::Error`.
-pub(crate) fn cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
+pub(crate) fn find_cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
     let mut next = Some(error);
     while let Some(e) = next {
         if let Some(found) = e.downcast_ref::<T>() {
@@ -329,7 +333,7 @@ mod tests {
 
     fn of(code: Code, message: &str) -> kwdb_scale_core::ports::PortError {
         let address = Address::new("10.0.0.1:26257");
-        Peer { address: &address, secure: true }.of_status(Stage::Calling, Status::new(code, message))
+        Peer { address: &address, secure: true }.status_error(Stage::Calling, Status::new(code, message))
     }
 
     /// Server errors, verbatim from KWDB V3.2.1, each with the expected kind and a part of the expected
@@ -420,7 +424,7 @@ mod tests {
         let address = Address::new("10.0.0.1:26257");
         let of = |stage, secure| {
             let io = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
-            Peer { address: &address, secure }.of_status(stage, Status::from_error(Box::new(io)))
+            Peer { address: &address, secure }.status_error(stage, Status::from_error(Box::new(io)))
         };
         assert_eq!(of(Stage::Calling, false).kind(), Kind::ConnectionLost);
         assert_eq!(of(Stage::Calling, true).kind(), Kind::ConnectionLost);
@@ -436,7 +440,7 @@ mod tests {
         let alert = rustls::Error::AlertReceived(rustls::AlertDescription::BadCertificate);
         let status = Status::from_error(Box::new(std::io::Error::other(alert)));
         let address = Address::new("10.0.0.1:26257");
-        let error = Peer { address: &address, secure: true }.of_status(Stage::Connecting, status);
+        let error = Peer { address: &address, secure: true }.status_error(Stage::Connecting, status);
         assert_eq!(error.kind(), Kind::Authentication, "{}", error.chain());
     }
 

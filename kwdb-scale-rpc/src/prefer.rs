@@ -12,7 +12,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::{Address, NodeId, RangeId};
 
 use crate::client::AdminRpc;
-use crate::stop::{RpcStop, left_behind};
+use crate::stop::{RpcStop, leftover_command};
 
 /// Timeout for testing the RPC on one node.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -246,6 +246,6 @@ impl<C: DecommissionControl + 'static> DecommissionControl for RoutedControl<C> 
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
         let found = self.commands.mark_under_way(begun).await;
         let no_host_known = begun.hosts.is_empty() && begun.via.iter().all(|via| via.host.is_none());
-        left_behind(found, self.chosen_rpc().is_some() && no_host_known)
+        leftover_command(found, self.chosen_rpc().is_some() && no_host_known)
     }
 }

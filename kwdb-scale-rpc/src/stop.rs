@@ -16,7 +16,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::{Address, HostName, StartMode};
 use tokio::time::Instant;
 
-use crate::client::{AdminRpc, LONGEST};
+use crate::client::{AdminRpc, MAX_DEADLINE};
 use crate::connection::is_refused;
 use crate::drain::DrainProgress;
 
@@ -211,7 +211,7 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
             return self.inner.stop(node).await;
         }
 
-        let end = Instant::now() + node.deadline.min(LONGEST);
+        let end = Instant::now() + node.deadline.min(MAX_DEADLINE);
         self.must_be_empty(node).await?;
 
         match self.drain_before_stop(node, end).await {
@@ -251,7 +251,7 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         let found = self.inner.work_under_way(begun).await;
         let no_host_known = matches!(begun, BegunWork::Stop { node, via }
             if node.host.is_none() && via.iter().all(|via| via.host.is_none()));
-        left_behind(found, no_host_known)
+        leftover_command(found, no_host_known)
     }
 
     fn looks_on(&self, host: &HostName) -> bool {
@@ -264,7 +264,7 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         if self.is_owned(node) {
             return self.inner.process(node).await;
         }
-        match self.rpc.connector().is_open(&node.address, PROBE_TIMEOUT).await {
+        match self.rpc.connector().is_port_open(&node.address, PROBE_TIMEOUT).await {
             Ok(true) => Ok(ProcessState::Running),
             Ok(false) if !self.can_inspect_host(node) => Ok(ProcessState::Stopped),
             _ => self.inner.process(node).await,
@@ -274,7 +274,7 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
 
 /// Passes on the result of searching hosts for an earlier run's command. If no host is known (`no_host_known`), a
 /// `Config` error means that no such command can exist.
-pub(crate) fn left_behind(
+pub(crate) fn leftover_command(
     found: Result<Option<String>, PortError>,
     no_host_known: bool,
 ) -> Result<Option<String>, PortError> {
