@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use crate::error::{file_error, start_error};
 use crate::launch::{BUSY_PAUSE, BUSY_TRIES, end_of, is_busy, prepare, program};
 
+/// Starts the command, and waits up to `detached.wait` for it to exit.
 pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
     let program = program(&detached.command)?.to_owned();
     if !Path::new(&detached.output_file).is_absolute() {
@@ -26,6 +27,7 @@ pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
             format!("the output file '{}' of '{program}' is not an absolute path", detached.output_file);
         return Err(PortError::new(PortErrorKind::Config, message));
     }
+
     let (started, on_start) = oneshot::channel();
     let (ended, on_end) = oneshot::channel();
     let (command, output_file) = (detached.command.clone(), detached.output_file.clone());
@@ -34,17 +36,18 @@ pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
         .spawn(move || launch_and_reap(&command, &output_file, started, ended))
         .map_err(|e| start_error(&program, e))?;
 
-    let lost = |pid: Option<u32>| {
-        let pid = pid.map(|pid| format!(" (process {pid})")).unwrap_or_default();
-        PortError::new(PortErrorKind::Other, format!("the outcome of '{program}'{pid} is unknown"))
-    };
-    let pid = on_start.await.map_err(|_| lost(None))??;
+    let pid = on_start.await.map_err(|_| unknown_outcome_error(&program, None))??;
     match timeout(detached.wait, on_end).await {
         Err(_) => Ok(Spawned::Running(pid)),
         Ok(Ok(Ok(status))) => Ok(Spawned::Ended(end_of(status))),
-        Ok(Ok(Err(e))) => Err(lost(Some(pid)).with_source(e)),
-        Ok(Err(_)) => Err(lost(Some(pid))),
+        Ok(Ok(Err(e))) => Err(unknown_outcome_error(&program, Some(pid)).with_source(e)),
+        Ok(Err(_)) => Err(unknown_outcome_error(&program, Some(pid))),
     }
+}
+
+fn unknown_outcome_error(program: &str, pid: Option<u32>) -> PortError {
+    let pid = pid.map(|pid| format!(" (process {pid})")).unwrap_or_default();
+    PortError::new(PortErrorKind::Other, format!("the outcome of '{program}'{pid} is unknown"))
 }
 
 fn launch_and_reap(
@@ -74,10 +77,11 @@ fn launch(command: &Command, output_file: &str) -> Result<Box<dyn ChildWrapper>,
         .mode(0o600)
         .open(output_file)
         .map_err(|e| file_error(format!("the output file '{output_file}' cannot be opened"), e))?;
+
     let mut tries = 0;
     loop {
-        let std = prepare(command)?;
-        match launch_once(std, &output) {
+        let prepared = prepare(command)?;
+        match launch_once(prepared, &output) {
             Ok(child) => return Ok(child),
             Err(e) if is_busy(&e) && tries < BUSY_TRIES => tries += 1,
             Err(e) => return Err(start_error(program(command)?, e)),
@@ -86,8 +90,8 @@ fn launch(command: &Command, output_file: &str) -> Result<Box<dyn ChildWrapper>,
     }
 }
 
-fn launch_once(mut std: std::process::Command, output: &File) -> io::Result<Box<dyn ChildWrapper>> {
-    std.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
+fn launch_once(mut prepared: std::process::Command, output: &File) -> io::Result<Box<dyn ChildWrapper>> {
+    prepared.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
     // In its own session, the command gets neither Ctrl-C nor SIGHUP from the terminal.
-    CommandWrap::from(std).wrap(ProcessSession).spawn()
+    CommandWrap::from(prepared).wrap(ProcessSession).spawn()
 }

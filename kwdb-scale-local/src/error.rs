@@ -27,6 +27,7 @@ pub(crate) fn file_error(what: impl Into<String>, error: io::Error) -> PortError
         }
         _ => PortErrorKind::Other,
     };
+
     let mut what = what.into();
     if error.kind() == ErrorKind::PermissionDenied {
         what.push_str("; run this as the user who owns it");

@@ -21,13 +21,15 @@ pub(crate) fn put(path: &Path, content: &[u8], mode: u32) -> Result<(), PortErro
         let message = format!("'{}' was not written: it is {what}", path.display());
         return Err(PortError::new(PortErrorKind::Malformed, message));
     }
-    let dir = directory_of(path);
+
+    let dir = parent_directory(path);
     let mut temporary =
         tempfile::Builder::new().prefix(".kwdb-scale-").suffix(".tmp").tempfile_in(&dir).map_err(failed)?;
     temporary.write_all(content).map_err(failed)?;
     // Set the mode through the descriptor, so that the umask does not apply.
     temporary.as_file().set_permissions(Permissions::from_mode(mode & 0o7777)).map_err(failed)?;
     temporary.as_file().sync_all().map_err(failed)?;
+
     temporary.persist(path).map_err(|e| failed(e.error))?;
     sync_directory(&dir)
 }
@@ -37,10 +39,12 @@ pub(crate) fn get(path: &Path, max: usize) -> Result<Vec<u8>, PortError> {
     let failed = |e| file_error(format!("'{}' cannot be read", path.display()), e);
     let malformed =
         |why: &str| PortError::new(PortErrorKind::Malformed, format!("'{}' {why}", path.display()));
+
     // Check the type before opening, because opening a named pipe would block until it has a writer.
     if !fs::metadata(path).map_err(failed)?.is_file() {
         return Err(malformed("is not a regular file"));
     }
+
     let limit = u64::try_from(max).unwrap_or(u64::MAX).saturating_add(1);
     let mut content = Vec::new();
     File::open(path).map_err(failed)?.take(limit).read_to_end(&mut content).map_err(failed)?;
@@ -52,8 +56,9 @@ pub(crate) fn get(path: &Path, max: usize) -> Result<Vec<u8>, PortError> {
 
 /// Syncs `dir`, so that files created, renamed or removed in it survive a crash.
 pub(crate) fn sync_directory(dir: &Path) -> Result<(), PortError> {
-    let sync = || File::open(dir)?.sync_all();
-    sync().map_err(|e| file_error(format!("the directory '{}' cannot be synced", dir.display()), e))
+    File::open(dir)
+        .and_then(|opened| opened.sync_all())
+        .map_err(|e| file_error(format!("the directory '{}' cannot be synced", dir.display()), e))
 }
 
 /// Creates `dir` and its missing parents with mode 0700, and syncs their parent directories.
@@ -62,7 +67,8 @@ pub(crate) fn make_directory(dir: &Path) -> Result<(), PortError> {
     if dir.is_dir() {
         return Ok(());
     }
-    let parent = directory_of(dir);
+
+    let parent = parent_directory(dir);
     if parent != dir {
         make_directory(&parent)?;
     }
@@ -74,7 +80,7 @@ pub(crate) fn make_directory(dir: &Path) -> Result<(), PortError> {
     }
 }
 
-fn directory_of(path: &Path) -> PathBuf {
+fn parent_directory(path: &Path) -> PathBuf {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
         Some(_) => PathBuf::from("."),

@@ -8,9 +8,9 @@ use crate::launch::program;
 use crate::run::{Capture, Finished, Keep, run_prepared};
 
 /// The number of characters of each output that an error includes.
-const SHOWN: usize = 600;
+const SHOWN_CHARS: usize = 600;
 /// The number of bytes of each output that are kept, which allows for white space at its end.
-const KEPT: usize = 64 << 10;
+const KEPT_BYTES: usize = 64 << 10;
 
 /// Runs a command in the environment of this process, without the variables in `secrets`.
 ///
@@ -18,12 +18,13 @@ const KEPT: usize = 64 << 10;
 /// If the command cannot be started, fails, or exceeds its deadline. The message includes the end of both outputs.
 #[doc(hidden)]
 pub async fn run_hook(mut command: Command, secrets: &[String]) -> Result<(), PortError> {
-    command.output_cap = KEPT;
+    command.output_cap = KEPT_BYTES;
     let mut prepared = StdCommand::new(program(&command)?);
     prepared.args(command.argv.iter().skip(1)).envs(&command.env);
     for name in secrets {
         prepared.env_remove(name);
     }
+
     let Finished { end, stdout, stderr } = run_prepared(&command, prepared, Keep::End, None).await?;
     let (kind, reason) = match end {
         Some(end) if end.success() => return Ok(()),
@@ -33,7 +34,8 @@ pub async fn run_hook(mut command: Command, secrets: &[String]) -> Result<(), Po
             format!("it did not finish within its deadline of {:?}", command.deadline),
         ),
     };
-    let output = match (tail(stdout), tail(stderr)) {
+
+    let output = match (output_tail(stdout), output_tail(stderr)) {
         (Some(stdout), Some(stderr)) => format!("stdout: {stdout}; stderr: {stderr}"),
         (stdout, stderr) => stdout.or(stderr).unwrap_or_else(|| "no output".to_owned()),
     };
@@ -41,11 +43,16 @@ pub async fn run_hook(mut command: Command, secrets: &[String]) -> Result<(), Po
 }
 
 /// Returns the end of an output, unless it is blank.
-fn tail(output: Capture) -> Option<String> {
+fn output_tail(output: Capture) -> Option<String> {
     let text = output.text();
     let text = text.trim();
-    let end: String = text.chars().skip(text.chars().count().saturating_sub(SHOWN)).collect();
-    (!end.is_empty()).then(|| if end.len() < text.len() { format!("...{end}") } else { end })
+    if text.is_empty() {
+        return None;
+    }
+
+    let skipped = text.chars().count().saturating_sub(SHOWN_CHARS);
+    let end: String = text.chars().skip(skipped).collect();
+    Some(if skipped > 0 { format!("...{end}") } else { end })
 }
 
 #[cfg(test)]
@@ -64,7 +71,7 @@ mod tests {
         let both = error_of("echo warning >&2; echo cause; exit 2", 600).await.to_string();
         assert!(both.ends_with("exit code 2: stdout: cause; stderr: warning"), "{both}");
         let long = error_of("seq 900000; echo cause; exit 2", 600).await.to_string();
-        assert!(long.ends_with("900000\ncause") && long.len() < 2 * SHOWN, "{long}");
+        assert!(long.ends_with("900000\ncause") && long.len() < 2 * SHOWN_CHARS, "{long}");
         let late = error_of("echo cause >&2; sleep 600", 3).await;
         assert!(late.kind() == PortErrorKind::Deadline && late.to_string().ends_with("cause"), "{late}");
     }

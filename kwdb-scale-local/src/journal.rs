@@ -34,9 +34,9 @@ struct State {
     /// Expected length of the file.
     length: u64,
     /// Length of the complete records. It is less than `length` if a crash left a partial last line.
-    whole: u64,
+    complete_length: u64,
     /// Sequence number of the next record.
-    next: u64,
+    next_seq: u64,
     /// The reason why further records are rejected, if they are.
     broken: Option<&'static str>,
 }
@@ -47,8 +47,8 @@ impl FileJournal {
     /// The time is the current UTC time in milliseconds, so that names sort by age. In `name`, every
     /// character other than letters, digits, `.`, `_` and `-` is replaced by `-`.
     pub async fn create(dir: impl AsRef<Path>, name: &str) -> Result<Self, PortError> {
-        let plain = |c: char| if c.is_alphanumeric() || "._-".contains(c) { c } else { '-' };
-        let name: String = name.chars().map(plain).collect();
+        let sanitize = |c: char| if c.is_alphanumeric() || "._-".contains(c) { c } else { '-' };
+        let name: String = name.chars().map(sanitize).collect();
         let time = Timestamp::now().strftime("%Y%m%dT%H%M%S.%3fZ");
         Self::create_at(dir.as_ref().join(format!("{time}-{name}.{EXTENSION}"))).await
     }
@@ -65,9 +65,10 @@ impl FileJournal {
                 .create_new(true)
                 .mode(0o600)
                 .open(&path)
-                .map_err(|e| not_created(&path, e))?;
+                .map_err(|e| creation_error(&path, e))?;
             sync_directory(dir)?;
-            let state = State { file, length: 0, whole: 0, next: 1, broken: None };
+
+            let state = State { file, length: 0, complete_length: 0, next_seq: 1, broken: None };
             Ok(Self { path, state: Arc::new(Mutex::new(state)) })
         })
         .await
@@ -87,12 +88,12 @@ impl FileJournal {
             file.sync_all().map_err(failed)?;
             let content = read_all(&mut file).map_err(failed)?;
             let records = decode_bytes(&path, &content)?;
-            let whole = content.iter().rposition(|b| *b == b'\n').map_or(0, |last| last + 1);
+
             let state = State {
                 file,
                 length: content.len() as u64,
-                whole: whole as u64,
-                next: records.last().map_or(1, |last| last.seq.saturating_add(1)),
+                complete_length: length_of_complete_lines(&content) as u64,
+                next_seq: records.last().map_or(1, |last| last.seq.saturating_add(1)),
                 broken: None,
             };
             Ok(Self { path, state: Arc::new(Mutex::new(state)) })
@@ -110,6 +111,7 @@ impl FileJournal {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
                 Err(e) => return Err(failed(e)),
             };
+
             let mut journals = Vec::new();
             for entry in entries {
                 let path = entry.map_err(failed)?.path();
@@ -171,11 +173,12 @@ impl State {
             );
             return Err(PortError::new(PortErrorKind::Other, message));
         }
-        if seq != self.next {
+        if seq != self.next_seq {
             let message =
-                format!("the journal '{path}' was given record {seq} where {} was expected", self.next);
+                format!("the journal '{path}' was given record {seq} where {} was expected", self.next_seq);
             return Err(PortError::new(PortErrorKind::Config, message));
         }
+
         // Mark the journal as broken until every step below has succeeded.
         self.broken = Some("an append failed");
         let failed = |e| file_error(format!("the journal '{path}' cannot be written"), e);
@@ -185,20 +188,23 @@ impl State {
             let message = format!("the journal '{path}' was changed or removed by another process");
             return Err(PortError::new(PortErrorKind::Malformed, message));
         }
-        if self.whole < self.length {
-            self.file.set_len(self.whole).and_then(|()| self.file.sync_all()).map_err(failed)?;
-            self.length = self.whole;
+
+        // Remove the partial line that a crash left.
+        if self.complete_length < self.length {
+            self.file.set_len(self.complete_length).and_then(|()| self.file.sync_all()).map_err(failed)?;
+            self.length = self.complete_length;
         }
+
         self.file.write_all(line).and_then(|()| self.file.sync_data()).map_err(failed)?;
         self.length += line.len() as u64;
-        self.whole = self.length;
-        self.next += 1;
+        self.complete_length = self.length;
+        self.next_seq += 1;
         self.broken = None;
         Ok(())
     }
 }
 
-fn not_created(path: &Path, error: io::Error) -> PortError {
+fn creation_error(path: &Path, error: io::Error) -> PortError {
     if error.kind() == io::ErrorKind::AlreadyExists {
         let message = format!(
             "there is a journal at '{}' already: resume it, or use another directory or name",
@@ -214,9 +220,14 @@ fn read_all(file: &mut File) -> io::Result<Vec<u8>> {
     read_up_to(file, LARGEST_MIB)
 }
 
+fn length_of_complete_lines(content: &[u8]) -> usize {
+    content.iter().rposition(|b| *b == b'\n').map_or(0, |last| last + 1)
+}
+
 pub(crate) fn decode_bytes(path: &Path, content: &[u8]) -> Result<Vec<JournalRecord>, PortError> {
-    let whole = content.iter().rposition(|b| *b == b'\n').map_or(0, |last| last + 1);
-    let (lines, torn) = content.split_at_checked(whole).unwrap_or((content, &[]));
+    let complete_length = length_of_complete_lines(content);
+    let (lines, torn) = content.split_at_checked(complete_length).unwrap_or((content, &[]));
+
     // A partial last line may end in the middle of a UTF-8 character. It is ignored anyway.
     let text = match str::from_utf8(content) {
         Ok(text) => text,

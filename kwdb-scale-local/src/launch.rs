@@ -22,16 +22,17 @@ pub(crate) fn program(command: &Command) -> Result<&str, PortError> {
 
 /// Builds the command with its arguments and environment. The caller sets up stdin, stdout and stderr.
 pub(crate) fn prepare(command: &Command) -> Result<StdCommand, PortError> {
-    let mut std = StdCommand::new(program(command)?);
-    std.args(command.argv.iter().skip(1));
+    let mut prepared = StdCommand::new(program(command)?);
+    prepared.args(command.argv.iter().skip(1));
+
     for (name, _) in std::env::vars_os() {
         if name.as_encoded_bytes().starts_with(b"KWBASE_") {
-            std.env_remove(name);
+            prepared.env_remove(name);
         }
     }
-    std.env("LC_ALL", "C");
-    std.envs(&command.env);
-    Ok(std)
+    prepared.env("LC_ALL", "C");
+    prepared.envs(&command.env);
+    Ok(prepared)
 }
 
 /// Returns `true` if starting failed only because the executable was still open for writing.

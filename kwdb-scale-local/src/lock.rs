@@ -61,14 +61,15 @@ impl FileLock {
             let mut file = match File::open(&path) {
                 Ok(file) => file,
                 Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-                Err(e) => return Err(unusable(&path, e)),
+                Err(e) => return Err(lock_file_error(&path, e)),
             };
+
             match file.try_lock_shared() {
                 // Unlock explicitly. Closing is not enough if a child forked by another thread holds a copy
                 // of the descriptor.
-                Ok(()) => file.unlock().map_err(|e| unusable(&path, e)),
-                Err(TryLockError::WouldBlock) => Err(held(&path, &mut file)),
-                Err(TryLockError::Error(e)) => Err(unusable(&path, e)),
+                Ok(()) => file.unlock().map_err(|e| lock_file_error(&path, e)),
+                Err(TryLockError::WouldBlock) => Err(already_held_error(&path, &mut file)),
+                Err(TryLockError::Error(e)) => Err(lock_file_error(&path, e)),
             }
         })
         .await
@@ -80,7 +81,9 @@ impl OperationLock for FileLock {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
         let path = self.path.clone();
         let label: String = label.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-        blocking(move || take(path, &label)).await.map(|guard| Box::new(guard) as Box<dyn LockGuard>)
+        blocking(move || lock_and_label(path, &label))
+            .await
+            .map(|guard| Box::new(guard) as Box<dyn LockGuard>)
     }
 
     async fn holder(&self) -> Result<Option<String>, PortError> {
@@ -114,9 +117,9 @@ impl Drop for FileGuard {
     }
 }
 
-fn take(path: PathBuf, label: &str) -> Result<FileGuard, PortError> {
+fn lock_and_label(path: PathBuf, label: &str) -> Result<FileGuard, PortError> {
     if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-        make_directory(dir).map_err(not_held)?;
+        make_directory(dir).map_err(denied_to_authentication)?;
     }
     let mut file = OpenOptions::new()
         .read(true)
@@ -125,32 +128,31 @@ fn take(path: PathBuf, label: &str) -> Result<FileGuard, PortError> {
         .truncate(false)
         .mode(0o600)
         .open(&path)
-        .map_err(|e| unusable(&path, e))?;
+        .map_err(|e| lock_file_error(&path, e))?;
+
     for attempt in 1.. {
         match file.try_lock() {
             Ok(()) => break,
             Err(TryLockError::WouldBlock) if attempt < TRIES => std::thread::sleep(BETWEEN_TRIES),
-            Err(TryLockError::WouldBlock) => return Err(held(&path, &mut file)),
-            Err(TryLockError::Error(e)) => return Err(unusable(&path, e)),
+            Err(TryLockError::WouldBlock) => return Err(already_held_error(&path, &mut file)),
+            Err(TryLockError::Error(e)) => return Err(lock_file_error(&path, e)),
         }
     }
+
     // Create the guard first, so that an error below releases the lock.
     let mut guard = FileGuard { file };
     let note = format!("{label} (process {})\n", std::process::id());
-    guard
-        .file
-        .set_len(0)
-        .and_then(|()| guard.file.write_all(note.as_bytes()))
-        .map_err(|e| unusable(&path, e))?;
+    guard.file.set_len(0).map_err(|e| lock_file_error(&path, e))?;
+    guard.file.write_all(note.as_bytes()).map_err(|e| lock_file_error(&path, e))?;
     Ok(guard)
 }
 
-fn unusable(path: &Path, error: io::Error) -> PortError {
-    not_held(file_error(format!("the lock file '{}' cannot be used", path.display()), error))
+fn lock_file_error(path: &Path, error: io::Error) -> PortError {
+    denied_to_authentication(file_error(format!("the lock file '{}' cannot be used", path.display()), error))
 }
 
 /// Turns a permission error into `Authentication`, because for a lock `Denied` means that it is held.
-fn not_held(error: PortError) -> PortError {
+fn denied_to_authentication(error: PortError) -> PortError {
     match error.kind() {
         PortErrorKind::Denied => {
             PortError::new(PortErrorKind::Authentication, error.to_string()).with_source(error)
@@ -160,7 +162,7 @@ fn not_held(error: PortError) -> PortError {
 }
 
 /// Builds the error for a lock that another operation holds, naming the holder from the file's content.
-fn held(path: &Path, file: &mut File) -> PortError {
+fn already_held_error(path: &Path, file: &mut File) -> PortError {
     let mut note = Vec::new();
     let _ = Read::by_ref(file).take(LONGEST_NOTE).read_to_end(&mut note);
     let note = String::from_utf8_lossy(&note);
@@ -168,6 +170,7 @@ fn held(path: &Path, file: &mut File) -> PortError {
         Some(line) if !line.is_empty() => line,
         _ => "another process",
     };
+
     let message = format!(
         "another operation runs: the lock '{}' is held by {holder}; wait for it or stop it",
         path.display()

@@ -7,25 +7,25 @@ use std::fs;
 /// user who invoked `sudo`.
 pub fn operator() -> String {
     let uid = rustix::process::getuid().as_raw();
-    let user = variable("SUDO_USER")
-        .or_else(|| name_of(uid, &fs::read_to_string("/etc/passwd").unwrap_or_default()))
-        .or_else(|| variable("USER"))
+    let user = non_blank_variable("SUDO_USER")
+        .or_else(|| user_name_of(uid, &fs::read_to_string("/etc/passwd").unwrap_or_default()))
+        .or_else(|| non_blank_variable("USER"))
         .unwrap_or_else(|| format!("user {uid}"));
     let machine = ["/proc/sys/kernel/hostname", "/etc/hostname"]
         .iter()
         .find_map(|file| fs::read_to_string(file).ok())
-        .or_else(|| variable("HOSTNAME"))
+        .or_else(|| non_blank_variable("HOSTNAME"))
         .unwrap_or_else(|| "unknown".to_owned());
     format!("{}@{}", user.trim(), machine.trim())
 }
 
-fn variable(name: &str) -> Option<String> {
+fn non_blank_variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
 /// Looks up a user id in the content of `/etc/passwd`, which lacks the users of a directory service such as
 /// LDAP.
-fn name_of(uid: u32, passwd: &str) -> Option<String> {
+fn user_name_of(uid: u32, passwd: &str) -> Option<String> {
     let uid = uid.to_string();
     passwd.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -41,8 +41,8 @@ mod tests {
     #[test]
     fn the_user_name_is_looked_up_by_uid() {
         let passwd = "root:x:0:0:root:/root:/bin/sh\n\nops:x:1005:1005::/home/ops:/bin/sh\n";
-        assert_eq!(name_of(1005, passwd).as_deref(), Some("ops"));
-        assert_eq!(name_of(5, passwd), None);
+        assert_eq!(user_name_of(1005, passwd).as_deref(), Some("ops"));
+        assert_eq!(user_name_of(5, passwd), None);
         let operator = operator();
         let (user, machine) = operator.split_once('@').unwrap();
         assert!(!user.is_empty() && !machine.is_empty() && !machine.contains('\n'), "{operator}");

@@ -13,32 +13,36 @@ use tokio::time::timeout;
 /// Connects to all addresses of the name in parallel. The port is open if any accepts, and closed only if all
 /// refuse.
 pub(crate) async fn probe(address: &Address, deadline: Duration) -> Result<PortState, PortError> {
-    let (host, Some(port)) = (address.host(), address.port()) else {
+    let host = address.host();
+    let Some(port) = address.port() else {
         return Err(PortError::new(PortErrorKind::Config, format!("'{address}' has no port to probe")));
     };
     if host.is_empty() {
         return Err(PortError::new(PortErrorKind::Config, format!("'{address}' has no host to probe")));
     }
-    let attempt = async {
-        let found = lookup_host((host, port)).await.map_err(|e| {
-            PortError::new(PortErrorKind::Unreachable, format!("the name '{host}' cannot be resolved"))
-                .with_source(e)
-        })?;
-        let mut attempts: JoinSet<PortState> = found.map(connect).collect();
-        let mut closed = !attempts.is_empty();
-        while let Some(state) = attempts.join_next().await {
-            match state {
-                Ok(PortState::Open) => return Ok(PortState::Open),
-                Ok(PortState::Closed) => {}
-                Ok(PortState::NoAnswer) | Err(_) => closed = false,
-            }
-        }
-        Ok(if closed { PortState::Closed } else { PortState::NoAnswer })
-    };
-    timeout(deadline, attempt).await.unwrap_or(Ok(PortState::NoAnswer))
+
+    timeout(deadline, probe_all_addresses(host, port)).await.unwrap_or(Ok(PortState::NoAnswer))
 }
 
-async fn connect(to: SocketAddr) -> PortState {
+async fn probe_all_addresses(host: &str, port: u16) -> Result<PortState, PortError> {
+    let found = lookup_host((host, port)).await.map_err(|e| {
+        PortError::new(PortErrorKind::Unreachable, format!("the name '{host}' cannot be resolved"))
+            .with_source(e)
+    })?;
+
+    let mut attempts: JoinSet<PortState> = found.map(probe_address).collect();
+    let mut all_refused = !attempts.is_empty();
+    while let Some(state) = attempts.join_next().await {
+        match state {
+            Ok(PortState::Open) => return Ok(PortState::Open),
+            Ok(PortState::Closed) => {}
+            Ok(PortState::NoAnswer) | Err(_) => all_refused = false,
+        }
+    }
+    Ok(if all_refused { PortState::Closed } else { PortState::NoAnswer })
+}
+
+async fn probe_address(to: SocketAddr) -> PortState {
     match TcpStream::connect(to).await {
         // When connecting to an unused local port in the ephemeral range, the kernel may pick the same port
         // as the source. The socket is then connected to itself, although nothing listens.

@@ -48,7 +48,8 @@ pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Resu
             format!("'{program}' had not returned after {deadline:?}; its process group was terminated");
         return Err(PortError::new(PortErrorKind::Deadline, message));
     };
-    let truncated = stdout.incomplete() || stderr.incomplete();
+
+    let truncated = stdout.is_incomplete() || stderr.is_incomplete();
     Ok(CommandOutput { end, stdout: stdout.text(), stderr: stderr.text(), truncated })
 }
 
@@ -59,11 +60,12 @@ pub(crate) async fn run_prepared(
     keep: Keep,
     running: Option<watch::Receiver<()>>,
 ) -> Result<Finished, PortError> {
-    let group = Group(launch(command, prepared).await?);
+    let group = ProcessGroup(launch(command, prepared).await?);
+
     // A separate task terminates the group gracefully if this future is dropped. It notices that because
     // `caller` is dropped too.
-    let (caller, gone) = oneshot::channel();
-    let task = tokio::spawn(supervise(group, command.clone(), keep, gone, running));
+    let (caller, caller_gone) = oneshot::channel();
+    let task = tokio::spawn(supervise(group, command.clone(), keep, caller_gone, running));
     let result = task.await;
     drop(caller);
     result.unwrap_or_else(|e| {
@@ -79,6 +81,7 @@ async fn launch(command: &Command, prepared: StdCommand) -> Result<Child, PortEr
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .process_group(0);
+
     let mut tries = 0;
     loop {
         match tokio_command.spawn() {
@@ -90,81 +93,97 @@ async fn launch(command: &Command, prepared: StdCommand) -> Result<Child, PortEr
     }
 }
 
-enum Why {
-    Ended(io::Result<std::process::ExitStatus>),
+enum StopReason {
+    Exited(io::Result<std::process::ExitStatus>),
     Deadline,
-    Dropped,
+    CallerGone,
 }
 
 async fn supervise(
-    mut group: Group,
+    mut group: ProcessGroup,
     command: Command,
     keep: Keep,
-    mut gone: oneshot::Receiver<()>,
+    mut caller_gone: oneshot::Receiver<()>,
     _running: Option<watch::Receiver<()>>,
 ) -> Result<Finished, PortError> {
     let program = program(&command)?;
-    let mut deadline = pin!(sleep(command.deadline));
-    let (mut out, mut err) = (Capture::new(command.output_cap, keep), Capture::new(command.output_cap, keep));
-    let (out_pipe, err_pipe, in_pipe) = (group.0.stdout.take(), group.0.stderr.take(), group.0.stdin.take());
-    let why = {
-        let mut read = pin!(async { tokio::join!(out.fill(out_pipe), err.fill(err_pipe)) });
-        let mut write = pin!(feed(in_pipe, command.stdin.as_deref().unwrap_or_default()));
-        let (mut all_read, mut all_written) = (false, false);
-        let why = loop {
-            tokio::select! {
-                status = group.0.wait() => break Why::Ended(status),
-                _ = &mut read, if !all_read => all_read = true,
-                () = &mut write, if !all_written => all_written = true,
-                () = &mut deadline => break Why::Deadline,
-                _ = &mut gone => break Why::Dropped,
-            }
-        };
-        match why {
-            // The command's output is already in the pipes. Read with a timeout, since a child process may
-            // hold them open forever.
-            Why::Ended(_) if !all_read => drop(timeout(PIPE_GRACE, &mut read).await),
-            Why::Ended(_) => {}
-            // Keep reading meanwhile, so that writes after SIGTERM do not fail on a closed pipe.
-            Why::Deadline | Why::Dropped => {
-                let reading = async {
-                    if !all_read {
-                        read.await;
-                    }
-                    pending::<()>().await;
-                };
-                tokio::select! {
-                    () = group.end() => {}
-                    () = reading => {}
-                }
-            }
-        }
-        why
-    };
+    let mut out = Capture::new(command.output_cap, keep);
+    let mut err = Capture::new(command.output_cap, keep);
+
+    let why = run_until_stopped(&mut group, &command, &mut out, &mut err, &mut caller_gone).await;
     match why {
-        Why::Ended(Ok(status)) => {
+        StopReason::Exited(Ok(status)) => {
             let end = end_of(status);
             tracing::debug!(program, %end, "command ended");
             Ok(Finished { end: Some(end), stdout: out, stderr: err })
         }
-        Why::Ended(Err(e)) => {
+        StopReason::Exited(Err(e)) => {
             Err(PortError::new(PortErrorKind::Other, format!("the exit status of '{program}' is unknown"))
                 .with_source(e))
         }
-        Why::Deadline => {
+        StopReason::Deadline => {
             tracing::debug!(program, deadline = ?command.deadline, "command ended at its deadline");
             Ok(Finished { end: None, stdout: out, stderr: err })
         }
-        Why::Dropped => {
+        StopReason::CallerGone => {
             tracing::debug!(program, "command ended because its caller went away");
             Err(PortError::new(PortErrorKind::Other, format!("the caller of '{program}' went away")))
         }
     }
 }
 
+/// Feeds the command and captures its output until it exits. Terminates it at its deadline, or when the
+/// caller is gone.
+async fn run_until_stopped(
+    group: &mut ProcessGroup,
+    command: &Command,
+    out: &mut Capture,
+    err: &mut Capture,
+    caller_gone: &mut oneshot::Receiver<()>,
+) -> StopReason {
+    let mut deadline = pin!(sleep(command.deadline));
+    let out_pipe = group.0.stdout.take();
+    let err_pipe = group.0.stderr.take();
+    let in_pipe = group.0.stdin.take();
+    let mut read = pin!(async { tokio::join!(out.read_from(out_pipe), err.read_from(err_pipe)) });
+    let mut write = pin!(write_stdin(in_pipe, command.stdin.as_deref().unwrap_or_default()));
+
+    let (mut all_read, mut all_written) = (false, false);
+    let why = loop {
+        tokio::select! {
+            status = group.0.wait() => break StopReason::Exited(status),
+            _ = &mut read, if !all_read => all_read = true,
+            () = &mut write, if !all_written => all_written = true,
+            () = &mut deadline => break StopReason::Deadline,
+            _ = &mut *caller_gone => break StopReason::CallerGone,
+        }
+    };
+
+    match why {
+        // The command's output is already in the pipes. Read with a timeout, since a child process may
+        // hold them open forever.
+        StopReason::Exited(_) if !all_read => drop(timeout(PIPE_GRACE, &mut read).await),
+        StopReason::Exited(_) => {}
+        // Keep reading meanwhile, so that writes after SIGTERM do not fail on a closed pipe.
+        StopReason::Deadline | StopReason::CallerGone => {
+            let reading = async {
+                if !all_read {
+                    read.await;
+                }
+                pending::<()>().await;
+            };
+            tokio::select! {
+                () = group.terminate() => {}
+                () = reading => {}
+            }
+        }
+    }
+    why
+}
+
 /// Writes the input and closes the pipe. A write error is ignored: a command need not read all its input, and
 /// its exit status decides whether it failed.
-async fn feed(pipe: Option<ChildStdin>, bytes: &[u8]) {
+async fn write_stdin(pipe: Option<ChildStdin>, bytes: &[u8]) {
     if let Some(mut pipe) = pipe
         && let Err(e) = pipe.write_all(bytes).await
     {
@@ -174,9 +193,9 @@ async fn feed(pipe: Option<ChildStdin>, bytes: &[u8]) {
 
 /// A command and its process group. Dropping this while the command runs kills the group, which happens only
 /// when the runtime shuts down.
-struct Group(Child);
+struct ProcessGroup(Child);
 
-impl Group {
+impl ProcessGroup {
     fn signal(&self, id: Option<u32>, signal: Signal) {
         let pid = id.and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(pid) = pid {
@@ -185,7 +204,7 @@ impl Group {
         }
     }
 
-    async fn end(&mut self) {
+    async fn terminate(&mut self) {
         // Save the id, because `id()` returns `None` once the leader is reaped, while other group members may
         // still run. The group id is not reused while any of them lives.
         let id = self.0.id();
@@ -196,7 +215,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         self.signal(self.0.id(), Signal::KILL);
     }
@@ -207,41 +226,48 @@ pub(crate) struct Capture {
     kept: Vec<u8>,
     cap: usize,
     keep: Keep,
-    cut: bool,
-    ended: bool,
+    truncated: bool,
+    reached_eof: bool,
 }
 
 impl Capture {
     fn new(cap: usize, keep: Keep) -> Self {
-        Self { kept: Vec::new(), cap, keep, cut: false, ended: false }
+        Self { kept: Vec::new(), cap, keep, truncated: false, reached_eof: false }
     }
 
     /// Reads to EOF and discards what exceeds the cap, so that the command never blocks.
-    async fn fill(&mut self, pipe: Option<impl AsyncRead + Unpin>) {
+    async fn read_from(&mut self, pipe: Option<impl AsyncRead + Unpin>) {
         let Some(mut pipe) = pipe else { return };
         let mut buffer = vec![0; 16 << 10];
         loop {
             match pipe.read(&mut buffer).await {
-                Ok(0) => self.ended = true,
-                Ok(n) => {
-                    self.kept.extend_from_slice(buffer.get(..n).unwrap_or_default());
-                    let excess = self.kept.len().saturating_sub(self.cap);
-                    self.cut |= excess > 0;
-                    match self.keep {
-                        Keep::Start => self.kept.truncate(self.cap),
-                        Keep::End => drop(self.kept.drain(..excess)),
-                    }
-                    continue;
+                Ok(0) => {
+                    self.reached_eof = true;
+                    return;
                 }
-                Err(e) => tracing::debug!(error = %e, "an output could not be read to its end"),
+                Ok(length) => self.push(buffer.get(..length).unwrap_or_default()),
+                Err(e) => {
+                    tracing::debug!(error = %e, "an output could not be read to its end");
+                    return;
+                }
             }
-            return;
+        }
+    }
+
+    fn push(&mut self, bytes: &[u8]) {
+        self.kept.extend_from_slice(bytes);
+
+        let excess = self.kept.len().saturating_sub(self.cap);
+        self.truncated |= excess > 0;
+        match self.keep {
+            Keep::Start => self.kept.truncate(self.cap),
+            Keep::End => drop(self.kept.drain(..excess)),
         }
     }
 
     /// Returns `true` if the output was truncated or has not reached EOF.
-    fn incomplete(&self) -> bool {
-        self.cut || !self.ended
+    fn is_incomplete(&self) -> bool {
+        self.truncated || !self.reached_eof
     }
 
     pub(crate) fn text(self) -> String {

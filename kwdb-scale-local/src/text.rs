@@ -27,26 +27,33 @@ pub fn read_text_up_to(file: &Path, mib: u64) -> io::Result<String> {
 
 /// Reads the rest of a file, unless it is larger than `mib` MiB.
 pub(crate) fn read_up_to(file: &File, mib: u64) -> io::Result<Vec<u8>> {
-    let (limit, mut content) = (mib.saturating_mul(1 << 20), Vec::new());
+    let limit = mib.saturating_mul(1 << 20);
+    if file.metadata()?.len() > limit {
+        return Err(too_large_error(mib));
+    }
+
     // A pipe or a device reports no length, so limit the read as well.
-    if file.metadata()?.len() > limit
-        || file.take(limit.saturating_add(1)).read_to_end(&mut content)? as u64 > limit
-    {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("it is larger than the limit of {mib} MiB; check that it is the right file"),
-        ));
+    let mut content = Vec::new();
+    file.take(limit.saturating_add(1)).read_to_end(&mut content)?;
+    if content.len() as u64 > limit {
+        return Err(too_large_error(mib));
     }
     Ok(content)
+}
+
+fn too_large_error(mib: u64) -> io::Error {
+    let message = format!("it is larger than the limit of {mib} MiB; check that it is the right file");
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let text = match bytes.as_slice() {
         [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         _ => String::from_utf8(bytes).ok(),
     };
+
     // NUL characters indicate UTF-32, or UTF-16 without a byte-order mark.
     let text = text.filter(|text| !text.contains('\0'));
     text.map(normalize_lines)
@@ -58,10 +65,14 @@ fn normalize_lines(text: String) -> String {
     text.replace("\n\u{feff}", "\n")
 }
 
-fn utf16(bytes: &[u8], read: fn([u8; 2]) -> u16) -> Option<String> {
+fn decode_utf16(bytes: &[u8], read: fn([u8; 2]) -> u16) -> Option<String> {
     let (pairs, rest) = bytes.as_chunks::<2>();
+    if !rest.is_empty() {
+        return None;
+    }
+
     let units: Vec<u16> = pairs.iter().map(|pair| read(*pair)).collect();
-    String::from_utf16(&units).ok().filter(|_| rest.is_empty())
+    String::from_utf16(&units).ok()
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ impl LocalTransport {
         Self { known: None, running: Arc::default() }
     }
 
-    fn check(&self, host: &HostName) -> Result<(), PortError> {
+    fn check_host(&self, host: &HostName) -> Result<(), PortError> {
         match &self.known {
             Some(known) if !known.contains(host) => {
                 let names: Vec<&str> = known.iter().map(HostName::as_str).collect();
@@ -71,23 +71,23 @@ impl LocalTransport {
 #[async_trait]
 impl HostTransport for LocalTransport {
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
-        self.check(host)?;
+        self.check_host(host)?;
         run::run(command, self.running.subscribe()).await
     }
 
     async fn spawn(&self, host: &HostName, detached: &Detached) -> Result<Spawned, PortError> {
-        self.check(host)?;
+        self.check_host(host)?;
         detached::spawn(detached).await
     }
 
     async fn put(&self, host: &HostName, path: &str, content: &[u8], mode: u32) -> Result<(), PortError> {
-        self.check(host)?;
+        self.check_host(host)?;
         let (path, content) = (PathBuf::from(path), content.to_vec());
         blocking(move || files::put(&path, &content, mode)).await
     }
 
     async fn get(&self, host: &HostName, path: &str, max: usize) -> Result<Vec<u8>, PortError> {
-        self.check(host)?;
+        self.check_host(host)?;
         let path = PathBuf::from(path);
         blocking(move || files::get(&path, max)).await
     }
@@ -98,7 +98,7 @@ impl HostTransport for LocalTransport {
         address: &Address,
         deadline: Duration,
     ) -> Result<PortState, PortError> {
-        self.check(host)?;
+        self.check_host(host)?;
         probe::probe(address, deadline).await
     }
 
