@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::error::{file_error, start_error};
-use crate::launch::{BUSY_PAUSE, BUSY_TRIES, end_of, is_busy, prepare, program};
+use crate::launch::{BUSY_PAUSE, BUSY_TRIES, build_command, is_executable_busy, program, to_command_end};
 
 /// Starts the command, and waits up to `detached.wait` for it to exit.
 pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
@@ -39,7 +39,7 @@ pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
     let pid = on_start.await.map_err(|_| unknown_outcome_error(&program, None))??;
     match timeout(detached.wait, on_end).await {
         Err(_) => Ok(Spawned::Running(pid)),
-        Ok(Ok(Ok(status))) => Ok(Spawned::Ended(end_of(status))),
+        Ok(Ok(Ok(status))) => Ok(Spawned::Ended(to_command_end(status))),
         Ok(Ok(Err(e))) => Err(unknown_outcome_error(&program, Some(pid)).with_source(e)),
         Ok(Err(_)) => Err(unknown_outcome_error(&program, Some(pid))),
     }
@@ -80,10 +80,10 @@ fn launch(command: &Command, output_file: &str) -> Result<Box<dyn ChildWrapper>,
 
     let mut tries = 0;
     loop {
-        let prepared = prepare(command)?;
+        let prepared = build_command(command)?;
         match launch_once(prepared, &output) {
             Ok(child) => return Ok(child),
-            Err(e) if is_busy(&e) && tries < BUSY_TRIES => tries += 1,
+            Err(e) if is_executable_busy(&e) && tries < BUSY_TRIES => tries += 1,
             Err(e) => return Err(start_error(program(command)?, e)),
         }
         thread::sleep(BUSY_PAUSE);

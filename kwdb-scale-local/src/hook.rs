@@ -44,7 +44,7 @@ pub async fn run_hook(mut command: Command, secrets: &[String]) -> Result<(), Po
 
 /// Returns the end of an output, unless it is blank.
 fn output_tail(output: Capture) -> Option<String> {
-    let text = output.text();
+    let text = output.into_text();
     let text = text.trim();
     if text.is_empty() {
         return None;

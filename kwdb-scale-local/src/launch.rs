@@ -21,7 +21,7 @@ pub(crate) fn program(command: &Command) -> Result<&str, PortError> {
 }
 
 /// Builds the command with its arguments and environment. The caller sets up stdin, stdout and stderr.
-pub(crate) fn prepare(command: &Command) -> Result<StdCommand, PortError> {
+pub(crate) fn build_command(command: &Command) -> Result<StdCommand, PortError> {
     let mut prepared = StdCommand::new(program(command)?);
     prepared.args(command.argv.iter().skip(1));
 
@@ -36,12 +36,12 @@ pub(crate) fn prepare(command: &Command) -> Result<StdCommand, PortError> {
 }
 
 /// Returns `true` if starting failed only because the executable was still open for writing.
-pub(crate) fn is_busy(error: &io::Error) -> bool {
+pub(crate) fn is_executable_busy(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::ExecutableFileBusy
 }
 
 /// Converts an exit status into an exit code or a signal.
-pub(crate) fn end_of(status: std::process::ExitStatus) -> CommandEnd {
+pub(crate) fn to_command_end(status: std::process::ExitStatus) -> CommandEnd {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
         (Some(code), _) => CommandEnd::Exit(code),

@@ -14,7 +14,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::error::start_error;
-use crate::launch::{BUSY_PAUSE, BUSY_TRIES, end_of, is_busy, prepare, program};
+use crate::launch::{BUSY_PAUSE, BUSY_TRIES, build_command, is_executable_busy, program, to_command_end};
 
 /// Time between SIGTERM and SIGKILL.
 const TERM_GRACE: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub(crate) struct Finished {
 /// Runs a command. Holds `running` until the command has ended, so that `wait_idle` waits for it.
 pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Result<CommandOutput, PortError> {
     let Finished { end, stdout, stderr } =
-        run_prepared(command, prepare(command)?, Keep::Start, Some(running)).await?;
+        run_prepared(command, build_command(command)?, Keep::Start, Some(running)).await?;
     let Some(end) = end else {
         let (program, deadline) = (program(command)?, command.deadline);
         let message =
@@ -50,7 +50,7 @@ pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Resu
     };
 
     let truncated = stdout.is_incomplete() || stderr.is_incomplete();
-    Ok(CommandOutput { end, stdout: stdout.text(), stderr: stderr.text(), truncated })
+    Ok(CommandOutput { end, stdout: stdout.into_text(), stderr: stderr.into_text(), truncated })
 }
 
 /// Runs `prepared` with the input and the limits of `command`.
@@ -86,7 +86,7 @@ async fn launch(command: &Command, prepared: StdCommand) -> Result<Child, PortEr
     loop {
         match tokio_command.spawn() {
             Ok(child) => return Ok(child),
-            Err(e) if is_busy(&e) && tries < BUSY_TRIES => tries += 1,
+            Err(e) if is_executable_busy(&e) && tries < BUSY_TRIES => tries += 1,
             Err(e) => return Err(start_error(program(command)?, e)),
         }
         sleep(BUSY_PAUSE).await;
@@ -113,7 +113,7 @@ async fn supervise(
     let why = run_until_stopped(&mut group, &command, &mut out, &mut err, &mut caller_gone).await;
     match why {
         StopReason::Exited(Ok(status)) => {
-            let end = end_of(status);
+            let end = to_command_end(status);
             tracing::debug!(program, %end, "command ended");
             Ok(Finished { end: Some(end), stdout: out, stderr: err })
         }
@@ -270,7 +270,7 @@ impl Capture {
         self.truncated || !self.reached_eof
     }
 
-    pub(crate) fn text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         String::from_utf8(self.kept).unwrap_or_else(|e| String::from_utf8_lossy(e.as_bytes()).into_owned())
     }
 }
